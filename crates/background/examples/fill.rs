@@ -94,7 +94,10 @@ async fn main() -> Result<()> {
     let (writes, samples) = Box::pin(generated).await?;
     eprintln!("fill: writing {} records", writes.len());
     let path = Path::new(file);
-    if path.extension().is_some_and(|it| it == "redb") {
+    if path
+        .extension()
+        .is_some_and(|extension| extension == "redb")
+    {
         add_to_file(path, writes).await?;
     } else {
         let store = Box::pin(connect(path)).await?;
@@ -132,7 +135,7 @@ async fn delay_jobs(len: u64) -> Result<(Vec<Write>, Vec<ExecutionId>)> {
             ..Options::default()
         };
         let request = request(REMINDER, format!("\"{number:0198}\""))?;
-        let (id, _) = Box::pin(submit(&emitter, (request, None), &options, age_max)).await?;
+        let (id, _) = Box::pin(submit(emitter.jobs(), (request, None), &options, age_max)).await?;
         if number.is_multiple_of(len / 100 + 1) {
             samples.push(id);
         }

@@ -1,32 +1,33 @@
-//! Payloads and results in readable form: JSON as JSON, other text as a string, other bytes as base64, each truncated if too
-//! long.
+//! Decodes queued content, and renders payloads and results for display. JSON stays JSON, other text becomes a string,
+//! and binary data becomes base64. Long values are truncated.
 
 use base64::Engine;
 use protocol::api::ExecutionResult;
 use protocol::destination::Content;
 use protocol::event::is_json;
+use protocol::{Component, Effect, ErrorCode, Failure};
+use queue::Delivery;
+use serde::de::DeserializeOwned;
 use serde_json::value::{RawValue, to_raw_value};
 
-/// Bytes in readable form.
+/// A payload or result, rendered as JSON.
 #[derive(Debug)]
-pub struct Shown {
-    /// The JSON that represents them.
+pub struct ReadableContent {
     pub value: Box<RawValue>,
-    /// `base64` if they are encoded so.
+    /// `base64` for binary data.
     pub encoding: Option<String>,
-    /// Whether it was truncated.
     pub truncated: bool,
 }
 
-/// Converts bytes to readable form.
+/// Renders up to `bytes_max` bytes as JSON.
 ///
 /// # Errors
-/// When the content type is JSON, and the bytes are not.
+/// Fails if the content type is JSON but the bytes are not valid JSON.
 pub fn shown(
     bytes: &[u8],
     content_type: Option<&str>,
     bytes_max: usize,
-) -> Result<Shown, serde_json::Error> {
+) -> Result<ReadableContent, serde_json::Error> {
     let is_whole = bytes.len() <= bytes_max;
     let mut encoding = None;
     let value = if bytes.is_empty() {
@@ -45,7 +46,7 @@ pub fn shown(
         let start = &bytes[..bytes.len().min(bytes_max)];
         to_raw_value(&base64::engine::general_purpose::STANDARD.encode(start))
     };
-    Ok(Shown {
+    Ok(ReadableContent {
         value: value.expect("a string can be serialized"),
         encoding,
         truncated: !is_whole,
@@ -55,7 +56,7 @@ pub fn shown(
 /// Converts the payload of a notification; invalid JSON is converted as text or bytes.
 pub fn payload(bytes: &[u8], content_type: &str, bytes_max: usize) -> Content {
     let content_type = Some(content_type).filter(|name| !name.is_empty());
-    let Shown {
+    let ReadableContent {
         value,
         encoding,
         truncated,
@@ -69,6 +70,16 @@ pub fn payload(bytes: &[u8], content_type: &str, bytes_max: usize) -> Content {
         value,
         encoding,
     }
+}
+
+/// Decodes the content of a delivery. `kind` describes it in the error message.
+pub(crate) fn decode<T: DeserializeOwned>(delivery: &Delivery, kind: &str) -> Result<T, Failure> {
+    rmp_serde::from_slice(&delivery.event).map_err(|error| {
+        let message = format!("the queued {kind} cannot be decoded: {error}");
+        let code = ErrorCode::Internal;
+        let queue = Component::Queue;
+        Failure::new(code, queue, Effect::Refused, message)
+    })
 }
 
 /// Truncates the value of a result.
@@ -95,7 +106,7 @@ pub(crate) fn bounded(result: ExecutionResult, bytes_max: u64) -> ExecutionResul
     }
 }
 
-/// The first `bytes_max` bytes of a text, or fewer, to end at a character.
+/// Truncates to at most `bytes_max` bytes, at a character boundary.
 fn truncate(text: &str, bytes_max: usize) -> &str {
     &text[..text.floor_char_boundary(bytes_max)]
 }

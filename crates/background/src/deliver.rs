@@ -1,4 +1,4 @@
-//! Delivers queued events to their functions.
+//! Runs leased deliveries: events, jobs, workflow steps and notifications.
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,7 +18,6 @@ use queue::{
     Attempt, Completion as Settled, Deliver, Delivery, DeliveryGuarantee, LeasedDelivery, Origin,
     Outcome,
 };
-use serde::de::DeserializeOwned;
 use support::Backoff;
 use tokio::time::Instant;
 
@@ -26,20 +25,20 @@ use crate::callee::{Callee, alias_of, delivery_settings};
 use crate::destinations::{self, CompletionNotice};
 use crate::emit::Emitter;
 use crate::event_log::StepKind;
-use crate::executions::deliver as executions;
-use crate::groups::{EventMember, Turn};
+use crate::groups::{EventMember, GroupAdmission};
 use crate::scheduler::overlap;
-use crate::{loops, node, pause, workflows};
+use crate::{content, loops, node, pause, workflows};
 
+mod execution;
 mod notify;
 
-/// The pause before a retry of a delivery that failed for good, but whose `onFailure` could not be notified.
+/// The retry delay if a delivery failed permanently, but its `onFailure` notification could not be queued.
 const NOTIFY_RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// How long a delivery waits for a node that has just started to load its functions.
 const LOAD_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// The most characters of a function's answer that an error quotes.
+/// The maximum length of a response excerpt in an error message.
 const ANSWER_CHARS_MAX: usize = 512;
 
 /// Runs a function for each delivery, here or on a peer, like a client's call. Emits system events about these calls, except for
@@ -59,7 +58,8 @@ impl DeliveryInvoker {
         Callee::of(&self.emitter.node().registry(), delivery)
     }
 
-    /// The chain of an event's delivery. Notifications may exceed the limit, so that `onFailure` learns of a stopped loop.
+    /// Extends an event's chain by this delivery. Notifications may exceed the hop limit, so that `onFailure` can
+    /// report a stopped loop.
     fn next_hop(
         &self,
         leased: &LeasedDelivery,
@@ -71,7 +71,8 @@ impl DeliveryInvoker {
             _ => self.emitter.destinations().settings.depth_max,
         };
         match loops::next_hop(event.attributes.chain.as_deref(), function, extra_hops) {
-            Err(_) if loops::is_redriven(leased) => loops::next_hop(None, function, 0),
+            // A redrive starts a new chain. Otherwise a stopped event could never be redriven.
+            Err(_) if leased.delivery.is_redriven => loops::next_hop(None, function, 0),
             chain => chain,
         }
     }
@@ -161,7 +162,8 @@ impl DeliveryInvoker {
         // Repeats the request at a redirect: a GET without the event would deliver nothing.
         encoded.call.redirects = Some(RedirectRule::Repeat);
         if self.guarantee == DeliveryGuarantee::AtLeastOnce {
-            // A failed status leads to a retry. Event Gateway had none, and took any status but 500 for a success.
+            // Retry on any unsuccessful status. Event Gateway had no retries, and treated every status except 500 as
+            // success.
             encoded.call.answer = AnswerRule::Success;
         }
         Ok(Request {
@@ -181,18 +183,18 @@ impl DeliveryInvoker {
     /// Delivers an event to a subscriber, if its group allows that.
     async fn deliver_event(&self, attempt: &Attempt<'_>) -> Result<Settled, Failure> {
         let delivery = &attempt.leased.delivery;
-        let member = match self.emitter.groups().turn(attempt.leased).await? {
-            Turn::Ungrouped => None,
-            Turn::Held(member) => Some(member),
-            Turn::Over => return Ok(Settled::Void),
-            Turn::Failed(reason) => return Err(*reason),
+        let member = match self.emitter.jobs().groups().admit(attempt.leased).await? {
+            GroupAdmission::Ungrouped => None,
+            GroupAdmission::Admitted(member) => Some(member),
+            GroupAdmission::Stale => return Ok(Settled::Void),
+            GroupAdmission::Failed(reason) => return Err(*reason),
         };
         if let Some(member) = &member {
             member.check_attempts(attempt)?;
         }
         self.call_and_notify(attempt, read(delivery)?, member.as_deref())
             .await?;
-        overlap::end_run(&self.emitter, delivery).await;
+        overlap::end_run(self.emitter.jobs(), delivery).await;
         if let Some(member) = member {
             let retry_for = self.emitter.executions().settings().record_timeout;
             Box::pin(member.succeed(retry_for)).await?;
@@ -200,20 +202,21 @@ impl DeliveryInvoker {
         Ok(Settled::Delivered)
     }
 
-    /// Does what precedes a dead letter; false if the event has succeeded, or belongs to another delivery.
+    /// Prepares to dead-letter an event: finishes its scheduled run, notifies `onFailure`, and leaves its group.
+    /// Returns `false` if the delivery is stale.
     async fn give_up(
         &self,
         leased: &LeasedDelivery,
         failure: &Failure,
         reason: &Failure,
     ) -> Result<bool, Failure> {
-        let member = match self.emitter.groups().turn(leased).await? {
-            Turn::Ungrouped => None,
-            Turn::Held(member) => Some(member),
-            Turn::Over => return Ok(false),
-            Turn::Failed(_) => return Ok(true),
+        let member = match self.emitter.jobs().groups().admit(leased).await? {
+            GroupAdmission::Ungrouped => None,
+            GroupAdmission::Admitted(member) => Some(member),
+            GroupAdmission::Stale => return Ok(false),
+            GroupAdmission::Failed(_) => return Ok(true),
         };
-        overlap::end_run(&self.emitter, &leased.delivery).await;
+        overlap::end_run(self.emitter.jobs(), &leased.delivery).await;
         self.notify_failure(leased, failure).await?;
         if let Some(member) = member {
             member.fail(reason).await?;
@@ -257,7 +260,7 @@ impl DeliveryInvoker {
 
 #[boxed_async]
 impl Deliver for DeliveryInvoker {
-    /// A durable queue has deliveries before the node has its functions.
+    /// Waits for the registry, because a durable queue can hold deliveries before the node has loaded its functions.
     async fn ready(&self) -> Result<(), Failure> {
         let deadline = Instant::now() + LOAD_WAIT_MAX;
         let mut backoff = Backoff::capped(Duration::from_millis(5), Duration::from_millis(200));
@@ -274,7 +277,7 @@ impl Deliver for DeliveryInvoker {
         if matches!(delivery.origin, Origin::Workflow(_)) {
             return RetryOverride::default();
         }
-        // A function that allows no retries must not lose its messages to one fault of AWS.
+        // A transient AWS error must not lose the message, even if the function itself allows no retries.
         if matches!(delivery.origin, Origin::End(_)) && CompletionNotice::is_for_arn(delivery) {
             return RetryOverride::default();
         }
@@ -283,7 +286,7 @@ impl Deliver for DeliveryInvoker {
         let function_spec = function.and_then(|registered| {
             let is_qualified = matches!(delivery.origin, Origin::Execution(_))
                 && registered.function.delivery_qualifiers().next().is_some();
-            let qualifier = is_qualified.then(|| executions::qualifier(delivery));
+            let qualifier = is_qualified.then(|| execution::qualifier(delivery));
             let qualifier = qualifier.flatten().or_else(|| alias_of(delivery));
             let version = Callee::of(&registry, delivery)
                 .ok()
@@ -323,10 +326,10 @@ impl Deliver for DeliveryInvoker {
     ) -> Outcome {
         let delivery = &leased.delivery;
         if let Origin::Execution(id) = delivery.origin {
-            return executions::failed(&self.emitter, delivery, id, failure, outcome).await;
+            return execution::failed(&self.emitter, delivery, id, failure, outcome).await;
         }
         if let Origin::Workflow(_) = delivery.origin {
-            // Its timer queues it again.
+            // The workflow's timer queues it again.
             let is_given_up = matches!(outcome, Outcome::DeadLetter { .. });
             return if is_given_up {
                 Outcome::Failed
@@ -342,7 +345,7 @@ impl Deliver for DeliveryInvoker {
             let step = StepKind::of_failure(failure, &outcome);
             self.emitter.event_log().record(&event, delivery, step);
         }
-        // A notification for each delivery that overflows would fill the queue in its place.
+        // Overflowed deliveries send no notifications, which would fill the queue in their place.
         let given_up = match &outcome {
             Outcome::DeadLetter { reason, .. } if !leased.handling.is_overflow => {
                 self.give_up(leased, failure, reason).await
@@ -366,8 +369,14 @@ impl Deliver for DeliveryInvoker {
     }
 
     async fn dead_letter_stored(&self, delivery: &Delivery) {
-        if let Err(error) = self.emitter.groups().expire_tombstone(delivery).await {
-            tracing::debug!(delivery = %delivery.id, %error, "the tombstone of a dead letter stays for its longest time");
+        if let Err(error) = self
+            .emitter
+            .jobs()
+            .groups()
+            .expire_tombstone(delivery)
+            .await
+        {
+            tracing::debug!(delivery = %delivery.id, %error, "cannot shorten the retention of a dead letter's group tombstone");
         }
     }
 
@@ -376,7 +385,7 @@ impl Deliver for DeliveryInvoker {
         match delivery.origin {
             Origin::Execution(id) => {
                 let function = self.callee(delivery)?.current;
-                executions::run(&self.emitter, attempt, id, &function).await
+                execution::run(&self.emitter, attempt, id, &function).await
             }
             Origin::Workflow(id) => {
                 let node = self.emitter.node();
@@ -400,7 +409,7 @@ struct EventGate<'a> {
 #[boxed_async]
 impl StartGate for EventGate<'_> {
     async fn start(&self) -> Result<(), Failure> {
-        // First, so that the group records no attempt that a pause or a drain refuses.
+        // Start in the queue first, so that the group records no attempt that a pause or drain rejects.
         self.attempt.start().await?;
         if let Some(member) = self.member {
             member.start().await?;
@@ -421,20 +430,10 @@ impl StartGate for EventGate<'_> {
 }
 
 fn read(delivery: &Delivery) -> Result<Event, Failure> {
-    decode(delivery, "event")
+    content::decode(delivery, "event")
 }
 
-/// Decodes the content of a delivery, which the error calls `kind`.
-pub(crate) fn decode<T: DeserializeOwned>(delivery: &Delivery, kind: &str) -> Result<T, Failure> {
-    rmp_serde::from_slice(&delivery.event).map_err(|error| {
-        let message = format!("the queued {kind} cannot be decoded: {error}");
-        let code = ErrorCode::Internal;
-        let queue = Component::Queue;
-        Failure::new(code, queue, Effect::Refused, message)
-    })
-}
-
-/// A function whose answers have a status code has accepted an event only if that is 2xx, whatever its provider.
+/// Treats a non-2xx `statusCode` in a Lambda proxy response as a failure, regardless of the provider.
 fn check_answer(
     function: &Function,
     completed: CompletedInvocation,

@@ -9,40 +9,35 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use catalog::Registry;
 use config::settings::LambdaSettings;
-use limits::ExternalUsage;
 use metrics::Counter;
 use plugins::{Hooks, Stage};
 use protocol::event::AwsAccount;
 use protocol::subscription::WhenFull;
-use protocol::{Component, Effect, ErrorCode, Event, Failure, FunctionId, Space, Subscription};
+use protocol::{Event, Failure, FunctionId, Space, Subscription};
 use queue::{Delivery, DeliveryId, MemoryQueue, Origin, Queue};
+use tokio::sync::watch;
 use workflows::Workflows;
 
-mod own;
+mod internal;
 mod scheduled;
 mod system;
 
-pub use system::{Outcome, SystemEventDetails};
+pub use crate::plugins::{Outcome, SystemEventDetails};
 
 use crate::callee::Callee;
-use crate::destinations::Destinations;
 use crate::event_log::{EventLog, Step, StepKind};
-use crate::executions::Executions;
-use crate::groups::{self, Groups};
+use crate::executions::{Executions, JobContext};
+use crate::groups;
 use crate::node::{Node, loaded};
 use crate::plugins::{EventSubject, Plugins};
+use crate::senders::Destinations;
 
-/// Queues events for their subscribers: those of clients, and system events of the node.
+/// Queues client events and the node's system events for their subscribers.
 pub struct Emitter {
-    node: Arc<dyn Node>,
-    executions: Executions,
-    workflows: Option<Arc<Workflows>>,
-    queue: Arc<dyn Queue>,
+    jobs: JobContext,
     /// System events have their own queue, so that they cannot displace others.
     system: Arc<MemoryQueue>,
-    /// Plugins that hook into events.
     plugins: Plugins,
-    /// How destinations are notified.
     destinations: Destinations,
     event_log: EventLog,
     aws_account: AwsAccount,
@@ -57,24 +52,23 @@ struct Meters {
     system_dropped: Counter,
 }
 
-/// An event that is to be queued.
+/// An event to be queued.
 #[derive(Debug)]
 pub struct Emission<'a> {
-    /// The event.
     pub event: &'a Event,
     /// The typed subscriptions that match, each with the event as its subscriber may see it. Their filters are not applied yet.
     pub typed: Vec<(Arc<Subscription>, Cow<'a, Event>)>,
-    /// Whether it is a custom event, which also goes to subscriptions of its name.
+    /// Whether this is a custom event, which is also delivered to subscriptions to its name.
     pub is_custom: bool,
-    /// Whether its data cannot be decompressed to JSON or text.
+    /// Whether the data cannot be decompressed to JSON or text.
     pub is_unreadable: bool,
 }
 
 /// Why events were not accepted.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A subscriber needs the data of an event decompressed, and that is not possible.
-    #[error("a subscriber needs the data decompressed, and that is not possible")]
+    /// A subscriber needs uncompressed data, but the event cannot be decompressed.
+    #[error("a subscriber needs uncompressed data, but the event cannot be decompressed")]
     Unreadable,
     /// The node has not loaded the subscribers yet, or the queue is full.
     #[error(transparent)]
@@ -89,7 +83,7 @@ fn aws_account(settings: &LambdaSettings) -> AwsAccount {
 }
 
 impl Emitter {
-    /// Builds an emitter. The metrics recorder must be installed before, as handles are looked up once.
+    /// Creates an emitter. Install the metrics recorder first, because metric handles are looked up only once.
     pub fn new(
         node: Arc<dyn Node>,
         executions: Executions,
@@ -100,10 +94,7 @@ impl Emitter {
         let custom =
             |name: &'static str| metrics::counter!(name, "space" => "", "type" => "custom");
         Self {
-            executions: executions.attach(Arc::clone(&node), Arc::clone(&queue)),
-            node,
-            workflows: None,
-            queue,
+            jobs: JobContext::new(node, queue, executions),
             system,
             plugins: Plugins::default(),
             destinations,
@@ -118,41 +109,46 @@ impl Emitter {
         }
     }
 
-    /// The emitter's node.
     pub(crate) fn node(&self) -> &dyn Node {
-        self.node.as_ref()
+        self.jobs.node()
     }
 
-    /// Asynchronous invocations.
+    /// The records of asynchronous invocations.
     pub fn executions(&self) -> &Executions {
-        &self.executions
+        self.jobs.executions()
     }
 
-    /// The groups of jobs, events and workflows.
-    pub(crate) fn groups(&self) -> &Groups {
-        &self.executions.groups
+    /// The dependencies for submitting jobs.
+    pub fn jobs(&self) -> &JobContext {
+        &self.jobs
     }
 
-    /// Adds the workflows.
+    /// Queues delayed jobs when they are due, and group members when it is their turn. No timers fire while `paused` is
+    /// true. Never returns.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: another node, or this one after a restart, completes the work.
+    pub async fn run_timers(self: Arc<Self>, paused: watch::Receiver<bool>) {
+        let timers = self.jobs.delay_timers();
+        let groups = self.jobs.group_dispatcher();
+        tokio::join!(timers.run(&paused), groups.run(&paused));
+    }
+
+    /// Enables durable functions.
     #[must_use]
-    pub fn with_workflows(self, workflows: Arc<Workflows>) -> Self {
-        let workflows = Some(workflows);
-        Self { workflows, ..self }
+    pub fn with_workflows(mut self, workflows: Arc<Workflows>) -> Self {
+        self.jobs.set_workflows(workflows);
+        self
     }
 
-    /// The executions of durable functions.
+    /// Returns the service that runs durable functions.
     ///
     /// # Errors
-    /// When the emitter was built without them.
+    /// Fails unless the emitter was built with [`Emitter::with_workflows`].
     pub fn workflows(&self) -> Result<&Workflows, Failure> {
-        self.workflows.as_deref().ok_or_else(|| {
-            let code = ErrorCode::NotFound;
-            let gateway = Component::Gateway;
-            Failure::new(code, gateway, Effect::Refused, "this node has no workflows")
-        })
+        self.jobs.workflows()
     }
 
-    /// How destinations are notified.
     pub(crate) fn destinations(&self) -> &Destinations {
         &self.destinations
     }
@@ -164,10 +160,10 @@ impl Emitter {
 
     /// The queue of custom events.
     pub fn queue(&self) -> &dyn Queue {
-        self.queue.as_ref()
+        self.jobs.queue().inner()
     }
 
-    /// The last steps of events.
+    /// The log of what recently happened to events on this node.
     pub fn event_log(&self) -> &EventLog {
         &self.event_log
     }
@@ -195,10 +191,10 @@ impl Emitter {
         }
     }
 
-    /// Runs the plugins before a function is called for an event; they may change its data.
+    /// Runs the plugins that precede a function call. They may modify the event's data.
     ///
     /// # Errors
-    /// When one refuses the event.
+    /// Fails if a plugin rejects the event.
     pub async fn run_invoking_plugins(
         &self,
         space: &Space,
@@ -214,11 +210,11 @@ impl Emitter {
         self.plugins.run_sync(Stage::Invoking, &mut subject).await
     }
 
-    /// Accepts the events of one request: all of them for all their subscribers, or none. With a space, custom events go to its
-    /// subscriptions only, otherwise to those of all spaces. `path` is the decoded path they were emitted to.
+    /// Queues the events of one request for all their subscribers, or for none. Custom events match subscriptions in
+    /// `space`, or in all spaces if it is `None`. `path` is the decoded request path.
     ///
     /// # Errors
-    /// When a subscriber needs the data decompressed and that is not possible, or the queue is full.
+    /// Fails if the queue is full, or if a subscriber needs uncompressed data and the event cannot be decompressed.
     pub async fn emit(
         &self,
         emissions: &[Emission<'_>],
@@ -244,7 +240,7 @@ impl Emitter {
         let mut steps = Vec::new();
         for emission in emissions {
             let before = deliveries.len();
-            Self::address(&registry, emission, space, path, &mut deliveries);
+            Self::add_deliveries(&registry, emission, space, path, &mut deliveries);
             emission.check_readers(&registry, &deliveries[before..])?;
             let queued = |delivery| Step::of_delivery(emission.event, delivery, StepKind::Queued);
             steps.extend(deliveries[before..].iter().map(queued));
@@ -256,10 +252,16 @@ impl Emitter {
             let members = groups::take_grouped(&registry, emission.event, &mut deliveries, before);
             grouped.extend(members);
         }
+        let queue = self.jobs.queue();
         let queued = if !grouped.is_empty() {
-            Box::pin(self.enqueue_grouped(deliveries, grouped)).await
+            Box::pin(
+                self.jobs
+                    .groups()
+                    .enqueue_events(queue, deliveries, grouped),
+            )
+            .await
         } else if !deliveries.is_empty() {
-            self.enqueue(deliveries).await
+            queue.enqueue(deliveries).await
         } else {
             Ok(())
         };
@@ -274,48 +276,9 @@ impl Emitter {
         Ok(unsubscribed < count)
     }
 
-    /// Queues all deliveries or none, within the quotas of their spaces.
-    ///
-    /// # Errors
-    /// When a space exceeds its quota, or the queue does not accept them.
-    pub(crate) async fn enqueue(&self, deliveries: Vec<Delivery>) -> Result<(), Failure> {
-        let _permits = self.admit_queued(&deliveries).await?;
-        let queued = self.queue.enqueue(deliveries).await;
-        queued.map_err(|error| Failure::from(&error))
-    }
-
-    /// Checks the quotas of the spaces for these deliveries. Keep the result until they are queued.
-    pub(crate) async fn admit_queued(
-        &self,
-        deliveries: &[Delivery],
-    ) -> Result<impl Send + use<>, Failure> {
-        let mut permits = Vec::new();
-        if let Some(quotas) = self.node.quotas() {
-            let mut counts: BTreeMap<&Space, usize> = BTreeMap::new();
-            for delivery in deliveries {
-                *counts.entry(&delivery.space).or_default() += 1;
-            }
-            for (space, count) in counts {
-                let admission = quotas.admit_queued(space, count, || self.waiting_of(space));
-                permits.extend(
-                    admission
-                        .await
-                        .map_err(|exceeded| Failure::from(&exceeded))?,
-                );
-            }
-        }
-        Ok(permits)
-    }
-
-    fn waiting_of(&self, space: &Space) -> ExternalUsage {
-        let queue = Arc::clone(&self.queue);
-        let space = space.clone();
-        Arc::new(move || queue.waiting_of(&space) as u64)
-    }
-
-    /// Adds a delivery for each subscriber of an event. The event is encoded once for all that get the same form, and not at all
-    /// without subscribers.
-    fn address(
+    /// Adds a delivery for each subscriber. The event is encoded lazily, and once for all subscribers that receive the
+    /// same form.
+    fn add_deliveries(
         registry: &Registry,
         emission: &Emission<'_>,
         space: Option<&Space>,
@@ -382,7 +345,7 @@ impl Emission<'_> {
 impl fmt::Debug for Emitter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Emitter")
-            .field("queue", &self.queue)
+            .field("queue", &self.queue())
             .finish_non_exhaustive()
     }
 }
@@ -407,11 +370,14 @@ fn delivery(
         ordinal,
         accepted_at,
         not_before: None,
+        priority: queue::Priority::Normal,
+        group_ticket: None,
         may_overflow: when_full == Some(WhenFull::DeadLetter),
+        is_redriven: false,
     }
 }
 
-/// Encodes an event for a queue, without spare capacity: it may be one of 100,000 that wait.
+/// Encodes an event without spare capacity, since 100,000 of them may be waiting in memory.
 fn write(event: &Event) -> Bytes {
     let bytes = rmp_serde::to_vec_named(event).expect("an event can be serialized");
     bytes.into_boxed_slice().into()

@@ -1,26 +1,35 @@
-//! Groups: the jobs, events and workflows of one function that run in order, or a few at a time. See docs/adr/0080.
+//! Runs a function's jobs, events and workflows in order per group, or with limited concurrency. See ADR 0080.
 //!
-//! A member waits in the store with its parked delivery until it ends. The keys of a group are under
-//! `groups/<space>/<function>/<hash>/`: first `!`, which lists the members that were released to a queue, then all members in order.
-//! Joining and leaving write only keys of their own, so they never conflict. Both store a timer, which makes some node advance the group.
+//! A member stays in the store with its parked delivery until it finishes. A group's keys are under
+//! `groups/<space>/<function>/<hash>/`. The first key, `!`, lists the members that were released to a queue, and all
+//! members follow in order. Joining and leaving write only the member's own keys, so they never conflict. Both also
+//! store a timer, which ensures that some node advances the group.
 
+use std::fmt;
 use std::sync::Arc;
 
+use boxed_async::boxed_async;
 use bytes::Bytes;
+use config::store::retry::ContentionError;
 use config::store::{
     Error as StoreError, GroupCommit, GroupRead, Precondition, Transaction, Write,
 };
 use config::{Revision, Store};
 use parking_lot::Mutex;
-use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure, FunctionId, Space};
+use protocol::{
+    Component, Effect, ErrorCode, ExecutionId, Failure, Function, FunctionId, Record, Space,
+};
+use queue::Delivery;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use support::clock::now_ms;
 use support::failure_log::FailureLog;
 
-use crate::executions::{DELAYED_AREA, Error};
-use crate::parked::{Parked, ParkedUsage};
+use crate::node::Node;
+use crate::parked::{DELAYED_AREA, Parked, ParkedUsage};
+use crate::quota_queue::QuotaQueue;
 
+mod admission;
 mod advance;
 mod check;
 mod events;
@@ -28,14 +37,14 @@ mod sequence;
 #[cfg(test)]
 mod tests;
 mod timers;
-mod turn;
 mod wakeups;
 
+pub(crate) use admission::{EventMember, GroupAdmission};
+pub(crate) use check::MemberState;
 pub(crate) use events::take_grouped;
 pub(crate) use sequence::Position;
 use sequence::Sequence;
 use timers::Timer;
-pub(crate) use turn::{EventMember, Turn};
 pub(crate) use wakeups::Wakeup;
 use wakeups::Wakeups;
 
@@ -47,7 +56,7 @@ const AREA: &str = "grouped";
 /// How long storing the parts of a large delivery may take. After that, they are removed as abandoned.
 const UPLOAD_TIMEOUT_MS: u64 = 60_000;
 
-/// A node's access to the groups.
+/// Stores the members of groups, and tracks which groups the [`GroupDispatcher`] must advance.
 #[derive(Debug)]
 pub(crate) struct Groups {
     store: Arc<dyn Store>,
@@ -61,17 +70,66 @@ pub(crate) struct Groups {
     ungrouped: Mutex<FailureLog>,
 }
 
+/// Queues the members of groups when it is their turn, and replaces lost deliveries.
+#[derive(Debug)]
+pub(crate) struct GroupDispatcher {
+    groups: Arc<Groups>,
+    node: Arc<dyn Node>,
+    queue: QuotaQueue,
+    jobs: Box<dyn GroupedJobs>,
+}
+
+/// Operations on the members that are jobs or workflows, whose state is stored outside their group.
+#[boxed_async]
+pub(crate) trait GroupedJobs: Send + Sync + fmt::Debug {
+    /// Prepares a job's parked delivery for the queue. Returns `None` if the delivery is damaged.
+    fn with_fencing_token(
+        &self,
+        parked: Delivery,
+        id: ExecutionId,
+        fencing_token: u32,
+    ) -> Option<Delivery>;
+
+    /// Fails a job that can never be queued.
+    async fn give_up(
+        &self,
+        space: &Space,
+        id: ExecutionId,
+        fencing_token: u32,
+        failure: &Failure,
+    ) -> Result<(), Error>;
+
+    /// Checks a job or workflow. A job that has started no attempt since `idle_since_ms` is given a new fencing token.
+    async fn examine(
+        &self,
+        space: &Space,
+        id: ExecutionId,
+        idle_since_ms: u64,
+    ) -> Result<MemberState, Error>;
+}
+
+/// Why a group could not be read or changed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error(transparent)]
+    Contended(#[from] ContentionError),
+    #[error(transparent)]
+    Failed(#[from] Failure),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
 /// One group of one function.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct GroupId {
     space: Space,
     function_id: FunctionId,
-    /// Of its name, as senders can choose any.
+    /// Hash of the group name, which is arbitrary client input.
     hash: String,
 }
 
-/// The place of a job or an event in its group.
+/// A job's or event's membership in a group.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Member {
     pub(crate) group: GroupId,
@@ -89,8 +147,9 @@ pub(crate) struct Member {
 #[serde(rename_all = "camelCase")]
 struct MemberRecord {
     member: Member,
-    /// The claim of a job's first delivery, or of an event's current one. Deliveries with an earlier claim are void.
-    claim: u32,
+    /// The token of a job's first delivery, or of an event's current one. Deliveries with an older token are skipped.
+    #[serde(rename = "claim")]
+    fencing_token: u32,
     /// The job, or the workflow that an event has started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     execution: Option<ExecutionId>,
@@ -121,7 +180,27 @@ impl Groups {
         self.sequence.next(&*self.store).await
     }
 
-    /// Reserves room for the encoded delivery of a new member. Returns the transaction that parks it; further parts are stored before.
+    /// Like [`limit`], for work that another node may have accepted. The local registry may lag, so the absence of a
+    /// limit is confirmed in the store.
+    pub(crate) async fn confirmed_limit(
+        &self,
+        node: &dyn Node,
+        space: &Space,
+        function_id: &FunctionId,
+    ) -> Result<Option<u32>, StoreError> {
+        if let Some(limit) = limit(node, space, function_id) {
+            return Ok(Some(limit));
+        }
+        let key = Function::key_of(space.as_str(), function_id.as_str());
+        let Some(entry) = self.store.get(&key).await? else {
+            return Ok(None);
+        };
+        let function = serde_json::from_slice::<Function>(&entry.value);
+        Ok(function.map_or(Some(1), |function| function.concurrent_per_group()))
+    }
+
+    /// Reserves storage for a new member's delivery, and returns the transaction that parks it. All but the last part
+    /// of a large delivery are written immediately.
     pub(crate) async fn park(
         &self,
         member: &Member,
@@ -160,7 +239,7 @@ impl Groups {
         Ok(transaction)
     }
 
-    /// The part of `executions.grouped_bytes_max` that is used.
+    /// Usage of `executions.grouped_bytes_max`.
     pub(crate) async fn used_percent(&self) -> Result<u64, StoreError> {
         Ok(self.usage.total().await? * 100 / self.bytes_max)
     }
@@ -186,11 +265,7 @@ impl Groups {
         let Some(entry) = self.reads.get(key).await? else {
             return Ok(None);
         };
-        let record = serde_json::from_slice(&entry.value).map_err(|error| {
-            let why = format!("record {key}: {error}");
-            StoreError::Damaged { why }
-        })?;
-        Ok(Some((record, entry.revision)))
+        Ok(Some((entry.decode()?, entry.revision)))
     }
 
     /// Replaces the record of a member, if the store has it at this revision.
@@ -204,6 +279,22 @@ impl Groups {
             writes: vec![record.put()],
         };
         self.commits.commit(transaction).await
+    }
+}
+
+impl GroupDispatcher {
+    pub(crate) fn new(
+        groups: Arc<Groups>,
+        node: Arc<dyn Node>,
+        queue: QuotaQueue,
+        jobs: Box<dyn GroupedJobs>,
+    ) -> Self {
+        Self {
+            groups,
+            node,
+            queue,
+            jobs,
+        }
     }
 }
 
@@ -227,21 +318,21 @@ impl GroupId {
 }
 
 impl Member {
-    /// The key of its record.
+    /// The store key of the member's record.
     pub(crate) fn key(&self) -> String {
         self.group.key(&self.name)
     }
 
-    /// Adds the writes that add it to its group. `job` is its execution, unless it is an event.
+    /// Appends the writes that add this member to its group. `job` is `None` for an event.
     pub(crate) fn join(
         &self,
         job: Option<ExecutionId>,
-        claim: u32,
+        fencing_token: u32,
         writes: &mut Vec<Write>,
     ) -> Wakeup {
         let record = MemberRecord {
             member: self.clone(),
-            claim,
+            fencing_token,
             execution: job,
             started_at_ms: None,
             lost_attempts: None,
@@ -250,7 +341,7 @@ impl Member {
         Wakeup::store(&self.group, writes)
     }
 
-    /// Adds the writes that remove it and its parked delivery. Repeating them is harmless.
+    /// Appends the idempotent writes that remove this member and its parked delivery.
     pub(crate) fn leave(&self, writes: &mut Vec<Write>) -> Wakeup {
         writes.push(Write::Delete(self.key()));
         writes.extend(self.parked().deletions());
@@ -270,6 +361,13 @@ impl MemberRecord {
     fn put(&self) -> Write {
         Write::Put(self.member.key(), to_json(self))
     }
+}
+
+/// Returns a function's `delivery.concurrentPerGroup`. The current record's value applies to all versions.
+pub(crate) fn limit(node: &dyn Node, space: &Space, function_id: &FunctionId) -> Option<u32> {
+    let registry = node.registry();
+    let registered = registry.function(space, function_id)?;
+    registered.function.concurrent_per_group()
 }
 
 /// The prefix of all groups of a function.

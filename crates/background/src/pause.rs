@@ -1,4 +1,4 @@
-//! What the pause of a function holds. See docs/guides/background-work.md.
+//! Decides which deliveries are held while a function is paused. See docs/guides/background-work.md.
 
 use std::time::Duration;
 
@@ -14,18 +14,17 @@ use crate::emit::Emitter;
 /// A function whose background work is held.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PausedFunction {
-    /// Its space.
     pub space: Space,
-    /// Its id.
     pub function_id: FunctionId,
-    /// When it was paused, in milliseconds since 1970.
+    /// When the function was paused, in milliseconds since the Unix epoch.
     pub paused_at_ms: u64,
-    /// Its deliveries in this node's queue.
+    /// The number of the function's deliveries in this node's queue.
     pub queued: usize,
 }
 
 impl Emitter {
-    /// The paused functions, by space and id. Visits all functions and, if one is paused, all deliveries of this node.
+    /// Lists the paused functions, sorted by space and ID. Scans all functions and, if any is paused, all of this
+    /// node's deliveries.
     pub fn paused_functions(&self) -> Vec<PausedFunction> {
         let registry = self.node().registry();
         let paused = registry.iter().filter_map(|registered| {
@@ -44,7 +43,8 @@ impl Emitter {
         paused.sort();
         for backlog in self.queue().backlogs() {
             let key = (&backlog.space, &backlog.function_id);
-            if let Ok(index) = paused.binary_search_by(|it| (&it.space, &it.function_id).cmp(&key))
+            if let Ok(index) = paused
+                .binary_search_by(|function| (&function.space, &function.function_id).cmp(&key))
             {
                 paused[index].queued = backlog.waiting + backlog.leased;
             }
@@ -53,7 +53,7 @@ impl Emitter {
     }
 }
 
-/// The state of a delivery's function. That of the current record applies to all versions.
+/// Whether a delivery's function is paused. The current record applies to all versions.
 pub(crate) fn function_state(registry: &Registry, delivery: &Delivery) -> FunctionState {
     let Some(registered) = registry.function(&delivery.space, &delivery.function_id) else {
         return FunctionState::Active;
@@ -78,47 +78,4 @@ fn calls_function(delivery: &Delivery) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use config::Settings;
-    use protocol::{Event, Function, Subscription};
-
-    use super::*;
-    use crate::fixtures::{TestNode, until};
-    use crate::testing::Queues;
-
-    fn registry(is_paused: bool) -> Arc<Registry> {
-        let body = br#"{"type":"http","provider":{"url":"http://a.example/"}}"#;
-        let mut function = Function::parse("default", Some("f"), body).unwrap();
-        function.set_paused(is_paused, now_ms());
-        let body = br#"{"event":"a","functionId":"f","delivery":{"whenFull":"deadLetter"}}"#;
-        let subscription = Subscription::parse("default", body).unwrap();
-        Arc::new(catalog::testing::registry([function], [subscription]))
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn event_of_a_paused_function_waits_until_it_is_resumed() {
-        let node = Arc::new(TestNode::default());
-        *node.registry.lock() = registry(true);
-        let queues = Queues::start(&Settings::default(), Arc::clone(&node) as _, None);
-        let emitter = &queues.emitter;
-        let event = Event::of_json("a", "/", &1, 0);
-        let deliveries = || {
-            emitter
-                .own_deliveries(&Space::default_space(), &event, "/")
-                .unwrap()
-        };
-        assert!(!deliveries()[0].may_overflow);
-        emitter.enqueue(deliveries()).await.unwrap();
-        // Beyond the maximum age, on the paused clock.
-        tokio::time::sleep(Settings::default().queue.retry_for * 2).await;
-        assert!(node.requests.lock().is_empty());
-        assert_eq!(emitter.paused_functions()[0].queued, 1);
-
-        *node.registry.lock() = registry(false);
-        until("it is delivered", || node.requests.lock().len() == 1).await;
-        assert!(emitter.paused_functions().is_empty());
-        assert!(deliveries()[0].may_overflow);
-    }
-}
+mod tests;

@@ -12,15 +12,18 @@ use config::store::MemoryStore;
 use parking_lot::Mutex;
 use plugins::Hooks;
 use protocol::destination::{Message, MessageArn};
+use protocol::time::duration_ms;
 use protocol::{Failure, Space};
 use queue::backend::memory;
 use queue::delivery::{self, Retry};
 use queue::{DeliveryLoop, MemoryQueue, Queue};
+use support::clock::now_ms;
 
-use crate::{
-    DeliveryInvoker, Destinations, Emitter, Executions, MessageSender, Node, WebhookRequest,
-    WebhookSender,
-};
+use crate::deliver::DeliveryInvoker;
+use crate::emit::Emitter;
+use crate::executions::Executions;
+use crate::node::Node;
+use crate::senders::{Destinations, MessageSender, WebhookRequest, WebhookSender};
 
 /// An emitter, its queues, and their delivery to a node.
 #[derive(Debug)]
@@ -43,7 +46,7 @@ pub struct Posts {
     pub letters: Mutex<Vec<(String, WebhookRequest)>>,
     /// The accepted messages, with their queues or topics.
     pub messages: Mutex<Vec<(MessageArn, Message)>>,
-    /// The failures of the next requests, the last one first; then all are accepted.
+    /// A stack of failures for the next requests. Once it is empty, requests succeed.
     pub refusals: Mutex<Vec<Failure>>,
 }
 
@@ -146,5 +149,17 @@ impl Queues {
             posts,
             _loops: loops,
         }
+    }
+
+    /// Moves a batch of the delayed jobs that are due within this time to the queue, where they wait for the rest of
+    /// their delay. Timers do not fire on their own in tests.
+    ///
+    /// # Panics
+    /// Panics if the store fails.
+    pub async fn release_delayed(&self, within: Duration) {
+        let timers = self.emitter.jobs().delay_timers();
+        Box::pin(timers.release_due(now_ms() + duration_ms(within)))
+            .await
+            .unwrap();
     }
 }

@@ -236,7 +236,7 @@ pub(crate) fn check(
     request: &invoker::Request,
     async_options: &AsyncOptions,
 ) -> Result<(), Error> {
-    executions::check(&shared.emitter, request, async_options.options.start).map_err(Error::from)
+    executions::check(shared.emitter.jobs(), request, async_options.options.start).map_err(Error::from)
 }
 
 /// Queues an asynchronous invocation. Returns the execution's ID, and its status if known.
@@ -253,14 +253,9 @@ pub async fn submit(
     if shared.closing.is_cancelled() {
         return Err(Error::draining());
     }
-    let emitter = &shared.emitter;
+    let jobs = shared.emitter.jobs();
     let age_max = shared.queued_age_max;
-    let submitted = executions::submit(
-        emitter,
-        (request, qualifier),
-        &async_options.options,
-        age_max,
-    );
+    let submitted = executions::submit(jobs, (request, qualifier), &async_options.options, age_max,);
     Ok(submitted.instrument(span).await?)
 }
 

@@ -1,4 +1,4 @@
-//! Notifies the `onSuccess` and `onFailure` of a function when the delivery of an event has ended.
+//! Notifies a function's `onSuccess` or `onFailure` destination after an event's delivery finishes.
 
 use protocol::destination::{EventName, InvocationEnded};
 use protocol::execution::{Status, Trouble};
@@ -6,16 +6,15 @@ use protocol::{Component, Destination, Effect, ErrorCode, Event, Failure, Reply,
 use queue::{Attempt, Delivery, DeliveryGuarantee, LeasedDelivery, Origin};
 use support::clock::now_ms;
 
-use super::{DeliveryInvoker, read, trace_of};
+use super::{DeliveryInvoker, execution, read, trace_of};
 use crate::callee::alias_of;
 use crate::content;
-use crate::destinations::{self, CompletionEvent, CompletionNotice, Invoked, Payloads};
-use crate::executions::deliver as executions;
+use crate::destinations::{self, CompletionEvent, CompletionNotice, InvocationDetails, Payloads};
 use crate::groups::EventMember;
 
 impl DeliveryInvoker {
-    /// Calls the function, and notifies the `onSuccess` of its record. If that fails, the attempt counts as interrupted, and a
-    /// further one repeats the call.
+    /// Calls the function, and notifies its `onSuccess` destination. If notifying fails, the attempt counts as
+    /// interrupted, and the retry calls the function again.
     pub(super) async fn call_and_notify(
         &self,
         attempt: &Attempt<'_>,
@@ -26,15 +25,16 @@ impl DeliveryInvoker {
         let delivery = &leased.delivery;
         let callee = self.callee(delivery)?;
         let completed = self.call(attempt, &mut event, &callee, member).await?;
-        // A workflow has only started, and notifies of its own end.
+        // A workflow has only just started, and sends its own notifications when it finishes.
         if callee.function.is_durable()
             || !self.has_destination(delivery, callee.version, &event, Status::Succeeded)
         {
             return Ok(());
         }
         let value_max = self.value_max();
-        // A result that does not match its content type is no failure for functions without destinations, so it is omitted here.
-        let result = executions::stored_result(&completed, value_max).ok();
+        // Omit a result that does not match its content type. Without a destination, it would not fail the delivery
+        // either.
+        let result = execution::stored_result(&completed, value_max).ok();
         let ended = InvocationEnded {
             result,
             attempts: leased.attempts + 1,
@@ -155,7 +155,7 @@ impl DeliveryInvoker {
         let request = event.plain().data.bare_bytes(&event.data_type);
         let completion = CompletionEvent {
             id: delivery.id,
-            invoked: Invoked {
+            invoked: InvocationDetails {
                 qualifier: alias_of(delivery),
                 version,
                 payloads: Some(Payloads::new(request, &event.data_type, reply)),

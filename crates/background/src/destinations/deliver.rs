@@ -7,19 +7,18 @@ use protocol::{Component, Destination, Effect, ErrorCode, Failure};
 use queue::{Delivery, DeliveryId, Origin};
 use serde::{Deserialize, Serialize};
 
-use super::{WebhookRequest, depth_of, derive_id};
+use super::{depth_of, derive_id};
 use crate::emit::Emitter;
+use crate::senders::WebhookRequest;
 
 /// The path of the emitted events, which subscriptions can match.
 const PATH: &str = "/";
 
-/// A notification of one destination, as it is queued.
+/// A queued notification for one destination.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct CompletionNotice {
-    /// The destination.
     #[serde(rename = "to")]
     pub destination: Destination,
-    /// The event for it.
     #[serde(rename = "e")]
     pub event: Event,
     /// AWS's record of the invocation, a JSON object, if the notice becomes a message of SQS or SNS.
@@ -47,7 +46,7 @@ impl CompletionNotice {
         })
     }
 
-    /// Adds the members of AWS's record to the envelope of the event. No name is in both.
+    /// Merges the fields of AWS's record into the event's envelope. The field names do not overlap.
     pub(crate) fn with_record(&self, envelope: Bytes) -> Bytes {
         let record = self
             .record
@@ -63,8 +62,8 @@ impl CompletionNotice {
         }
     }
 
-    /// # Errors
-    /// When too many notifications in a row led to it: functions that are destinations of each other would continue forever.
+    /// Rejects a notice whose chain of notifications is too long. Functions that are each other's destinations would
+    /// otherwise loop forever.
     pub(crate) fn check_depth(&self, depth_max: u32) -> Result<(), Failure> {
         let depth = depth_of(&self.event);
         if depth <= depth_max {
@@ -80,9 +79,6 @@ impl CompletionNotice {
 }
 
 /// Posts a notification to a URL, as a CloudEvent in binary mode.
-///
-/// # Errors
-/// Why it was not accepted.
 pub(crate) async fn post(emitter: &Emitter, url: &str, event: &Event) -> Result<(), Failure> {
     let EncodedEvent {
         payload,
@@ -113,7 +109,7 @@ pub(crate) async fn emit(
     delivery: &Delivery,
     event: &Event,
 ) -> Result<(), Failure> {
-    let mut deliveries = emitter.own_deliveries(&delivery.space, event, PATH)?;
+    let mut deliveries = emitter.internal_deliveries(&delivery.space, event, PATH)?;
     for subscribed in &mut deliveries {
         // A repeated attempt derives the same id.
         if let Origin::Subscription(id) = &subscribed.origin {
@@ -121,5 +117,5 @@ pub(crate) async fn emit(
             subscribed.id = DeliveryId::from_bytes(name);
         }
     }
-    emitter.accept_own(deliveries).await
+    emitter.accept_internal(deliveries).await
 }

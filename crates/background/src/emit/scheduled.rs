@@ -22,15 +22,15 @@ impl Fire for Emitter {
         let is_exclusive = schedule.skips_overlap() && schedule.function_id.is_some();
         let run = deliveries.first().filter(|_| is_exclusive).cloned();
         if let Some(run) = &run
-            && !overlap::begin_run(self, schedule, run, now_ms()).await?
+            && !overlap::begin_run(&self.jobs, schedule, run, now_ms()).await?
         {
             return Ok(SlotOutcome::Skipped);
         }
-        let accepted = self.accept_own(deliveries).await;
+        let accepted = self.accept_internal(deliveries).await;
         if let (Some(run), Err(failure)) = (&run, &accepted)
             && failure.effect == Effect::Refused
         {
-            overlap::end_run(self, run).await;
+            overlap::end_run(&self.jobs, run).await;
         }
         accepted.map(|()| SlotOutcome::Queued)
     }
@@ -42,7 +42,7 @@ impl Emitter {
         let event = event_of(schedule, *slot_ms);
         let mut deliveries = match &schedule.function_id {
             Some(function_id) => vec![delivery_to(function_id, schedule, &event)],
-            None => self.own_deliveries(&schedule.space, &event, PATH)?,
+            None => self.internal_deliveries(&schedule.space, &event, PATH)?,
         };
         for delivery in &mut deliveries {
             // A repeated attempt derives the same id, so that a queue recognizes a delivery that it still has.
@@ -99,7 +99,10 @@ fn delivery_to(function_id: &FunctionId, schedule: &ScheduleRecord, event: &Even
         ordinal: 0,
         accepted_at: support::clock::now(),
         not_before: None,
+        priority: queue::Priority::Normal,
+        group_ticket: None,
         may_overflow: false,
+        is_redriven: false,
     }
 }
 

@@ -1,5 +1,5 @@
-//! Cancels executions. Every node watches `cancelled/<id>`, stops its run, and removes the delivery from its queue. A delivery of
-//! another claim than the first is named by `cancelled/<id>/<claim>`, which earlier versions ignore.
+//! Cancels executions. Every node watches `cancelled/<id>`, stops its local run, and removes the delivery from its
+//! queue. A requeued delivery is identified by `cancelled/<id>/<fencing token>`, which earlier versions ignore.
 
 use std::time::Duration;
 
@@ -16,11 +16,12 @@ use super::{
 };
 
 impl Executions {
-    /// Cancels an execution on any node. Returns its record, also if it was already cancelled, and the pending notification, if
-    /// any.
+    /// Cancels an execution on any node, and returns its record and any pending notification. Cancelling twice is not
+    /// an error.
     ///
     /// # Errors
-    /// [`Error::NotFound`], [`Error::Ended`] if it ended otherwise, or the store's.
+    /// Returns [`Error::NotFound`], [`Error::Store`], or [`Error::Ended`] if the execution finished with another
+    /// status.
     pub async fn cancel(
         &self,
         space: &Space,
@@ -33,7 +34,7 @@ impl Executions {
                 return None;
             }
             end(execution, Status::Cancelled, now);
-            record.is_untold = execution.callback.is_some();
+            record.has_pending_notifications = execution.callback.is_some();
             Some(marks(record, now))
         });
         let (record, is_written) = changed.await?.ok_or_else(|| not_found(space, id))?;
@@ -47,7 +48,8 @@ impl Executions {
             count(Status::Cancelled);
             // This node does not wait for the watch.
             self.running.lock().cancel(id);
-            self.remove_waiting(delivery_id(id, record.claim)).await;
+            self.remove_waiting(delivery_id(id, record.fencing_token))
+                .await;
         }
         Ok((execution, notification))
     }
@@ -58,17 +60,17 @@ impl Executions {
         let mut events = vec![WatchEvent::Reset(listing)];
         loop {
             let mut removals = Vec::new();
-            for (id, claim) in marked(events) {
+            for (id, fencing_token) in marked(events) {
                 self.recent.forget(id);
                 self.running.lock().cancel(id);
-                removals.push(self.remove_waiting(delivery_id(id, claim)));
+                removals.push(self.remove_waiting(delivery_id(id, fencing_token)));
             }
             join_all(removals).await;
             events = follower.next().await;
         }
     }
 
-    /// Frees the room of a delivery that waits on this node. One that is leased, or stays after an error, ends as void.
+    /// Removes a delivery that is waiting on this node. If it is leased, or the removal fails, it is skipped later.
     pub(super) async fn remove_waiting(&self, id: DeliveryId) {
         if let Some(queue) = &self.queue
             && queue.has_waiting(id)
@@ -79,22 +81,22 @@ impl Executions {
     }
 }
 
-/// The writes that announce a cancellation. No node has anything of a delayed execution.
+/// The writes that announce a cancellation. A delayed execution needs none, because no node has queued it.
 fn marks(record: &Record, now: u64) -> Vec<Write> {
     if record.is_delayed {
         return Vec::new();
     }
     let id = record.execution.id;
-    let claim = record.claim;
+    let fencing_token = record.fencing_token;
     let mut keys = vec![format!("{CANCELLED}{id}")];
-    if claim > 1 {
-        keys.push(format!("{CANCELLED}{id}/{claim}"));
+    if fencing_token > 1 {
+        keys.push(format!("{CANCELLED}{id}/{fencing_token}"));
     }
     let put = |key| Write::Put(key, Bytes::from(now.to_string()));
     keys.into_iter().map(put).collect()
 }
 
-/// The executions and claims of the new marks.
+/// Extracts the execution IDs and fencing tokens of new cancellations.
 fn marked(events: Vec<WatchEvent>) -> Vec<(ExecutionId, u32)> {
     let mut marked = Vec::new();
     for event in events {
@@ -116,6 +118,6 @@ fn marked(events: Vec<WatchEvent>) -> Vec<(ExecutionId, u32)> {
 
 fn parse_mark(key: &str) -> Option<(ExecutionId, u32)> {
     let name = key.strip_prefix(CANCELLED)?;
-    let (id, claim) = name.split_once('/').unwrap_or((name, "1"));
-    Some((id.parse().ok()?, claim.parse().ok()?))
+    let (id, fencing_token) = name.split_once('/').unwrap_or((name, "1"));
+    Some((id.parse().ok()?, fencing_token.parse().ok()?))
 }

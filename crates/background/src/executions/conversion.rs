@@ -8,39 +8,38 @@ use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure};
 use queue::Completion;
 use workflows::{CompletionOptions, StartOptions};
 
-use super::deliver::changed_meanwhile;
 use super::index::{CHECKS, IndexEntry, LOST_AFTER_MS};
-use super::{VersionedRecord, execution_key};
-use crate::emit::Emitter;
+use super::{JobContext, VersionedRecord, concurrent_change, execution_key};
 
 /// Whether a request would start a workflow.
-pub(super) fn is_needed(emitter: &Emitter, request: &Request) -> bool {
-    let registry = emitter.node().registry();
+pub(crate) fn is_needed(jobs: &JobContext, request: &Request) -> bool {
+    let registry = jobs.node().registry();
     let registered = registry.at(&request.space, &request.function_id, request.version);
-    registered.is_some_and(|it| it.function.is_durable())
+    registered.is_some_and(|registered| registered.function.is_durable())
 }
 
-/// Replaces a job by its workflow, unless it has ended or belongs to another claim. Its idempotency key goes on naming the id.
+/// Replaces a job with its workflow, unless the job has finished or has a newer fencing token. Its idempotency key
+/// still maps to the same ID.
 ///
 /// # Errors
-/// When the workflow is not known to be stored. That uses no attempt, unless the payload is not valid for a workflow.
-pub(super) async fn convert(
-    emitter: &Emitter,
-    (id, claim): (ExecutionId, u32),
+/// Fails if the write is not confirmed. That uses no attempt, unless the payload is invalid for a workflow.
+pub(crate) async fn convert(
+    jobs: &JobContext,
+    (id, fencing_token): (ExecutionId, u32),
     request: &Request,
 ) -> Result<Completion, Failure> {
     let refused = |failure| Failure {
         effect: Effect::Refused,
         ..failure
     };
-    let executions = emitter.executions();
+    let executions = jobs.executions();
     executions.recent.forget(id);
     let stored = executions.read(&request.space, id).await;
     let stored = stored.map_err(|error| refused(Failure::from(&error)))?;
     let Some(VersionedRecord {
         mut record,
         revision,
-    }) = stored.filter(|it| it.record.is_open_for(claim))
+    }) = stored.filter(|stored| stored.record.is_open_for(fencing_token))
     else {
         return Ok(Completion::Void);
     };
@@ -64,15 +63,17 @@ pub(super) async fn convert(
         not_before: None,
         notify,
     };
-    match emitter
+    match jobs
         .workflows()?
         .replace_job(id, request, start, removal)
         .await
     {
         Ok(_) => Ok(Completion::Delivered),
-        Err(workflows::Error::Store(StoreError::Precondition { .. })) => Err(changed_meanwhile()),
+        Err(workflows::Error::Store(StoreError::Precondition { .. })) => Err(concurrent_change()),
         Err(workflows::Error::NameTaken { id, .. }) => {
-            let why = format!("its Idempotency-Key has started workflow {id} meanwhile");
+            let why = format!(
+                "another request with the same Idempotency-Key has already started workflow {id}"
+            );
             let code = ErrorCode::InvalidRequest;
             let queue = Component::Queue;
             Err(Failure::new(code, queue, Effect::Refused, why))

@@ -1,28 +1,17 @@
-//! Jobs in groups. A job joins in the commit that accepts it, or when it is due, and leaves in the commit that ends it. Its record's
-//! claim decides which of its deliveries may run.
+//! Jobs in groups. A job joins its group in the commit that accepts it, or when its delay is over, and leaves in the
+//! commit that finishes it. The fencing token in its record decides which delivery may run.
 
 use std::time::Duration;
 
+use boxed_async::boxed_async;
 use config::store::{Transaction, Write};
 use protocol::execution::Status;
-use protocol::{ExecutionId, Space};
+use protocol::{ExecutionId, Failure, Space};
 use queue::Delivery;
 
 use super::delayed::Timer;
-use super::{Error, Executions, Record, VersionedRecord, count, execution_key};
-use crate::groups::{GroupId, Member, Position};
-
-/// The outcome of [`Executions::reclaim`].
-#[derive(Debug)]
-pub(crate) enum Reclaim {
-    /// The caller must queue it with this claim.
-    Claimed(u32),
-    /// An attempt has started lately.
-    Active,
-    Ended,
-    /// There is no such job. It may have become a workflow.
-    Missing,
-}
+use super::{Error, Executions, JobContext, Record, VersionedRecord, count, execution_key, timers};
+use crate::groups::{self, GroupId, GroupedJobs, Member, MemberState, Position};
 
 impl Executions {
     /// Stores a new execution as a member of its group, together with the transaction.
@@ -40,7 +29,7 @@ impl Executions {
         let parking = self.groups.park(&member, &encoded).await?;
         transaction.preconditions.extend(parking.preconditions);
         transaction.writes.extend(parking.writes);
-        let wakeup = member.join(Some(id), record.claim, &mut transaction.writes);
+        let wakeup = member.join(Some(id), record.fencing_token, &mut transaction.writes);
         record.execution.status = Status::Queued;
         record.member = Some(Box::new(member));
         let key = execution_key(&record.execution.space, id);
@@ -69,8 +58,8 @@ impl Executions {
                 ..member_of(record, position, bytes)
             };
             let mut writes = Vec::new();
-            record.claim += 1;
-            wakeup = Some(member.join(Some(id), record.claim, &mut writes));
+            record.fencing_token += 1;
+            wakeup = Some(member.join(Some(id), record.fencing_token, &mut writes));
             (record.parked_bytes, record.member) = (None, Some(Box::new(member)));
             Some(writes)
         });
@@ -80,28 +69,79 @@ impl Executions {
         }
         Ok(has_joined)
     }
+}
 
-    /// Makes a new claim on a job that has not started an attempt since this time.
-    pub(crate) async fn reclaim(
+#[boxed_async]
+impl GroupedJobs for JobContext {
+    fn with_fencing_token(
+        &self,
+        parked: Delivery,
+        id: ExecutionId,
+        fencing_token: u32,
+    ) -> Option<Delivery> {
+        timers::with_fencing_token(parked, id, fencing_token)
+    }
+
+    async fn give_up(
+        &self,
+        space: &Space,
+        id: ExecutionId,
+        fencing_token: u32,
+        failure: &Failure,
+    ) -> Result<(), groups::Error> {
+        let given_up = self
+            .executions()
+            .give_up(space, id, fencing_token, failure, true);
+        given_up.await.map(drop).map_err(group_error)
+    }
+
+    async fn examine(
         &self,
         space: &Space,
         id: ExecutionId,
         idle_since_ms: u64,
-    ) -> Result<Reclaim, Error> {
-        let changed = self.change(space, id, Duration::ZERO, |record| {
-            let last = record.execution.attempts.last();
-            let is_idle = last.is_none_or(|last| last.started_at_ms < idle_since_ms);
-            (is_idle && !record.execution.status.is_end()).then(|| {
-                record.claim += 1;
-                Vec::new()
-            })
-        });
-        Ok(match changed.await? {
-            None => Reclaim::Missing,
-            Some((record, true)) => Reclaim::Claimed(record.claim),
-            Some((record, false)) if record.execution.status.is_end() => Reclaim::Ended,
-            Some(_) => Reclaim::Active,
+    ) -> Result<MemberState, groups::Error> {
+        let changed = self
+            .executions()
+            .change(space, id, Duration::ZERO, |record| {
+                let last = record.execution.attempts.last();
+                let is_idle = last.is_none_or(|last| last.started_at_ms < idle_since_ms);
+                (is_idle && !record.execution.status.is_end()).then(|| {
+                    record.fencing_token += 1;
+                    Vec::new()
+                })
+            });
+        Ok(match changed.await.map_err(group_error)? {
+            // The job may have become a workflow.
+            None => examine_workflow(self, space, id).await?,
+            Some((record, true)) => MemberState::Lost(record.fencing_token),
+            Some((record, false)) if record.execution.status.is_end() => MemberState::Gone,
+            Some(_) => MemberState::Active,
         })
+    }
+}
+
+/// Checks whether a workflow still runs. Workflows recover through their own timers, but one that was deleted with its
+/// space never ran the hook that leaves its group.
+async fn examine_workflow(
+    jobs: &JobContext,
+    space: &Space,
+    id: ExecutionId,
+) -> Result<MemberState, Failure> {
+    let Ok(service) = jobs.workflows() else {
+        return Ok(MemberState::Gone);
+    };
+    match service.head(space, id).await {
+        Ok(head) if head.status == workflows::Status::Running => Ok(MemberState::Active),
+        Ok(_) | Err(workflows::Error::NotFound(_)) => Ok(MemberState::Gone),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn group_error(error: Error) -> groups::Error {
+    match error {
+        Error::Store(error) => error.into(),
+        error => Failure::from(&error).into(),
     }
 }
 

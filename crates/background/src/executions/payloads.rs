@@ -1,7 +1,7 @@
-//! The payloads of failed executions, which are kept so that they can be run again.
+//! Retains the payloads of failed executions, so that they can be retried.
 //!
-//! `payloads/<space>/<id>` describes one, and `payload-parts/<space>/<id>/<number>` has it as it was queued, in parts that fit a
-//! request to etcd. The description is written first and removed last, so it leads to all parts.
+//! `payloads/<space>/<id>` is a manifest, and `payload-parts/<space>/<id>/<number>` holds the queued bytes in parts
+//! that fit an etcd request. The manifest is written first and deleted last, so no part is orphaned.
 
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
@@ -16,20 +16,18 @@ use protocol::time::duration_ms;
 use protocol::{Execution, ExecutionId, Space, retention};
 use serde::{Deserialize, Serialize};
 
-use super::submit::Submitted;
+use super::submit::QueuedInvocation;
 use super::{Error, Executions, PAGE, now_ms};
 use crate::content;
 
 pub(super) const PAYLOADS: &str = "payloads/";
 const PARTS: &str = "payload-parts/";
 
-/// The size of a part.
 const PART_BYTES: usize = 512 << 10;
 
-/// The description of a payload.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Description {
+struct PayloadManifest {
     space: Space,
     id: ExecutionId,
     bytes: u64,
@@ -38,10 +36,10 @@ struct Description {
 }
 
 impl Executions {
-    /// The whole payload of an execution that failed or expired, while it is kept.
+    /// Returns the full payload of a failed or expired execution, if it is still retained.
     ///
     /// # Errors
-    /// The store's.
+    /// Returns [`Error::Store`].
     pub async fn payload(&self, execution: &Execution) -> Result<Option<Content>, Error> {
         let submitted = self.read_payload(execution).await?;
         Ok(submitted.map(|kept| content::payload(&kept.payload, &kept.content_type, usize::MAX)))
@@ -50,14 +48,12 @@ impl Executions {
     pub(super) async fn read_payload(
         &self,
         execution: &Execution,
-    ) -> Result<Option<Submitted>, StoreError> {
+    ) -> Result<Option<QueuedInvocation>, StoreError> {
         if !matches!(execution.status, Status::Failed | Status::Expired) {
             return Ok(None);
         }
         let entry = self.store.get(&key(&execution.space, execution.id)).await?;
-        let Some(kept) =
-            entry.and_then(|entry| serde_json::from_slice::<Description>(&entry.value).ok())
-        else {
+        let Some(kept) = entry.and_then(|entry| entry.decode::<PayloadManifest>().ok()) else {
             return Ok(None);
         };
         let mut queued = Vec::new();
@@ -71,20 +67,21 @@ impl Executions {
     }
 
     /// Keeps the queued invocation of an execution that is about to fail, unless it has ended already.
-    pub(super) async fn store_payload(
+    pub(crate) async fn store_payload(
         &self,
         space: &Space,
         id: ExecutionId,
-        claim: u32,
+        fencing_token: u32,
         queued: &Bytes,
     ) -> Result<(), Error> {
         let bytes = queued.len() as u64;
         let bytes_max = self.settings.payloads_bytes_max.as_u64();
         let record = self.change(space, id, Duration::ZERO, |_| None).await?;
-        if bytes > bytes_max || !record.is_some_and(|(record, _)| record.is_open_for(claim)) {
+        if bytes > bytes_max || !record.is_some_and(|(record, _)| record.is_open_for(fencing_token))
+        {
             return Ok(());
         }
-        let kept = Description {
+        let kept = PayloadManifest {
             space: space.clone(),
             id,
             bytes,
@@ -106,7 +103,7 @@ impl Executions {
         Ok(())
     }
 
-    /// Removes the payloads that are too old or beyond the limits, and returns the executions of the others.
+    /// Deletes payloads that have expired or exceed the limits. Returns the executions whose payloads remain.
     pub(super) async fn trim_payloads(&self, now: u64) -> Result<HashSet<ExecutionId>, StoreError> {
         self.untrimmed_bytes.store(0, Ordering::Relaxed);
         let mut all = self.list_payloads().await?;
@@ -130,7 +127,7 @@ impl Executions {
         Ok(left)
     }
 
-    async fn remove_payload(&self, kept: &Description) -> Result<(), StoreError> {
+    async fn remove_payload(&self, kept: &PayloadManifest) -> Result<(), StoreError> {
         let keys = kept.part_keys().chain([key(&kept.space, kept.id)]);
         let writes: Vec<_> = keys.map(Write::Delete).collect();
         for writes in writes.chunks(PAGE / 2) {
@@ -139,7 +136,7 @@ impl Executions {
         Ok(())
     }
 
-    async fn list_payloads(&self) -> Result<Vec<Description>, StoreError> {
+    async fn list_payloads(&self) -> Result<Vec<PayloadManifest>, StoreError> {
         let mut all = Vec::new();
         let mut after = None::<String>;
         loop {
@@ -150,7 +147,7 @@ impl Executions {
             all.extend(
                 entries
                     .iter()
-                    .filter_map(|entry| serde_json::from_slice::<Description>(&entry.value).ok()),
+                    .filter_map(|entry| entry.decode::<PayloadManifest>().ok()),
             );
             match entries.last() {
                 Some(last) if entries.len() == PAGE => after = Some(last.key.clone()),
@@ -160,7 +157,7 @@ impl Executions {
     }
 }
 
-impl Description {
+impl PayloadManifest {
     fn part_keys(&self) -> impl Iterator<Item = String> + use<> {
         let space = self.space.clone();
         let id = self.id;

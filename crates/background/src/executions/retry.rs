@@ -7,22 +7,20 @@ use protocol::execution::Status;
 use protocol::invocation::TraceContext;
 use protocol::{ExecutionId, Space};
 
-use super::{Error, Options, not_found, submit};
-use crate::emit::Emitter;
+use super::{Error, JobContext, Options, not_found, submit};
 
-/// Submits the payload of an execution that failed or expired once more, to the same function and version or alias, and with the same
-/// callback and group. An execution is retried once: a repeated call returns the same new one. The result and `age_max` are those of
-/// [`submit()`].
+/// Resubmits a failed or expired execution with the same payload, function, qualifier, callback and group. This is
+/// idempotent: another call returns the same new execution. See [`submit()`] for `age_max` and the result.
 ///
 /// # Errors
-/// [`Error::NotFound`], [`Error::NotRetryable`], or why the new execution is not accepted.
+/// Returns [`Error::NotFound`], [`Error::NotRetryable`], or any error of [`submit()`].
 pub async fn retry(
-    emitter: &Emitter,
+    jobs: &JobContext,
     space: &Space,
     id: ExecutionId,
     age_max: Duration,
 ) -> Result<(ExecutionId, Option<Status>), Error> {
-    let executions = emitter.executions();
+    let executions = jobs.executions();
     let stored = executions.read(space, id).await?;
     let failed = stored.ok_or_else(|| not_found(space, id))?.record.execution;
     if let Some(new) = failed.retried_as {
@@ -49,14 +47,15 @@ pub async fn retry(
         is_from_release: false,
     };
     let options = Options {
-        // Concurrent retries get one execution. No client's key is equal to this one, as a header has no line break.
+        // The key deduplicates concurrent retries. It cannot collide with a client's key, because headers cannot
+        // contain line breaks.
         key: Some(format!("retry\n{id}")),
         callback: failed.callback,
         retry_of: Some(id),
         group: failed.group,
         ..Options::default()
     };
-    let (new, status) = submit(emitter, (request, submitted.qualifier), &options, age_max).await?;
+    let (new, status) = submit(jobs, (request, submitted.qualifier), &options, age_max).await?;
     let linked = executions.change(space, id, Duration::ZERO, |record| {
         record.execution.retried_as = Some(new);
         Some(Vec::new())

@@ -1,4 +1,4 @@
-//! Records the attempts and the end of an execution on the node that runs it.
+//! Records the attempts and the outcome of an execution, on the node that runs it.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -15,19 +15,19 @@ use super::{
     Error, Executions, LocalRuns, PendingNotification, Record, count, end, now_ms, result_key,
 };
 
-/// How many attempts of an execution are stored: the last ones.
+/// The number of most recent attempts that a record keeps.
 const ATTEMPTS_KEPT: usize = 10;
 
 /// How many starts with an unknown result a node remembers.
 const UNSTARTED_MAX: usize = 10_000;
 
-/// An execution that waits for a slot or runs on this node, until this is dropped.
+/// A guard that registers an execution as waiting for a slot or running on this node.
 #[derive(Debug)]
 pub struct Run {
     pub(super) id: ExecutionId,
     pub(super) space: Space,
-    claim: u32,
-    /// Once it has started: the number of the attempt, from 1, and the attempts that count towards the limit.
+    fencing_token: u32,
+    /// Set at the start: the one-based attempt number, and the attempts that count towards the limit.
     started: OnceLock<(u32, u32)>,
     /// The version of the function that runs, if the call names one.
     version: Option<Version>,
@@ -39,11 +39,11 @@ pub struct Run {
 /// The outcome of [`Executions::prepare`].
 #[derive(Debug)]
 pub enum BeginOutcome {
-    /// It may start.
+    /// The execution may start.
     Run(Run),
-    /// It has used this number of attempts, which is all that it has.
+    /// The execution has used this many attempts, and has none left.
     Exhausted(u32),
-    /// It has ended, and its notifications are pending.
+    /// The execution has finished, but its notifications are pending.
     Ended(Box<PendingNotification>),
     /// There is nothing to do.
     Obsolete,
@@ -52,16 +52,15 @@ pub enum BeginOutcome {
 /// The outcome of recording the end of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EndOutcome {
-    /// The execution has it.
+    /// The result was stored.
     Recorded,
-    /// Another attempt has begun since. Its node may have lost the delivery before, so the execution still needs one.
+    /// Another attempt has started since. That node may already have lost its lease, so this delivery must stay queued.
     Superseded,
     /// The execution has ended, or belongs to another delivery.
     Obsolete,
 }
 
 impl Run {
-    /// The execution's id.
     pub fn id(&self) -> ExecutionId {
         self.id
     }
@@ -95,21 +94,23 @@ impl Drop for Run {
 }
 
 impl Executions {
-    /// Checks that an execution may start on this node: it has not ended, belongs to this delivery, and has an attempt left.
+    /// Checks that an execution may start on this node: it is unfinished, the fencing token is current, and an attempt
+    /// remains.
     ///
     /// # Errors
-    /// The store's; then the execution must not start.
+    /// Fails if the store does. The execution must not start in that case.
     pub async fn prepare(
         &self,
         space: &Space,
         id: ExecutionId,
-        claim: u32,
+        fencing_token: u32,
         attempts_max: u32,
     ) -> Result<BeginOutcome, Error> {
-        // Registered before the record is read: a cancellation after that finds the run.
-        let run = self.enter(space, id, claim);
-        let may_start =
-            |record: &Record| record.is_open_for(claim) && record.attempts_used() < attempts_max;
+        // Register before reading the record, so that any later cancellation finds the run.
+        let run = self.enter(space, id, fencing_token);
+        let may_start = |record: &Record| {
+            record.is_open_for(fencing_token) && record.attempts_used() < attempts_max
+        };
         let unstarted_since = self.running.lock().unstarted.get(&id).copied();
         if unstarted_since.is_none() && self.recent.inspect(id, may_start).await == Some(true) {
             return Ok(BeginOutcome::Run(run));
@@ -128,7 +129,7 @@ impl Executions {
             return Ok(BeginOutcome::Run(run));
         }
         self.running.lock().unstarted.remove(&id);
-        if record.is_open_for(claim) {
+        if record.is_open_for(fencing_token) {
             return Ok(BeginOutcome::Exhausted(record.attempts_used()));
         }
         if let Some(notification) = record.pending_notification() {
@@ -139,17 +140,20 @@ impl Executions {
         Ok(BeginOutcome::Obsolete)
     }
 
-    /// Records that a run starts; false if [`Executions::prepare`] would no longer let it. An execution that is already running is
-    /// taken over: only one delivery of it can be leased, so its node was lost.
+    /// Records the start of a run. Returns `false` if [`Executions::prepare`] would no longer allow it.
+    ///
+    /// An execution that is already running is taken over. Only one of its deliveries can be leased at a time, so its
+    /// previous node must have been lost.
     ///
     /// # Errors
-    /// The store's; then the run must not start.
+    /// Fails if the store does. The run must not start in that case.
     pub async fn start(&self, run: &Run, attempts_max: u32) -> Result<bool, Error> {
         let now = now_ms();
-        // First, since the write can take effect although it fails, or although this future is dropped.
+        // Note this first, because the write can take effect even if it fails or this future is dropped.
         self.running.lock().note_unstarted(run.id, now);
         let changed = self.change(&run.space, run.id, Duration::ZERO, |record| {
-            let may_start = record.is_open_for(run.claim) && record.attempts_used() < attempts_max;
+            let may_start =
+                record.is_open_for(run.fencing_token) && record.attempts_used() < attempts_max;
             may_start.then(|| {
                 record.begin(&self.node_name, now);
                 Vec::new()
@@ -166,27 +170,27 @@ impl Executions {
     /// Prepares and starts an execution, without a limit on its attempts.
     ///
     /// # Errors
-    /// The store's.
+    /// Returns [`Error::Store`].
     #[cfg(any(test, feature = "test-util"))]
     pub async fn begin(
         &self,
         space: &Space,
         id: ExecutionId,
-        claim: u32,
+        fencing_token: u32,
     ) -> Result<BeginOutcome, Error> {
         loop {
-            match self.prepare(space, id, claim, u32::MAX).await? {
+            match self.prepare(space, id, fencing_token, u32::MAX).await? {
                 BeginOutcome::Run(run) if !self.start(&run, u32::MAX).await? => {}
                 outcome => return Ok(outcome),
             }
         }
     }
 
-    /// Ends an execution with its function's result. `has_destination` tells whether the function's record names a destination.
-    /// Also returns the pending notification.
+    /// Marks an execution as succeeded and stores its result. Also returns the pending notification, if there is a
+    /// callback or `has_destination` is set.
     ///
     /// # Errors
-    /// The store's, when it was unreachable for longer than `executions.record_timeout`.
+    /// Fails if the store is unavailable for longer than `executions.record_timeout`.
     pub async fn succeed(
         &self,
         run: &Run,
@@ -201,7 +205,7 @@ impl Executions {
         let ended = self.close(run, retry_for, |record| {
             let execution = &mut record.execution;
             end(execution, Status::Succeeded, now_ms());
-            record.is_untold = has_destination || execution.callback.is_some();
+            record.has_pending_notifications = has_destination || execution.callback.is_some();
             if let Some(attempt) = execution.attempts.last_mut() {
                 node.clone_into(&mut attempt.node);
                 (attempt.start, attempt.phases) = (Some(start), phases);
@@ -219,7 +223,7 @@ impl Executions {
     /// Records a failed attempt.
     ///
     /// # Errors
-    /// The store's, when it was unreachable for longer than `executions.record_timeout`.
+    /// Fails if the store is unavailable for longer than `executions.record_timeout`.
     pub async fn attempt_failed(
         &self,
         run: &Run,
@@ -244,16 +248,16 @@ impl Executions {
         Ok(closed.await?.0)
     }
 
-    /// Ends an execution as failed, unless it has already ended. `has_destination` tells whether the function's record names a
-    /// destination. Returns the pending notification.
+    /// Marks an unfinished execution as failed or expired. Returns the pending notification, if there is a callback or
+    /// `has_destination` is set.
     ///
     /// # Errors
-    /// The store's, when it was unreachable for longer than `executions.record_timeout`.
+    /// Fails if the store is unavailable for longer than `executions.record_timeout`.
     pub async fn give_up(
         &self,
         space: &Space,
         id: ExecutionId,
-        claim: u32,
+        fencing_token: u32,
         failure: &Failure,
         has_destination: bool,
     ) -> Result<Option<PendingNotification>, Error> {
@@ -263,12 +267,13 @@ impl Executions {
         };
         let retry_for = self.settings.record_timeout;
         let changed = self.change(space, id, retry_for, |record| {
-            if !record.is_open_for(claim) {
+            if !record.is_open_for(fencing_token) {
                 return None;
             }
             end(&mut record.execution, status, now_ms());
             record.execution.error = Some(Trouble::from(failure));
-            record.is_untold = has_destination || record.execution.callback.is_some();
+            record.has_pending_notifications =
+                has_destination || record.execution.callback.is_some();
             Some(Vec::new())
         });
         let Some((record, is_ended)) = changed.await? else {
@@ -278,7 +283,7 @@ impl Executions {
         if is_ended {
             count(status);
         }
-        // Also for one that had already ended, if its node died before sending the notifications.
+        // This also covers an execution that finished earlier, but whose node died before sending the notifications.
         Ok(record.pending_notification())
     }
 
@@ -291,7 +296,7 @@ impl Executions {
     ) -> Result<(EndOutcome, Option<PendingNotification>), Error> {
         let changed = self.change(&run.space, run.id, retry_for, |record| {
             let is_own = record.execution.status == Status::Running
-                && record.claim == run.claim
+                && record.fencing_token == run.fencing_token
                 && run
                     .started
                     .get()
@@ -303,7 +308,7 @@ impl Executions {
         };
         let outcome = if is_changed {
             EndOutcome::Recorded
-        } else if record.is_open_for(run.claim) {
+        } else if record.is_open_for(run.fencing_token) {
             EndOutcome::Superseded
         } else {
             EndOutcome::Obsolete
@@ -311,7 +316,7 @@ impl Executions {
         Ok((outcome, record.pending_notification()))
     }
 
-    pub(super) fn enter(&self, space: &Space, id: ExecutionId, claim: u32) -> Run {
+    pub(super) fn enter(&self, space: &Space, id: ExecutionId, fencing_token: u32) -> Run {
         let cancelled = CancellationToken::new();
         let mut running = self.running.lock();
         let place = running.next;
@@ -320,7 +325,7 @@ impl Executions {
         Run {
             id,
             space: space.clone(),
-            claim,
+            fencing_token,
             started: OnceLock::new(),
             version: None,
             cancelled,
@@ -340,18 +345,19 @@ impl LocalRuns {
 }
 
 impl Record {
-    /// The attempts that count towards its limit: at least the one that an earlier version left running.
+    /// The attempts that count towards the limit. Earlier versions do not store this, so a running execution counts at
+    /// least one.
     fn attempts_used(&self) -> u32 {
         self.attempts_used
             .max(u32::from(self.execution.status == Status::Running))
     }
 
-    /// Whether it has not ended, and belongs to the delivery with this claim.
-    pub(super) fn is_open_for(&self, claim: u32) -> bool {
-        !self.execution.status.is_end() && self.claim == claim
+    /// Whether the execution is unfinished, and this fencing token is current.
+    pub(super) fn is_open_for(&self, fencing_token: u32) -> bool {
+        !self.execution.status.is_end() && self.fencing_token == fencing_token
     }
 
-    /// Removes an attempt that this node has recorded since this time and did not make; false if there is none.
+    /// Undoes a start that this node recorded after `since_ms` but never ran. Returns `false` if there is none.
     fn take_back_start(&mut self, node: &str, since_ms: u64) -> bool {
         let execution = &mut self.execution;
         let is_own = |last: &mut Attempt| last.node == node && last.started_at_ms >= since_ms;

@@ -13,24 +13,21 @@ use queue::{Delivery, Origin};
 use serde::{Deserialize, Serialize};
 
 use super::accept::{Parking, Placement};
-use super::joined::Queueing;
-use super::{Accepted, Error, IdempotencyKey, NewExecution, delivery_id};
-use crate::emit::Emitter;
-use crate::loops;
+use super::atomic_enqueue::AtomicEnqueue;
+use super::{Accepted, Error, IdempotencyKey, JobContext, NewExecution, delivery_id};
 use crate::node::loaded;
+use crate::{groups, loops};
 
 /// A caller's options for an asynchronous invocation.
 #[derive(Debug, Default, PartialEq)]
 pub struct Options {
-    /// When it may begin.
     pub start: StartTime,
-    /// Its idempotency key.
+    /// The idempotency key.
     pub key: Option<String>,
-    /// The URL to notify when it has ended.
+    /// The URL to notify when the execution finishes.
     pub callback: Option<String>,
-    /// The failed execution that it repeats.
+    /// The failed execution that this one retries.
     pub retry_of: Option<ExecutionId>,
-    /// The name of its group.
     pub group: Option<String>,
 }
 
@@ -48,31 +45,31 @@ pub enum StartTime {
 
 /// An invocation as it is queued.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Submitted {
-    /// The number of the claim on the execution that queued it.
+pub(crate) struct QueuedInvocation {
+    /// The execution's fencing token when this delivery was queued.
     #[serde(rename = "c")]
-    pub(super) claim: u32,
+    pub(crate) fencing_token: u32,
     #[serde(rename = "p")]
-    pub(super) payload: Bytes,
+    pub(crate) payload: Bytes,
     #[serde(rename = "t")]
-    pub(super) content_type: String,
+    pub(crate) content_type: String,
     #[serde(rename = "w", default)]
-    pub(super) trace: TraceContext,
+    pub(crate) trace: TraceContext,
     /// The version to run; an alias is resolved when the execution begins.
     #[serde(rename = "q", default, skip_serializing_if = "Option::is_none")]
-    pub(super) qualifier: Option<Qualifier>,
+    pub(crate) qualifier: Option<Qualifier>,
 }
 
-impl Submitted {
-    /// Encodes it without spare capacity, since many may wait.
-    pub(super) fn encode(&self) -> Bytes {
+impl QueuedInvocation {
+    /// Encodes the invocation without spare capacity, since many may be waiting in memory.
+    pub(crate) fn encode(&self) -> Bytes {
         let event = rmp_serde::to_vec_named(self).expect("an invocation can be serialized");
         event.into_boxed_slice().into()
     }
 }
 
 impl StartTime {
-    /// The earliest time at which it may begin; `None` if at once.
+    /// The earliest time to start, or `None` for immediately.
     fn not_before(self, now: SystemTime, delay_max: Duration) -> Result<Option<SystemTime>, Error> {
         let delay = match self {
             Self::Now => return Ok(None),
@@ -98,35 +95,37 @@ impl StartTime {
     }
 }
 
-/// Checks the function, the payload and the delay of a request as [`submit`] does, and stores nothing.
+/// Validates a request's function, payload size and delay, without storing anything.
 ///
 /// # Errors
-/// When [`submit`] would refuse it for one of these.
-pub fn check(emitter: &Emitter, request: &invoker::Request, start: StartTime) -> Result<(), Error> {
-    function(emitter, request)?;
-    let delay_max = emitter.executions().settings().delay_max;
+/// Returns the error that [`submit`] would return for these.
+pub fn check(jobs: &JobContext, request: &invoker::Request, start: StartTime) -> Result<(), Error> {
+    function(jobs, request)?;
+    let delay_max = jobs.executions().settings().delay_max;
     start.not_before(support::clock::now(), delay_max)?;
     Ok(())
 }
 
-/// Records an execution and queues it, or finds the one that its key names. The qualifier selects the version at delivery. An
-/// execution that does not begin within its function's maximum age, or else `age_max`, is given up. Returns the status of its
-/// record, unless that has expired.
+/// Records and queues an execution, or finds the existing one for its idempotency key. Returns its ID and status. The
+/// status is `None` if the record has expired.
+///
+/// The qualifier is resolved at delivery. The execution expires unless it starts within its function's maximum age,
+/// which defaults to `age_max`.
 ///
 /// # Errors
-/// When it is not accepted.
+/// Fails if the request is invalid, a limit is reached, or the store or queue is unavailable.
 pub async fn submit(
-    emitter: &Emitter,
+    jobs: &JobContext,
     (request, qualifier): (invoker::Request, Option<Qualifier>),
     options: &Options,
     age_max: Duration,
 ) -> Result<(ExecutionId, Option<Status>), Error> {
-    let function = function(emitter, &request)?;
-    let executions = emitter.executions();
+    let function = function(jobs, &request)?;
+    let executions = jobs.executions();
     let accepted_at = support::clock::now();
     let delay_max = executions.settings().delay_max;
     let not_before = options.start.not_before(accepted_at, delay_max)?;
-    let own_age_max = qualified_age_max(emitter, &request, qualifier.as_ref());
+    let own_age_max = qualified_age_max(jobs, &request, qualifier.as_ref());
     let function_age_max = own_age_max.unwrap_or_else(|| function.delivery.as_ref()?.age_max());
     let key = options.key.as_deref();
     let group = options.group.as_deref();
@@ -148,9 +147,10 @@ pub async fn submit(
             payload: &request.payload,
         }),
     };
-    let is_grouped = group.is_some() && emitter.group_limit(new.space, new.function_id).is_some();
+    let is_grouped =
+        group.is_some() && groups::limit(jobs.node(), new.space, new.function_id).is_some();
     let position = if is_grouped && not_before.is_none() {
-        Some(Box::pin(emitter.groups().next_position()).await?)
+        Some(Box::pin(jobs.groups().next_position()).await?)
     } else {
         None
     };
@@ -158,13 +158,13 @@ pub async fn submit(
     let name = key.filter(|_| function.is_durable());
     let workflow_name = name.map(protocol::workflow::name_of_key);
     if function.is_durable()
-        && (!is_grouped || Box::pin(is_taken(emitter, &new, workflow_name.as_deref())).await?)
+        && (!is_grouped || Box::pin(is_taken(jobs, &new, workflow_name.as_deref())).await?)
     {
-        return Box::pin(start_workflow(emitter, &request, &new)).await;
+        return Box::pin(start_workflow(jobs, &request, &new)).await;
     }
     let is_parked = is_grouped
-        || (not_before.is_some() && emitter.node().cluster_supports(Feature::ExecutionTimers));
-    // A parked delivery is claimed when it is released.
+        || (not_before.is_some() && jobs.node().cluster_supports(Feature::ExecutionTimers));
+    // A parked delivery receives its fencing token when it is released.
     let make_delivery = &|id| delivery(&request, &new, id, u32::from(!is_parked));
     let placement = if is_parked {
         Some(Placement::Parked(Parking {
@@ -173,17 +173,17 @@ pub async fn submit(
             workflow_name,
         }))
     } else {
-        let queueing = Queueing {
-            emitter,
+        let queueing = AtomicEnqueue {
+            queue: jobs.queue(),
             make_delivery,
         };
         queueing
-            .is_possible()
+            .is_possible(executions)
             .then_some(Placement::Queued(queueing))
     };
     let accepted = executions.accept_with(&new, placement.as_ref()).await;
     let accepted = accepted.map_err(|error| match error {
-        // Whatever the store did: nothing is queued yet, so nothing runs.
+        // Even if the write took effect, nothing has been queued, so nothing runs.
         Error::Store(error) if !is_parked => {
             let failure = Failure::from(&error);
             let effect = Effect::Refused;
@@ -196,8 +196,8 @@ pub async fn submit(
         Accepted::Expired(id) => Ok((id, None)),
         Accepted::New(claim) => {
             let id = claim.id;
-            let deliveries = vec![delivery(&request, &new, id, claim.number)];
-            if let Err(failure) = emitter.enqueue(deliveries).await {
+            let deliveries = vec![delivery(&request, &new, id, claim.fencing_token)];
+            if let Err(failure) = jobs.queue().enqueue(deliveries).await {
                 executions.withdraw(claim).await;
                 return Err(failure.into());
             }
@@ -208,14 +208,14 @@ pub async fn submit(
 
 /// Whether a workflow of the function has this name.
 async fn is_taken(
-    emitter: &Emitter,
+    jobs: &JobContext,
     new: &NewExecution<'_>,
     name: Option<&str>,
 ) -> Result<bool, Failure> {
     let Some(name) = name else {
         return Ok(false);
     };
-    let found = emitter
+    let found = jobs
         .workflows()?
         .id_of_name(new.space, new.function_id, name);
     Ok(found.await?.is_some())
@@ -223,12 +223,12 @@ async fn is_taken(
 
 /// The execution of a durable function is a workflow, and its idempotency key is the workflow's name.
 async fn start_workflow(
-    emitter: &Emitter,
+    jobs: &JobContext,
     request: &invoker::Request,
     new: &NewExecution<'_>,
 ) -> Result<(ExecutionId, Option<Status>), Error> {
-    // The key may be that of a job from before the function was durable.
-    if let Some(job) = emitter.executions().find_by_key(new).await? {
+    // The key may belong to a job from before the function became durable.
+    if let Some(job) = jobs.executions().find_by_key(new).await? {
         return Ok(job);
     }
     let mut request = request.clone();
@@ -236,7 +236,7 @@ async fn start_workflow(
         Some(_) => None,
         None => Some(loops::next_hop(
             request.trace.chain.as_deref(),
-            &*function(emitter, &request)?,
+            &*function(jobs, &request)?,
             0,
         )?),
     };
@@ -251,34 +251,33 @@ async fn start_workflow(
             ..workflows::CompletionOptions::default()
         },
     };
-    match emitter.workflows()?.start(&request, start).await {
+    match jobs.workflows()?.start(&request, start).await {
         Ok(head) => Ok((head.id, Some(head.status.of_execution()))),
         Err(workflows::Error::NameTaken { id, .. }) => Err(Error::KeyReused(id)),
         Err(error) => Err(Failure::from(error).into()),
     }
 }
 
-/// The delivery of an execution for a claim.
 fn delivery(
     request: &invoker::Request,
     new: &NewExecution<'_>,
     id: ExecutionId,
-    claim: u32,
+    fencing_token: u32,
 ) -> Delivery {
     let mut trace = request.trace.clone();
     if new.not_before.is_some() {
         // A delay begins a new chain: a function may schedule its own next run for ever.
         trace.chain = None;
     }
-    let submitted = Submitted {
-        claim,
+    let submitted = QueuedInvocation {
+        fencing_token,
         payload: request.payload.clone(),
         content_type: request.content_type.clone(),
         trace,
         qualifier: new.qualifier.cloned(),
     };
     Delivery {
-        id: delivery_id(id, claim),
+        id: delivery_id(id, fencing_token),
         event: submitted.encode(),
         space: request.space.clone(),
         function_id: request.function_id.clone(),
@@ -287,13 +286,16 @@ fn delivery(
         ordinal: 0,
         accepted_at: new.accepted_at,
         not_before: new.not_before,
+        priority: queue::Priority::Normal,
+        group_ticket: None,
         may_overflow: false,
+        is_redriven: false,
     }
 }
 
 /// Finds the function of a request, and checks the size of the payload.
-fn function(emitter: &Emitter, request: &invoker::Request) -> Result<Arc<Function>, Error> {
-    let registry = loaded(emitter.node())?;
+fn function(jobs: &JobContext, request: &invoker::Request) -> Result<Arc<Function>, Error> {
+    let registry = loaded(jobs.node())?;
     let space = &request.space;
     let id = &request.function_id;
     let Some(registered) = registry.at(space, id, request.version) else {
@@ -314,14 +316,15 @@ fn function(emitter: &Emitter, request: &invoker::Request) -> Result<Arc<Functio
     }
 }
 
-/// The maximum age by the settings of a version or an alias, if it has settings. They are in the function's current record.
+/// The maximum age from a version's or alias's own settings, which the current function record stores. The outer `None`
+/// means that it has no settings.
 fn qualified_age_max(
-    emitter: &Emitter,
+    jobs: &JobContext,
     request: &invoker::Request,
     qualifier: Option<&Qualifier>,
 ) -> Option<Option<Duration>> {
     let qualifier = qualifier?;
-    let registry = emitter.node().registry();
+    let registry = jobs.node().registry();
     let current = registry.function(&request.space, &request.function_id)?;
     let own = current.function.qualified_delivery(qualifier)?;
     Some(own.delivery.age_max())

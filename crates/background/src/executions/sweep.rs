@@ -1,11 +1,13 @@
-//! Removes expired records: executions by age and number, those that no client knows of, and idempotency keys past their window.
-//! Beyond a limit on their number, the space that has most loses first. `index.rs` says which records a sweep reads.
+//! Removes old and unacknowledged executions, and expired idempotency keys. If too many remain, the space with the most
+//! is evicted first. `index.rs` explains which records a sweep reads.
 
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use config::store::{Entry, Error as StoreError, Precondition, Transaction, Write};
+use config::store::{
+    Entry, Error as StoreError, Precondition, Transaction, Write, unless_conflict,
+};
 use futures_util::future::try_join_all;
 use protocol::execution::{Status, Trouble};
 use protocol::time::{duration_ms, unix_ms};
@@ -44,11 +46,11 @@ const DELETIONS_PER_TRANSACTION: usize = 40;
 /// What a sweep did.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct SweepReport {
-    /// Executions removed after their end.
+    /// Finished executions that were removed.
     pub(super) removed: usize,
-    /// Removed executions that no client knows of.
+    /// Removed executions that were never acknowledged to a client.
     pub(super) unheard: usize,
-    /// Lost executions, which were ended.
+    /// Lost executions that were marked as failed or expired.
     pub(super) lost: usize,
     /// Pending notifications that were sent.
     pub(super) told: usize,
@@ -64,16 +66,16 @@ pub(super) struct SweepReport {
 struct Progress {
     /// Executions that were accepted at this time or later are still new.
     new_from_ms: u64,
-    /// Those that were accepted at this time or later were not read again yet.
+    /// Executions accepted at or after this time have not had their second read.
     reread_from_ms: u64,
     payloads_len: usize,
 }
 
-/// The executions that a sweep has read, by case.
+/// The executions that a sweep has read, grouped by the action they need.
 #[derive(Default)]
 struct SweepCandidates {
     read: HashSet<ExecutionId>,
-    /// Those that have ended. They may be missing from the index.
+    /// Finished executions, which may not be indexed yet.
     ended: BTreeSet<IndexEntry>,
     /// The checks that later sweeps need.
     checks: BTreeSet<IndexEntry>,
@@ -146,7 +148,7 @@ impl Executions {
         for candidate in candidates.lost {
             report.lost += usize::from(self.end_lost(candidate, now).await?);
         }
-        // Only now, so that the next sweep repeats what a failed one left.
+        // Save the progress last, so that the next sweep redoes the work of a failed one.
         let progress = serde_json::to_vec(&progress).expect("numbers can be serialized");
         self.store.put(PROGRESS_KEY, progress.into(), None).await?;
         (report.keys, report.keys_dropped) = self.sweep_keys(now).await?;
@@ -159,8 +161,7 @@ impl Executions {
 
     async fn read_progress(&self, now: u64) -> Result<Progress, StoreError> {
         let entry = self.store.get(PROGRESS_KEY).await?;
-        let progress =
-            entry.and_then(|entry| serde_json::from_slice::<Progress>(&entry.value).ok());
+        let progress = entry.and_then(|entry| entry.decode::<Progress>().ok());
         // After the clock was set back, new records are among the old ones.
         let progress = progress.filter(|progress| progress.new_from_ms <= now);
         Ok(progress.unwrap_or_else(|| Progress {
@@ -205,7 +206,9 @@ impl Executions {
     }
 
     fn classify(&self, entry: &Entry, now: u64, candidates: &mut SweepCandidates) {
-        let Some(record) = parse(entry).filter(|it| candidates.read.insert(it.execution.id)) else {
+        let Some(record) =
+            parse(entry).filter(|record| candidates.read.insert(record.execution.id))
+        else {
             return;
         };
         let execution = &record.execution;
@@ -213,7 +216,7 @@ impl Executions {
         let age_ms = now.saturating_sub(execution.accepted_at_ms);
         match execution.ended_at_ms {
             // Kept until its notifications are sent.
-            Some(ended_at_ms) if record.is_untold => {
+            Some(ended_at_ms) if record.has_pending_notifications => {
                 let check = IndexEntry::of_notification(&record, ended_at_ms);
                 if check.at_ms < now && candidates.notifications.len() < NOTIFICATIONS_MAX {
                     candidates
@@ -227,14 +230,14 @@ impl Executions {
                 candidates.ended.insert(ended);
             }
             None if age_ms <= NEW_AGE_MAX_MS => {}
-            // It may wait for any time, and its group finds a lost delivery.
+            // A group member may wait indefinitely, and its group detects lost deliveries.
             None if record.member.is_some() => {}
             None if execution.status == Status::Accepted => {
                 let unheard = VersionedRecord { record, revision };
                 candidates.unheard.push(unheard);
             }
-            // A backlog needs no checks: it is read again before it can count as lost.
-            None if !record.is_waited_for && age_ms <= REREAD_AGE_MS => {}
+            // A queued execution needs no check yet, because its second read comes before it can count as lost.
+            None if !record.is_synchronous && age_ms <= REREAD_AGE_MS => {}
             None => {
                 let lost_at_ms = self.lost_at_ms(&record, now);
                 let check = IndexEntry::of(&record, lost_at_ms);
@@ -248,14 +251,14 @@ impl Executions {
 
     /// After this time, an execution that has not ended counts as lost.
     fn lost_at_ms(&self, record: &Record, now: u64) -> u64 {
-        if record.is_waited_for {
-            // Recording its end may take that long.
+        if record.is_synchronous {
+            // Allow time to record the result.
             let patience_ms = duration_ms(self.settings.record_timeout) + NEW_AGE_MAX_MS;
             return record.expires_at_ms + patience_ms;
         }
         let execution = &record.execution;
         let due_ms = execution.not_before_ms.unwrap_or(execution.accepted_at_ms);
-        // Its maximum age counts anew after a pause of its function.
+        // The maximum age restarts when a paused function is resumed.
         let age_start_ms = self.node.as_ref().and_then(|node| {
             let registry = node.registry();
             let registered = registry.function(&execution.space, &execution.function_id)?;
@@ -265,7 +268,7 @@ impl Executions {
         record.expires_at_ms + paused_ms + LOST_AFTER_MS
     }
 
-    /// Removes ended executions beyond the limits, and adds those of `ended` that stay to the index. Returns how many it removed.
+    /// Removes finished executions beyond the limits, and indexes the rest of `ended`. Returns the number removed.
     async fn remove_ended(
         &self,
         now: u64,
@@ -277,8 +280,12 @@ impl Executions {
         let payloads_len = self.store.count(PAYLOADS).await?;
         let len = self.store.count(ENDS).await? + ended.len();
         let first = index::first(self.store(), ENDS).await?;
-        let first_ms = first.iter().chain(ended.first()).map(|it| it.at_ms).min();
-        // The index is read only when that is worth it: a tenth beyond the number, or a hundredth beyond the age.
+        let first_ms = first
+            .iter()
+            .chain(ended.first())
+            .map(|entry| entry.at_ms)
+            .min();
+        // Reading the index is expensive, so wait until the count is 10% over its limit, or the age 1% over.
         let is_long = len.saturating_sub(payloads_len + len_max / 10) > len_max;
         let overdue_ms = now.saturating_sub(age_max_ms.saturating_add(age_max_ms / 100));
         let mut removed = 0;
@@ -289,13 +296,14 @@ impl Executions {
         }
         progress.payloads_len = payloads_len;
         // The next sweep reads the new ones again.
-        ended.retain(|it| unix_ms(it.id.created_at()) < progress.new_from_ms);
-        let writes = ended.iter().map(|it| it.put(ENDS)).collect();
+        ended.retain(|entry| unix_ms(entry.id.created_at()) < progress.new_from_ms);
+        let writes = ended.iter().map(|entry| entry.put(ENDS)).collect();
         self.commit_all(writes).await?;
         Ok(removed)
     }
 
-    /// Applies the limits to the executions in the index and in `ended`. Leaves those in `ended` that stay and are not indexed.
+    /// Applies the limits to the index and `ended` together. Afterwards, `ended` contains the retained executions that
+    /// are not indexed yet.
     async fn remove_excess(
         &self,
         now: u64,
@@ -303,7 +311,7 @@ impl Executions {
     ) -> Result<usize, StoreError> {
         let indexed = index::read(self.store(), ENDS, u64::MAX).await?;
         let indexed = BTreeSet::from_iter(indexed);
-        // An execution stays as long as its payload.
+        // An execution is retained as long as its payload.
         let with_payload = self.trim_payloads(now).await?;
         let oldest_ms = now.saturating_sub(duration_ms(self.settings.keep_age_max));
         let mut expired = Vec::new();
@@ -361,7 +369,7 @@ impl Executions {
         let record = &mut lost.record;
         let space = record.execution.space.clone();
         let id = record.execution.id;
-        let (status, code, component, message) = if record.is_waited_for {
+        let (status, code, component, message) = if record.is_synchronous {
             (
                 Status::Failed,
                 ErrorCode::Interrupted,
@@ -378,7 +386,7 @@ impl Executions {
         };
         end(&mut record.execution, status, now);
         // The next sweep sends its notifications, if any. A synchronous run has none.
-        record.is_untold = !record.is_waited_for;
+        record.has_pending_notifications = !record.is_synchronous;
         record.execution.error = Some(Trouble {
             code: code.to_string(),
             component: component.to_string(),
@@ -396,7 +404,7 @@ impl Executions {
 
     async fn sweep_keys(&self, now: u64) -> Result<(usize, usize), StoreError> {
         let created_at_ms = |entry: &Entry| {
-            let record = serde_json::from_slice::<KeyRecord>(&entry.value).ok()?;
+            let record = entry.decode::<KeyRecord>().ok()?;
             self.is_in_window(&record, now)
                 .then_some(record.created_at_ms)
         };
@@ -436,9 +444,5 @@ fn unconditional(writes: Vec<Write>) -> Transaction {
 
 /// Whether a write succeeded; `false` after a concurrent change.
 fn is_done<T>(written: Result<T, StoreError>) -> Result<bool, StoreError> {
-    match written {
-        Ok(_) => Ok(true),
-        Err(StoreError::Precondition { .. }) => Ok(false),
-        Err(error) => Err(error),
-    }
+    Ok(unless_conflict(written)?.is_some())
 }

@@ -1,23 +1,23 @@
 //! Advances a group: forgets the released members that have left, and queues the next ones. Any node may do so at any time.
 
 use config::retry_on_conflict;
-use config::store::{Entry, Error as StoreError, Precondition, Transaction, Write};
+use config::store::{
+    Entry, Error as StoreError, Precondition, Transaction, Write, unless_conflict,
+};
 use futures_util::future::join_all;
-use protocol::{Component, Effect, ErrorCode, Failure, Function, FunctionId, Record, Space};
-use queue::{Delivery, Origin};
+use protocol::{Component, Effect, ErrorCode, Failure};
+use queue::{Origin, Priority};
 use serde::{Deserialize, Serialize};
 use support::clock::{self, now_ms};
 
 use super::check::{CHECK_AFTER_MS, Check};
-use super::timers::{self, LEASE_MS, deletion, is_written};
-use super::{GroupId, Groups, MemberRecord, Wakeup, to_json, turn};
-use crate::emit::Emitter;
-use crate::executions::{self, Error};
+use super::timers::{self, LEASE_MS, deletion};
+use super::{Error, GroupDispatcher, GroupId, Groups, MemberRecord, Wakeup, admission, to_json};
 
 /// The name of the record that lists the released members. It sorts before their names.
 const HEAD: &str = "!";
 
-/// How many members of a backlog run at once after their function has lost its limit.
+/// The concurrency at which a backlog drains after its function's limit is removed.
 const DRAIN_LIMIT: u32 = 100;
 
 /// Members that one commit releases.
@@ -34,9 +34,9 @@ struct Released {
     at_ms: u64,
 }
 
-/// What a change of a group's head leaves to be done.
+/// The work that remains after a group's head was updated.
 #[derive(Debug, Default)]
-struct Step {
+struct AdvancePlan {
     /// The members to queue, each with whether another of its group was released before.
     members: Vec<(MemberRecord, Check, bool)>,
     obsolete_timers: Vec<String>,
@@ -44,35 +44,11 @@ struct Step {
     next: Option<Wakeup>,
 }
 
-impl Emitter {
-    /// The `delivery.concurrentPerGroup` of a function. That of the current record applies to all versions.
-    pub(crate) fn group_limit(&self, space: &Space, function_id: &FunctionId) -> Option<u32> {
-        let registry = self.node().registry();
-        let registered = registry.function(space, function_id)?;
-        registered.function.concurrent_per_group()
-    }
-
-    /// The same for work that another node may have accepted. Only the store can say that there is no limit, as this node may lag.
-    pub(crate) async fn confirmed_group_limit(
-        &self,
-        space: &Space,
-        function_id: &FunctionId,
-    ) -> Result<Option<u32>, StoreError> {
-        if let Some(limit) = self.group_limit(space, function_id) {
-            return Ok(Some(limit));
-        }
-        let key = Function::key_of(space.as_str(), function_id.as_str());
-        let Some(entry) = self.groups().store.get(&key).await? else {
-            return Ok(None);
-        };
-        let function = serde_json::from_slice::<Function>(&entry.value);
-        Ok(function.map_or(Some(1), |function| function.concurrent_per_group()))
-    }
-
+impl GroupDispatcher {
     /// Advances a group, and then removes the timers that would have done so.
     pub(super) async fn advance(&self, group: &GroupId, timers: Vec<String>) -> Result<(), Error> {
-        let groups = self.groups();
-        let limit = self.confirmed_group_limit(&group.space, &group.function_id);
+        let groups = &self.groups;
+        let limit = groups.confirmed_limit(&*self.node, &group.space, &group.function_id);
         let limit = limit.await?.unwrap_or(DRAIN_LIMIT);
         let mut step = groups.release_next(group, limit as usize).await?;
         if let Some(wakeup) = step.next {
@@ -101,7 +77,7 @@ impl Emitter {
         check: Check,
         is_further: bool,
     ) -> Result<(), Error> {
-        if Box::pin(self.queue_member(&record, record.claim, is_further)).await? {
+        if Box::pin(self.queue_member(&record, record.fencing_token, is_further)).await? {
             let at_ms = check.released_at_ms;
             let first = timers::key(at_ms + LEASE_MS, &check.name);
             let queued = Check {
@@ -109,33 +85,34 @@ impl Emitter {
                 ..check
             };
             let postponed = queued.replacing(first, at_ms + CHECK_AFTER_MS);
-            is_written(self.groups().commits.commit(postponed).await)?;
+            unless_conflict(self.groups.commits.commit(postponed).await)?;
         }
         Ok(())
     }
 
-    /// Queues the delivery of a released member for a claim; false if the queue refused it. Its age counts from now.
+    /// Queues a released member with this fencing token, and restarts its age. Returns `false` if the queue rejected
+    /// it.
     pub(super) async fn queue_member(
         &self,
         record: &MemberRecord,
-        claim: u32,
+        fencing_token: u32,
         is_further: bool,
     ) -> Result<bool, Error> {
-        let groups = self.groups();
+        let groups = &self.groups;
         let member = &record.member;
         let key = record.member.key();
         let parked = member.parked();
         let parked = parked.load_shared(&*groups.store, &groups.reads).await?;
         let claimed = parked.and_then(|parked| match parked.origin {
-            Origin::Execution(id) => executions::with_claim(parked, id, claim),
-            _ => Some(turn::with_ticket(parked, &key, claim)),
+            Origin::Execution(id) => self.jobs.with_fencing_token(parked, id, fencing_token),
+            _ => Some(admission::with_ticket(parked, &key, fencing_token)),
         });
         let failure = if let Some(mut delivery) = claimed {
             (delivery.accepted_at, delivery.not_before) = (clock::now(), None);
             if is_further {
-                delivery.ordinal |= Delivery::FURTHER_IN_GROUP;
+                delivery.priority = Priority::FurtherInGroup;
             }
-            match self.enqueue(vec![delivery]).await {
+            match self.queue.enqueue(vec![delivery]).await {
                 Ok(()) => return Ok(true),
                 // The cluster has moved to a queue with a lower limit.
                 Err(failure) if failure.code == ErrorCode::PayloadTooLarge => failure,
@@ -147,9 +124,10 @@ impl Emitter {
         };
         let space = &member.group.space;
         if let Some(id) = record.execution {
-            // No change if it has ended meanwhile. The sweep sends its notifications.
-            let given_up = self.executions().give_up(space, id, claim, &failure, true);
-            given_up.await?;
+            // This does nothing if the job has already finished. The sweep sends the notifications.
+            self.jobs
+                .give_up(space, id, fencing_token, &failure)
+                .await?;
         } else if groups.read(&key).await?.is_some() {
             tracing::error!(%space, function = %member.group.function_id, error = %failure, "event of a group lost");
             groups.leave(&key).await?;
@@ -159,9 +137,9 @@ impl Emitter {
 }
 
 impl Groups {
-    /// Brings the head of a group up to date, and adds as many members as the limit allows. Each gets a timer, which queues it if this
-    /// node does not.
-    async fn release_next(&self, group: &GroupId, limit: usize) -> Result<Step, Error> {
+    /// Updates a group's head, and releases as many members as the limit allows. A timer per member queues it if this
+    /// node fails to.
+    async fn release_next(&self, group: &GroupId, limit: usize) -> Result<AdvancePlan, Error> {
         let prefix = group.prefix();
         let head_key = group.key(HEAD);
         retry_on_conflict!("a group", {
@@ -170,12 +148,15 @@ impl Groups {
             let has_head = page.first().is_some_and(|first| first.key == head_key);
             let head = has_head.then(|| page.remove(0));
             let before: Vec<Released> = match &head {
-                Some(head) => parse(head)?,
+                Some(head) => head.decode()?,
                 None => Vec::new(),
             };
-            let mut step = Step::default();
+            let mut step = AdvancePlan::default();
             let mut released = Vec::new();
-            let last_key = page.last().filter(|_| !is_whole).map(|it| it.key.clone());
+            let last_key = page
+                .last()
+                .filter(|_| !is_whole)
+                .map(|entry| entry.key.clone());
             for member in before {
                 let key = group.key(&member.name);
                 let is_present = match page.binary_search_by(|entry| entry.key.cmp(&key)) {
@@ -184,7 +165,7 @@ impl Groups {
                         true
                     }
                     Err(_) if last_key.as_ref().is_none_or(|last| key < *last) => false,
-                    // It is beyond the page, which matters only if there may be room.
+                    // The member sorts after this page. Look it up only if the group may be below its limit.
                     Err(_) => released.len() >= limit || self.store.get(&key).await?.is_some(),
                 };
                 if is_present {
@@ -199,7 +180,8 @@ impl Groups {
                 return Ok(step);
             }
             let mut transaction = step.release(group, page, &mut released)?;
-            let unchanged = head.map_or(Precondition::Absent, |it| Precondition::At(it.revision));
+            let unchanged =
+                head.map_or(Precondition::Absent, |head| Precondition::At(head.revision));
             transaction
                 .preconditions
                 .push((head_key.clone(), unchanged));
@@ -208,14 +190,14 @@ impl Groups {
             } else {
                 Write::Put(head_key.clone(), to_json(&released))
             });
-            if is_written(self.commits.commit(transaction).await)? {
+            if unless_conflict(self.commits.commit(transaction).await)?.is_some() {
                 return Ok(step);
             }
         })
     }
 }
 
-impl Step {
+impl AdvancePlan {
     /// Adds waiting members to the released ones. Returns the transaction with their timers.
     fn release(
         &mut self,
@@ -229,7 +211,7 @@ impl Step {
             self.next = Some(Wakeup::store(group, &mut transaction.writes));
         }
         for entry in waiting {
-            let record: MemberRecord = parse(&entry)?;
+            let record: MemberRecord = entry.decode()?;
             let name = record.member.name.clone();
             let check = Check {
                 group: group.clone(),
@@ -245,11 +227,4 @@ impl Step {
         }
         Ok(transaction)
     }
-}
-
-fn parse<T: serde::de::DeserializeOwned>(entry: &Entry) -> Result<T, StoreError> {
-    serde_json::from_slice(&entry.value).map_err(|error| {
-        let why = format!("record {}: {error}", entry.key);
-        StoreError::Damaged { why }
-    })
 }

@@ -1,26 +1,26 @@
-//! Keeps a lost delivery from blocking its group: a released member that shows no progress is queued again, under a new claim that
-//! voids the earlier delivery. The pauses between checks double, so a member that only waits in a long queue still gets its turn.
+//! Prevents a lost delivery from blocking its group.
+//!
+//! A released member that makes no progress is requeued with a new fencing token, which invalidates the earlier
+//! delivery. Checks back off exponentially, so a member that is merely waiting in a long queue eventually runs.
 
 use std::time::Duration;
 
 use config::Revision;
-use config::store::{Precondition, Transaction, Write};
+use config::store::{Precondition, Transaction, Write, unless_conflict};
+use protocol::Function;
 use protocol::time::duration_ms;
-use protocol::{ExecutionId, Failure, Function, Space};
 use serde::{Deserialize, Serialize};
 
-use super::timers::{self, LEASE_MS, Timer, is_written};
-use super::{GroupId, MemberRecord};
-use crate::emit::Emitter;
-use crate::executions::{Error, Reclaim};
+use super::timers::{self, LEASE_MS, Timer};
+use super::{Error, GroupDispatcher, GroupId, MemberRecord};
 
 /// The time from the release of a member to its first check, once it is in a queue.
 pub(super) const CHECK_AFTER_MS: u64 = 600_000;
 
-/// The longest pause between two checks of a member that is in a queue.
+/// The maximum interval between checks of a queued member.
 const CHECK_PAUSE_MAX_MS: u64 = 24 * 3_600_000;
 
-/// The longest pause between two offers of a member to a full queue.
+/// The maximum interval between retries while the queue is full.
 const OFFER_PAUSE_MAX_MS: u64 = 60_000;
 
 /// How long after the timeout of its last attempt, and the function's own backoff, a member counts as lost.
@@ -33,17 +33,17 @@ pub(super) struct Check {
     pub(super) group: GroupId,
     pub(super) name: String,
     pub(super) released_at_ms: u64,
-    /// Whether a queue is known to have accepted it.
+    /// Whether a queue has confirmed the member's delivery.
     pub(super) is_queued: bool,
 }
 
-/// What a check has found.
-enum Finding {
+/// The result of checking a released member.
+pub(crate) enum MemberState {
     /// The member has left its group.
     Gone,
-    /// It runs, or waits for a known reason.
+    /// The member is running, or is waiting for a known reason.
     Active,
-    /// It needs a delivery with this claim.
+    /// The member must be requeued with this fencing token.
     Lost(u32),
 }
 
@@ -53,7 +53,7 @@ impl Check {
         Write::Put(timers::key(at_ms, &self.name), timer.encode())
     }
 
-    /// The transaction that stores it in place of another timer, unless a node has leased that one.
+    /// Builds a transaction that replaces `timer` with this check, unless another node has leased that timer.
     pub(super) fn replacing(&self, timer: String, at_ms: u64) -> Transaction {
         Transaction {
             preconditions: vec![(timer.clone(), Precondition::Present)],
@@ -62,7 +62,7 @@ impl Check {
     }
 }
 
-impl Emitter {
+impl GroupDispatcher {
     /// Checks a released member, and replaces its leased timer.
     pub(super) async fn check_member(
         &self,
@@ -70,22 +70,22 @@ impl Emitter {
         mut check: Check,
         now_ms: u64,
     ) -> Result<(), Error> {
-        let groups = self.groups();
+        let groups = &self.groups;
         let Some((record, revision)) = groups.read(&check.group.key(&check.name)).await? else {
             groups.wakeups.push(check.group, Some(leased));
             return Ok(());
         };
         let finding = self.examine(&record, revision, check.is_queued, now_ms);
         check.is_queued = match Box::pin(finding).await? {
-            Finding::Gone => {
+            MemberState::Gone => {
                 groups.leave(&record.member.key()).await?;
                 groups.wakeups.push(check.group, Some(leased));
                 return Ok(());
             }
-            Finding::Active => true,
-            Finding::Lost(claim) => {
+            MemberState::Active => true,
+            MemberState::Lost(fencing_token) => {
                 metrics::counter!("hearth_group_requeues_total").increment(1);
-                Box::pin(self.queue_member(&record, claim, false)).await?
+                Box::pin(self.queue_member(&record, fencing_token, false)).await?
             }
         };
         let age_ms = now_ms.saturating_sub(check.released_at_ms);
@@ -95,69 +95,53 @@ impl Emitter {
             age_ms.clamp(LEASE_MS, OFFER_PAUSE_MAX_MS)
         };
         let next = check.replacing(leased, now_ms + pause_ms);
-        is_written(groups.commits.commit(next).await)?;
+        unless_conflict(groups.commits.commit(next).await)?;
         Ok(())
     }
 
-    /// Makes a new claim on a member that has not started, or not for a long time.
+    /// Checks a member, and issues a new fencing token if it has not started an attempt recently.
     async fn examine(
         &self,
         record: &MemberRecord,
         revision: Revision,
         is_queued: bool,
         now_ms: u64,
-    ) -> Result<Finding, Error> {
+    ) -> Result<MemberState, Error> {
         let space = &record.member.group.space;
         let function_id = &record.member.group.function_id;
-        let registry = self.node().registry();
+        let registry = self.node.registry();
         if is_queued && registry.is_paused(space, function_id) {
-            return Ok(Finding::Active);
+            return Ok(MemberState::Active);
         }
         let registered = registry.function(space, function_id);
-        let gap_ms = registered.map_or(0, |it| duration_ms(attempt_gap_max(&it.function)));
+        let gap_ms = registered.map_or(0, |registered| {
+            duration_ms(attempt_gap_max(&registered.function))
+        });
         let idle_since_ms = now_ms.saturating_sub(gap_ms + IDLE_MAX_MS);
         if let Some(id) = record.execution {
-            let reclaimed = self.executions().reclaim(space, id, idle_since_ms).await?;
-            return Ok(match reclaimed {
-                Reclaim::Claimed(claim) => Finding::Lost(claim),
-                Reclaim::Active => Finding::Active,
-                Reclaim::Ended => Finding::Gone,
-                Reclaim::Missing => self.examine_workflow(space, id).await?,
-            });
+            return self.jobs.examine(space, id, idle_since_ms).await;
         }
         if record.started_at_ms >= Some(idle_since_ms) {
-            return Ok(Finding::Active);
+            return Ok(MemberState::Active);
         }
         let lost_before = record.lost_attempts.unwrap_or_default();
         let lost_now = record.started_at_ms.map(|_| lost_before + 1);
         let claimed = MemberRecord {
-            claim: record.claim + 1,
+            fencing_token: record.fencing_token + 1,
             started_at_ms: None,
             lost_attempts: lost_now.or(record.lost_attempts),
             ..record.clone()
         };
-        let is_claimed = is_written(self.groups().replace(&claimed, revision).await)?;
+        let is_claimed = unless_conflict(self.groups.replace(&claimed, revision).await)?.is_some();
         Ok(if is_claimed {
-            Finding::Lost(claimed.claim)
+            MemberState::Lost(claimed.fencing_token)
         } else {
-            Finding::Active
+            MemberState::Active
         })
-    }
-
-    /// A workflow has its own timers. One that was removed with its space has not run its end hook.
-    async fn examine_workflow(&self, space: &Space, id: ExecutionId) -> Result<Finding, Failure> {
-        let Ok(service) = self.workflows() else {
-            return Ok(Finding::Gone);
-        };
-        match service.head(space, id).await {
-            Ok(head) if head.status == workflows::Status::Running => Ok(Finding::Active),
-            Ok(_) | Err(workflows::Error::NotFound(_)) => Ok(Finding::Gone),
-            Err(error) => Err(error.into()),
-        }
     }
 }
 
-/// The longest time between the starts of two attempts, by a function's own settings. Jitter lengthens a pause by up to a half.
+/// The maximum time between the starts of two attempts under a function's own settings, including up to 50% jitter.
 fn attempt_gap_max(function: &Function) -> Duration {
     let backoff = function.delivery.as_ref().and_then(|spec| spec.backoff);
     let (_, pause_max) = backoff

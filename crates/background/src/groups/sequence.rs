@@ -1,8 +1,8 @@
-//! Orders the members of groups without a counter that nodes would compete for, and without their clocks.
+//! Orders group members without a contended counter, and without relying on clocks.
 //!
-//! A position is the store's revision, read before the member is written. Work that is sent after another's 202 thus gets a greater
-//! one. Revisions begin anew when the records are copied to another store, so an epoch precedes them. Its record names the revision
-//! of an anchor, which a copy does not keep.
+//! A position is the store's revision, read before the member is written. Work submitted after an earlier request's 202
+//! therefore sorts later. Revisions restart when records are copied to another store, so positions are prefixed with an
+//! epoch. To detect a copy, the epoch record stores the revision of an anchor key, which copying does not preserve.
 
 use std::fmt::Display;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use config::store::retry::STORE_TIMEOUT;
-use config::store::{Error as StoreError, Precondition};
+use config::store::{Error as StoreError, Precondition, unless_conflict};
 use config::{Revision, Store, retry_on_conflict};
 use protocol::Effect;
 use serde::{Deserialize, Serialize};
@@ -18,14 +18,13 @@ use support::clock::now_ms;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use super::to_json;
-use crate::executions::Error;
+use super::{Error, to_json};
 
 const PREFIX: &str = "group-epoch/";
 const ANCHOR: &str = "group-epoch/anchor";
 const EPOCH: &str = "group-epoch/number";
 
-/// How long a request waits for reads, its own and those of others.
+/// The timeout for a position, including the wait for other requests' reads.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A place in the order of all members.
@@ -33,7 +32,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct Position {
     epoch: u64,
     revision: u64,
-    /// Orders those of one node that share a revision.
+    /// Breaks ties between one node's positions at the same revision.
     number: u64,
 }
 
@@ -95,7 +94,7 @@ async fn read(store: &dyn Store) -> Result<(u64, u64), Error> {
         let listing = store.list_within(PREFIX, STORE_TIMEOUT).await?;
         let anchor = listing.entries.iter().find(|entry| entry.key == ANCHOR);
         let stored = listing.entries.iter().find(|entry| entry.key == EPOCH);
-        let epoch = stored.and_then(|entry| serde_json::from_slice::<Epoch>(&entry.value).ok());
+        let epoch = stored.and_then(|entry| entry.decode::<Epoch>().ok());
         let (key, value, previous) = match (anchor, epoch) {
             (None, _) => (ANCHOR, Bytes::from_static(b"1"), None),
             (Some(anchor), Some(epoch)) if epoch.anchor == anchor.revision => {
@@ -110,9 +109,6 @@ async fn read(store: &dyn Store) -> Result<(u64, u64), Error> {
             }
         };
         let unchanged = previous.map_or(Precondition::Absent, Precondition::At);
-        match store.put(key, value, Some(unchanged)).await {
-            Ok(_) | Err(StoreError::Precondition { .. }) => {}
-            Err(error) => return Err(error.into()),
-        }
+        unless_conflict(store.put(key, value, Some(unchanged)).await)?;
     })
 }

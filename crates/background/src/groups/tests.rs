@@ -16,7 +16,7 @@ use super::timers::LEASE_MS;
 use super::*;
 use crate::DeliveryInvoker;
 use crate::emit::{Emission, Emitter};
-use crate::executions::{Options, StartTime, submit};
+use crate::executions::{Error, Options, StartTime, submit};
 use crate::fixtures::{TestNode, emitter, until};
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -112,7 +112,7 @@ async fn send_with(
         group: Some(group.to_owned()),
         ..Options::default()
     };
-    let submitted = Box::pin(submit(node, (request, None), &options, DAY));
+    let submitted = Box::pin(submit(node.jobs(), (request, None), &options, DAY));
     Ok(submitted.await?.0)
 }
 
@@ -136,9 +136,11 @@ async fn emit(node: &Emitter, group: &str, mark: char) {
 
 /// Advances the groups that a node has changed, and leases all of its queue.
 async fn release(node: &Emitter) -> Vec<LeasedDelivery> {
-    while let Some((group, timers)) = node.groups().wakeups.take() {
-        Box::pin(node.advance(&group, timers)).await.unwrap();
-        node.groups().wakeups.finish(group);
+    while let Some((group, timers)) = node.jobs().groups().wakeups.take() {
+        Box::pin(node.jobs().group_dispatcher().advance(&group, timers))
+            .await
+            .unwrap();
+        node.jobs().groups().wakeups.finish(group);
     }
     let free = 1_000;
     let total = 1_000;
@@ -148,7 +150,8 @@ async fn release(node: &Emitter) -> Vec<LeasedDelivery> {
 /// Fires the timers that are due within this time.
 async fn fire(node: &Emitter, after_ms: u64) {
     let at_ms = now_ms() + after_ms + 1_000;
-    while Box::pin(node.fire_group_timers(at_ms)).await.unwrap() {}
+    let dispatcher = node.jobs().group_dispatcher();
+    while Box::pin(dispatcher.fire_timers(at_ms)).await.unwrap() {}
 }
 
 /// Makes an attempt, and keeps the lease.
@@ -219,7 +222,8 @@ async fn another_node_replaces_a_missed_release_and_a_lost_delivery() {
 async fn start_event(node: &Emitter) {
     emit(node, "a", '1').await;
     let leased = release(node).await.remove(0);
-    let Turn::Held(member) = node.groups().turn(&leased).await.unwrap() else {
+    let GroupAdmission::Admitted(member) = node.jobs().groups().admit(&leased).await.unwrap()
+    else {
         panic!("it is the first of its group");
     };
     member.start().await.unwrap();
@@ -261,7 +265,6 @@ async fn dead_letter_lets_the_next_event_run_and_survives_a_crash() {
     emit(node, "a", '1').await;
     emit(node, "a", '2').await;
     let mut leased = release(node).await.remove(0);
-    leased.age = Duration::from_secs(60);
     let code = ErrorCode::FunctionFailed;
     let function = Component::Function;
     let reason = Failure::new(code, function, Effect::Finished, "no stock");
@@ -273,13 +276,17 @@ async fn dead_letter_lets_the_next_event_run_and_survives_a_crash() {
     let settled = invocations.failed(&leased, &reason, outcome.clone()).await;
     assert_eq!(settled, outcome);
     cluster.work().await;
-    // Its node returns after a day, and has not stored the dead letter.
+    // The node returns after a day, without having stored the dead letter.
     fire(node, 86_400_000).await;
     let repeated = deliver(node, &leased).await.unwrap_err();
     assert!(repeated.is_last && repeated.message == "no stock");
     assert_eq!(cluster.runs(), "2");
+    // A redriven event runs outside its group, both before and after its tombstone expires.
+    Arc::make_mut(&mut leased.delivery).is_redriven = true;
+    assert_eq!(deliver(node, &leased).await, Ok(Completion::Delivered));
     invocations.dead_letter_stored(&leased.delivery).await;
     assert_eq!(cluster.leftovers().await, 0);
+    assert_eq!(deliver(node, &leased).await, Ok(Completion::Delivered));
 }
 
 #[tokio::test]
@@ -311,9 +318,10 @@ async fn backlog_drains_when_the_limit_is_removed() {
         cluster.set_limit(None);
         until("all are queued", || node.queue().stats().waiting == 2).await;
     };
+    let dispatcher = node.jobs().group_dispatcher();
     tokio::select! {
         biased;
-        () = node.run_groups(&paused) => unreachable!(),
+        () = dispatcher.run(&paused) => unreachable!(),
         () = removal => {}
     }
 }
@@ -325,7 +333,8 @@ async fn delayed_job_joins_its_group_when_it_is_due() {
     let delayed = send_with(node, "a", "mark-2".to_owned(), StartTime::After(DAY));
     delayed.await.unwrap();
     send(node, "a", '1').await;
-    let due = Box::pin(node.release_due(now_ms() + 86_400_000));
+    let timers = node.jobs().delay_timers();
+    let due = Box::pin(timers.release_due(now_ms() + 86_400_000));
     due.await.unwrap();
     send(node, "a", '3').await;
     cluster.work().await;

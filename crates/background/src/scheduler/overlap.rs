@@ -1,15 +1,15 @@
-//! Skips the slots of a schedule while its last run has not ended.
+//! Skips a schedule's slots while its previous run is unfinished.
 //!
-//! The run is recorded in the store before it is queued, and whichever node ends its delivery removes the record. A run whose end
-//! nobody reports counts as lost after a time, so that it does not stop the schedule. A run that starts a workflow replaces its
-//! record with one that names the workflow, whose own status then counts.
+//! A run is recorded in the store before it is queued, and the node that finishes its delivery removes the record. A
+//! run that never reports back eventually counts as lost, so that it cannot block the schedule. If a run starts a
+//! workflow, the record refers to that workflow instead, and the workflow's status decides.
 
 use std::time::Duration;
 
 use catalog::progress::run_key;
 use config::Store;
 use config::store::retry::OUTAGE_BACKOFF;
-use config::store::{Entry, Error as StoreError, Precondition};
+use config::store::{Entry, Error as StoreError, Precondition, unless_conflict};
 use protocol::time::duration_ms;
 use protocol::{ExecutionId, Failure, ScheduleRecord, Space};
 use queue::{Delivery, Origin};
@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use workflows::{Error as WorkflowError, Status};
 
 use crate::callee::{Callee, alias_of, delivery_settings};
-use crate::emit::Emitter;
+use crate::executions::JobContext;
 use crate::node::loaded;
 
 /// How long a run may wait and be retried before it counts as lost, if its function has no `delivery.maxAgeSeconds`.
@@ -30,11 +30,11 @@ const WAIT_MAX: Duration = Duration::from_secs(3600);
 struct RunRecord {
     /// The id of its delivery.
     delivery: String,
-    /// When it was queued, in milliseconds since 1970.
+    /// When the run was queued, in milliseconds since the Unix epoch.
     at_ms: u64,
 }
 
-/// The stored record of a run that has started a workflow. Earlier versions cannot read it, so they take the run for ended.
+/// The record of a run that started a workflow. Earlier versions cannot read it, and treat the run as finished.
 #[derive(Debug, Serialize, Deserialize)]
 struct WorkflowRecord {
     workflow: ExecutionId,
@@ -45,13 +45,13 @@ struct WorkflowRecord {
 /// # Errors
 /// When the store fails, or another node has recorded a run meanwhile.
 pub(crate) async fn begin_run(
-    emitter: &Emitter,
+    jobs: &JobContext,
     schedule: &ScheduleRecord,
     delivery: &Delivery,
     now_ms: u64,
 ) -> Result<bool, Failure> {
-    let lost_after = lost_after(emitter, delivery)?;
-    let store = emitter.executions().store();
+    let lost_after = lost_after(jobs, delivery)?;
+    let store = jobs.executions().store();
     let key = run_key(schedule.space.as_str(), schedule.schedule_id.as_str());
     let run = RunRecord {
         delivery: delivery.id.to_string(),
@@ -62,7 +62,7 @@ pub(crate) async fn begin_run(
         .await
         .map_err(|error| Failure::from(&error))?;
     match entry.as_ref().and_then(read) {
-        // The slot is repeated, since its node died or the queue did not answer.
+        // This is a retry of the same slot, after its node died or the queue did not respond.
         Some(last) if last.delivery == run.delivery => return Ok(true),
         Some(last) if now_ms.abs_diff(last.at_ms) < duration_ms(lost_after) => return Ok(false),
         Some(last) => tracing::warn!(
@@ -73,7 +73,7 @@ pub(crate) async fn begin_run(
     }
     if let Some(entry) = &entry
         && let Ok(WorkflowRecord { workflow }) = serde_json::from_slice(&entry.value)
-        && is_running(emitter, &schedule.space, workflow).await?
+        && is_running(jobs, &schedule.space, workflow).await?
     {
         return Ok(false);
     }
@@ -85,29 +85,29 @@ pub(crate) async fn begin_run(
     stored.map(|_| true).map_err(|error| Failure::from(&error))
 }
 
-/// Lets the run of a delivery last until the workflow that it has started ends.
+/// Extends a run until the workflow that it started has finished.
 ///
 /// # Errors
-/// When the store fails; the delivery must be repeated then.
+/// Fails if the store does. The delivery must then be retried.
 pub(crate) async fn extend_run(
-    emitter: &Emitter,
+    jobs: &JobContext,
     delivery: &Delivery,
     workflow: ExecutionId,
 ) -> Result<(), StoreError> {
-    let Some(key) = run_key_of(emitter, delivery) else {
+    let Some(key) = run_key_of(jobs, delivery) else {
         return Ok(());
     };
     let record = protocol::stored::encode(&WorkflowRecord { workflow });
-    replace(emitter.executions().store(), &key, delivery, Some(record)).await
+    replace(jobs.executions().store(), &key, delivery, Some(record)).await
 }
 
-/// Lets the schedule of a delivery fire again. It is for every delivery that succeeded or is given up; only those of schedules
-/// that skip slots reach the store.
-pub(crate) async fn end_run(emitter: &Emitter, delivery: &Delivery) {
-    let Some(key) = run_key_of(emitter, delivery) else {
+/// Marks a run as finished, so that its schedule can fire again. Called for every finished delivery, but accesses the
+/// store only for schedules that skip overlapping runs.
+pub(crate) async fn end_run(jobs: &JobContext, delivery: &Delivery) {
+    let Some(key) = run_key_of(jobs, delivery) else {
         return;
     };
-    let executions = emitter.executions();
+    let executions = jobs.executions();
     let deadline = Instant::now() + executions.settings().record_timeout;
     let mut backoff = OUTAGE_BACKOFF;
     while let Err(error) = replace(executions.store(), &key, delivery, None).await {
@@ -120,21 +120,21 @@ pub(crate) async fn end_run(emitter: &Emitter, delivery: &Delivery) {
 }
 
 /// The key that may name this delivery as a run.
-fn run_key_of(emitter: &Emitter, delivery: &Delivery) -> Option<String> {
+fn run_key_of(jobs: &JobContext, delivery: &Delivery) -> Option<String> {
     let Origin::Subscription(subscription_id) = &delivery.origin else {
         return None;
     };
     let space = delivery.space.as_str();
     let id = subscription_id.schedule_id()?;
-    let registry = emitter.node().registry();
+    let registry = jobs.node().registry();
     // The node that fired may know a schedule that this one does not know yet.
     let known = registry.table::<ScheduleRecord>().get(space, id);
     let may_skip = known.is_none_or(|known| known.schedule.skips_overlap());
     may_skip.then(|| run_key(space, id))
 }
 
-async fn is_running(emitter: &Emitter, space: &Space, id: ExecutionId) -> Result<bool, Failure> {
-    match emitter.workflows()?.head(space, id).await {
+async fn is_running(jobs: &JobContext, space: &Space, id: ExecutionId) -> Result<bool, Failure> {
+    match jobs.workflows()?.head(space, id).await {
         Ok(head) => Ok(head.status == Status::Running),
         Err(WorkflowError::NotFound(_)) => Ok(false),
         Err(error) => Err(error.into()),
@@ -159,15 +159,12 @@ async fn replace(
         Some(record) => store.put(key, record.into(), unchanged).await.map(drop),
         None => store.delete(key, unchanged).await.map(drop),
     };
-    match written {
-        Ok(()) | Err(StoreError::Precondition { .. }) => Ok(()),
-        Err(error) => Err(error),
-    }
+    unless_conflict(written).map(drop)
 }
 
-/// The age at which a run counts as lost: its latest start, and then its time limit.
-fn lost_after(emitter: &Emitter, delivery: &Delivery) -> Result<Duration, Failure> {
-    let registry = loaded(emitter.node())?;
+/// The age at which a run counts as lost: its maximum wait plus the function's timeout.
+fn lost_after(jobs: &JobContext, delivery: &Delivery) -> Result<Duration, Failure> {
+    let registry = loaded(jobs.node())?;
     let Ok(callee) = Callee::of(&registry, delivery) else {
         return Ok(WAIT_MAX);
     };
@@ -179,5 +176,5 @@ fn lost_after(emitter: &Emitter, delivery: &Delivery) -> Result<Duration, Failur
 
 /// Reads a record; an unreadable one counts as missing.
 fn read(entry: &Entry) -> Option<RunRecord> {
-    serde_json::from_slice(&entry.value).ok()
+    entry.decode().ok()
 }

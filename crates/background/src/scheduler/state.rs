@@ -24,23 +24,23 @@ const RANK_DELAY: Duration = Duration::from_millis(500);
 /// New schedules begin together at this interval, in milliseconds, so that their progress records share syncs of the store.
 const BEGIN_INTERVAL_MS: u64 = 1000;
 
-/// How long before a whole second they begin: between the slots of the first and the second node in rank.
+/// New schedules begin this long before a whole second, between the claims of the first- and second-ranked nodes.
 const BEGIN_OFFSET_MS: u64 = 750;
 
-/// A schedule whose first slot follows that time by at most this many milliseconds begins at once.
+/// A schedule begins immediately if its first slot is at most this long after the shared start time.
 const BEGIN_LEAD_MS: u64 = 10_000;
 
-/// How long the claim of a node that gossip calls dead stays valid. It outlasts a pause of 4 s, after which that node goes on
-/// queueing its slot.
+/// How long a claim stays valid if gossip reports its node as dead. This tolerates a 4 s pause, after which that node
+/// would continue to queue its slot.
 const DEAD_GRACE: Duration = Duration::from_secs(6);
 
-/// The pause after another node was first, until the watch has reported its change.
+/// How long to wait for the watch after losing a race to another node.
 const LOST_PAUSE: Duration = Duration::from_millis(250);
 
-/// The pauses after the queue refused a slot.
+/// The backoff after the queue rejects a slot.
 const REFUSED_BACKOFF: Backoff = Backoff::capped(Duration::from_secs(1), Duration::from_secs(30));
 
-/// The pauses after the store did not respond.
+/// The backoff while the store is unavailable.
 const STORE_BACKOFF: Backoff = Backoff::capped(Duration::from_millis(250), Duration::from_secs(2));
 
 /// `<space>/<id>`, the end of a record's key.
@@ -54,9 +54,9 @@ pub(super) struct State {
     generation: Generation,
     /// The schedules of the last registry.
     schedules: Table<ScheduleRecord>,
-    /// Those that are enabled.
+    /// The enabled schedules.
     entries: BTreeMap<Key, Entry>,
-    progress: HashMap<Key, Known>,
+    progress: HashMap<Key, VersionedProgress>,
     /// When to check which schedule again, in cluster time.
     due: BTreeSet<(u64, Key)>,
     busy: HashSet<Key>,
@@ -64,15 +64,15 @@ pub(super) struct State {
     others: Vec<NodeId>,
     members: Arc<Members>,
     /// No attempt starts before this, as the store did not respond.
-    away_until: Option<Instant>,
-    away_times: u32,
+    store_retry_at: Option<Instant>,
+    store_failures: u32,
 }
 
 /// A progress record and its revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Known {
+pub(super) struct VersionedProgress {
     pub(super) progress: Progress,
-    /// The record as the store has it.
+    /// The record's stored bytes.
     pub(super) stored: Bytes,
     pub(super) revision: Revision,
 }
@@ -81,13 +81,13 @@ pub(super) struct Known {
 struct Entry {
     registered: Arc<RegisteredSchedule>,
     hash: InstanceKey,
-    /// When this node learned of it.
+    /// When this node first saw the schedule.
     noted_ms: u64,
     /// Slots up to this time were missed, and are skipped.
     passed_ms: u64,
-    /// When it is checked next; equal to its entry in `due`.
+    /// The time of the next check, which matches the schedule's entry in `due`.
     at_ms: Option<u64>,
-    /// No attempt for it starts before this.
+    /// The earliest time of the next attempt.
     not_before: Option<Instant>,
     refused_times: u32,
     /// The slot that this node has queued, but not yet recorded in the store.
@@ -100,7 +100,7 @@ pub(super) struct Attempt {
     pub(super) key: Key,
     pub(super) registered: Arc<RegisteredSchedule>,
     /// The progress that the store must still have.
-    pub(super) before: Option<Known>,
+    pub(super) before: Option<VersionedProgress>,
     pub(super) what: AttemptKind,
     /// The cluster time.
     pub(super) now_ms: u64,
@@ -121,15 +121,18 @@ pub(super) enum AttemptKind {
 #[derive(Debug)]
 pub(super) enum AttemptResult {
     /// The store has this progress now.
-    Stored(Known),
+    Stored(VersionedProgress),
     /// The slot is queued, but that could not be recorded; the store has this progress.
-    Queued { known: Known, slot_ms: u64 },
+    Queued {
+        known: VersionedProgress,
+        slot_ms: u64,
+    },
     /// Another node was first, or the schedule has changed.
     Lost,
     /// The store did not respond.
-    Away,
+    StoreUnavailable,
     /// The queue refused the slot; the store has this progress, if known.
-    Refused(Option<Known>),
+    Refused(Option<VersionedProgress>),
 }
 
 impl State {
@@ -145,8 +148,8 @@ impl State {
             busy: HashSet::new(),
             others: Vec::new(),
             members: Arc::default(),
-            away_until: None,
-            away_times: 0,
+            store_retry_at: None,
+            store_failures: 0,
         }
     }
 
@@ -185,9 +188,9 @@ impl State {
     }
 
     /// Updates the stored progress of one schedule; `None` if it has none.
-    pub(super) fn on_progress(&mut self, key: &Key, known: Option<Known>, now_ms: u64) {
+    pub(super) fn on_progress(&mut self, key: &Key, known: Option<VersionedProgress>, now_ms: u64) {
         match known {
-            // The watch may report late what an attempt of this node has returned.
+            // The watch can lag behind the result of this node's own attempt.
             Some(known) if self.revision_of(key) >= Some(known.revision) => return,
             Some(known) => {
                 self.progress.insert(Arc::clone(key), known);
@@ -201,7 +204,7 @@ impl State {
     }
 
     /// Replaces all stored progress.
-    pub(super) fn on_all_progress(&mut self, all: HashMap<Key, Known>, now_ms: u64) {
+    pub(super) fn on_all_progress(&mut self, all: HashMap<Key, VersionedProgress>, now_ms: u64) {
         self.progress = all;
         self.reschedule_all(now_ms);
     }
@@ -245,11 +248,11 @@ impl State {
     pub(super) fn on_ended(&mut self, key: &Key, ended: AttemptResult, now: Instant, now_ms: u64) {
         self.busy.remove(key);
         match ended {
-            AttemptResult::Away | AttemptResult::Queued { .. } => {
-                self.away_until = Some(now + STORE_BACKOFF.pause_at(self.away_times));
-                self.away_times += 1;
+            AttemptResult::StoreUnavailable | AttemptResult::Queued { .. } => {
+                self.store_retry_at = Some(now + STORE_BACKOFF.pause_at(self.store_failures));
+                self.store_failures += 1;
             }
-            _ => (self.away_until, self.away_times) = (None, 0),
+            _ => (self.store_retry_at, self.store_failures) = (None, 0),
         }
         let mut pause = None;
         let mut queued = None;
@@ -260,7 +263,7 @@ impl State {
                 (stored, queued) = (Some(known), Some(slot_ms));
             }
             AttemptResult::Lost => pause = Some(LOST_PAUSE),
-            AttemptResult::Away => {}
+            AttemptResult::StoreUnavailable => {}
             AttemptResult::Refused(known) => {
                 stored = known;
                 let times = self.entries.get_mut(key).map_or(0, |entry| {
@@ -288,11 +291,11 @@ impl State {
     /// Takes the attempts that are due, at most `limit` including those that run. They run until [`State::on_ended`].
     pub(super) fn take(&mut self, limit: usize, now: Instant, now_ms: u64) -> Vec<Attempt> {
         let mut attempts = Vec::new();
-        if self.away_until.is_some_and(|until| now < until) {
+        if self.store_retry_at.is_some_and(|until| now < until) {
             return attempts;
         }
         // While the store does not respond, only one attempt at a time probes it.
-        let limit = match (self.away_times, self.busy.len()) {
+        let limit = match (self.store_failures, self.busy.len()) {
             (0, busy) => limit.saturating_sub(busy),
             (_, busy) => 1_usize.saturating_sub(busy),
         };
@@ -319,7 +322,7 @@ impl State {
             }
         }
         for key in later {
-            self.put_off(&key, now, now_ms);
+            self.postpone(&key, now, now_ms);
         }
         attempts
     }
@@ -327,13 +330,13 @@ impl State {
     /// When to call [`State::take`] again; `None` if that depends only on the end of an attempt.
     pub(super) fn wake(&self, now: Instant, now_ms: u64) -> Option<Instant> {
         let (at_ms, _) = self.due.first()?;
-        let away_until = self.away_until.filter(|until| now < *until);
+        let store_retry_at = self.store_retry_at.filter(|until| now < *until);
         match at_ms.checked_sub(now_ms) {
             Some(wait) if wait > 0 => {
                 let at = now + Duration::from_millis(wait);
-                Some(away_until.map_or(at, |until| at.max(until)))
+                Some(store_retry_at.map_or(at, |until| at.max(until)))
             }
-            _ => away_until,
+            _ => store_retry_at,
         }
     }
 
@@ -356,7 +359,7 @@ impl State {
             return None;
         }
         let behind = self.rank_of(entry) * duration_ms(RANK_DELAY);
-        let Some(Known { progress, .. }) = self.progress.get(key) else {
+        let Some(VersionedProgress { progress, .. }) = self.progress.get(key) else {
             let at_ms = entry.begins_at_ms() + behind;
             return Some((at_ms, AttemptKind::Begin(entry.noted_ms)));
         };
@@ -423,7 +426,7 @@ impl State {
         claim.node == self.node && claim.generation == self.generation
     }
 
-    /// How long a claim is left to its node. One that gossip does not know yet counts as alive.
+    /// How long before a claim may be taken over. A node that gossip does not know yet counts as alive.
     fn lifetime_of(&self, claim: &SlotClaim) -> Duration {
         match self.members.get(&claim.node) {
             // This node's attempt has ended, or the claim is from an earlier incarnation.
@@ -453,7 +456,7 @@ impl State {
         self.set_due_time(key, next);
     }
 
-    fn put_off(&mut self, key: &Key, now: Instant, now_ms: u64) {
+    fn postpone(&mut self, key: &Key, now: Instant, now_ms: u64) {
         let until = self.entries.get(key).and_then(|entry| entry.not_before);
         let pause = until.map_or(Duration::ZERO, |until| until.saturating_duration_since(now));
         // For a time that is due already, `wake` would set no timer.
@@ -474,7 +477,7 @@ impl State {
 }
 
 impl Entry {
-    /// When its first progress record is written. Its slots count from `noted_ms` all the same.
+    /// When the first progress record is written. Slots still count from `noted_ms`.
     fn begins_at_ms(&self) -> u64 {
         let second_ms = (self.noted_ms + BEGIN_OFFSET_MS).next_multiple_of(BEGIN_INTERVAL_MS);
         let together_ms = second_ms - BEGIN_OFFSET_MS;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use cluster::Members;
 use config::store::claim::ClaimTimer;
-use config::store::{Entry, Error, Precondition, Transaction, Write};
+use config::store::{Entry, Error, Precondition, Transaction, Write, unless_conflict};
 use config::{Revision, Store};
 use protocol::{Generation, NodeId};
 use sha2::{Digest, Sha256};
@@ -23,10 +23,10 @@ use super::Keys;
 
 const PREFIX: &str = "pollers/";
 
-/// `pollers/nodes/<node>` has the node's generation.
+/// `pollers/nodes/<node>` stores the node's generation.
 const HEARTBEATS: &str = "pollers/nodes/";
 
-/// `pollers/leases/<space>/<uuid>` has the id of a node.
+/// `pollers/leases/<space>/<uuid>` stores the ID of the polling node.
 const LEASES: &str = "pollers/leases/";
 
 /// How long a node tries to delete its own heartbeat.
@@ -185,7 +185,7 @@ impl Leases {
             };
             let known = self.peers.get(&node).map(|known| known.timer);
             let heartbeat = Heartbeat {
-                generation: serde_json::from_slice(&entry.value).ok(),
+                generation: entry.decode().ok(),
                 timer: ClaimTimer::observe(known, entry.revision),
             };
             let is_dead = self.is_stale(&heartbeat) && !self.is_gossiping(&node, &heartbeat);
@@ -222,7 +222,8 @@ impl Leases {
         )
     }
 
-    /// Whether a free mapping falls to this node. A rendezvous hash spreads mappings over the nodes with a fresh heartbeat.
+    /// Whether this node should claim a free mapping. Rendezvous hashing spreads mappings over the nodes with a fresh
+    /// heartbeat.
     fn ranks_first(&self, mapping: &str) -> bool {
         let rank = |node: &NodeId| <[u8; 32]>::from(Sha256::digest(format!("{node}/{mapping}")));
         let own = rank(&self.node);
@@ -246,7 +247,8 @@ impl Leases {
         })
     }
 
-    /// Whether this node gossips with most nodes. Then it is the store that is down, and they take no lease from this node.
+    /// Whether gossip reaches a majority of nodes. If so, this node is not partitioned, and peers will not take its
+    /// leases.
     fn sees_majority(&self) -> bool {
         let members = self.members.borrow();
         let alive = self
@@ -262,15 +264,12 @@ fn heartbeat_key(node: &NodeId) -> String {
 }
 
 fn holder(lease: &Entry) -> Option<NodeId> {
-    serde_json::from_slice(&lease.value).ok()
+    lease.decode().ok()
 }
 
 /// Whether a conditional write was made; false when another node came first.
 fn was_applied(outcome: Result<Revision, Error>) -> Result<bool, Error> {
-    match outcome {
-        Err(Error::Precondition { .. }) => Ok(false),
-        outcome => outcome.map(|_| true),
-    }
+    Ok(unless_conflict(outcome)?.is_some())
 }
 
 #[cfg(test)]

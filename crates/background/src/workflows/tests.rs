@@ -58,6 +58,10 @@ impl Node for Scripted {
     fn quotas(&self) -> Option<&Quotas> {
         None
     }
+
+    fn cluster_supports(&self, _: protocol::Feature) -> bool {
+        true
+    }
 }
 
 struct Shop {
@@ -153,7 +157,12 @@ impl Shop {
             ..Options::default()
         };
         let age_max = Duration::from_secs(60);
-        let submitted = Box::pin(submit(&self.emitter, (request, None), &options, age_max));
+        let submitted = Box::pin(submit(
+            self.emitter.jobs(),
+            (request, None),
+            &options,
+            age_max,
+        ));
         submitted.await.unwrap().0
     }
 
@@ -225,7 +234,7 @@ async fn job_becomes_one_workflow_that_notifies_like_one_started_directly() {
         }
         assert_eq!(shop.submit().await, id);
         let heads = shop.heads().await;
-        let heads: Vec<_> = heads.iter().map(|it| (it.id, it.status)).collect();
+        let heads: Vec<_> = heads.iter().map(|head| (head.id, head.status)).collect();
         assert_eq!(heads, [(id, Status::Failed)]);
         let job = shop
             .emitter
@@ -263,7 +272,7 @@ async fn slots_are_skipped_and_nobody_is_notified_until_the_workflow_has_ended()
     let heads = shop.heads().await;
     let head = heads
         .iter()
-        .find(|it| it.status == Status::Running)
+        .find(|head| head.status == Status::Running)
         .unwrap();
     let workflows = shop.emitter.workflows().unwrap();
     let error = ErrorObject::default();
@@ -290,7 +299,7 @@ async fn workflow_holds_its_group_until_it_ends() {
         let head = workflows.head(&space, first).await.unwrap();
         assert_eq!(head.name(), "A-1");
         assert_eq!(head.to_execution().group.as_deref(), Some("ada"));
-        // Only its own invocation.
+        // Only the first workflow's own invocation is queued.
         assert_eq!(shop.queue.stats().waiting, 1);
         while workflows.head(&space, second).await.is_err() {
             until("there is work", is_queued).await;
@@ -300,8 +309,9 @@ async fn workflow_holds_its_group_until_it_ends() {
         assert_eq!(head.status, Status::Failed);
     };
     let paused = watch::channel(false).1;
+    let dispatcher = emitter.jobs().group_dispatcher();
     tokio::select! {
-        () = emitter.run_groups(&paused) => unreachable!(),
+        () = dispatcher.run(&paused) => unreachable!(),
         () = Box::pin(steps) => {}
     }
 }

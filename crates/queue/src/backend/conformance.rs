@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     Bound, Delivery, DeliveryGuarantee, DeliveryId, Error, Lease, LeasedDelivery, Limits, Origin,
-    Outcome, Permits, Queue, Stats,
+    Outcome, Permits, Priority, Queue, Stats,
 };
 
 mod backlogs;
@@ -23,7 +23,7 @@ mod dead;
 mod leases;
 mod spaces;
 
-/// How long something that must happen may take.
+/// The timeout for conditions that must eventually hold.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// How long a lease lasts in the tests of its expiry. In all others it outlasts the test.
@@ -119,7 +119,7 @@ pub fn limits() -> Limits {
 /// The counts of a queue match what it contains.
 async fn books_balance(queue: &dyn Queue) {
     let audit = queue.audit().await.unwrap();
-    assert_eq!(audit.drift(), 0, "{} and {} held", audit.books, audit.held);
+    assert_eq!(audit.drift(), 0, "{} and {} held", audit.counts, audit.held);
     let stats = queue.stats();
     assert_eq!(audit.held, (stats.waiting + stats.leased) as u64);
     assert_eq!(queue.waiting_of(&Space::default_space()), stats.waiting);
@@ -151,7 +151,10 @@ fn delivery(function: &str, ordinal: u32, bytes: usize) -> Delivery {
         ordinal,
         accepted_at: SystemTime::now(),
         not_before: None,
+        priority: Priority::Normal,
+        group_ticket: None,
         may_overflow: false,
+        is_redriven: false,
     }
 }
 
@@ -497,7 +500,7 @@ pub async fn delayed_delivery_waits_for_its_time(queue: &dyn Queue) {
     ];
     queue.enqueue(batch).await.unwrap();
     // The part of the delay that passed before the queue knew of it, by a clock that is never paused.
-    let passed = created.elapsed().unwrap() + Duration::from_millis(1);
+    let passed = SystemTime::now().duration_since(created).unwrap() + Duration::from_millis(1);
     assert_eq!(queue.stats().waiting, 4);
     assert_eq!(queue.cancel(cancelled.id).await, Ok(true));
     let mut leased = named(&next(queue).await);

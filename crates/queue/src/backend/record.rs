@@ -1,5 +1,6 @@
 //! The format in which deliveries are stored: msgpack maps with short keys, so that later versions can add fields.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -7,30 +8,33 @@ use bytes::Bytes;
 use protocol::{AliasName, ExecutionId, Failure, FunctionId, Space, SubscriptionId};
 use serde::{Deserialize, Serialize};
 
-use super::{Delivery, DeliveryId, Origin};
+use super::{Delivery, DeliveryId, GroupTicket, Origin, Priority};
 
 /// The size of a row in bytes, approximately.
 const ROW_BYTES: usize = 192;
 
-/// One record. A record about an unknown delivery belongs to one that ended and whose segment was released.
+/// The bit of a stored ordinal that encodes [`Priority::FurtherInGroup`].
+const FURTHER_IN_GROUP: u32 = 1 << 31;
+
+/// A stored record. If it refers to an unknown delivery, that delivery has finished and its segment was released.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Record<'a> {
     /// Deliveries that were accepted together; or deliveries that were moved here from another segment, with their state at that time.
     #[serde(rename = "p", borrow)]
     Put(Put<'a>),
-    /// These have used this number of attempts.
+    /// The number of attempts that each delivery has used.
     #[serde(rename = "l")]
     Leased(Vec<(Id, u32)>),
-    /// It is retried, no sooner than this.
+    /// The delivery is retried no earlier than this time.
     #[serde(rename = "a")]
     Again(Id, u64),
-    /// It was delivered, cancelled or purged.
+    /// The delivery was delivered, cancelled or purged.
     #[serde(rename = "e")]
     Ended(Id),
-    /// It became a dead letter.
+    /// The delivery became a dead letter.
     #[serde(rename = "d")]
     Died(Id, Death),
-    /// It was redriven at this time.
+    /// The delivery was redriven at this time.
     #[serde(rename = "r")]
     Redriven(Id, u64),
     /// Segments up to this one are no longer needed.
@@ -45,17 +49,22 @@ pub(super) enum Record<'a> {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Put<'a> {
     #[serde(rename = "e", borrow)]
-    pub(super) events: Vec<&'a serde_bytes::Bytes>,
+    pub(super) events: Vec<StoredEvent<'a>>,
     #[serde(rename = "d")]
     pub(super) deliveries: Vec<Row>,
 }
+
+/// An encoded event, followed by its [`GroupTicket`] if it has one.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(super) struct StoredEvent<'a>(#[serde(borrow, with = "serde_bytes")] Cow<'a, [u8]>);
 
 /// A delivery and its state.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Row {
     #[serde(rename = "i")]
     pub(super) id: Id,
-    /// The index of its event.
+    /// An index into [`Put::events`].
     #[serde(rename = "e")]
     pub(super) event: u32,
     #[serde(rename = "s")]
@@ -66,22 +75,21 @@ pub(super) struct Row {
     pub(super) alias: Option<AliasName>,
     #[serde(rename = "b", default, skip_serializing_if = "Option::is_none")]
     pub(super) subscription_id: Option<SubscriptionId>,
-    /// Instead of a subscription.
+    /// Exactly one of `subscription_id`, `execution_id`, `end_of` and `workflow_id` is set.
     #[serde(rename = "x", default, skip_serializing_if = "Option::is_none")]
     pub(super) execution_id: Option<ExecutionId>,
-    /// Instead of either.
     #[serde(rename = "y", default, skip_serializing_if = "Option::is_none")]
     pub(super) end_of: Option<Id>,
-    /// Instead of any of these.
     #[serde(rename = "k", default, skip_serializing_if = "Option::is_none")]
     pub(super) workflow_id: Option<ExecutionId>,
+    /// Also encodes the priority: see [`Row::ordinal_and_priority`].
     #[serde(rename = "o")]
     pub(super) ordinal: u32,
     #[serde(rename = "t")]
     pub(super) accepted_at: u64,
     #[serde(rename = "n", default, skip_serializing_if = "Option::is_none")]
     pub(super) not_before: Option<u64>,
-    /// When it was accepted or redriven.
+    /// When the delivery was accepted or redriven.
     #[serde(rename = "w")]
     pub(super) since: u64,
     /// The earliest time of its next lease.
@@ -91,6 +99,8 @@ pub(super) struct Row {
     pub(super) attempts: u32,
     #[serde(rename = "d", default, skip_serializing_if = "Option::is_none")]
     pub(super) death: Option<Death>,
+    #[serde(rename = "r", default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_redriven: bool,
 }
 
 /// How a delivery became a dead letter.
@@ -124,7 +134,7 @@ impl<'de> Deserialize<'de> for Id {
 }
 
 impl Delivery {
-    /// Encodes it as queues store it, for a caller that keeps it elsewhere before it is queued.
+    /// Encodes the delivery in the storage format, for callers that keep it elsewhere before queueing it.
     pub fn encode(&self) -> Bytes {
         let put = Put::accepted(std::slice::from_ref(self), 0);
         Record::Put(put).write().into()
@@ -137,9 +147,31 @@ impl Delivery {
             _ => None,
         }
     }
+
+    /// The size of the event in storage, including its group ticket.
+    pub(super) fn stored_len(&self) -> usize {
+        let ticket = self.group_ticket.as_ref();
+        self.event.len() + ticket.map_or(0, |ticket| ticket.encode().len())
+    }
+
+    fn stored_event(&self) -> StoredEvent<'_> {
+        StoredEvent(match &self.group_ticket {
+            Some(ticket) => Cow::Owned([&self.event[..], &ticket.encode()].concat()),
+            None => Cow::Borrowed(&self.event[..]),
+        })
+    }
 }
 
 impl Row {
+    /// Splits the stored ordinal. A workflow uses all of its bits for a timer number.
+    pub(super) fn ordinal_and_priority(&self) -> (u32, Priority) {
+        if self.workflow_id.is_none() && self.ordinal & FURTHER_IN_GROUP != 0 {
+            (self.ordinal & !FURTHER_IN_GROUP, Priority::FurtherInGroup)
+        } else {
+            (self.ordinal, Priority::Normal)
+        }
+    }
+
     /// The earliest time of its next lease by this node's clock, which may differ from that of the node that wrote it.
     pub(super) fn due_here(&self) -> u64 {
         let is_ahead = |not_before: &u64| *not_before > micros(support::clock::now());
@@ -162,7 +194,6 @@ impl Row {
 }
 
 impl<'a> Record<'a> {
-    /// The record as bytes.
     pub(super) fn write(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(self.size_hint());
         rmp_serde::encode::write_named(&mut bytes, self)
@@ -170,18 +201,17 @@ impl<'a> Record<'a> {
         bytes
     }
 
-    /// Its size in bytes, approximately, so that the buffer does not grow and copy the events.
+    /// Estimates the encoded size, to avoid reallocating the buffer and copying the events.
     fn size_hint(&self) -> usize {
         match self {
             Self::Put(put) => {
-                let events: usize = put.events.iter().map(|event| event.len()).sum();
+                let events: usize = put.events.iter().map(|event| event.0.len()).sum();
                 events + ROW_BYTES * (1 + put.deliveries.len())
             }
             _ => 0,
         }
     }
 
-    /// Reads a record back.
     pub(super) fn read(bytes: &'a [u8]) -> Result<Self, rmp_serde::decode::Error> {
         rmp_serde::from_slice(bytes)
     }
@@ -191,15 +221,16 @@ impl<'a> Put<'a> {
     /// Deliveries that are accepted now.
     pub(super) fn accepted(deliveries: &'a [Delivery], now: u64) -> Self {
         let mut put = Self::default();
-        let mut last: Option<&Bytes> = None;
+        let mut last: Option<&Delivery> = None;
         for (delivery, since) in deliveries.iter().zip(since(now)) {
             // Deliveries of an event follow each other, and share its bytes.
             let is_shared = last.is_some_and(|last| {
-                last.as_ptr() == delivery.event.as_ptr() && last.len() == delivery.event.len()
+                std::ptr::eq::<[u8]>(last.event.as_ref(), delivery.event.as_ref())
+                    && last.group_ticket == delivery.group_ticket
             });
             if !is_shared {
-                put.events.push(serde_bytes::Bytes::new(&delivery.event));
-                last = Some(&delivery.event);
+                put.events.push(delivery.stored_event());
+                last = Some(delivery);
             }
             let event = index(put.events.len() - 1);
             let not_before = delivery.not_before.map(micros);
@@ -219,30 +250,38 @@ impl<'a> Put<'a> {
                 execution_id,
                 end_of,
                 workflow_id,
-                ordinal: delivery.ordinal,
+                ordinal: match delivery.priority {
+                    Priority::Normal => delivery.ordinal,
+                    Priority::FurtherInGroup => delivery.ordinal | FURTHER_IN_GROUP,
+                },
                 accepted_at: micros(delivery.accepted_at),
                 not_before,
                 since,
                 due: not_before.unwrap_or(0),
                 attempts: 0,
                 death: None,
+                is_redriven: delivery.is_redriven,
             });
         }
         put
     }
 
     /// The event of one of its deliveries; `None` if the record does not contain that event.
-    pub(super) fn event(&self, row: &Row) -> Option<&'a [u8]> {
-        let event: &'a serde_bytes::Bytes = self.events.get(row.event as usize)?;
-        Some(event)
+    pub(super) fn event(&self, row: &Row) -> Option<&[u8]> {
+        Some(&self.events.get(row.event as usize)?.0)
     }
 
-    /// The deliveries for which `is_wanted` is true. Those of one event share its bytes.
+    /// Decodes the deliveries that match `is_wanted`. Deliveries of the same event share its bytes.
     pub(super) fn deliveries(&self, mut is_wanted: impl FnMut(&Row) -> bool) -> Vec<Delivery> {
         let mut events: HashMap<u32, Bytes> = HashMap::new();
         let rows = self.deliveries.iter().filter(|row| is_wanted(row));
         let deliveries = rows.filter_map(|row| {
-            let bytes = self.event(row)?;
+            let stored = self.event(row)?;
+            let (bytes, group_ticket) = match GroupTicket::split(stored) {
+                Some((event, ticket)) => (event, Some(Box::new(ticket))),
+                None => (stored, None),
+            };
+            let (ordinal, priority) = row.ordinal_and_priority();
             let event = events.entry(row.event);
             let event = event.or_insert_with(|| Bytes::copy_from_slice(bytes));
             Some(Delivery {
@@ -252,10 +291,13 @@ impl<'a> Put<'a> {
                 function_id: row.function_id.clone(),
                 alias: row.alias.clone(),
                 origin: row.origin()?,
-                ordinal: row.ordinal,
+                ordinal,
                 accepted_at: system_time(row.accepted_at),
                 not_before: row.not_before.map(system_time),
+                priority,
+                group_ticket,
                 may_overflow: false,
+                is_redriven: row.is_redriven,
             })
         });
         deliveries.collect()
@@ -271,7 +313,7 @@ impl<'a> Put<'a> {
             };
             if last != Some(row.event) {
                 last = Some(row.event);
-                put.events.push(event);
+                put.events.push(event.clone());
             }
             row.event = index(put.events.len() - 1);
             put.deliveries.push(row);
@@ -334,15 +376,16 @@ fn is_zero_u32(value: &u32) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::backend::conformance;
 
     /// A row as it was written before there were executions.
-    #[derive(Serialize)]
+    #[derive(Serialize, Deserialize)]
     struct PreviousRow {
         i: Id,
         e: u32,
-        s: &'static str,
-        f: &'static str,
-        b: &'static str,
+        s: String,
+        f: String,
+        b: String,
         o: u32,
         t: u64,
         w: u64,
@@ -363,9 +406,9 @@ mod tests {
         let row = PreviousRow {
             i: id,
             e: 0,
-            s: "default",
-            f: "mail",
-            b: "user.created,mail,%2F",
+            s: "default".into(),
+            f: "mail".into(),
+            b: "user.created,mail,%2F".into(),
             o: 0,
             t: 5,
             w: 7,
@@ -385,6 +428,43 @@ mod tests {
     }
 
     #[test]
+    fn redrive_flag_is_stored_and_ignored_by_earlier_versions() {
+        let mut deliveries = conformance::deliveries("f", 1);
+        deliveries[0].is_redriven = true;
+        assert!(
+            Delivery::decode(&deliveries[0].encode())
+                .unwrap()
+                .is_redriven
+        );
+        let row = rmp_serde::to_vec_named(&Put::accepted(&deliveries, 7).deliveries[0]).unwrap();
+        assert_eq!(rmp_serde::from_slice::<PreviousRow>(&row).unwrap().w, 7);
+    }
+
+    #[test]
+    fn ticket_is_stored_after_the_event_and_priority_in_the_ordinal() {
+        let mut grouped = conformance::deliveries("f", 1).remove(0);
+        let mut packed = grouped.clone();
+        packed.event = Bytes::from_static(b"\xa1e\x93\xa1k\x02\xa6#group");
+        packed.ordinal = 1 << 31;
+        grouped.event = Bytes::from_static(b"\xa1e");
+        grouped.priority = Priority::FurtherInGroup;
+        grouped.group_ticket = Some(Box::new(GroupTicket {
+            member_key: "k".into(),
+            fencing_token: 2,
+        }));
+        assert_eq!(grouped.encode(), packed.encode());
+        assert_eq!(grouped.stored_len(), packed.event.len());
+        let read = Delivery::decode(&packed.encode()).unwrap();
+        assert_eq!((read.ordinal, read.priority), (0, grouped.priority));
+        assert_eq!(
+            (read.event, read.group_ticket),
+            (grouped.event, grouped.group_ticket)
+        );
+        // The same bytes inside an event are not a ticket.
+        assert_eq!(GroupTicket::split(b"\xc4\x0b\x93\xa1k\x02\xa6#group"), None);
+    }
+
+    #[test]
     fn other_origins_and_the_alias_are_read_back_as_they_were() {
         for origin in [
             Origin::Execution(ExecutionId::at(SystemTime::now())),
@@ -401,7 +481,10 @@ mod tests {
                 ordinal: 0,
                 accepted_at: system_time(5),
                 not_before: None,
+                priority: Priority::Normal,
+                group_ticket: None,
                 may_overflow: false,
+                is_redriven: false,
             };
             let record = Record::Put(Put::accepted(std::slice::from_ref(&written), 7)).write();
             let Record::Put(put) = Record::read(&record).unwrap() else {

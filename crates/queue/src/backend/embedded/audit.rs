@@ -1,4 +1,4 @@
-//! Counts the deliveries that the queue really contains: those that are queued or leased in memory, and whose file is on disk.
+//! Counts the waiting and leased deliveries whose segment is actually on disk.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,20 +8,20 @@ use super::disk::Disk;
 use super::index::{Index, Status};
 use super::{Audit, EmbeddedQueue, Error, segment};
 
-/// What open deliveries need of one file.
+/// The unfinished deliveries in one segment.
 #[derive(Debug, Default)]
-struct Needed {
+struct SegmentUsage {
     deliveries: u64,
-    /// The least length of the file.
+    /// The minimum file length that covers them.
     bytes: u64,
 }
 
 impl EmbeddedQueue {
     pub(super) async fn run_audit(&self) -> Result<Audit, Error> {
-        let (books, known, files) = {
+        let (counts, known, files) = {
             let index = self.shared.index.lock();
             (
-                index.ledger.books(),
+                index.ledger.counts(),
                 index.lease_table.count(),
                 needed(&index),
             )
@@ -41,15 +41,15 @@ impl EmbeddedQueue {
             lost.map(|needed| needed.deliveries).sum()
         };
         Ok(Audit {
-            books,
+            counts,
             held: (known as u64).saturating_sub(lost),
         })
     }
 }
 
-/// What open deliveries need of each file.
-fn needed(index: &Index) -> BTreeMap<u32, Needed> {
-    let mut files = BTreeMap::<u32, Needed>::new();
+/// Groups the unfinished deliveries by segment.
+fn needed(index: &Index) -> BTreeMap<u32, SegmentUsage> {
+    let mut files = BTreeMap::<u32, SegmentUsage>::new();
     for entry in index.lease_table.entries.values() {
         if matches!(entry.status, Status::Dead(_)) {
             continue;
@@ -65,7 +65,7 @@ fn needed(index: &Index) -> BTreeMap<u32, Needed> {
 }
 
 /// The files that are missing or too short.
-fn missing(disk: &dyn Disk, needed: &BTreeMap<u32, Needed>) -> io::Result<Vec<u32>> {
+fn missing(disk: &dyn Disk, needed: &BTreeMap<u32, SegmentUsage>) -> io::Result<Vec<u32>> {
     let mut missing = Vec::new();
     for (number, needed) in needed {
         let bytes = disk

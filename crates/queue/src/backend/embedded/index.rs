@@ -1,15 +1,15 @@
-//! The part of the journal that is in memory: waiting and leased deliveries, their place on disk, and the dead letters.
+//! The in-memory index of the journal: waiting and leased deliveries, their locations on disk, and dead letters.
 //!
-//! A plain struct without a clock: all times are microseconds since 1970, given by the caller.
+//! The index reads no clock. Callers pass all times as microseconds since the Unix epoch.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use protocol::Space;
 
 use super::clock::{due_of, retention_lag};
 use super::segment::Place;
-use crate::backend::books::{Change, Ledger};
+use crate::backend::counters::{Change, Ledger};
 use crate::backend::lane::LaneKey;
 use crate::backend::lease_table::{self, LeaseTable};
 use crate::backend::limits::room_of;
@@ -19,27 +19,29 @@ use crate::backend::{Counters, Delivery, DeliveryId, Lease, Limits, Stats};
 mod dead;
 
 pub(super) use crate::backend::lease_table::{Status, micros};
-pub(super) use dead::{Dead, Retention, Text};
+pub(super) use dead::{Dead, ReasonLocation, Retention};
 
 /// Where a delivery is in the journal.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct JournalLocation {
     pub(super) place: Place,
-    /// Its share of its record's bytes.
+    /// The bytes of the record that are attributed to this delivery.
     pub(super) share: u32,
 }
 
 pub(super) type Entry = lease_table::Entry<JournalLocation>;
 pub(super) type LeasedEntry = lease_table::LeasedEntry<JournalLocation>;
 
-/// All deliveries that have not ended, and the dead letters.
+/// All unfinished deliveries and dead letters.
 #[derive(Debug)]
 pub(super) struct Index {
     pub(super) lease_table: LeaseTable<JournalLocation>,
     pub(super) ledger: Ledger,
     pub(super) retention: Retention,
     pub(super) dead: BTreeMap<u64, Dead>,
-    /// Bytes that are needed of each segment.
+    /// Deliveries that were redriven. A redrive is a separate journal record, so their own records may not say so.
+    pub(super) redriven: HashSet<DeliveryId>,
+    /// Live bytes by segment.
     pub(super) needed: BTreeMap<u32, u64>,
     /// The dead letters by space and position.
     retained: DeadLetters<Space, u64, DeliveryId>,
@@ -49,12 +51,12 @@ pub(super) struct Index {
     pub(super) reported: Stats,
 }
 
-/// The entry of a new delivery. Its place is known when it is on disk.
+/// Creates the entry for a new delivery. The location is filled in once the record is written.
 pub(super) fn accepted(lane: LaneKey, delivery: Delivery, since: u64) -> (DeliveryId, Entry) {
     let entry = Entry {
         lane,
         kept: JournalLocation::default(),
-        room: room_of(&delivery.event),
+        room: room_of(delivery.stored_len()),
         attempts: 0,
         status: Status::Waiting,
         since,
@@ -67,7 +69,7 @@ pub(super) fn accepted(lane: LaneKey, delivery: Delivery, since: u64) -> (Delive
 }
 
 impl Index {
-    /// Makes an empty index. Its leases have greater epochs than those of all before it.
+    /// Creates an empty index, whose lease epochs exceed those of any earlier index.
     pub(super) fn new(
         limits: Limits,
         retention: Retention,
@@ -79,6 +81,7 @@ impl Index {
             lease_table: LeaseTable::new(limits, cached_bytes_max, now),
             retention,
             dead: BTreeMap::new(),
+            redriven: HashSet::new(),
             needed: BTreeMap::new(),
             retained: DeadLetters::default(),
             arriving_bytes: 0,
@@ -95,7 +98,7 @@ impl Index {
             .note(Change::Found, self.lease_table.stats().waiting);
     }
 
-    /// Queues a delivery for which room is reserved.
+    /// Queues a delivery whose capacity is already reserved.
     pub(super) fn insert(&mut self, id: DeliveryId, entry: Entry, now: u64) {
         self.need(entry.kept);
         self.lease_table.insert(id, entry, now);
@@ -107,12 +110,11 @@ impl Index {
         self.lease_table.entries.insert(id, entry);
     }
 
-    /// The entry of a delivery.
     pub(super) fn entry(&self, id: DeliveryId) -> Option<&Entry> {
         self.lease_table.entries.get(&id)
     }
 
-    /// Ends a lease and the delivery with it; false when the lease was lost.
+    /// Releases a lease and removes its delivery. Returns `false` if the lease was lost.
     pub(super) fn end(&mut self, lease: &Lease) -> bool {
         self.lease_table.end_lease(lease) && self.remove(lease.id).is_some()
     }
@@ -125,6 +127,7 @@ impl Index {
     /// Removes a delivery that is neither queued nor leased.
     pub(super) fn remove(&mut self, id: DeliveryId) -> Option<Entry> {
         let entry = self.lease_table.remove(id)?;
+        self.redriven.remove(&id);
         release(&mut self.needed, entry.kept);
         if let Status::Dead(position) = entry.status {
             self.forget_dead(position);
@@ -132,7 +135,7 @@ impl Index {
         Some(entry)
     }
 
-    /// Sets the new place of a delivery that was moved.
+    /// Updates the location of a delivery after compaction.
     pub(super) fn relocate(&mut self, id: DeliveryId, kept: JournalLocation) {
         let Some(entry) = self.lease_table.entries.get_mut(&id) else {
             return;
@@ -141,7 +144,7 @@ impl Index {
         self.need(kept);
     }
 
-    /// When there is something to do: a paused delivery is due, a lease may expire, or a dead letter is too old.
+    /// The next time at which a delivery becomes due, or a lease or dead letter may expire.
     pub(super) fn next_due(&self) -> Option<u64> {
         let oldest = self.dead.first_key_value();
         let too_old = oldest.map(|(_, dead)| {

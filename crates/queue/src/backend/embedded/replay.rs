@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use super::index::{Entry, Index, JournalLocation, Status, Text};
+use super::index::{Entry, Index, JournalLocation, ReasonLocation, Status};
 use super::record::{Death, Put, Record, Row};
 use super::segment::{Place, RECORD_HEAD_BYTES};
 use crate::backend::DeliveryId;
@@ -15,7 +15,7 @@ use crate::backend::limits::room_of;
 #[derive(Debug)]
 pub(super) struct Replay {
     pub(super) index: Index,
-    /// The lanes of all deliveries, so that those of a function share the strings of one key.
+    /// Interned lane keys, so that a function's deliveries share the same strings.
     lanes: HashSet<LaneKey>,
 }
 
@@ -61,7 +61,7 @@ impl Replay {
             let entry = Entry {
                 lane,
                 kept: JournalLocation { place, share },
-                room: room_of(event),
+                room: room_of(event.len()),
                 attempts: row.attempts,
                 status: Status::Waiting,
                 since: row.since,
@@ -78,7 +78,7 @@ impl Replay {
 
     fn add_dlq_entry(&mut self, id: DeliveryId, place: Place, death: &Death) {
         self.index.unmark_dead(id);
-        self.index.add_dead(id, death, Text::Disk(place));
+        self.index.add_dead(id, death, ReasonLocation::Disk(place));
     }
 
     fn change(&mut self, id: DeliveryId, change: impl FnOnce(&mut Entry)) {
@@ -88,12 +88,13 @@ impl Replay {
     }
 
     fn lane(&mut self, row: &Row) -> LaneKey {
+        let (ordinal, priority) = row.ordinal_and_priority();
         let key = LaneKey {
             space: row.space.clone(),
             function_id: row.function_id.clone(),
-            kind: row
-                .origin()
-                .map_or(LaneKind::Calls, |origin| LaneKind::of(&origin, row.ordinal)),
+            kind: row.origin().map_or(LaneKind::Calls, |origin| {
+                LaneKind::of(&origin, ordinal, priority)
+            }),
         };
         match self.lanes.get(&key) {
             Some(lane) => lane.clone(),

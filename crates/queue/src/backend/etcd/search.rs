@@ -1,4 +1,5 @@
-//! Lists the dead letters of one space. A key does not name the space, so a node remembers that of each letter that it has read.
+//! Lists the dead letters of one space. Keys do not include the space, so each node caches the space of every entry
+//! that it reads.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use crate::backend::{DlqEntry, Error};
 
 /// How many keys are listed at once.
 const KEYS_LEN: i64 = 1_000;
-/// The most bytes of the letters that are read at once, unless one alone is larger.
+/// The maximum bytes per read, unless a single entry is larger.
 const PAGE_BYTES: u64 = 4 << 20;
 
 /// The spaces of the letters that searches have read; `None` for one that cannot be read.
@@ -56,12 +57,18 @@ impl Shared {
         }
     }
 
-    /// The keys of the letters that are not known to be of another space.
+    /// Filters out the keys that are known to belong to other spaces.
     fn candidates(&self, space: &Space, records: &[KeyValue]) -> Vec<DeadKey> {
         let known = self.known_spaces.lock();
-        let keys = records.iter().filter_map(|it| self.keys.dead_of(it.key()));
-        keys.filter(|key| known.get(key).is_none_or(|it| it.as_ref() == Some(space)))
-            .collect()
+        let keys = records
+            .iter()
+            .filter_map(|record| self.keys.dead_of(record.key()));
+        keys.filter(|key| {
+            known
+                .get(key)
+                .is_none_or(|owner| owner.as_ref() == Some(space))
+        })
+        .collect()
     }
 
     /// Reads letters, and notes their spaces.
@@ -83,24 +90,27 @@ impl Shared {
             let TxnOpResponse::Get(range) = answer else {
                 continue;
             };
-            // It was redriven or purged meanwhile.
+            // The entry was redriven or purged concurrently.
             let Some(record) = range.kvs().first() else {
                 continue;
             };
             let letter = self.read_or_log(record).map(|stored| stored.letter);
             let mut known = self.known_spaces.lock();
-            // Then most of them are gone.
+            // At this size, most of the cached entries no longer exist.
             if known.len() > self.options.dead_len_max.saturating_mul(2) {
                 known.clear();
             }
-            known.insert(*key, letter.as_ref().map(|it| it.delivery.space.clone()));
+            known.insert(
+                *key,
+                letter.as_ref().map(|letter| letter.delivery.space.clone()),
+            );
             letters.extend(letter);
         }
         letters
     }
 }
 
-/// Whether a page has no room for a letter at this position.
+/// Whether an entry at this position belongs on the next page.
 fn is_full(page: &[DlqEntry], max: usize, position: u64) -> bool {
     page.len() >= max && page.last().is_none_or(|last| last.position != position)
 }

@@ -10,7 +10,7 @@ use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 use super::cluster_view::Owner;
-use super::shared::{Current, Shared, why};
+use super::shared::{CurrentSession, Shared, why};
 use super::transaction::{Changes, CommitError, CommitOutcome, Op, Session, SessionStatus};
 use crate::backend::Stats;
 
@@ -52,7 +52,8 @@ impl Shared {
         let (lease, ttl) = granted.map_err(why)?;
         // Etcd may grant more than was requested.
         let ttl = Duration::from_secs(u64::try_from(ttl).unwrap_or_default());
-        // What is delayed must not start by a wrong clock. The time is known within seconds of etcd's first answer.
+        // Delayed deliveries must not start by a wrong clock. The cluster time is known within seconds of etcd's first
+        // response.
         let known = tokio::time::timeout(ttl, support::clock::wait_until_known()).await;
         known.map_err(|_| "the clocks of the other nodes are not known yet".to_owned())?;
         let mut session = Session::new(lease, ttl);
@@ -86,7 +87,7 @@ impl Shared {
             }
         }
         let id = session.id;
-        self.begin(Current::new(id, ttl, until));
+        self.begin(CurrentSession::new(id, ttl, until));
         Ok(session)
     }
 

@@ -1,8 +1,8 @@
-//! How a node changes its deliveries in etcd: in transactions, one after the other, each of which is executed once.
+//! Applies a node's changes to etcd as a sequence of exactly-once transactions.
 //!
-//! Each transaction writes the session's key, and succeeds only if that key has the version that the previous one left. So a node whose
-//! session is gone changes nothing, a late transaction changes nothing, and the result of a transaction whose answer was lost can be
-//! found: the session's value has the number of the last transaction.
+//! Each transaction writes the session key, and requires the version that the previous one left. This fences off late
+//! transactions and nodes that have lost their session. The key's value includes the number of the last transaction, so
+//! a node can recover the result after a lost response.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use super::keys::{Keys, Range, SessionId};
 use super::shared::why;
 
 /// The operations of one transaction, besides those of the session: etcd accepts 128 by default.
-pub(super) const OPS_MAX: usize = 126;
+pub(super) const OPS_MAX: usize = config::store::ETCD_OPERATIONS_MAX - 2;
 /// The bytes that one transaction writes, approximately: etcd accepts 1.5 MiB by default.
 pub(super) const BYTES_MAX: usize = 1 << 20;
 
@@ -27,9 +27,9 @@ pub(super) const BYTES_MAX: usize = 1 << 20;
 pub(super) struct Session {
     pub(super) id: SessionId,
     pub(super) lease: i64,
-    /// The time after which etcd ends it, unless it is renewed.
+    /// The session expires after this time unless it is renewed.
     pub(super) ttl: Duration,
-    /// How many transactions it has made.
+    /// The number of committed transactions.
     version: i64,
     /// Whether an earlier attempt of the current transaction may have been written.
     is_in_doubt: bool,
@@ -42,16 +42,16 @@ pub(super) struct SessionStatus {
     pub(super) node: NodeId,
     #[serde(rename = "g")]
     pub(super) generation: Generation,
-    /// Deliveries that it holds.
+    /// The number of deliveries held.
     #[serde(rename = "l")]
     pub(super) len: u64,
-    /// The size of those that wait.
+    /// The size of the waiting deliveries.
     #[serde(rename = "b")]
     pub(super) bytes: u64,
-    /// Whether its last lease left permits unused.
+    /// Whether the node had free permits after it last leased deliveries.
     #[serde(rename = "p", default)]
     pub(super) has_permits: bool,
-    /// The number of its last transaction.
+    /// Identifies the session's last transaction.
     #[serde(rename = "t")]
     pub(super) number: u64,
 }
@@ -61,7 +61,7 @@ pub(super) struct SessionStatus {
 pub(super) enum Op {
     Put(String, Vec<u8>),
     /// The key is removed with the session.
-    PutForNow(String, Vec<u8>),
+    PutLeased(String, Vec<u8>),
     Delete(String),
     DeleteAll(Range),
 }
@@ -83,7 +83,7 @@ pub(super) struct Guard {
 /// How a transaction ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CommitOutcome {
-    /// It was written at this revision.
+    /// Committed at this revision.
     Written(i64),
     /// A guarded key had changed, and nothing was written.
     Refused,
@@ -103,7 +103,7 @@ pub(super) struct CommitError {
 impl Op {
     pub(super) fn bytes(&self) -> usize {
         match self {
-            Self::Put(key, value) | Self::PutForNow(key, value) => key.len() + value.len(),
+            Self::Put(key, value) | Self::PutLeased(key, value) => key.len() + value.len(),
             Self::Delete(key) => key.len(),
             Self::DeleteAll(range) => range.from.len() + range.end.len(),
         }
@@ -112,7 +112,7 @@ impl Op {
     pub(super) fn request(&self, lease: i64) -> TxnOp {
         match self {
             Self::Put(key, value) => TxnOp::put(key.as_str(), value.as_slice(), None),
-            Self::PutForNow(key, value) => {
+            Self::PutLeased(key, value) => {
                 let options = PutOptions::new().with_lease(lease);
                 TxnOp::put(key.as_str(), value.as_slice(), Some(options))
             }
@@ -136,7 +136,7 @@ impl SessionStatus {
 }
 
 impl Session {
-    /// A session that its first transaction starts.
+    /// Creates a session, which exists in etcd after its first transaction.
     pub(super) fn new(lease: i64, ttl: Duration) -> Self {
         Self {
             id: SessionId(rand::random()),

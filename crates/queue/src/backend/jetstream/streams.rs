@@ -1,10 +1,10 @@
-//! The streams: their names, their subjects and their settings.
+//! Names, subjects and settings of the queue's streams.
 
 use config::settings::JetStreamSettings;
 use protocol::NodeId;
 use serde_json::{Map, Value, json};
 
-use super::api::{Api, Failed};
+use super::api::{Api, RequestError};
 use super::{OpenError, Options, reserve};
 use crate::backend::DeliveryId;
 
@@ -115,7 +115,7 @@ impl Names {
 /// Creates missing streams, changes the settings that may be changed, and refuses a stream with other settings.
 ///
 /// # Errors
-/// [`OpenError::Stream`] names the stream and the field; [`OpenError::Away`] and [`OpenError::Refused`] are answers of JetStream.
+/// [`OpenError::Stream`] names the stream and the field; [`OpenError::Unavailable`] and [`OpenError::Refused`] are answers of JetStream.
 pub(super) async fn ensure(api: &Api, names: &Names, options: &Options) -> Result<(), OpenError> {
     for (stream, mut wanted) in configs(names, options) {
         let existing = api.stream(&stream).await?;
@@ -133,7 +133,8 @@ pub(super) async fn ensure(api: &Api, names: &Names, options: &Options) -> Resul
             let mut merged = merge(current, &wanted);
             let mut configured = api.configure(&stream, exists, &merged).await;
             if stream == names.nodes && is_too_much(&configured) {
-                // Earlier versions created it without a limit, and the account may lack the room for one.
+                // Earlier versions created this stream without a limit, and the account may lack the storage to
+                // reserve one.
                 merged["max_bytes"] = current["max_bytes"].clone();
                 configured = api.configure(&stream, exists, &merged).await;
             }
@@ -148,7 +149,8 @@ pub(super) async fn ensure(api: &Api, names: &Names, options: &Options) -> Resul
     Ok(())
 }
 
-/// Leaves the limits of a stream while its reserve is open, and sets none below what it contains: NATS would drop its oldest records.
+/// Keeps a stream's current limits if its reserve is open, or if the new limits are below its usage. NATS would
+/// otherwise drop the oldest records.
 fn keep_records(existing: &Value, wanted: &mut Map<String, Value>) {
     for (limit, used) in [("max_msgs", "messages"), ("max_bytes", "bytes")] {
         let current = &existing["config"][limit];
@@ -170,28 +172,30 @@ pub(super) fn keeps_replicas(version: &str) -> bool {
     }
 }
 
-/// Whether the account has less room than the stream needs.
-fn is_too_much(configured: &Result<(), Failed>) -> bool {
+/// Whether the stream exceeds the account's storage limits.
+fn is_too_much(configured: &Result<(), RequestError>) -> bool {
     /// "resource limits exceeded for account", "insufficient storage resources available" and "stream max bytes exceeds account
     /// limit max stream bytes": the account's `max_file` or `disk_max_stream_bytes` is less than the stream is to have.
     const TOO_MUCH: [u64; 3] = [10_002, 10_047, 10_122];
-    matches!(configured, Err(Failed::Refused { code, .. }) if TOO_MUCH.contains(code))
+    matches!(configured, Err(RequestError::Refused { code, .. }) if TOO_MUCH.contains(code))
 }
 
 fn check_configured(
     names: &Names,
     stream: &str,
     wanted: &Map<String, Value>,
-    configured: Result<(), Failed>,
+    configured: Result<(), RequestError>,
 ) -> Result<(), OpenError> {
     /// "no suitable peers for placement" and "insufficient resources": too few servers are up.
     const TOO_FEW: [u64; 2] = [10_005, 10_023];
     let is_too_much = is_too_much(&configured);
     match configured {
-        Err(Failed::Refused { code, why }) if TOO_FEW.contains(&code) => Err(OpenError::Away(
-            format!("NATS cannot keep stream {stream} yet: {why} ({code})"),
-        )),
-        Err(Failed::Refused { code, why }) if is_too_much => {
+        Err(RequestError::Refused { code, why }) if TOO_FEW.contains(&code) => {
+            Err(OpenError::Unavailable(format!(
+                "NATS cannot keep stream {stream} yet: {why} ({code})"
+            )))
+        }
+        Err(RequestError::Refused { code, why }) if is_too_much => {
             let advice = if stream == names.nodes {
                 ": raise the limits of the account"
             } else {
@@ -203,7 +207,7 @@ fn check_configured(
                 why: format!("{why} ({code}); the stream reserves {bytes} bytes{advice}"),
             })
         }
-        Err(Failed::Refused { code, why }) => Err(OpenError::Refused {
+        Err(RequestError::Refused { code, why }) => Err(OpenError::Refused {
             stream: stream.to_owned(),
             why: format!("{why} ({code})"),
         }),
@@ -284,7 +288,7 @@ fn configs(names: &Names, options: &Options) -> [(String, Map<String, Value>); 3
         "max_bytes": bytes_max.as_u64(),
         "max_age": 0,
     });
-    // The nodes drop letters beyond the limits, and count them. The stream refuses only what would be far beyond.
+    // The nodes enforce retention themselves, and count what they drop. The stream's limits are only a backstop.
     let dead = json!({
         "discard": "new",
         "max_msgs": options.dead_len_max.saturating_mul(2),

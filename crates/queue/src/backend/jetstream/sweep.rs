@@ -1,4 +1,5 @@
-//! A sweep reads all records in NATS: it takes over those without a living holder, and drops those that another node took over.
+//! Scans all records in NATS to take over those without a live holder, and to drop local batches that a peer has taken
+//! over.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use rand::seq::SliceRandom;
 use tokio::time::timeout_at;
 
 use super::Shared;
-use super::api::{Failed, Fenced, Head};
+use super::api::{Fenced, Head, RequestError};
 use super::held::{Batch, Place};
 use super::persist::NewOwner;
 use super::session::SessionState;
@@ -20,7 +21,7 @@ use crate::backend::record::{Put, Record, Row};
 
 /// Records that are taken over concurrently.
 const AT_ONCE: usize = 64;
-/// Records that one sweep takes over. Another sweep follows then.
+/// The maximum records taken over per sweep. Another sweep follows if more remain.
 const CLAIMS_MAX: usize = 100_000;
 /// From this many records on, one list of all dead letters costs less than a request for each delivery.
 const LIST_DEAD_FROM: usize = 1_000;
@@ -29,24 +30,23 @@ const SHARE_MIN: usize = 1_000;
 
 /// A record that is to be taken over.
 #[derive(Debug)]
-struct Claim {
+struct TakeoverCandidate {
     key: BatchKey,
     head: Head,
-    /// What to do with it.
-    action: ClaimAction,
+    action: TakeoverAction,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ClaimAction {
-    /// It ended here, and a server that was killed restored it: delete it.
+enum TakeoverAction {
+    /// Delete the record, which finished here but was restored by a killed server.
     Ended,
-    /// Queue its deliveries here. `has_died`: they may have run.
+    /// Queue the deliveries here. If the holder `has_died`, they may already have run.
     Waits { has_died: bool },
 }
 
 impl Shared {
-    /// Runs a sweep. False when there is more to take over than there is room for.
-    pub(super) async fn sweep(&self) -> Result<bool, Failed> {
+    /// Runs a sweep. Returns `false` if records remain to be taken over.
+    pub(super) async fn sweep(&self) -> Result<bool, RequestError> {
         let _guard = self.sweeping.lock().await;
         let batches = self.held.lock().batches.clone();
         let mut claims = Vec::new();
@@ -70,15 +70,18 @@ impl Shared {
                     sequences.insert(key, head.sequence);
                     return;
                 }
-                _ if has_ended => ClaimAction::Ended,
+                _ if has_ended => TakeoverAction::Ended,
                 SessionState::Alive => return,
                 SessionState::Ended | SessionState::Dead if self.paused.is_cancelled() => return,
-                // The answer to its write was lost, or this node no longer remembers that it ended.
-                SessionState::Own | SessionState::Ended => ClaimAction::Waits { has_died: false },
-                SessionState::Dead => ClaimAction::Waits { has_died: true },
+                // For this node's own record, either the response to the write was lost, or the node has forgotten
+                // that it finished.
+                SessionState::Own | SessionState::Ended => {
+                    TakeoverAction::Waits { has_died: false }
+                }
+                SessionState::Dead => TakeoverAction::Waits { has_died: true },
             };
             if claims.len() < CLAIMS_MAX {
-                claims.push(Claim { key, head, action });
+                claims.push(TakeoverCandidate { key, head, action });
             } else {
                 is_all = false;
             }
@@ -91,7 +94,7 @@ impl Shared {
         }
         if is_behind {
             let why = "the server that was read has not caught up".to_owned();
-            return Err(Failed::Away(why));
+            return Err(RequestError::Unavailable(why));
         }
         self.check(batches, &sequences).await;
         Ok(self.take_over(claims).await? && is_all)
@@ -99,7 +102,7 @@ impl Shared {
 
     /// Writes a mark, and returns its sequence. Any of several servers may answer the sweep, and one that has the mark has caught up.
     /// There is no mark with a single server, or when the stream is full.
-    async fn mark(&self) -> Result<Option<u64>, Failed> {
+    async fn mark(&self) -> Result<Option<u64>, RequestError> {
         if self.options.settings.replicas == 1 {
             return Ok(None);
         }
@@ -116,7 +119,7 @@ impl Shared {
         }
     }
 
-    /// Drops the batches whose records are not where this node had them.
+    /// Drops the local batches whose records were taken over or deleted.
     async fn check(
         &self,
         batches: HashMap<BatchKey, Arc<Batch>>,
@@ -125,7 +128,7 @@ impl Shared {
         let is_held = self.sessions.is_held();
         for (key, batch) in batches {
             if !is_held && !sequences.contains_key(&key) {
-                // This node may learn that only after the sweep, when its session is held again.
+                // This node may only notice the loss after the sweep, when its session is held again.
                 batch.may_be_taken_over.store(true, Ordering::Release);
             }
             // The task that is writing the record finds out whether it is still there.
@@ -157,9 +160,9 @@ impl Shared {
         }
     }
 
-    /// Takes these over, as far as there is room. False when some are left, or when a record was not where it was found: another node
-    /// was faster, or the server that answered is behind.
-    async fn take_over(&self, mut claims: Vec<Claim>) -> Result<bool, Failed> {
+    /// Takes over as many records as fit. Returns `false` if some remain, or if one has moved because a peer was faster
+    /// or the responding server is behind.
+    async fn take_over(&self, mut claims: Vec<TakeoverCandidate>) -> Result<bool, RequestError> {
         if claims.is_empty() {
             return Ok(true);
         }
@@ -199,11 +202,11 @@ impl Shared {
         failed.map_or(Ok(is_all), Err)
     }
 
-    /// Makes nodes that sweep at the same time start with different records. Of many, each node takes its share first, oldest first;
-    /// then this returns true. What the others leave is for its next sweep.
-    fn keep_own_share(&self, claims: &mut Vec<Claim>) -> bool {
+    /// Reduces conflicts between nodes that sweep concurrently. A short list is shuffled. A long list is reduced to
+    /// this node's share, oldest first, and the result is `true` if the rest needs another sweep.
+    fn keep_own_share(&self, claims: &mut Vec<TakeoverCandidate>) -> bool {
         let (place, nodes) = self.sessions.rank();
-        let is_own = |claim: &Claim| claim.head.sequence % nodes == place;
+        let is_own = |claim: &TakeoverCandidate| claim.head.sequence % nodes == place;
         let own = claims.iter().filter(|claim| is_own(claim)).count();
         if own < SHARE_MIN {
             claims.shuffle(&mut rand::rng());
@@ -213,9 +216,9 @@ impl Shared {
         nodes > 1
     }
 
-    /// The subjects of all dead letters, if so many records are taken over that this pays off. The writer of a later letter finds that it
-    /// has lost the record, and deletes the letter.
-    async fn dead_subjects(&self, claims: usize) -> Result<Option<HashSet<String>>, Failed> {
+    /// Lists the subjects of all dead letters, if the takeover is large enough to justify it. A node that writes a dead
+    /// letter later finds that it has lost the record, and deletes the dead letter.
+    async fn dead_subjects(&self, claims: usize) -> Result<Option<HashSet<String>>, RequestError> {
         if claims < LIST_DEAD_FROM {
             return Ok(None);
         }
@@ -233,12 +236,12 @@ impl Shared {
     /// not there.
     async fn claim(
         &self,
-        claim: &Claim,
+        claim: &TakeoverCandidate,
         dead: Option<&HashSet<String>>,
-    ) -> Result<Option<usize>, Failed> {
-        let Claim { key, head, action } = claim;
+    ) -> Result<Option<usize>, RequestError> {
+        let TakeoverCandidate { key, head, action } = claim;
         let held = &self.names.held;
-        let ClaimAction::Waits { has_died } = *action else {
+        let TakeoverAction::Waits { has_died } = *action else {
             self.api.delete(held, head.sequence).await?;
             return Ok(Some(0));
         };
@@ -291,8 +294,8 @@ impl Shared {
         Ok(Some(put.deliveries.len()))
     }
 
-    /// Drops the batch that this node had under the key of another node's record. Waits for a task that is writing it, which must not
-    /// take the new record for the old one.
+    /// Drops a stale local batch with this key. Waits for any task that is writing it, which must not mistake the new
+    /// record for the old one.
     async fn give_up(&self, key: BatchKey) {
         let stale = self.held.lock().batches.get(&key).cloned();
         if let Some(stale) = stale {
@@ -301,14 +304,14 @@ impl Shared {
         }
     }
 
-    /// The deliveries of a record that are not dead letters yet: its holder may have died before it could remove them. Those that are due
-    /// are charged an attempt if the holder may have started them without storing that.
+    /// Filters out deliveries that are already dead letters, since the holder may have died before removing them. Due
+    /// deliveries are charged an attempt if the holder may have started them without storing it.
     async fn rows_left(
         &self,
         put: &Put<'_>,
         is_unstored: bool,
         dead: Option<&HashSet<String>>,
-    ) -> Result<Vec<Row>, Failed> {
+    ) -> Result<Vec<Row>, RequestError> {
         let now = self.clock.now();
         let mut rows = Vec::with_capacity(put.deliveries.len());
         for row in &put.deliveries {
@@ -327,9 +330,9 @@ impl Shared {
         Ok(rows)
     }
 
-    /// Whether a delivery has a dead letter. If so the letter is written again: its writer may be alive, learn that it lost the delivery,
-    /// and delete the letter that it wrote.
-    async fn reclaim_dlq_entry(&self, id: DeliveryId) -> Result<bool, Failed> {
+    /// Returns whether a delivery has a dead letter, and if so rewrites it. Otherwise the original writer could notice
+    /// that it lost the delivery, and delete the entry.
+    async fn reclaim_dlq_entry(&self, id: DeliveryId) -> Result<bool, RequestError> {
         let subject = self.names.dlq_subject(id);
         while let Some(letter) = self.api.last(&self.names.dead, &subject).await? {
             let expected = Some(letter.sequence);

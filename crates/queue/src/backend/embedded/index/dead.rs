@@ -1,4 +1,4 @@
-//! The part of the dead letters that is in memory.
+//! The in-memory index of dead letters.
 
 use std::sync::Arc;
 
@@ -18,18 +18,18 @@ pub(in super::super) struct Dead {
     pub(in super::super) id: DeliveryId,
     pub(in super::super) at: u64,
     class: Class<Space>,
-    pub(in super::super) text: Text,
+    pub(in super::super) text: ReasonLocation,
 }
 
 /// Where the reason of a dead letter is.
 #[derive(Debug, Clone)]
-pub(in super::super) enum Text {
-    /// On its way to the disk.
+pub(in super::super) enum ReasonLocation {
+    /// Not written yet.
     Memory(Arc<Death>),
     Disk(Place),
 }
 
-/// The limits of dead letters. Beyond them the space that has most loses its oldest.
+/// Limits on dead letters. When one is exceeded, the space with the most entries loses its oldest.
 #[derive(Debug, Clone, Copy)]
 pub(in super::super) struct Retention {
     pub(in super::super) len_max: usize,
@@ -59,26 +59,31 @@ impl Index {
         let last = self.dead.last_key_value();
         let last = last.map_or(0, |(last, _)| *last);
         let death = Arc::new(Death {
-            // Also greater than the positions of purged dead letters, as the epoch has grown since then.
+            // The epoch only increases, so this also exceeds the positions of purged dead letters.
             position: self.lease_table.next_epoch(last),
             at: now,
             reason,
             answer,
         });
-        let text = Text::Memory(Arc::clone(&death));
+        let text = ReasonLocation::Memory(Arc::clone(&death));
         self.add_dead(lease.id, &death, text);
         Some(death)
     }
 
     /// Adds a dead letter.
-    pub(in super::super) fn add_dead(&mut self, id: DeliveryId, death: &Death, text: Text) {
+    pub(in super::super) fn add_dead(
+        &mut self,
+        id: DeliveryId,
+        death: &Death,
+        text: ReasonLocation,
+    ) {
         let Some(entry) = self.lease_table.entries.get_mut(&id) else {
             return;
         };
         entry.status = Status::Dead(death.position);
         entry.due = 0;
         if entry.lane.kind == LaneKind::Overflow {
-            // A redrive calls the function.
+            // After a redrive, the function must actually be called.
             entry.lane.kind = LaneKind::Calls;
         }
         let bytes =
@@ -94,11 +99,11 @@ impl Index {
         self.dead.insert(death.position, dead);
     }
 
-    /// Sets the place of a dead letter's reason, when that is on disk.
+    /// Records where a dead letter's reason was written.
     pub(in super::super) fn place_text(&mut self, position: u64, place: Place) {
         if let Some(dead) = self.dead.get_mut(&position) {
-            let old = std::mem::replace(&mut dead.text, Text::Disk(place));
-            self.need_text(&Text::Disk(place));
+            let old = std::mem::replace(&mut dead.text, ReasonLocation::Disk(place));
+            self.need_text(&ReasonLocation::Disk(place));
             self.release_text(&old);
         }
     }
@@ -122,11 +127,12 @@ impl Index {
         Ok(true)
     }
 
-    /// Resets an entry as a redrive does.
+    /// Marks an entry as redriven, and resets its attempts and age.
     pub(in super::super) fn reset_attempts(&mut self, id: DeliveryId, now: u64) {
         if let Some(entry) = self.lease_table.entries.get_mut(&id) {
             entry.status = Status::Waiting;
             (entry.attempts, entry.since, entry.due) = (0, now, 0);
+            self.redriven.insert(id);
         }
     }
 
@@ -177,20 +183,20 @@ impl Index {
         }
     }
 
-    fn need_text(&mut self, text: &Text) {
-        if let Text::Disk(place) = text {
+    fn need_text(&mut self, text: &ReasonLocation) {
+        if let ReasonLocation::Disk(place) = text {
             self.need(text_of(*place));
         }
     }
 
-    fn release_text(&mut self, text: &Text) {
-        if let Text::Disk(place) = text {
+    fn release_text(&mut self, text: &ReasonLocation) {
+        if let ReasonLocation::Disk(place) = text {
             release(&mut self.needed, text_of(*place));
         }
     }
 }
 
-/// The place of a reason. A share of one byte is enough to keep its segment.
+/// The location of a reason. One live byte is enough to keep its segment.
 fn text_of(place: Place) -> JournalLocation {
     JournalLocation { place, share: 1 }
 }

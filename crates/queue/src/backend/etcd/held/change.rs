@@ -1,4 +1,4 @@
-//! The changes of deliveries, and how they are written to etcd.
+//! Converts changes to deliveries into etcd operations.
 
 use std::collections::HashMap;
 
@@ -55,7 +55,7 @@ pub(in super::super) struct UnwrittenChanges {
     pub(super) is_split: bool,
 }
 
-/// The room that is left in a transaction.
+/// The remaining capacity of a transaction.
 #[derive(Debug)]
 pub(in super::super) struct TransactionRoom {
     ops: usize,
@@ -65,7 +65,7 @@ pub(in super::super) struct TransactionRoom {
 
 /// The keys of a batch, and whether it is removed.
 #[derive(Debug)]
-pub(super) struct Place<'a> {
+pub(super) struct BatchKeys<'a> {
     pub(super) keys: &'a Keys,
     pub(super) session: SessionId,
     pub(super) number: u64,
@@ -92,7 +92,6 @@ impl DlqRecord {
 }
 
 impl TransactionRoom {
-    /// The room of an empty transaction.
     pub(in super::super) fn new() -> Self {
         Self {
             ops: OPS_MAX,
@@ -101,7 +100,7 @@ impl TransactionRoom {
         }
     }
 
-    /// Sets this many operations aside, or as many as there are, and returns their number for [`TransactionRoom::give_back`].
+    /// Reserves up to `ops` operations, and returns the number to pass to [`TransactionRoom::give_back`].
     pub(in super::super) fn leave(&mut self, ops: usize) -> usize {
         let left = ops.min(self.ops);
         self.ops -= left;
@@ -112,8 +111,8 @@ impl TransactionRoom {
         self.ops += ops;
     }
 
-    /// Takes the room for these operations; false when it is too small. Operations that are too large for any transaction get one of
-    /// their own.
+    /// Uses capacity for these operations, or returns `false` if they do not fit. An empty transaction accepts any
+    /// number of bytes, so oversized operations run alone.
     pub(in super::super) fn take(&mut self, ops: &[Op]) -> bool {
         let bytes: usize = ops.iter().map(Op::bytes).sum();
         if ops.len() > self.ops || (bytes > self.bytes && !self.is_empty) {
@@ -137,7 +136,7 @@ impl UnwrittenChanges {
 }
 
 impl Change {
-    pub(super) fn ops(&self, place: &Place<'_>, at: u32) -> Vec<Op> {
+    pub(super) fn ops(&self, place: &BatchKeys<'_>, at: u32) -> Vec<Op> {
         let put = |progress: Progress| {
             let key = || place.keys.progress(place.session, place.number, at);
             // The removal of the batch removes all of its keys.
@@ -183,9 +182,9 @@ impl Progress {
     }
 }
 
-/// What is left of a batch of another node, for the one that takes it over; `None` when all of it ended. Deliveries that were
-/// due by `unstored_until` are charged an attempt: their node may have started them without storing that.
-pub(in super::super) fn left_of<'a>(
+/// Returns the unfinished deliveries of a batch that is being taken over, or `None` if there are none. Deliveries due
+/// by `unstored_until` are charged an attempt, because their node may have started them without storing it.
+pub(in super::super) fn remaining_rows<'a>(
     put: &Put<'a>,
     progress: &HashMap<u32, Progress>,
     unstored_until: Option<u64>,

@@ -1,13 +1,16 @@
-//! Queues delayed executions when they are due. All nodes do the same.
+//! Queues delayed executions when they are due. This runs on every node.
 //!
-//! A node leases a batch of due timers by moving them ahead, so they fire again if it dies. For each, it makes a new claim on the
-//! execution, which voids any earlier delivery, queues the parked delivery, and removes that and the timer. If the queue has no
-//! room, the timer joins the overdue ones of its function. Only the oldest of those are tried again.
+//! A node leases a batch of due timers by moving them into the future, so they fire again if it dies. For each timer,
+//! it increments the execution's fencing token to invalidate earlier deliveries, queues the parked delivery, and then
+//! deletes the parked copy and the timer. If the queue is full, the timer moves to its function's overdue list, of
+//! which only the oldest entries are retried.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::store::{Entry, Error as StoreError, Precondition, Transaction, Write};
+use config::store::{
+    Entry, Error as StoreError, Precondition, Transaction, Write, unless_conflict,
+};
 use futures_util::future::join_all;
 use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure};
 use queue::Delivery;
@@ -17,15 +20,16 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::delayed::{OVERDUE, TIMERS, Timer, timer_key};
-use super::submit::Submitted;
-use super::{Error, delivery_id, now_ms};
-use crate::emit::Emitter;
+use super::submit::QueuedInvocation;
+use super::{Error, Executions, delivery_id, now_ms};
+use crate::node::Node;
+use crate::quota_queue::QuotaQueue;
 
-/// The longest pause between two looks at the timers.
+/// The maximum interval between polls of the timers.
 pub(super) const POLL_INTERVAL_MS: u64 = 1_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(POLL_INTERVAL_MS);
 
-/// The pauses between two looks at the overdue timers: usually, and after some were queued.
+/// The interval between polls of the overdue timers: normally, and after progress.
 const OVERDUE_PAUSES: (Duration, Duration) = (Duration::from_secs(2), Duration::from_millis(50));
 
 /// After this time, a leased timer fires again.
@@ -34,30 +38,39 @@ pub(super) const LEASE_MS: u64 = 10_000;
 /// Timers that one transaction leases. etcd accepts 128 operations, and each needs two.
 const BATCH_LEN: usize = 40;
 
-/// The batches of overdue timers of one function, before the next function gets its turn.
+/// The maximum number of overdue batches per function before moving on to the next function.
 const OVERDUE_BATCHES_MAX: usize = 30;
 
 /// What happened to a due execution.
-enum Release {
-    /// It needs no timer any more.
+enum FireOutcome {
+    /// The timer is no longer needed.
     Done,
-    /// The queue did not take it.
+    /// The queue rejected the delivery.
     Refused,
-    /// Another node has claimed it since.
+    /// Another node has issued a newer fencing token.
     Superseded,
 }
 
-impl Emitter {
-    /// Queues delayed executions when they are due, except while `paused` is true, and the members of groups in their turn. Never returns.
-    ///
-    /// # Cancel safety
-    /// Safe: another node, or the next start, completes the work.
-    pub async fn run_timers(self: Arc<Self>, paused: watch::Receiver<bool>) {
-        tokio::join!(
-            self.follow_due(&paused),
-            self.follow_overdue(&paused),
-            self.run_groups(&paused)
-        );
+/// Fires the timers of delayed executions.
+#[derive(Debug)]
+pub(crate) struct DelayTimers {
+    executions: Executions,
+    node: Arc<dyn Node>,
+    queue: QuotaQueue,
+}
+
+impl DelayTimers {
+    pub(super) fn new(executions: Executions, node: Arc<dyn Node>, queue: QuotaQueue) -> Self {
+        Self {
+            executions,
+            node,
+            queue,
+        }
+    }
+
+    /// Queues delayed executions when they are due, except while `paused` is true. Never returns.
+    pub(crate) async fn run(&self, paused: &watch::Receiver<bool>) {
+        tokio::join!(self.follow_due(paused), self.follow_overdue(paused));
     }
 
     async fn follow_due(&self, paused: &watch::Receiver<bool>) {
@@ -70,7 +83,7 @@ impl Emitter {
             };
             tokio::select! {
                 () = sleep(pause) => {}
-                () = self.executions().timer_stored.notified() => {}
+                () = self.executions.timer_stored.notified() => {}
             }
         }
     }
@@ -87,10 +100,10 @@ impl Emitter {
         }
     }
 
-    /// Fires a batch of due timers. Returns the pause until the next look.
+    /// Fires a batch of due timers. Returns the time until the next poll.
     pub(crate) async fn release_due(&self, now_ms: u64) -> Result<Duration, Error> {
         let end = timer_key(now_ms + POLL_INTERVAL_MS, "");
-        let store = self.executions().store();
+        let store = self.executions.store();
         let mut timers = store
             .list_range(TIMERS, (None, end.as_str()), BATCH_LEN)
             .await?;
@@ -104,9 +117,9 @@ impl Emitter {
         Ok(Duration::ZERO)
     }
 
-    /// Fires the oldest overdue timers of each function, until its queue refuses one. Returns the pause until the next look.
+    /// Fires each function's oldest overdue timers until the queue rejects one. Returns the time until the next poll.
     pub(super) async fn release_overdue(&self) -> Result<Duration, Error> {
-        let store = self.executions().store();
+        let store = self.executions.store();
         let mut pause = OVERDUE_PAUSES.0;
         let mut after = None::<String>;
         loop {
@@ -127,7 +140,7 @@ impl Emitter {
         }
     }
 
-    /// Leases timers and fires them; false if another node came first, or the queue refused one.
+    /// Leases and fires timers. Returns `false` if another node leased them first, or the queue rejected a delivery.
     async fn fire_batch(&self, timers: Vec<Entry>, now_ms: u64) -> Result<bool, Error> {
         let mut lease = Transaction::default();
         let mut firing = Vec::new();
@@ -143,11 +156,9 @@ impl Emitter {
             let moved = [Write::Delete(timer.key), Write::Put(leased, timer.value)];
             lease.writes.extend(moved);
         }
-        // Not through the shared commits, which would pay for each conflict between nodes.
-        match self.executions().store().commit(lease).await {
-            Ok(_) => {}
-            Err(StoreError::Precondition { .. }) => return Ok(false),
-            Err(error) => return Err(error.into()),
+        // Bypass group commit, where each conflict between nodes would slow down unrelated writes.
+        if !self.executions.store().try_commit(lease).await? {
+            return Ok(false);
         }
         let mut are_taken = true;
         for is_taken in join_all(firing).await {
@@ -156,100 +167,114 @@ impl Emitter {
         Ok(are_taken)
     }
 
-    /// Releases the execution of a leased timer, and ends the lease; false if the queue refused it.
+    /// Queues the execution of a leased timer, and releases the lease. Returns `false` if the queue rejected it.
     async fn fire(&self, leased: String, timer: Timer) -> Result<bool, Error> {
         let mut transaction = Transaction::default();
         let is_taken = match self.release(&timer).await? {
-            Release::Done => true,
-            Release::Superseded => return Ok(true),
-            Release::Refused => {
+            FireOutcome::Done => true,
+            FireOutcome::Superseded => return Ok(true),
+            FireOutcome::Refused => {
                 let overdue = Write::Put(timer.overdue_key(), timer.encode());
                 transaction.writes.push(overdue);
-                // Otherwise another node has leased it since, and the execution would have two timers.
+                // If another node has leased the timer since, this write would create a second one.
                 let is_own = (leased.clone(), Precondition::Present);
                 transaction.preconditions.push(is_own);
                 false
             }
         };
         transaction.writes.push(Write::Delete(leased));
-        match self.executions().commits.commit(transaction).await {
-            Ok(_) | Err(StoreError::Precondition { .. }) => Ok(is_taken),
-            Err(error) => Err(error.into()),
-        }
+        unless_conflict(self.executions.commits.commit(transaction).await)?;
+        Ok(is_taken)
     }
 
-    /// Moves a due execution from the store into the queue, or into its group. Every delayed execution passes here, and repeating it is safe.
-    async fn release(&self, timer: &Timer) -> Result<Release, Error> {
-        let executions = self.executions();
+    /// Moves a due execution from the store into the queue or its group. This is idempotent, and every delayed
+    /// execution passes through it.
+    async fn release(&self, timer: &Timer) -> Result<FireOutcome, Error> {
+        let executions = &self.executions;
         let space = &timer.space;
         let id = timer.id;
         if timer.has_group && Box::pin(self.release_to_group(timer)).await? {
-            return Ok(Release::Done);
+            return Ok(FireOutcome::Done);
         }
         let parked = timer.parked();
         let claimed = executions.change(space, id, Duration::ZERO, |record| {
             // If an earlier version has started or ended it, the write only removes the parked delivery.
-            record.claim += u32::from(record.parked_bytes.is_some() && record.is_unstarted());
+            record.fencing_token +=
+                u32::from(record.parked_bytes.is_some() && record.is_unstarted());
             record.parked_bytes.map(|_| Vec::new())
         });
-        let claim = match claimed.await? {
-            Some((record, _)) if record.parked_bytes.is_some() => record.claim,
-            Some(_) => return Ok(Release::Done),
+        let fencing_token = match claimed.await? {
+            Some((record, _)) if record.parked_bytes.is_some() => record.fencing_token,
+            Some(_) => return Ok(FireOutcome::Done),
             None => {
                 let removal = Transaction {
                     preconditions: Vec::new(),
                     writes: parked.deletions(),
                 };
                 executions.commits.commit(removal).await?;
-                return Ok(Release::Done);
+                return Ok(FireOutcome::Done);
             }
         };
         let stored = parked.load(executions.store()).await?;
-        let failure = match stored.and_then(|stored| with_claim(stored, id, claim)) {
-            Some(delivery) => match self.enqueue(vec![delivery]).await {
-                Ok(()) => return self.finish_release(timer, claim).await,
+        let failure = match stored.and_then(|stored| with_fencing_token(stored, id, fencing_token))
+        {
+            Some(delivery) => match self.queue.enqueue(vec![delivery]).await {
+                Ok(()) => return self.finish_release(timer, fencing_token).await,
                 // The cluster has moved to a queue with a lower limit.
                 Err(failure) if failure.code == ErrorCode::PayloadTooLarge => failure,
-                Err(_) => return Ok(Release::Refused),
+                Err(_) => return Ok(FireOutcome::Refused),
             },
             None => {
                 let why = "its payload is missing from the store, or damaged";
                 Failure::new(ErrorCode::Internal, Component::Store, Effect::Refused, why)
             }
         };
-        // No change if it has ended or was claimed meanwhile. The sweep sends its notifications.
-        executions.give_up(space, id, claim, &failure, true).await?;
-        Ok(Release::Done)
+        // This does nothing if the execution has finished or has a newer token. The sweep sends the notifications.
+        executions
+            .give_up(space, id, fencing_token, &failure, true)
+            .await?;
+        Ok(FireOutcome::Done)
     }
 
     /// Adds a due execution to its group; false if its function has no limit for groups, or it is no longer parked.
     async fn release_to_group(&self, timer: &Timer) -> Result<bool, Error> {
-        // First, so that the timers of a batch keep their order.
-        let position = self.groups().next_position().await?;
-        let limit = self.confirmed_group_limit(&timer.space, &timer.function_id);
-        Ok(limit.await?.is_some() && self.executions().join_group(timer, position).await?)
+        // Take the position first, so that the timers of a batch keep their order.
+        let position = self.executions.groups.next_position().await?;
+        let limit =
+            self.executions
+                .groups
+                .confirmed_limit(&*self.node, &timer.space, &timer.function_id);
+        Ok(limit.await?.is_some() && self.executions.join_group(timer, position).await?)
     }
 
     /// Removes the parked delivery, now that the queue has it.
-    async fn finish_release(&self, timer: &Timer, claim: u32) -> Result<Release, Error> {
-        let executions = self.executions();
+    async fn finish_release(
+        &self,
+        timer: &Timer,
+        fencing_token: u32,
+    ) -> Result<FireOutcome, Error> {
+        let executions = &self.executions;
         let changed = executions.change(&timer.space, timer.id, Duration::ZERO, |record| {
-            let is_own = record.claim == claim && record.parked_bytes.is_some();
+            let is_own = record.fencing_token == fencing_token && record.parked_bytes.is_some();
             is_own.then(|| record.unpark())
         });
         Ok(match changed.await? {
-            Some((record, _)) if record.parked_bytes.is_some() => Release::Superseded,
-            _ => Release::Done,
+            Some((record, _)) if record.parked_bytes.is_some() => FireOutcome::Superseded,
+            _ => FireOutcome::Done,
         })
     }
 }
 
 /// Prepares a parked delivery for the queue. It keeps `not_before`, from which its age counts.
-pub(crate) fn with_claim(parked: Delivery, id: ExecutionId, claim: u32) -> Option<Delivery> {
-    let mut submitted: Submitted = rmp_serde::from_slice(&parked.event).ok()?;
-    submitted.claim = claim;
+pub(super) fn with_fencing_token(
+    parked: Delivery,
+    id: ExecutionId,
+    fencing_token: u32,
+) -> Option<Delivery> {
+    let mut submitted: QueuedInvocation = rmp_serde::from_slice(&parked.event).ok()?;
+    submitted.fencing_token = fencing_token;
     Some(Delivery {
-        id: delivery_id(id, claim),
+        id: delivery_id(id, fencing_token),
         event: submitted.encode(),
         accepted_at: clock::now(),
         ..parked
@@ -270,7 +295,7 @@ fn function_prefix(timer: &Entry) -> String {
     timer.key.split_inclusive('/').take(3).collect()
 }
 
-/// The pause after a look at the timers. Logs a failure.
+/// Returns the time until the next poll, and logs any failure.
 fn next_pause(outcome: Result<Duration, Error>, failures: &mut FailureLog) -> Duration {
     match outcome {
         Ok(pause) => {

@@ -1,8 +1,9 @@
-//! Stores a new execution as `queued` at once, which saves the write that confirms its delivery. No such record may be left without
-//! a delivery (docs/adr/0082):
+//! Stores a new execution directly as `queued`, which saves the write that confirms its delivery. Such a record must
+//! never exist without a delivery (ADR 0082):
 //!
-//! - A queue in the store's etcd writes both in one transaction.
-//! - A single node writes the delivery first. Its own delivery loop waits for the record, and skips a delivery that gets none.
+//! - If the queue shares the store's etcd, both are written in one transaction.
+//! - A single node writes the delivery first. Its delivery loop waits for the record, and skips the delivery if none
+//!   arrives.
 
 use config::Revision;
 use config::store::{Error as StoreError, Precondition, Transaction, Write};
@@ -10,23 +11,22 @@ use protocol::execution::Status;
 use protocol::{Effect, ExecutionId, Failure, Space};
 use queue::{Delivery, Location};
 
-use super::deliver::changed_meanwhile;
-use super::{Error, Executions, Record, VersionedRecord, count, execution_key};
-use crate::emit::Emitter;
+use super::{Error, Executions, Record, VersionedRecord, concurrent_change, count, execution_key};
+use crate::quota_queue::QuotaQueue;
 
 /// How a new execution is queued.
-pub(super) struct Queueing<'a> {
-    pub(super) emitter: &'a Emitter,
+pub(super) struct AtomicEnqueue<'a> {
+    pub(super) queue: &'a QuotaQueue,
     pub(super) make_delivery: &'a (dyn Fn(ExecutionId) -> Delivery + Sync),
 }
 
-impl Queueing<'_> {
-    /// Whether the queue and the store allow it.
-    pub(super) fn is_possible(&self) -> bool {
-        match self.emitter.queue().location() {
+impl AtomicEnqueue<'_> {
+    /// Whether this combination of queue and store supports an atomic enqueue.
+    pub(super) fn is_possible(&self, executions: &Executions) -> bool {
+        match self.queue.inner().location() {
             Location::Store => true,
             // A write to etcd can take effect after the delivery loop has stopped waiting for it.
-            Location::Disk => self.emitter.executions().store.etcd().is_none(),
+            Location::Disk => executions.store.etcd().is_none(),
             Location::Other => false,
         }
     }
@@ -41,21 +41,21 @@ impl Executions {
         &self,
         mut record: Record,
         mut transaction: Transaction,
-        queueing: &Queueing<'_>,
+        queueing: &AtomicEnqueue<'_>,
     ) -> Result<bool, Error> {
-        let emitter = queueing.emitter;
+        let queue = queueing.queue;
         let id = record.execution.id;
         record.execution.status = Status::Queued;
         let key = execution_key(&record.execution.space, id);
         transaction.writes.push(Write::Put(key, record.write()));
         let delivery = (queueing.make_delivery)(id);
-        // Its delivery waits for this lock before it looks for the record.
+        // The delivery waits for this lock before it looks for the record.
         let slot = self.recent.slot(id);
         let mut recent = slot.lock().await;
-        let written = if emitter.queue().location() == Location::Store {
-            write_together(emitter, delivery, transaction).await
+        let written = if queue.inner().location() == Location::Store {
+            write_together(queue, delivery, transaction).await
         } else {
-            self.write_in_order(emitter, delivery, transaction).await
+            self.write_in_order(queue, delivery, transaction).await
         };
         let Some(revision) = written? else {
             return Ok(false);
@@ -65,8 +65,8 @@ impl Executions {
         Ok(true)
     }
 
-    /// Confirms that an execution without a record will get none, before its delivery is dropped. A single node may still be writing
-    /// it for a client that has gone, or after a disk failure, so this takes its turn behind those writes.
+    /// Confirms that a missing record will never arrive, before its delivery is dropped. A single node may still be
+    /// writing it after a client disconnect or a disk failure, so this check is ordered after the pending writes.
     pub(super) async fn confirm_unrecorded(
         &self,
         space: &Space,
@@ -81,19 +81,19 @@ impl Executions {
         };
         match self.commits.commit(absent).await {
             Ok(_) => Ok(()),
-            Err(StoreError::Precondition { .. }) => Err(changed_meanwhile().into()),
+            Err(StoreError::Precondition { .. }) => Err(concurrent_change().into()),
             Err(error) => Err(error.into()),
         }
     }
 
     async fn write_in_order(
         &self,
-        emitter: &Emitter,
+        queue: &QuotaQueue,
         delivery: Delivery,
         transaction: Transaction,
     ) -> Result<Option<Revision>, Failure> {
         let delivery_id = delivery.id;
-        emitter.enqueue(vec![delivery]).await?;
+        queue.enqueue(vec![delivery]).await?;
         let error = match self.commits.commit(transaction).await {
             Ok(revision) => return Ok(Some(revision)),
             Err(error) => error,
@@ -109,12 +109,12 @@ impl Executions {
 }
 
 async fn write_together(
-    emitter: &Emitter,
+    queue: &QuotaQueue,
     delivery: Delivery,
     transaction: Transaction,
 ) -> Result<Option<Revision>, Failure> {
     let deliveries = vec![delivery];
-    let _permits = emitter.admit_queued(&deliveries).await?;
-    let written = emitter.queue().enqueue_with(deliveries, transaction).await;
+    let _permits = queue.admit_queued(&deliveries).await?;
+    let written = queue.inner().enqueue_with(deliveries, transaction).await;
     written.map_err(|error| Failure::from(&error))
 }

@@ -12,14 +12,16 @@ use protocol::{
 use queue::delivery::{attempts_exhausted, is_capacity_rejection};
 use queue::{Attempt, Completion, Delivery, Outcome};
 
-use super::submit::Submitted;
-use super::{BeginOutcome, EndOutcome, Executions, PendingNotification, Run, conversion};
 use crate::destinations::Payloads;
 use crate::emit::Emitter;
+use crate::executions::{
+    BeginOutcome, EndOutcome, Error, Executions, PendingNotification, QueuedInvocation, Run,
+    concurrent_change, conversion,
+};
 use crate::node::{admit, check_reserved, failed_before_call, loaded};
 use crate::{content, destinations, loops};
 
-/// The pause before a retry of an execution whose end could not be recorded.
+/// The retry delay if an execution's failure could not be recorded.
 const RECORD_RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// Records the start of a run in its queue and in its execution.
@@ -43,7 +45,7 @@ impl StartGate for RunGate<'_> {
             .await
         {
             Ok(true) => Ok(()),
-            Ok(false) => Err(changed_meanwhile()),
+            Ok(false) => Err(concurrent_change()),
             Err(error) => Err(record_failure(&error, Effect::Refused)),
         }
     }
@@ -53,14 +55,14 @@ impl StartGate for RunGate<'_> {
     }
 }
 
-/// Calls the function once and records the outcome, unless the execution has already ended.
+/// Calls the function once and records the outcome, unless the execution has already finished.
 ///
 /// # Errors
-/// Why the invocation failed, or why its notifications are still pending.
+/// Fails if the invocation fails, or its notifications cannot be queued.
 ///
 /// # Cancel safety
-/// Dropping the future cancels the invocation; the execution begins again with its next delivery.
-pub(crate) async fn run(
+/// Dropping the future cancels the invocation. The next delivery restarts the execution.
+pub(super) async fn run(
     emitter: &Emitter,
     attempt: &Attempt<'_>,
     id: ExecutionId,
@@ -70,16 +72,21 @@ pub(crate) async fn run(
     let delivery = &*attempt.leased.delivery;
     let mut submitted = read(delivery)?;
     let executions = emitter.executions();
-    let prepared = executions.prepare(&delivery.space, id, submitted.claim, attempts_max(attempt));
+    let prepared = executions.prepare(
+        &delivery.space,
+        id,
+        submitted.fencing_token,
+        attempts_max(attempt),
+    );
     let mut run = match prepared.await.map_err(|error| match error {
-        super::Error::Failed(failure) => failure,
+        Error::Failed(failure) => failure,
         error => record_failure(&error, Effect::Refused),
     })? {
         BeginOutcome::Run(run) => run,
         BeginOutcome::Exhausted(used) => {
             return Err(attempts_exhausted(used, attempts_max(attempt)));
         }
-        // It has ended, but its node died before sending the notifications, or could not send them.
+        // The execution has finished, but its node died or failed to queue the notifications.
         BeginOutcome::Ended(notification) => {
             notify(emitter, *notification, &submitted, None).await?;
             return Ok(Completion::Void);
@@ -89,9 +96,14 @@ pub(crate) async fn run(
     check_reserved(function)?;
     let request = request(emitter, (delivery, id), &mut submitted, function);
     if let Ok(request) = &request
-        && conversion::is_needed(emitter, request)
+        && conversion::is_needed(emitter.jobs(), request)
     {
-        return Box::pin(conversion::convert(emitter, (id, submitted.claim), request)).await;
+        return Box::pin(conversion::convert(
+            emitter.jobs(),
+            (id, submitted.fencing_token),
+            request,
+        ))
+        .await;
     }
     run.set_version(request.as_ref().ok().and_then(|request| request.version));
     let gate = RunGate {
@@ -124,7 +136,7 @@ pub(crate) async fn run(
 fn request(
     emitter: &Emitter,
     (delivery, id): (&Delivery, ExecutionId),
-    submitted: &mut Submitted,
+    submitted: &mut QueuedInvocation,
     function: &Function,
 ) -> Result<Request, Failure> {
     let space = &delivery.space;
@@ -135,7 +147,7 @@ fn request(
         0,
     )?);
     let version = match &submitted.qualifier {
-        // The headers of the call are not stored.
+        // The original request's headers are not stored, so they cannot select a version.
         Some(qualifier) => loaded(emitter.node())?.resolve(
             space,
             function_id,
@@ -167,7 +179,7 @@ fn attempts_max(attempt: &Attempt<'_>) -> u32 {
 async fn succeed(
     emitter: &Emitter,
     gate: &RunGate<'_>,
-    submitted: &Submitted,
+    submitted: &QueuedInvocation,
     completed: CompletedInvocation,
 ) -> Result<Completion, Failure> {
     let executions = gate.executions;
@@ -209,7 +221,7 @@ async fn succeed(
     }
     match outcome {
         EndOutcome::Recorded => Ok(Completion::Delivered),
-        EndOutcome::Superseded => Err(changed_meanwhile()),
+        EndOutcome::Superseded => Err(concurrent_change()),
         EndOutcome::Obsolete => Ok(Completion::Void),
     }
 }
@@ -218,7 +230,7 @@ async fn succeed(
 async fn notify(
     emitter: &Emitter,
     notification: PendingNotification,
-    submitted: &Submitted,
+    submitted: &QueuedInvocation,
     result: Option<(api::ExecutionResult, Reply)>,
 ) -> Result<(), Failure> {
     let retry_for = emitter.executions().settings().record_timeout;
@@ -230,7 +242,7 @@ async fn notify(
     outcome.await.map(|_| ())
 }
 
-/// Records a failed attempt, which is no error if the execution has ended meanwhile.
+/// Records a failed attempt. Returns `Ok` if the execution has finished in the meantime.
 async fn fail(gate: &RunGate<'_>, failed: FailedInvocation) -> Result<Completion, Failure> {
     let FailedInvocation {
         mut failure,
@@ -241,10 +253,10 @@ async fn fail(gate: &RunGate<'_>, failed: FailedInvocation) -> Result<Completion
         if is_capacity_rejection(&failure) {
             return Err(failure);
         }
-        // An instance that does not start is an attempt as well.
+        // A failure to start an instance also counts as an attempt.
         gate.start().await?;
     }
-    // After a crash, the execution knows of more attempts than its queue.
+    // After a crash, the record may count more attempts than the queue does.
     failure.is_last |= gate.run.attempts_used() >= Some(attempts_max(gate.attempt));
     match gate
         .executions
@@ -252,7 +264,7 @@ async fn fail(gate: &RunGate<'_>, failed: FailedInvocation) -> Result<Completion
         .await
     {
         Ok(EndOutcome::Recorded) => Err(failure),
-        Ok(EndOutcome::Superseded) => Err(changed_meanwhile()),
+        Ok(EndOutcome::Superseded) => Err(concurrent_change()),
         Ok(EndOutcome::Obsolete) => Ok(Completion::Void),
         Err(error) => {
             tracing::warn!(%error, "cannot record a failed attempt of an execution");
@@ -261,9 +273,9 @@ async fn fail(gate: &RunGate<'_>, failed: FailedInvocation) -> Result<Completion
     }
 }
 
-/// Records that an execution is given up, if `outcome` says so, and sends its notifications. Returns [`Outcome::Failed`] then:
-/// the delivery becomes no dead letter, as the record has the failure.
-pub(crate) async fn failed(
+/// If `outcome` is a permanent failure, records it, sends the notifications and returns [`Outcome::Failed`]. No dead
+/// letter is needed, because the execution's record holds the failure.
+pub(super) async fn failed(
     emitter: &Emitter,
     delivery: &Delivery,
     id: ExecutionId,
@@ -292,8 +304,10 @@ async fn give_up(
     failure: &Failure,
 ) -> Result<(), Failure> {
     let submitted = read(delivery).ok();
-    // A malformed invocation never began, so it has its first claim.
-    let claim = submitted.as_ref().map_or(1, |submitted| submitted.claim);
+    // A malformed invocation never started, so it still has its first fencing token.
+    let fencing_token = submitted
+        .as_ref()
+        .map_or(1, |submitted| submitted.fencing_token);
     let qualifier = submitted
         .as_ref()
         .and_then(|submitted| submitted.qualifier.as_ref());
@@ -301,12 +315,12 @@ async fn give_up(
         destinations::has_destination(emitter, delivery, qualifier, None, Status::Failed);
     let executions = emitter.executions();
     let space = &delivery.space;
-    // First, so that no failed execution lacks its payload because its node died in between.
+    // Store the payload first, so that a crash cannot leave a failed execution without one.
     let kept = executions
-        .store_payload(space, id, claim, &delivery.event)
+        .store_payload(space, id, fencing_token, &delivery.event)
         .await;
     kept.map_err(|error| Failure::from(&error))?;
-    let given_up = executions.give_up(space, id, claim, failure, has_destination);
+    let given_up = executions.give_up(space, id, fencing_token, failure, has_destination);
     let notification = given_up.await.map_err(|error| Failure::from(&error))?;
     match (notification, submitted) {
         (None, _) => Ok(()),
@@ -323,27 +337,16 @@ async fn give_up(
 }
 
 /// The version or alias of a queued execution.
-pub(crate) fn qualifier(delivery: &Delivery) -> Option<Qualifier> {
+pub(super) fn qualifier(delivery: &Delivery) -> Option<Qualifier> {
     read(delivery).ok()?.qualifier
 }
 
-fn read(delivery: &Delivery) -> Result<Submitted, Failure> {
-    crate::deliver::decode(delivery, "invocation")
-}
-
-/// Returns a delivery to its queue, whose next lease finds out what is left to do. As a refusal it never gives up the execution,
-/// which another node may be running.
-pub(super) fn changed_meanwhile() -> Failure {
-    Failure::new(
-        ErrorCode::Overloaded,
-        Component::Store,
-        Effect::Refused,
-        "the execution changed during this attempt",
-    )
+fn read(delivery: &Delivery) -> Result<QueuedInvocation, Failure> {
+    content::decode(delivery, "invocation")
 }
 
 /// The failure for the queue when the store is unreachable.
-fn record_failure(error: &super::Error, effect: Effect) -> Failure {
+fn record_failure(error: &Error, effect: Effect) -> Failure {
     Failure::new(
         ErrorCode::StoreUnavailable,
         Component::Store,
@@ -353,14 +356,15 @@ fn record_failure(error: &super::Error, effect: Effect) -> Failure {
 }
 
 /// Converts a function's response to the stored result.
-pub(crate) fn stored_result(
+pub(super) fn stored_result(
     completed: &CompletedInvocation,
     bytes_max: usize,
 ) -> Result<api::ExecutionResult, Failure> {
     let body = completed.reply.body.expect_whole();
     let content_type = completed.reply.content_type.clone();
     let shown = content::shown(body, content_type.as_deref(), bytes_max).map_err(|error| {
-        let message = format!("the function's answer has the type JSON but is not JSON: {error}");
+        let message =
+            format!("the function's response has a JSON content type but is not JSON: {error}");
         let code = ErrorCode::MalformedAnswer;
         let component = Component::Function;
         Failure::new(code, component, Effect::Finished, message).at_node(&completed.node)

@@ -7,40 +7,40 @@ use metrics::Counter;
 /// What happened to a delivery on this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change {
-    /// It was accepted here.
+    /// Accepted by this node.
     Accepted,
-    /// It was in the storage when the queue was opened, from an earlier process.
+    /// Left by an earlier process, and found when the queue was opened.
     Found,
-    /// It came from another node, from this node before a restart, or from an `enqueue` whose result was unknown.
+    /// Taken over from another node, from this node before a restart, or from an `enqueue` whose result was unknown.
     TakenOver,
-    /// It was a dead letter, and waits again.
+    /// Requeued from the dead letter queue.
     Redriven,
     /// An attempt failed, and another one follows.
     Retried,
-    /// Its function accepted it.
+    /// Accepted by the function.
     Delivered,
-    /// It was given up and is a dead letter, or is only counted where the queue keeps none.
+    /// Failed permanently and became a dead letter. A queue without dead letters only counts this.
     DeadLettered,
-    /// It was given up, and its execution records the failure.
+    /// Failed permanently, with the failure recorded in its execution.
     Failed,
-    /// Its execution had ended before, for example because it was cancelled.
+    /// Skipped because its execution had already finished, for example by being cancelled.
     Void,
-    /// It was cancelled in the queue.
+    /// Cancelled while in the queue.
     Cancelled,
-    /// Another node took it over, or may have.
+    /// Taken over, or possibly taken over, by another node.
     GivenUp,
-    /// Its outcome is unknown, and it is not repeated.
+    /// Dropped with an unknown outcome.
     Lost,
 }
 
 /// How often each change happened since the queue was opened.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Books([u64; Change::ALL.len()]);
+pub struct DeliveryCounters([u64; Change::ALL.len()]);
 
 /// The counts of a queue, and the metrics that export them.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
-    books: Books,
+    counts: DeliveryCounters,
     counters: Counters,
 }
 
@@ -48,17 +48,16 @@ pub(super) struct Ledger {
 #[derive(Debug, Clone)]
 pub struct Counters([Counter; Change::ALL.len()]);
 
-/// The counts at one moment, and what the queue really contains.
+/// A snapshot of the counters and of what the queue actually stores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Audit {
-    /// The counts.
-    pub books: Books,
-    /// Deliveries that wait or are leased, and are in the storage.
+    pub counts: DeliveryCounters,
+    /// Waiting and leased deliveries that were found in storage.
     pub held: u64,
 }
 
 impl Change {
-    /// All of them, in the order in which they are declared.
+    /// All variants, in declaration order.
     pub const ALL: [Self; 12] = [
         Self::Accepted,
         Self::Found,
@@ -74,7 +73,7 @@ impl Change {
         Self::Lost,
     ];
 
-    /// Its name in metrics and logs.
+    /// The label in metrics and logs.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Accepted => "accepted",
@@ -92,7 +91,7 @@ impl Change {
         }
     }
 
-    /// By how much it changes the number of deliveries on this node.
+    /// The effect on the number of deliveries on this node.
     const fn adds(self) -> i64 {
         match self {
             Self::Accepted | Self::Found | Self::TakenOver | Self::Redriven => 1,
@@ -102,8 +101,7 @@ impl Change {
     }
 }
 
-impl Books {
-    /// How often it happened.
+impl DeliveryCounters {
     pub fn count(&self, change: Change) -> u64 {
         self.0[change as usize]
     }
@@ -113,12 +111,12 @@ impl Books {
         self.sum(1)
     }
 
-    /// The number of deliveries that ended here or left this node.
+    /// The number of deliveries that finished on this node or moved to another.
     pub fn removed(&self) -> u64 {
         self.sum(-1)
     }
 
-    /// The number of deliveries that must be in the queue.
+    /// The number of deliveries that should be in the queue.
     pub fn pending(&self) -> i64 {
         signed(self.added()) - signed(self.removed())
     }
@@ -130,16 +128,17 @@ impl Books {
 }
 
 impl Audit {
-    /// The number of deliveries that are missing in the queue; below 0, of those that ended and are still there.
+    /// The number of deliveries missing from the queue. A negative value means that finished deliveries are still
+    /// stored.
     pub fn drift(&self) -> i64 {
-        self.books.pending() - signed(self.held)
+        self.counts.pending() - signed(self.held)
     }
 }
 
 impl Ledger {
     pub(super) fn new(counters: Counters) -> Self {
         Self {
-            books: Books::default(),
+            counts: DeliveryCounters::default(),
             counters,
         }
     }
@@ -147,17 +146,17 @@ impl Ledger {
     /// Counts a change of this many deliveries.
     pub(super) fn note(&mut self, change: Change, deliveries: usize) {
         let deliveries = deliveries as u64;
-        self.books.0[change as usize] += deliveries;
+        self.counts.0[change as usize] += deliveries;
         self.counters.0[change as usize].increment(deliveries);
     }
 
-    pub(super) fn books(&self) -> Books {
-        self.books
+    pub(super) fn counts(&self) -> DeliveryCounters {
+        self.counts
     }
 }
 
 impl Counters {
-    /// Metrics that are exported. The recorder must be installed before.
+    /// Registers the metrics. Install the metrics recorder first.
     pub fn exported() -> Self {
         Self(Change::ALL.map(
             |change| metrics::counter!("hearth_queue_deliveries_total", "change" => change.name()),
@@ -176,7 +175,7 @@ impl Default for Counters {
     }
 }
 
-impl fmt::Display for Books {
+impl fmt::Display for DeliveryCounters {
     /// Writes all counts above 0, as `accepted 3, delivered 2`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let happened = Change::ALL.iter().filter(|change| self.count(**change) > 0);
@@ -206,19 +205,19 @@ mod tests {
         let mut ledger = Ledger::default();
         for (place, change) in Change::ALL.into_iter().enumerate() {
             assert_eq!(change as usize, place, "{change:?}");
-            let before = ledger.books().pending();
+            let before = ledger.counts().pending();
             ledger.note(change, 3);
-            assert_eq!(ledger.books().pending(), before + 3 * change.adds());
+            assert_eq!(ledger.counts().pending(), before + 3 * change.adds());
         }
-        let books = ledger.books();
-        assert_eq!((books.added(), books.removed()), (12, 21));
+        let counts = ledger.counts();
+        assert_eq!((counts.added(), counts.removed()), (12, 21));
         for (held, drift) in [(0, -9), (1, -10)] {
-            assert_eq!(Audit { books, held }.drift(), drift);
+            assert_eq!(Audit { counts, held }.drift(), drift);
         }
-        assert_eq!(Books::default().to_string(), "nothing");
+        assert_eq!(DeliveryCounters::default().to_string(), "nothing");
         let mut few = Ledger::default();
         few.note(Change::Accepted, 2);
         few.note(Change::Void, 1);
-        assert_eq!(few.books().to_string(), "accepted 2, void 1");
+        assert_eq!(few.counts().to_string(), "accepted 2, void 1");
     }
 }

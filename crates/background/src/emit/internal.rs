@@ -1,4 +1,5 @@
-//! Events that the node emits for schedules and notifications: they go to subscribers like a client's events.
+//! Emits the node's own events for schedules and notifications. They reach subscribers in the same way as client
+//! events.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ impl Emitter {
     ///
     /// # Errors
     /// When this node has not loaded its subscriptions yet.
-    pub(crate) fn own_deliveries(
+    pub(crate) fn internal_deliveries(
         &self,
         space: &Space,
         event: &Event,
@@ -30,28 +31,26 @@ impl Emitter {
             is_unreadable: false,
         };
         let mut deliveries = Vec::new();
-        Self::address(&registry, &emission, Some(space), path, &mut deliveries);
+        Self::add_deliveries(&registry, &emission, Some(space), path, &mut deliveries);
         Ok(deliveries)
     }
 
-    /// Queues the deliveries of such an event. A refused event is emitted again later, so it is not counted yet.
-    ///
-    /// # Errors
-    /// The queue's.
-    pub(crate) async fn accept_own(&self, deliveries: Vec<Delivery>) -> Result<(), Failure> {
+    /// Queues the deliveries of an internal event. A rejected event is not counted, because it will be emitted again.
+    pub(crate) async fn accept_internal(&self, deliveries: Vec<Delivery>) -> Result<(), Failure> {
         let meters = &self.meters;
         if deliveries.is_empty() {
             meters.received.increment(1);
             meters.processed.increment(1);
             return Ok(());
         }
-        self.enqueue(deliveries).await?;
+        self.jobs.queue().enqueue(deliveries).await?;
         meters.received.increment(1);
         Ok(())
     }
 }
 
-/// The typed subscriptions that match. None if the event type has an authorizer: that needs a request, and there is none.
+/// Returns the matching typed subscriptions. An event type with an authorizer matches none, because there is no request
+/// to authorize.
 fn typed<'e>(
     registry: &Registry,
     space: &Space,

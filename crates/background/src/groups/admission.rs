@@ -1,101 +1,107 @@
-//! The turn of an event in its group, from its release to its end.
+//! Decides whether a grouped event may run, and records its progress until it leaves the group.
 //!
-//! Its delivery has a ticket after the encoded event, which other readers ignore: the key of its member, and its claim. An attempt
-//! starts only while that member has the claim, so a repeated delivery cannot run after its successor.
+//! The delivery carries a [`GroupTicket`]. An attempt starts only while the member still has the ticket's fencing
+//! token, so a duplicate delivery cannot run after the next member.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use config::Revision;
 use config::store::retry::OUTAGE_BACKOFF;
-use config::store::{Error as StoreError, Precondition, Transaction, Write};
+use config::store::{Error as StoreError, Precondition, Transaction, Write, unless_conflict};
 use parking_lot::Mutex;
 use protocol::time::{duration_ms, unix_ms};
 use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure};
 use queue::delivery::attempts_exhausted;
-use queue::{Attempt, Delivery, DeliveryId, LeasedDelivery};
-use serde::de::IgnoredAny;
+use queue::{Attempt, Delivery, DeliveryId, GroupTicket, LeasedDelivery};
 use serde::{Deserialize, Serialize};
 use support::clock::now_ms;
 use tokio::time::{Instant, sleep};
 
-use super::timers::{self, Timer, is_written};
+use super::timers::{self, Timer};
 use super::{Groups, MemberRecord, to_json};
-
-/// The last element of a ticket. Most events can be told from those with a ticket by their last bytes.
-const TICKET_END: &str = "#group";
 
 /// The prefix of the [`Tombstone`]s, which are named like their members.
 const TOMBSTONES: &str = "group-failures/";
 
-/// How long a tombstone stays if its dead letter is stored. It tells an early redrive from a repeated delivery, and counts for no quota.
+/// How long a tombstone is kept once its dead letter is stored. Earlier versions need it to tell an early redrive from
+/// a duplicate. The time is short because tombstones count towards no quota.
 const TOMBSTONE_AGE_MS: u64 = 600_000;
 
-/// How long it stays otherwise, for a node that returns with its embedded queue.
+/// How long a tombstone is kept otherwise, in case a crashed node returns with its embedded queue.
 const TOMBSTONE_AGE_MAX_MS: u64 = 30 * 86_400_000;
 
-/// What the group of an event allows its delivery.
+/// Whether an event's group allows a delivery to run.
 #[derive(Debug)]
-pub(crate) enum Turn<'a> {
-    /// It has no group, or is a redriven dead letter, which has left its group.
+pub(crate) enum GroupAdmission<'a> {
+    /// The event has no group, or left its group as a dead letter and was redriven.
     Ungrouped,
-    /// It may run.
-    Held(Box<EventMember<'a>>),
-    /// The event has succeeded, or belongs to another delivery.
-    Over,
-    /// The event was given up for this reason, but its node died before it became a dead letter.
+    /// The event may run.
+    Admitted(Box<EventMember<'a>>),
+    /// The event has already succeeded, or a newer delivery has replaced this one.
+    Stale,
+    /// The event failed permanently, but its node died before storing the dead letter.
     Failed(Box<Failure>),
 }
 
-/// The member of an event whose turn it is.
+/// The group membership of an admitted event.
 #[derive(Debug)]
 pub(crate) struct EventMember<'a> {
     groups: &'a Groups,
     record: MemberRecord,
-    /// That of the record, as this attempt has last read or written it.
+    /// The revision at which this attempt last read or wrote the record.
     revision: Mutex<Revision>,
-    /// Whether a workflow has taken its place.
+    /// Whether a workflow has taken over the membership.
     is_handed_over: AtomicBool,
 }
 
-/// Says for a while that an event has left its group by failing.
+/// A temporary record that an event failed and left its group.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Tombstone {
-    claim: u32,
+    #[serde(rename = "claim")]
+    fencing_token: u32,
     at_ms: u64,
     reason: Failure,
 }
 
 impl Groups {
-    /// Finds out whether the delivery of an event may run.
+    /// Decides whether an event's delivery may run.
     ///
     /// # Errors
-    /// A refusal that returns it to its queue.
-    pub(crate) async fn turn(&self, leased: &LeasedDelivery) -> Result<Turn<'_>, Failure> {
-        match ticket(&leased.delivery) {
-            Some((key, claim)) => Box::pin(self.read_turn(leased, &key, claim))
-                .await
-                .map_err(|error| refusal(&error)),
-            None => Ok(Turn::Ungrouped),
+    /// Returns a rejection that requeues the delivery if the store fails.
+    pub(crate) async fn admit(
+        &self,
+        leased: &LeasedDelivery,
+    ) -> Result<GroupAdmission<'_>, Failure> {
+        match &leased.delivery.group_ticket {
+            Some(ticket) => {
+                Box::pin(self.read_admission(leased, &ticket.member_key, ticket.fencing_token))
+                    .await
+                    .map_err(|error| refusal(&error))
+            }
+            None => Ok(GroupAdmission::Ungrouped),
         }
     }
 
     /// Shortens the life of an event's tombstone, now that its dead letter is stored.
     pub(crate) async fn expire_tombstone(&self, delivery: &Delivery) -> Result<(), StoreError> {
-        let Some((key, claim)) = ticket(delivery) else {
+        let Some(ticket) = &delivery.group_ticket else {
             return Ok(());
         };
-        let tombstone = self.read_tombstone(&key).await?;
-        let Some(Tombstone { at_ms, .. }) = tombstone.filter(|it| it.claim == claim) else {
+        let key = &ticket.member_key;
+        let tombstone = self.read_tombstone(key).await?;
+        let Some(Tombstone { at_ms, .. }) =
+            tombstone.filter(|tombstone| tombstone.fencing_token == ticket.fencing_token)
+        else {
             return Ok(());
         };
-        let late = tombstone_removal(&key, at_ms + TOMBSTONE_AGE_MAX_MS);
+        let late = tombstone_removal(key, at_ms + TOMBSTONE_AGE_MAX_MS);
         let transaction = Transaction {
             preconditions: Vec::new(),
             writes: vec![
                 Write::Delete(late.key().to_owned()),
-                tombstone_removal(&key, at_ms + TOMBSTONE_AGE_MS),
+                tombstone_removal(key, at_ms + TOMBSTONE_AGE_MS),
             ],
         };
         self.commits.commit(transaction).await.map(drop)
@@ -103,22 +109,20 @@ impl Groups {
 
     async fn read_tombstone(&self, member_key: &str) -> Result<Option<Tombstone>, StoreError> {
         let entry = self.store.get(&tombstone_key(member_key)).await?;
-        Ok(entry.and_then(|entry| serde_json::from_slice(&entry.value).ok()))
+        Ok(entry.and_then(|entry| entry.decode().ok()))
     }
 
-    async fn read_turn(
+    async fn read_admission(
         &self,
         leased: &LeasedDelivery,
         key: &str,
-        claim: u32,
-    ) -> Result<Turn<'_>, StoreError> {
-        // A redrive resets the age.
-        let queued_at_ms = now_ms().saturating_sub(duration_ms(leased.age));
+        fencing_token: u32,
+    ) -> Result<GroupAdmission<'_>, StoreError> {
         if let Some((record, revision)) = self.read(key).await? {
-            if record.claim != claim {
-                return Ok(Turn::Over);
+            if record.fencing_token != fencing_token {
+                return Ok(GroupAdmission::Stale);
             }
-            return Ok(Turn::Held(Box::new(EventMember {
+            return Ok(GroupAdmission::Admitted(Box::new(EventMember {
                 groups: self,
                 record,
                 revision: Mutex::new(revision),
@@ -126,30 +130,27 @@ impl Groups {
             })));
         }
         let tombstone = self.read_tombstone(key).await?;
-        let released_at_ms = unix_ms(leased.delivery.accepted_at);
         Ok(match tombstone {
-            Some(tombstone) if tombstone.claim != claim => Turn::Over,
-            Some(tombstone) if queued_at_ms > tombstone.at_ms => Turn::Ungrouped,
-            Some(tombstone) => Turn::Failed(Box::new(Failure {
+            Some(tombstone) if tombstone.fencing_token != fencing_token => GroupAdmission::Stale,
+            _ if leased.delivery.is_redriven => GroupAdmission::Ungrouped,
+            Some(tombstone) => GroupAdmission::Failed(Box::new(Failure {
                 is_last: true,
                 ..tombstone.reason
             })),
-            None if queued_at_ms > released_at_ms + TOMBSTONE_AGE_MS / 2 => Turn::Ungrouped,
-            None => Turn::Over,
+            None if is_unmarked_redrive(leased) => GroupAdmission::Ungrouped,
+            None => GroupAdmission::Stale,
         })
     }
 }
 
 impl EventMember<'_> {
-    /// The key of its record.
+    /// The store key of the member's record.
     pub(crate) fn key(&self) -> String {
         self.record.member.key()
     }
 
-    /// Checks that the event has an attempt left. Its queue does not know those of lost deliveries.
-    ///
-    /// # Errors
-    /// The reason to give it up.
+    /// Checks that the event has an attempt left. This includes attempts of lost deliveries, which the queue cannot
+    /// count.
     pub(crate) fn check_attempts(&self, attempt: &Attempt<'_>) -> Result<(), Failure> {
         let used = attempt.leased.attempts + self.record.lost_attempts.unwrap_or_default();
         match attempt.attempts_max {
@@ -158,10 +159,7 @@ impl EventMember<'_> {
         }
     }
 
-    /// Records that an attempt starts.
-    ///
-    /// # Errors
-    /// A refusal; the function must not be called.
+    /// Records the start of an attempt. The function must not be called if this fails.
     pub(crate) async fn start(&self) -> Result<(), Failure> {
         let started = MemberRecord {
             started_at_ms: Some(now_ms()),
@@ -172,25 +170,23 @@ impl EventMember<'_> {
         Ok(())
     }
 
-    /// Leaves its place to the workflow that it has started, whose end frees it.
-    ///
-    /// # Errors
-    /// A refusal.
+    /// Transfers the membership to the workflow that the event started. The workflow leaves the group when it finishes.
     pub(crate) async fn hand_over(&self, workflow: ExecutionId) -> Result<(), Failure> {
         self.is_handed_over.store(true, Ordering::Relaxed);
         let linked = MemberRecord {
             execution: Some(workflow),
             ..self.record.clone()
         };
-        // After a concurrent change, the workflow has ended, or another delivery finds it.
-        let written = is_written(self.groups.replace(&linked, self.revision()).await);
+        // A conflict is harmless: either the workflow has finished, or another delivery will find it.
+        let written = unless_conflict(self.groups.replace(&linked, self.revision()).await);
         written.map(drop).map_err(|error| refusal(&error))
     }
 
-    /// Leaves the group after a success, unless a workflow has its place. Retries for `retry_for` while the store is unreachable.
+    /// Leaves the group after a success, unless a workflow has taken over the membership.
     ///
     /// # Errors
-    /// When that is not stored, or another attempt has started since. The delivery must stay in its queue.
+    /// Fails if another attempt has started, or the store is unavailable for longer than `retry_for`. The delivery must
+    /// then stay queued.
     pub(crate) async fn succeed(&self, retry_for: Duration) -> Result<(), Failure> {
         let until = Instant::now() + retry_for;
         let mut backoff = OUTAGE_BACKOFF;
@@ -214,15 +210,12 @@ impl EventMember<'_> {
         }
     }
 
-    /// Leaves the group, as its delivery is about to become a dead letter.
-    ///
-    /// # Errors
-    /// When that is not stored. The delivery must stay in its queue.
+    /// Leaves the group before the delivery becomes a dead letter. The delivery must stay queued if this fails.
     pub(crate) async fn fail(&self, reason: &Failure) -> Result<(), Failure> {
         let key = self.key();
         let at_ms = now_ms();
         let tombstone = Tombstone {
-            claim: self.record.claim,
+            fencing_token: self.record.fencing_token,
             at_ms,
             reason: reason.clone(),
         };
@@ -249,26 +242,26 @@ impl EventMember<'_> {
     }
 }
 
-/// Prepares the parked delivery of an event for the queue. Each claim has its own id.
-pub(super) fn with_ticket(parked: Delivery, key: &str, claim: u32) -> Delivery {
-    let ticket = rmp_serde::to_vec(&(key, claim, TICKET_END)).expect("a ticket can be serialized");
-    let id = u128::from_be_bytes(parked.id.into_bytes()) ^ u128::from(claim.saturating_sub(1));
+/// Prepares an event's parked delivery for the queue. Each fencing token yields a different delivery ID.
+pub(super) fn with_ticket(parked: Delivery, key: &str, fencing_token: u32) -> Delivery {
+    let ticket = GroupTicket {
+        member_key: key.to_owned(),
+        fencing_token,
+    };
+    let id =
+        u128::from_be_bytes(parked.id.into_bytes()) ^ u128::from(fencing_token.saturating_sub(1));
     Delivery {
         id: DeliveryId::from_bytes(id.to_be_bytes()),
-        event: [&parked.event[..], &ticket[..]].concat().into(),
+        group_ticket: Some(Box::new(ticket)),
         ..parked
     }
 }
 
-fn ticket(delivery: &Delivery) -> Option<(String, u32)> {
-    let mut rest = &delivery.event[..];
-    if !rest.ends_with(TICKET_END.as_bytes()) {
-        return None;
-    }
-    // A sender can choose the last bytes of an event, but not what follows it.
-    rmp_serde::from_read::<_, IgnoredAny>(&mut rest).ok()?;
-    let (key, claim, _): (String, u32, IgnoredAny) = rmp_serde::from_slice(rest).ok()?;
-    Some((key, claim))
+/// Recognizes a late redrive by an earlier version, which resets the age but does not set `is_redriven`. Without this
+/// check, an upgrade would drop such an event as a duplicate.
+fn is_unmarked_redrive(leased: &LeasedDelivery) -> bool {
+    let queued_at_ms = now_ms().saturating_sub(duration_ms(leased.age));
+    queued_at_ms > unix_ms(leased.delivery.accepted_at) + TOMBSTONE_AGE_MS / 2
 }
 
 fn tombstone_key(member_key: &str) -> String {
@@ -284,7 +277,7 @@ fn tombstone_removal(member_key: &str, at_ms: u64) -> Write {
     Write::Put(timer, removal.encode())
 }
 
-/// Returns a delivery to its queue without costing an attempt. Its next lease finds out what is left to do.
+/// Converts a store error to a rejection, which requeues the delivery without using an attempt.
 fn refusal(error: &StoreError) -> Failure {
     let code = match error {
         StoreError::Precondition { .. } => ErrorCode::Overloaded,

@@ -48,7 +48,10 @@ async fn lost_machine_is_replaced_and_locked_out_without_losing_events() {
     });
     assert!(!anonymous.is_ok(), "{anonymous}");
     let printed = second.cluster(&["remove", "n1"]).await.assert_ok();
-    assert!(printed.contains("it could read all stored secrets"), "{printed}");
+    assert!(
+        printed.contains("it could read all stored secrets"),
+        "{printed}"
+    );
     assert!(
         printed.contains("Two machines cannot tolerate a failure"),
         "{printed}"

@@ -159,7 +159,10 @@ fn commands_that_set_up_a_cluster_run_as_they_stand() {
         let is_row = |line: &str| line.split_whitespace().nth(1) == Some(host);
         assert!(output.lines().any(is_row), "{host} is not listed: {output}");
     }
-    assert!(output.contains("Two machines cannot tolerate a failure"), "{output}");
+    assert!(
+        output.contains("Two machines cannot tolerate a failure"),
+        "{output}"
+    );
 }
 
 /// Runs `setup` and the shell blocks of a page, and looks for its `text` blocks in the output of their sections.

@@ -236,7 +236,8 @@ pub(crate) fn check(
     request: &invoker::Request,
     async_options: &AsyncOptions,
 ) -> Result<(), Error> {
-    executions::check(shared.emitter.jobs(), request, async_options.options.start).map_err(Error::from)
+    executions::check(shared.emitter.jobs(), request, async_options.options.start)
+        .map_err(Error::from)
 }
 
 /// Queues an asynchronous invocation. Returns the execution's ID, and its status if known.
@@ -255,7 +256,7 @@ pub async fn submit(
     }
     let jobs = shared.emitter.jobs();
     let age_max = shared.queued_age_max;
-    let submitted = executions::submit(jobs, (request, qualifier), &async_options.options, age_max,);
+    let submitted = executions::submit(jobs, (request, qualifier), &async_options.options, age_max);
     Ok(submitted.instrument(span).await?)
 }
 
@@ -366,10 +367,7 @@ mod tests {
         assert_eq!(callback(r#"{"callback":null}"#).unwrap(), None);
         for (body, expected) in [
             (r#"{"callback":"/x"}"#, "callback is \\\"…\\\", expected"),
-            (
-                r#"{"callback":"ftp://h/"}"#,
-                "absolute http or https URL",
-            ),
+            (r#"{"callback":"ftp://h/"}"#, "absolute http or https URL"),
             (r#"{"callback":{"url":"http://h/"}}"#, "invalid type: map"),
         ] {
             let refused = format!("{:?}", callback(body).unwrap_err());

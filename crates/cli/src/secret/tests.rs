@@ -79,7 +79,10 @@ fn invalid_arguments_are_refused_without_a_request() {
             "cannot prompt for the value of db: no terminal",
         ),
         ("secret set db --file /dev/null", "the value is empty"),
-        ("secret set a/b", "a secret's name must consist of at most 128"),
+        (
+            "secret set a/b",
+            "a secret's name must consist of at most 128",
+        ),
         ("secret set db=hunter2", "--file -"),
         ("secret set db hunter2", "--file -"),
     ] {
@@ -132,7 +135,10 @@ fn secrets_are_listed_and_deleted() {
 #[test]
 fn a_name_that_no_secret_has_is_refused() {
     for (words, expected) in [
-        ("secret delete a/b", "a secret's name must consist of at most 128"),
+        (
+            "secret delete a/b",
+            "a secret's name must consist of at most 128",
+        ),
         (
             "function register f --process --secret db=DB -- x",
             "expected NAME, NAME=file:FILE or NAME=env:VARIABLE",

@@ -388,7 +388,10 @@ async fn executions_are_listed_newest_first_and_filtered() {
         ("?limit=0", "limit is 0, expected 1 to 1000"),
         ("?status=done", "expected one of: accepted, queued"),
         ("?after=x", "after: the id of an execution is a UUID"),
-        ("?function=a%20b", "function: a function id may contain only"),
+        (
+            "?function=a%20b",
+            "function: a function id may contain only",
+        ),
         ("?since=yesterday", "since"),
         ("?group=a%0A", "expected no control characters"),
     ] {

@@ -204,7 +204,7 @@ fn no_rule(claims: JobClaims<'_>, space: Option<&Space>) -> Error {
         claims.text("sub"),
         claims.repository_id(),
     ]
-    .map(|it| it.unwrap_or("none"));
+    .map(|claim| claim.unwrap_or("none"));
     let place = space
         .map(|space| format!(" of space {space}"))
         .unwrap_or_default();

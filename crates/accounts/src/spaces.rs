@@ -106,7 +106,7 @@ impl Accounts {
         let granted = replica
             .spaces
             .iter()
-            .filter(|(_, it)| !it.trust_rules.is_empty() || !it.member_groups.is_empty());
+            .filter(|(_, settings)| !settings.trust_rules.is_empty() || !settings.member_groups.is_empty());
         spaces.extend(granted.map(|(space, _)| space.clone()));
         spaces
     }

@@ -358,14 +358,14 @@ fn check_account(
     let current = match &account.credential {
         Credential::Session(id) => {
             let session = replica.sessions.get(user).and_then(|all| all.get(id));
-            session.map(|it| (it.record.0, Credential::Session(id.clone())))
+            session.map(|session| (session.record.0, Credential::Session(id.clone())))
         }
         Credential::Key { id, .. } => {
             let key = replica.keys.get(user).and_then(|all| all.get(id));
-            key.map(|it| {
+            key.map(|key| {
                 (
-                    it.record.expires_at_ms.unwrap_or(Millis::MAX),
-                    credential(id, &it.record),
+                    key.record.expires_at_ms.unwrap_or(Millis::MAX),
+                    credential(id, &key.record),
                 )
             })
         }

@@ -154,8 +154,8 @@ impl<'a> HostRecords<'a> {
     pub(crate) fn served(&self, now_ms: u64) -> Option<(CertificateSource, &'a Certificate)> {
         let issued = self.issued.and_then(|stored| stored.certificate.as_ref());
         let candidates = [
-            self.uploaded.map(|it| (CertificateSource::Uploaded, it)),
-            issued.map(|it| (CertificateSource::Acme, it)),
+            self.uploaded.map(|certificate| (CertificateSource::Uploaded, certificate)),
+            issued.map(|certificate| (CertificateSource::Acme, certificate)),
         ];
         let candidates = candidates.into_iter().flatten();
         candidates.min_by_key(|(_, certificate)| certificate.is_expired(now_ms))
@@ -195,7 +195,7 @@ impl<'a> HostRecords<'a> {
 
     /// Whether the next order counts in the ledger of the space. One that the authority has postponed was counted already.
     pub(crate) fn is_first_order(&self, now_ms: u64) -> bool {
-        self.issued.is_none() && self.failure(now_ms).is_none_or(|it| !it.is_throttled)
+        self.issued.is_none() && self.failure(now_ms).is_none_or(|failure| !failure.is_throttled)
     }
 
     /// Why the ledger of the space holds back the order that the host needs.

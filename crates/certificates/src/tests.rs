@@ -187,7 +187,7 @@ async fn orders_are_bounded_and_share_one_account() {
     let are_valid = || {
         node.statuses(None)
             .iter()
-            .all(|it| it.state == State::Valid)
+            .all(|status| status.state == State::Valid)
     };
     until("all hosts have one", 240, are_valid).await;
     let orders = cluster.orders();
@@ -195,7 +195,7 @@ async fn orders_are_bounded_and_share_one_account() {
     assert!(
         orders
             .iter()
-            .all(|it| it.account_key == orders[0].account_key)
+            .all(|order| order.account_key == orders[0].account_key)
     );
 }
 

@@ -101,8 +101,8 @@ impl Transport for HttpTransport {
         }
         // Requests are rare, and the provider may have closed an idle connection.
         let build = || {
-            http_client::build(&self.chosen_by, |it| {
-                it.timeout(TIMEOUT).pool_max_idle_per_host(0).build()
+            http_client::build(&self.chosen_by, |builder| {
+                builder.timeout(TIMEOUT).pool_max_idle_per_host(0).build()
             })
         };
         let client = self.client.get_or_init(build).as_ref().map_err(failed)?;

@@ -87,7 +87,7 @@ impl VerifiedToken {
     pub(crate) fn check(&self, issuer: &str, audience: &str, now_ms: u64) -> Result<(), Error> {
         if self.issuer != issuer {
             Err(Error::ISSUER)
-        } else if !self.audiences.iter().any(|it| it == audience) {
+        } else if !self.audiences.iter().any(|listed| listed == audience) {
             Err(Error::AUDIENCE)
         } else if now_ms >= self.expires_at_ms {
             Err(Error::Token("has expired"))

@@ -58,7 +58,7 @@ impl Ending {
 
     /// The size of its URLs and names.
     pub(crate) fn bytes(&self) -> u64 {
-        let told = self.told.iter().map(|it| it.destination.to_string().len());
+        let told = self.told.iter().map(|notified| notified.destination.to_string().len());
         let notify = &self.notify;
         let texts = [&notify.callback, &notify.group, &notify.member];
         let of_start = texts.into_iter().flatten().map(String::len);
@@ -76,7 +76,7 @@ impl Head {
             };
         }
         let ending = self.ending.as_ref();
-        ending.map(|it| it.notify.clone()).unwrap_or_default()
+        ending.map(|ending| ending.notify.clone()).unwrap_or_default()
     }
 
     /// The number of the end that waits for the hook, from 1.
@@ -108,7 +108,7 @@ impl Head {
 
     /// Records that the hook has succeeded for the end with this number.
     pub(crate) fn settle_end(&mut self, number: u32, told: &[QueuedNotification]) {
-        if let Some(ending) = self.ending.as_mut().filter(|it| it.count == number) {
+        if let Some(ending) = self.ending.as_mut().filter(|ending| ending.count == number) {
             (ending.is_pending, ending.told) = (false, told.to_vec());
             ending.claim = None;
         }

@@ -45,14 +45,14 @@ impl Head {
 
     /// Its trial, if that is the invocation that runs.
     pub(crate) fn running_trial(&self) -> Option<&Trial> {
-        self.trial.as_deref().filter(|it| it.events_seen.is_some())
+        self.trial.as_deref().filter(|trial| trial.events_seen.is_some())
     }
 
     /// The release in which the invocation that runs makes its calls.
     pub(crate) fn release_of_invocation(&self) -> Option<&ReleaseId> {
         let trial = self.running_trial();
-        let code = trial.and_then(|it| it.resumption.code.as_ref());
-        code.map_or(&self.release, |it| &it.release).as_ref()
+        let code = trial.and_then(|trial| trial.resumption.code.as_ref());
+        code.map_or(&self.release, |code| &code.release).as_ref()
     }
 
     pub(crate) fn runs(&self, code: &Code) -> bool {

@@ -158,7 +158,7 @@ impl Workflows {
         // The answer lets the function begin its next step, which a successor may have finished.
         if began.elapsed() > PAUSE_SUSPECTED && self.rules.is_fenced {
             let head = self.head(space, id).await.map_err(hide_absence)?;
-            let token = head.invocation.map(|it| it.token(it.checkpoints));
+            let token = head.invocation.map(|invocation| invocation.token(invocation.checkpoints));
             if token.as_deref() != answer["CheckpointToken"].as_str() {
                 return Err(TransitionError::StaleToken.into());
             }

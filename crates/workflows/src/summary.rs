@@ -138,7 +138,7 @@ impl Head {
 
     /// Whether its result was removed with them.
     pub fn lacks_result(&self) -> bool {
-        self.log.summary.as_ref().is_some_and(|it| it.lacks_result)
+        self.log.summary.as_ref().is_some_and(|summary| summary.lacks_result)
     }
 
     /// Whether it may be reduced to a summary. The call of a function that is not durable expires within minutes anyway.

@@ -70,7 +70,7 @@ impl Head {
             attempts: Vec::new(),
             error,
             callback: self.notify().callback,
-            told: self.ending.iter().flat_map(|it| it.told.clone()).collect(),
+            told: self.ending.iter().flat_map(|ending| ending.told.clone()).collect(),
             retry_of: None,
             retried_as: None,
             workflow: Some(Workflow {
@@ -90,10 +90,10 @@ impl State {
     pub fn timeline(&self, after: usize, len_max: usize) -> Timeline {
         let first = after.saturating_add(1);
         let page = self.operations.iter().skip(first).take(len_max);
-        let mut operations: Vec<_> = page.map(|it| self.timeline_operation(it)).collect();
-        let running = self.head.invocation.iter().map(|it| TimelineInvocation {
-            id: it.id.clone(),
-            started_at_ms: it.started_at_ms,
+        let mut operations: Vec<_> = page.map(|operation| self.timeline_operation(operation)).collect();
+        let running = self.head.invocation.iter().map(|invocation| TimelineInvocation {
+            id: invocation.id.clone(),
+            started_at_ms: invocation.started_at_ms,
             ended_at_ms: None,
             error: None,
         });
@@ -106,7 +106,7 @@ impl State {
                 .operation
                 .checked_sub(first)
                 .and_then(|index| operations.get_mut(index));
-            if let Some(step) = shown.filter(|it| it.kind == OperationType::Step) {
+            if let Some(step) = shown.filter(|operation| operation.kind == OperationType::Step) {
                 add_attempt(
                     &mut step.attempts,
                     &event.kind,
@@ -218,7 +218,7 @@ fn add_attempt(
             ended_at_ms: None,
             error: None,
         });
-    attempt.invocation = invocation.map(|it| it.id.clone());
+    attempt.invocation = invocation.map(|invocation| invocation.id.clone());
     (attempt.ended_at_ms, attempt.error) = (outcome.map(|_| at_ms), outcome.and_then(error_text));
     if attempts.len() == LAST_LEN_MAX {
         attempts.remove(0);

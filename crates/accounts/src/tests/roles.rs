@@ -61,7 +61,7 @@ async fn recheck_follows_membership_key_and_session_but_not_the_token() {
     let with_key = check(accounts, &secret).await.unwrap();
     let may_write = async |caller: &Caller| {
         let current = accounts.recheck(caller).await;
-        current.map(|it| it.can_access(&team, Scope::Write))
+        current.map(|caller| caller.can_access(&team, Scope::Write))
     };
     // No token is valid without a signing key, and only the store has the API key.
     accounts.update_replica(|replica| {

@@ -171,7 +171,7 @@ impl Packages {
         let mut all = InUse::default();
         for (space, names) in spaces {
             let recent = before.remove(&space).filter(|(in_use, read_at)| {
-                read_at.elapsed() < age_max && names.iter().all(|it| in_use.archives.contains(it))
+                read_at.elapsed() < age_max && names.iter().all(|name| in_use.archives.contains(name))
             });
             let (in_use, read_at) = match recent {
                 Some(recent) => recent,

@@ -17,7 +17,7 @@ fn start_with_hosts(count: usize) -> Cluster {
 
 fn without_certificate(node: &Service) -> Vec<CertificateStatus> {
     let all = node.statuses(None).into_iter();
-    all.filter(|it| it.state != State::Valid).collect()
+    all.filter(|status| status.state != State::Valid).collect()
 }
 
 #[tokio::test(start_paused = true)]

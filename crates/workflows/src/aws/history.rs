@@ -189,9 +189,9 @@ impl History<'_> {
             ]),
             Options::Call(call) => {
                 let target = call.target.as_ref();
-                let arn = target.map(|it| {
+                let arn = target.map(|target| {
                     self.arns
-                        .of((&it.function_id, it.version), &it.id.to_string(), it.id)
+                        .of((&target.function_id, target.version), &target.id.to_string(), target.id)
                 });
                 object([
                     ("FunctionName", json!(call.function_name)),
@@ -199,7 +199,7 @@ impl History<'_> {
                     ("Input", self.wrap(&call.input)),
                     (
                         "ExecutedVersion",
-                        target.map(|it| version_name(it.version)).into(),
+                        target.map(|target| version_name(target.version)).into(),
                     ),
                     ("DurableExecutionArn", arn.into()),
                 ])

@@ -251,7 +251,7 @@ impl Run<'_> {
             .head
             .invocation
             .as_ref()
-            .is_some_and(|it| it.delivery == delivery)
+            .is_some_and(|invocation| invocation.delivery == delivery)
         {
             state.finish(Answer::lost(), self.workflows.rules, now_ms);
         }
@@ -324,7 +324,7 @@ impl Run<'_> {
         let payload = if is_durable {
             // JSON within JSON can double in size.
             let bytes_max = limits
-                .and_then(|it| it.body_bytes)
+                .and_then(|limits| limits.body_bytes)
                 .map_or(usize::MAX, |max| max as usize / 2);
             state.invocation_payload(&self.workflows.arns, &invocation.token(0), bytes_max)
         } else {
@@ -332,7 +332,7 @@ impl Run<'_> {
         };
         // Only functions of Lambda's contract report their errors in a reply.
         let is_lambda = function
-            .is_some_and(|it| it.function.contract() == Some(protocol::function::Contract::Lambda));
+            .is_some_and(|registered| registered.function.contract() == Some(protocol::function::Contract::Lambda));
         let call = is_lambda.then(|| HttpCall {
             answer: AnswerRule::Whole,
             ..HttpCall::default()
@@ -350,12 +350,12 @@ impl Run<'_> {
                 begun: None,
             },
             invocation,
-            timeout: limits.map(|it| it.timeout).unwrap_or_default(),
+            timeout: limits.map(|limits| limits.timeout).unwrap_or_default(),
             basis,
-            trial_ms: head.trial.as_ref().map(|it| it.requested_at_ms),
+            trial_ms: head.trial.as_ref().map(|trial| trial.requested_at_ms),
             is_durable,
             retry_on: function
-                .and_then(|it| it.function.delivery.as_ref()?.retry_on.clone())
+                .and_then(|registered| registered.function.delivery.as_ref()?.retry_on.clone())
                 .unwrap_or_default(),
             is_root: head.depth == 0,
         }
@@ -520,7 +520,7 @@ impl StartGate for Gate<'_> {
                 .head(key.0, key.1)
                 .await
                 .map_err(|error| refuse(error.to_string()))?;
-            has_begun = head.invocation.is_some_and(|it| it.id == self.request_id);
+            has_begun = head.invocation.is_some_and(|invocation| invocation.id == self.request_id);
         }
         self.has_begun.store(has_begun, Ordering::Release);
         has_begun

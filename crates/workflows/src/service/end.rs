@@ -112,7 +112,7 @@ impl Workflows {
     fn needs_hook(&self, head: &Head) -> bool {
         // The hook of a node that is stopping is gone, and another node decides.
         let is_needed =
-            |hook: &Weak<dyn EndHook>| hook.upgrade().is_none_or(|it| it.is_needed(head));
+            |hook: &Weak<dyn EndHook>| hook.upgrade().is_none_or(|hook| hook.is_needed(head));
         head.durable.is_some()
             && !self.is_of_check(head)
             && self.end_hook.get().is_some_and(is_needed)

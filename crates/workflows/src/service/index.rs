@@ -27,7 +27,7 @@ impl Workflows {
     /// Whether the indexes have all executions.
     pub(super) async fn is_indexed(&self) -> Result<bool, Error> {
         let progress = self.args.store.get(keys::INDEXED).await?;
-        Ok(self.supports_summaries() && progress.is_some_and(|it| it.value == COMPLETE))
+        Ok(self.supports_summaries() && progress.is_some_and(|entry| entry.value == COMPLETE))
     }
 
     /// Indexes the next heads, if there are any, and returns whether the indexes are complete. All nodes share the progress.
@@ -41,10 +41,10 @@ impl Workflows {
             return Ok(false);
         }
         let (after, precondition) = match progress {
-            Some(it) if it.value == COMPLETE => return Ok(true),
-            Some(it) => (
-                Some(String::from_utf8_lossy(&it.value).into_owned()),
-                Precondition::At(it.revision),
+            Some(entry) if entry.value == COMPLETE => return Ok(true),
+            Some(entry) => (
+                Some(String::from_utf8_lossy(&entry.value).into_owned()),
+                Precondition::At(entry.revision),
             ),
             None => (None, Precondition::Absent),
         };

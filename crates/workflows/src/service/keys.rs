@@ -34,7 +34,7 @@ pub(super) fn derived(head: &Head) -> BTreeMap<String, Bytes> {
     if let Some(code) = head
         .trial
         .as_ref()
-        .and_then(|it| it.resumption.code.as_ref())
+        .and_then(|trial| trial.resumption.code.as_ref())
     {
         keys.extend(running(head, code.version, code.release.as_ref()));
     }

@@ -241,7 +241,7 @@ impl Workflows {
 impl Filter {
     fn selects_only_failures(&self) -> bool {
         let statuses = self.statuses.as_ref();
-        statuses.is_some_and(|statuses| statuses.iter().all(|it| it.is_failure()))
+        statuses.is_some_and(|statuses| statuses.iter().all(|status| status.is_failure()))
     }
 
     fn accepts(&self, head: &Head) -> bool {

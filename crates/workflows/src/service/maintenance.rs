@@ -166,7 +166,7 @@ impl Workflows {
         let registry = self.args.registry.load();
         let function = registry.function(&head.space, &head.function_id);
         let held_until_ms = function
-            .and_then(|it| it.function.age_start_ms(now_ms))
+            .and_then(|registered| registered.function.age_start_ms(now_ms))
             .or_else(|| (!registry.is_loaded).then_some(now_ms))
             .filter(|_| !head.is_settled());
         let kept_until_ms = held_until_ms.map_or(0, |at_ms| at_ms + head.retention_ms());

@@ -180,7 +180,7 @@ impl Workflows {
                 .lock()
                 .await
                 .as_ref()
-                .and_then(|it| ended(&it.state))
+                .and_then(|loaded| ended(&loaded.state))
             {
                 return Ok(end);
             }
@@ -353,7 +353,7 @@ fn resolve<'a>(
             backoff: function
                 .delivery
                 .as_ref()
-                .and_then(|it| it.backoff)
+                .and_then(|delivery| delivery.backoff)
                 .unwrap_or_default(),
         }),
     };
@@ -373,13 +373,13 @@ fn equal_version(registry: &Registry, current: &Function) -> Option<Version> {
     let newest = published.versions.keys().next_back();
     let runs_alike = |version: &Version| {
         published.versions.get(version).is_some_and(|registered| {
-            let it = &registered.function;
+            let record = &registered.function;
             (
-                &it.provider,
-                &it.sandbox,
-                &it.placement,
-                it.durable,
-                it.limits(),
+                &record.provider,
+                &record.sandbox,
+                &record.placement,
+                record.durable,
+                record.limits(),
             ) == (
                 &current.provider,
                 &current.sandbox,

@@ -302,7 +302,7 @@ impl Head {
     /// What the execution counts towards `workflows.bytes_max`: its log, and its head with its indexes.
     pub(super) fn stored_bytes(&self) -> u64 {
         if !self.is_reduced() {
-            let of_ending = self.ending.as_ref().map_or(0, |it| it.bytes());
+            let of_ending = self.ending.as_ref().map_or(0, |ending| ending.bytes());
             return self.log.bytes + 8 * KEY_BYTES + of_ending;
         }
         // The summary, its timer, and the key of its name.

@@ -195,7 +195,7 @@ impl State {
         let (head, outcome) = called;
         let is_waiting = self.operations.get(position).is_some_and(|operation| {
             // After a restore of the store, the position may be that of another call.
-            matches!(&operation.options, Options::Call(call) if call.target.as_ref().is_some_and(|it| it.id == head.id))
+            matches!(&operation.options, Options::Call(call) if call.target.as_ref().is_some_and(|target| target.id == head.id))
                 && !operation.status.is_end()
         });
         if !is_waiting || self.head.status != Status::Running {
@@ -260,20 +260,20 @@ impl State {
 
     fn expire_invocation(&mut self, rules: Rules, now_ms: u64) {
         let invocation = self.head.invocation.as_ref();
-        if invocation.is_some_and(|it| it.deadline_ms <= now_ms) {
+        if invocation.is_some_and(|invocation| invocation.deadline_ms <= now_ms) {
             self.finish(Answer::lost(), rules, now_ms);
         }
     }
 
     fn due_ms(&self) -> u64 {
         let head = &self.head;
-        let trial_ms = head.trial.as_ref().map(|it| it.requested_at_ms);
+        let trial_ms = head.trial.as_ref().map(|trial| trial.requested_at_ms);
         if let Some(ended_at_ms) = head.ended_at_ms {
             return if head.is_settled() {
                 head.expires_at_ms()
             } else {
                 let trial = head.invocation.as_ref();
-                let trial_ms = trial.map(|it| it.deadline_ms).or(trial_ms);
+                let trial_ms = trial.map(|trial| trial.deadline_ms).or(trial_ms);
                 trial_ms.unwrap_or(ended_at_ms)
             };
         }

@@ -99,7 +99,7 @@ impl State {
     /// Fails a reopened call whose execution has been removed.
     pub(crate) fn fail_removed_call(&mut self, position: usize, id: ExecutionId, now_ms: u64) {
         let operation = self.operations.get(position);
-        if self.head.status == Status::Running && operation.is_some_and(|it| !it.status.is_end()) {
+        if self.head.status == Status::Running && operation.is_some_and(|operation| !operation.status.is_end()) {
             let why = format!("execution {id} was removed before its caller went on");
             let outcome = Outcome::error(ErrorObject::new("Execution.Removed", why));
             self.complete(position, OperationStatus::Failed, outcome, now_ms);
@@ -151,7 +151,7 @@ impl State {
 
     /// Moves it to the code of the trial that runs, whose invocation goes on as an ordinary one.
     pub(super) fn accept_trial(&mut self, now_ms: u64) {
-        let Some(trial) = self.head.trial.take_if(|it| it.events_seen.is_some()) else {
+        let Some(trial) = self.head.trial.take_if(|trial| trial.events_seen.is_some()) else {
             return;
         };
         let seen = trial.events_seen.unwrap_or_default();
@@ -173,7 +173,7 @@ impl State {
         };
         let trial = self.head.trial.take();
         let invocation = self.head.invocation.take();
-        let invocation = invocation.map(|it| format!(" (invocation {})", it.id));
+        let invocation = invocation.map(|invocation| format!(" (invocation {})", invocation.id));
         if let Answer::Interrupted(error) | Answer::Refused(error) = answer {
             let error = error.shortened(TRIAL_ERROR_BYTES_MAX);
             let invocation = invocation.unwrap_or_default();
@@ -182,7 +182,7 @@ impl State {
             ));
             return false;
         }
-        let guessed = trial.filter(|it| !it.resumption.force).and_then(|trial| {
+        let guessed = trial.filter(|trial| !trial.resumption.force).and_then(|trial| {
             let risks = self.risks(&self.rewind(&trial.resumption.lost_calls, true))?;
             Some(format!(
                 "; force (--force) goes back to the last failed operation, but {risks}"
@@ -266,8 +266,8 @@ impl State {
             self.head.heartbeats.remove(&position);
             self.record(now_ms, position, EventKind::Reopened);
         }
-        let is_held = |it: &usize| {
-            self.operations[*it].identity.kind == OperationType::Step && self.is_in_batch(*it)
+        let is_held = |index: &usize| {
+            self.operations[*index].identity.kind == OperationType::Step && self.is_in_batch(*index)
         };
         rewind.repeated.into_iter().filter(is_held).collect()
     }

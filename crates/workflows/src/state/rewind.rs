@@ -58,12 +58,12 @@ impl State {
 
     /// Why a rewind needs `force`; `None` if it does not.
     pub(super) fn risks(&self, rewind: &Rewind) -> Option<String> {
-        let has_effect = |it: &usize| self.operations[*it].identity.kind != OperationType::Context;
+        let has_effect = |index: &usize| self.operations[*index].identity.kind != OperationType::Context;
         let later = self.labels(rewind.later.iter().copied().filter(has_effect));
         let uncertain = self.labels(rewind.uncertain.iter().copied());
         let risks: Vec<_> = [
-            later.map(|it| format!("{it} ran after the failure, and would be discarded")),
-            uncertain.map(|it| format!("{it} may have had an effect, and would run again")),
+            later.map(|operation| format!("{operation} ran after the failure, and would be discarded")),
+            uncertain.map(|operation| format!("{operation} may have had an effect, and would run again")),
         ]
         .into_iter()
         .flatten()
@@ -87,7 +87,7 @@ impl State {
     /// Whether an operation is inside a map or a set of parallel branches.
     pub(super) fn is_in_batch(&self, position: usize) -> bool {
         let parent = |position: &usize| self.operations[*position].identity.parent;
-        std::iter::successors(parent(&position), parent).any(|it| self.operations[it].is_batch())
+        std::iter::successors(parent(&position), parent).any(|ancestor| self.operations[ancestor].is_batch())
     }
 
     fn labels(&self, mut positions: impl Iterator<Item = usize>) -> Option<String> {
@@ -139,7 +139,7 @@ impl<'a> Tree<'a> {
         let mut contexts = Vec::from_iter(self.has_thrown.then_some(0));
         while let Some(context) = contexts.pop() {
             let causes = self.causes(context, guesses);
-            let first_later = causes.iter().map(|it| self.successors[*it]).min();
+            let first_later = causes.iter().map(|cause| self.successors[*cause]).min();
             for &position in &self.children[context] {
                 let operation = &self.state.operations[position];
                 if first_later.is_some_and(|first| first <= position) && !operation.is_branch() {
@@ -156,7 +156,7 @@ impl<'a> Tree<'a> {
     fn causes(&self, context: usize, guesses: bool) -> BTreeSet<usize> {
         let operations = &self.state.operations;
         let children = &self.children[context];
-        let failed = || children.iter().filter(|it| self.has_failed(**it)).copied();
+        let failed = || children.iter().filter(|child| self.has_failed(**child)).copied();
         if operations[context].is_batch() {
             return failed().collect();
         }
@@ -173,7 +173,7 @@ impl<'a> Tree<'a> {
             return BTreeSet::new();
         };
         // With it go those that ran at the same time, as in `Promise.all`.
-        let overlaps = |it: &usize| self.successors[*it] > cause && *it < self.successors[cause];
+        let overlaps = |other: &usize| self.successors[*other] > cause && *other < self.successors[cause];
         failed().filter(overlaps).collect()
     }
 
@@ -188,17 +188,17 @@ impl<'a> Tree<'a> {
         let operations = &self.state.operations;
         let is_batch = operations[position].is_batch();
         let children = self.children[position].iter().copied();
-        children.filter(move |it| is_batch && operations[*it].is_failure())
+        children.filter(move |child| is_batch && operations[*child].is_failure())
     }
 
     fn add_cause(&self, rewind: &mut Rewind, position: usize) {
         let operation = &self.state.operations[position];
         let error = operation.outcome.error.as_ref();
-        let error_type = error.and_then(|it| it.error_type.as_deref());
+        let error_type = error.and_then(|error| error.error_type.as_deref());
         let is_uncertain = match (operation.identity.kind, &operation.options) {
-            (OperationType::Step, _) => error_type.is_some_and(|it| it.contains(STEP_INTERRUPTED)),
+            (OperationType::Step, _) => error_type.is_some_and(|name| name.contains(STEP_INTERRUPTED)),
             // A called workflow is resumed, since a new call would repeat its steps.
-            (_, Options::Call(call)) if call.target.iter().all(|it| it.durable.is_none()) => false,
+            (_, Options::Call(call)) if call.target.iter().all(|target| target.durable.is_none()) => false,
             _ if self.lost_calls.contains(&position) => true,
             _ => {
                 rewind.reopened.insert(position);
@@ -277,6 +277,6 @@ impl Operation {
 fn message_of(outcome: &Outcome) -> &str {
     let error = outcome.error.as_ref();
     error
-        .and_then(|it| it.error_message.as_deref())
+        .and_then(|error| error.error_message.as_deref())
         .unwrap_or_default()
 }

@@ -132,7 +132,7 @@ impl Machine {
 
     fn token(&self) -> String {
         let invocation = self.state.head.invocation.as_ref();
-        invocation.map_or_else(String::new, |it| it.token(it.checkpoints))
+        invocation.map_or_else(String::new, |invocation| invocation.token(invocation.checkpoints))
     }
 
     fn send(
@@ -249,7 +249,7 @@ fn timeline_of_an_ended_workflow_has_no_open_operation() {
     let operations = machine.state.timeline(0, 9).operations;
     let ends: Vec<_> = operations
         .iter()
-        .map(|it| (it.status, it.ended_at_ms))
+        .map(|operation| (operation.status, operation.ended_at_ms))
         .collect();
     let expected = [
         (OperationStatus::Succeeded, Some(1000)),

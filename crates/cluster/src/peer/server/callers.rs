@@ -60,7 +60,7 @@ impl Callers {
             let members = self.members.borrow();
             let is_alive = members
                 .values()
-                .any(|it| it.is_alive && it.peer.fingerprint == fingerprint);
+                .any(|member| member.is_alive && member.peer.fingerprint == fingerprint);
             misses = if is_alive { 0 } else { misses + 1 };
         }
     }

@@ -77,10 +77,10 @@ impl Shop {
         let mut token = payload["CheckpointToken"].clone();
         for (index, name) in names.into_iter().enumerate() {
             let id = index.to_string();
-            match operations.iter().find(|it| it["Id"] == id.as_str()) {
-                Some(it) if it["Name"] != name => return failed(&format!("another at id='{id}'")),
-                Some(it) if it["Status"] == "SUCCEEDED" => continue,
-                Some(it) if it["Status"] == "FAILED" => return failed("down"),
+            match operations.iter().find(|operation| operation["Id"] == id.as_str()) {
+                Some(operation) if operation["Name"] != name => return failed(&format!("another at id='{id}'")),
+                Some(operation) if operation["Status"] == "SUCCEEDED" => continue,
+                Some(operation) if operation["Status"] == "FAILED" => return failed("down"),
                 Some(_) => return json!({"Status": "PENDING"}),
                 None => self.steps.lock().push(name),
             }

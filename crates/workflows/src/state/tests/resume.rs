@@ -35,7 +35,7 @@ fn failed(updates: &[Value], message: &str) -> Machine {
 fn replayed(state: &State) -> Vec<String> {
     let page = state.operations_page(1, 100);
     let operations = page["Operations"].as_array().unwrap().iter();
-    let shown = operations.map(|it| format!("{} {}", it["Id"], it["Status"]));
+    let shown = operations.map(|operation| format!("{} {}", operation["Id"], operation["Status"]));
     shown.map(|text| text.replace('"', "")).collect()
 }
 
@@ -97,7 +97,7 @@ fn failed_step_runs_again_once_and_the_history_shows_it() {
 
     let state = &machine.state;
     let timeline = state.timeline(0, 9);
-    let discarded: Vec<_> = timeline.operations.iter().map(|it| it.discarded).collect();
+    let discarded: Vec<_> = timeline.operations.iter().map(|operation| operation.discarded).collect();
     assert_eq!(discarded, [false, true, false]);
     assert_eq!(
         timeline.resumptions[0].error.as_deref(),

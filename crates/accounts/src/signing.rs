@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::store::{self, Listing, Precondition, Transaction, Write};
+use config::store::{Listing, Precondition, Transaction, Write};
 use parking_lot::Mutex;
 use protocol::time::duration_ms;
 use ring::signature::{Ed25519KeyPair, KeyPair};
@@ -184,10 +184,7 @@ impl Accounts {
         let is_stored = match older_keys {
             // Until this node has the new key, it would sign with a deleted one.
             OlderKeys::Delete => self.commit(transaction).await?,
-            OlderKeys::Retire => match self.inner.store.commit(transaction).await {
-                Err(store::Error::Precondition { .. }) => false,
-                committed => committed.map(|_| true)?,
-            },
+            OlderKeys::Retire => self.inner.store.try_commit(transaction).await?,
         };
         if !is_stored {
             return Err(Error::Conflict);

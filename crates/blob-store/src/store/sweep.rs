@@ -52,11 +52,8 @@ impl Packages {
         loop {
             tokio::time::sleep(self.settings().sweep_interval).await;
             self.log_keeping(&mut keeping);
-            let Err(error) = self.sweep(&mut unused, &mut uses).await else {
-                failing.reset(Instant::now());
-                continue;
-            };
-            if let Some(FailureSummary { times, seconds }) = failing.record(Instant::now()) {
+            let result = self.sweep(&mut unused, &mut uses).await;
+if let Some((error, FailureSummary { times, seconds })) = failing.observe(result) {
                 tracing::warn!(%error, times, seconds, "sweep of archives failed, retrying");
             }
         }
@@ -67,11 +64,8 @@ impl Packages {
         let mut failing = FailureLog::default();
         loop {
             tokio::time::sleep(self.settings().sweep_interval).await;
-            let Err(error) = self.sweep_images(&mut state).await else {
-                failing.reset(Instant::now());
-                continue;
-            };
-            if let Some(FailureSummary { times, seconds }) = failing.record(Instant::now()) {
+            let result = self.sweep_images(&mut state).await;
+if let Some((error, FailureSummary { times, seconds })) = failing.observe(result) {
                 tracing::warn!(%error, times, seconds, "sweep of images failed, retrying");
             }
         }

@@ -12,9 +12,9 @@ use futures_util::{StreamExt, stream};
 use protocol::time::duration_ms;
 use protocol::{ExecutionId, Space};
 use support::clock::{now_ms, retention_lag_ms};
-use support::failure_log::{FailureLog, FailureSummary};
+use support::failure_log::FailureSummary;
+use support::{Pace, periodic};
 use tokio::sync::watch;
-use tokio::time::Instant;
 
 use super::list::PAGE_LEN;
 use super::storage::{head_transaction, parse_head};
@@ -300,19 +300,18 @@ fn ignore_race(result: Result<(), Error>) -> Result<(), Error> {
 }
 
 async fn repeat<F: Future<Output = Result<(), Error>>>(task: &str, mut run: impl FnMut() -> F) {
-    let mut failures = FailureLog::default();
-    loop {
-        match ignore_race(run().await) {
-            // The store reports its own outage.
-            Ok(()) | Err(Error::Store(StoreError::Unavailable { .. })) => {
-                failures.reset(Instant::now());
-            }
-            Err(error) => {
-                if let Some(FailureSummary { times, seconds }) = failures.record(Instant::now()) {
-                    tracing::warn!(task, %error, times, seconds, "maintenance of workflows failed, retrying");
-                }
+    let step = || {
+        let running = run();
+        async move {
+            match ignore_race(running.await) {
+                // The store reports its own outage.
+                Err(Error::Store(StoreError::Unavailable { .. })) => Ok(()),
+                result => result,
             }
         }
-        tokio::time::sleep(support::with_jitter(SCAN_INTERVAL)).await;
-    }
+    };
+    let log = |error: Error, FailureSummary { times, seconds }| {
+        tracing::warn!(task, %error, times, seconds, "maintenance of workflows failed, retrying");
+    };
+    periodic(Pace::Jittered(SCAN_INTERVAL), step, log).await;
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config::Revision;
-use config::store::{Error as StoreError, Precondition};
+use config::store::{Precondition, unless_conflict};
 use protocol::image::{ImageName, StoredImage};
 use protocol::package::Digest;
 use protocol::{Function, NodeId, PublishedVersion, Record, Space};
@@ -193,11 +193,7 @@ impl Packages {
     /// Returns false if the record was written again, or another node came first.
     async fn delete_unchanged(&self, key: &str, revision: Revision) -> Result<bool, Error> {
         let unchanged = Some(Precondition::At(revision));
-        match self.0.args.store.delete(key, unchanged).await {
-            Ok(_) => Ok(true),
-            Err(StoreError::Precondition { .. }) => Ok(false),
-            Err(error) => Err(error.into()),
-        }
+        Ok(unless_conflict(self.0.args.store.delete(key, unchanged).await)?.is_some())
     }
 
     /// Removes the images that no name has kept and nothing has used for `packages.keep_unused`.

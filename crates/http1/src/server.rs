@@ -26,7 +26,7 @@ pub use self::field_lines::FieldLines;
 pub use self::incoming::{FullDuplex, Incoming, Tunnel};
 use self::request::Caller;
 pub use self::request::HeadError;
-use self::response::Sending;
+use self::response::ResponseWriter;
 pub use self::runtime::RuntimeConnection;
 
 /// How a connection is served.
@@ -68,7 +68,7 @@ where
                 response.map_ok(|response| {
                     connection.begin_response(context, &response);
                     connection.exchange.is_kept &= !activity.is_closing();
-                    Sending::begin(&mut connection, response)
+                    ResponseWriter::begin(&mut connection, response)
                 })
             })
             .await?

@@ -53,7 +53,7 @@ pub(crate) struct Pending {
 
 /// What became of a record.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Added {
+pub(crate) enum BufferOutcome {
     Kept,
     /// Kept, and the shard should be written soon.
     Filling,
@@ -79,7 +79,7 @@ impl Buffers {
         at_ms: u64,
         record: &impl Serialize,
         is_important: bool,
-    ) -> Added {
+    ) -> BufferOutcome {
         let mut shard = self.shard(key.1).lock();
         let Shard { pending, bytes } = &mut *shard;
         let pending = pending.entry(key).or_default();
@@ -93,7 +93,7 @@ impl Buffers {
         };
         if *bytes >= bytes_max {
             pending.dropped += 1;
-            return Added::Dropped;
+            return BufferOutcome::Dropped;
         }
         rmp_serde::encode::write(&mut pending.bytes, record)
             .expect("a record has only texts and numbers");
@@ -101,9 +101,9 @@ impl Buffers {
         pending.records.push((at_ms, start..end));
         *bytes += end - start + size_of::<(u64, Range<usize>)>();
         if *bytes < FILLING_BYTES {
-            Added::Kept
+            BufferOutcome::Kept
         } else {
-            Added::Filling
+            BufferOutcome::Filling
         }
     }
 

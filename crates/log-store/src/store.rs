@@ -19,7 +19,7 @@ use support::clock::retention_ms;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, timeout};
 
-use crate::buffer::{Added, Buffers, Key};
+use crate::buffer::{BufferOutcome, Buffers, Key};
 use crate::export::LineSink;
 use crate::file;
 use crate::record::{Call, FunctionKey, Kind, Line};
@@ -276,9 +276,9 @@ impl LogStore {
         let Some(handle) = &self.0 else { return };
         let kind = key.1;
         match handle.shared.buffers.add(key, at_ms, record, is_important) {
-            Added::Kept if kind != Kind::FailedCalls => {}
-            Added::Kept | Added::Filling => handle.request_write(),
-            Added::Dropped => handle.shared.count_dropped(kind, 1),
+            BufferOutcome::Kept if kind != Kind::FailedCalls => {}
+            BufferOutcome::Kept | BufferOutcome::Filling => handle.request_write(),
+            BufferOutcome::Dropped => handle.shared.count_dropped(kind, 1),
         }
     }
 

@@ -6,7 +6,7 @@ use protocol::Version;
 use support::clock::now_ms;
 use tokio::time::Instant;
 
-use crate::buffer::{Added, Batch, Buffers};
+use crate::buffer::{BufferOutcome, Batch, Buffers};
 use crate::file::{self, Change, Series};
 use crate::record::Kind;
 use crate::{Args, Call, Filter, FunctionKey, Functions, Line, LogStore, StatusFilter};
@@ -324,10 +324,10 @@ fn full_buffer_keeps_failures_and_quiet_functions() {
         let key = (Some(key("shop", id)), kind, None);
         buffers.add(key, 1, &text, kind == Kind::FailedCalls)
     };
-    let fill = |kind: Kind| (0..10_000).position(|_| add("busy", kind) == Added::Dropped);
+    let fill = |kind: Kind| (0..10_000).position(|_| add("busy", kind) == BufferOutcome::Dropped);
     assert!(fill(Kind::Calls).unwrap() > 4_000);
     assert!(fill(Kind::FailedCalls).unwrap() > 2_000);
-    assert_eq!(add("quiet", Kind::Calls), Added::Filling);
+    assert_eq!(add("quiet", Kind::Calls), BufferOutcome::Filling);
     let pending = buffers.take().1.into_iter();
     let batches = pending.flat_map(|(_, pending)| pending.into_batches(2, &[]));
     assert_eq!(batches.map(|batch| batch.dropped).sum::<u64>(), 2);

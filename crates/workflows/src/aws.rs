@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::event::Options;
-use crate::state::{Acknowledged, Answer, Operation, after};
+use crate::state::{CheckpointAck, Answer, Operation, after};
 use crate::{ErrorObject, Head, Outcome, State};
 
 mod history;
@@ -133,7 +133,7 @@ impl State {
     }
 
     /// The answer of `CheckpointDurableExecution`.
-    pub(crate) fn acknowledgement(&self, acknowledged: Acknowledged) -> Value {
+    pub(crate) fn acknowledgement(&self, acknowledged: CheckpointAck) -> Value {
         let changed = self.changed_since(acknowledged.since);
         let changed = changed.map(|operation| self.operation(operation, Unit::Seconds));
         object([
@@ -238,17 +238,17 @@ impl Answer {
     pub(crate) fn parse(body: &[u8]) -> Self {
         #[derive(Deserialize)]
         #[serde(rename_all = "PascalCase")]
-        struct Returned {
+        struct HandlerOutput {
             status: String,
             result: Option<Arc<str>>,
             error: Option<Arc<ErrorObject>>,
         }
-        match serde_json::from_slice::<Returned>(body) {
+        match serde_json::from_slice::<HandlerOutput>(body) {
             Ok(returned) if returned.status == "PENDING" => Self::Pending,
             Ok(returned) if returned.status == "SUCCEEDED" => {
                 Self::Succeeded(Outcome::result(returned.result))
             }
-            Ok(Returned { status, error, .. }) if status == "FAILED" => Self::Failed(Outcome {
+            Ok(HandlerOutput { status, error, .. }) if status == "FAILED" => Self::Failed(Outcome {
                 result: None,
                 error,
             }),

@@ -23,7 +23,7 @@ mod tests;
 
 pub use callback::CallbackAction;
 pub(crate) use callback::execution_of_callback;
-pub(crate) use checkpoint::Acknowledged;
+pub(crate) use checkpoint::CheckpointAck;
 pub(crate) use invocation::Answer;
 pub(crate) use lifecycle::NewExecution;
 

@@ -27,7 +27,7 @@ mod records;
 #[cfg(test)]
 mod tests;
 
-use records::Absences;
+use records::AbsenceTracker;
 
 /// The name of the file of remembered peers in the data directory.
 pub(super) const FILE: &str = "peers.json";
@@ -117,7 +117,7 @@ impl Discovery {
     }
 
     async fn follow_store(&self) {
-        let mut absences = Absences::default();
+        let mut absences = AbsenceTracker::default();
         let mut log = FailureLog::default();
         let mut failures = 0_u32;
         loop {
@@ -148,7 +148,7 @@ impl Discovery {
     }
 
     /// Reads the announced addresses, announces this node if the store lacks its address, and removes nodes that are long gone.
-    async fn synchronize(&self, absences: &mut Absences) -> Result<(), store::Error> {
+    async fn synchronize(&self, absences: &mut AbsenceTracker) -> Result<(), store::Error> {
         let store = &*self.store;
         let mut listed = self.list().await?;
         let own = listed.get(self.node_id.as_str());

@@ -9,7 +9,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::incarnations::{KnownIncarnations, Reading};
+use super::incarnations::{KnownIncarnations, ReadOptions};
 use super::keys::{self, Bounds};
 use super::outbox::Outbox;
 use super::pace::Pace;
@@ -99,7 +99,7 @@ impl Gossip {
     /// Publishes the members, and adapts the pace to their number.
     async fn publish_members(&mut self, incarnations: &mut KnownIncarnations) {
         let now = Instant::now();
-        let reading = Reading {
+        let reading = ReadOptions {
             silent_ticks_max: self.phi_threshold / 2.0 * self.pace.intervals_per_round(),
             parses_all: now >= self.read_from,
         };

@@ -19,7 +19,7 @@ pub(super) struct KnownIncarnations {
 
 /// How [`KnownIncarnations::update`] reads chitchat.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Reading {
+pub(super) struct ReadOptions {
     /// A member stays alive for this many ticks after a heartbeat, whatever chitchat says. Its failure detector is too quick
     /// after a burst of heartbeats, after rounds became longer, and after a pause of this node, which counts as one tick.
     pub(super) silent_ticks_max: f64,
@@ -46,7 +46,7 @@ impl KnownIncarnations {
     }
 
     /// Takes over what chitchat knows; returns whether the members may have changed.
-    pub(super) fn update(&mut self, chitchat: &Chitchat, reading: Reading) -> bool {
+    pub(super) fn update(&mut self, chitchat: &Chitchat, reading: ReadOptions) -> bool {
         let own = chitchat.self_chitchat_id();
         let states = chitchat.node_states();
         let live: HashSet<&ChitchatId> = chitchat.live_nodes().collect();
@@ -116,7 +116,7 @@ impl Incarnation {
         id: &ChitchatId,
         state: &NodeState,
         is_live: bool,
-        reading: Reading,
+        reading: ReadOptions,
     ) -> bool {
         if self.heartbeat != state.heartbeat() {
             (self.heartbeat, self.silent_ticks) = (state.heartbeat(), 0);

@@ -53,7 +53,7 @@ const URL_BYTES_MAX: usize = 300;
 const PROBLEM_BYTES_MAX: usize = 400;
 
 #[derive(Serialize, Deserialize)]
-struct About {
+struct NodeMetadata {
     name: String,
     #[serde(default)]
     version: String,
@@ -119,7 +119,7 @@ pub(super) fn write(
     let mut entries = BTreeMap::from([
         (
             ABOUT.to_owned(),
-            json(&About {
+            json(&NodeMetadata {
                 name: state.name.clone(),
                 version: state.version.clone(),
                 protocol: state.protocol_version,
@@ -311,8 +311,8 @@ fn read_work(instance_key: &str, value: &str) -> Option<(InstanceKey, (u32, u32)
     Some((instance_key.parse().ok()?, counts))
 }
 
-fn read_about(value: &str) -> Option<(About, Fingerprint)> {
-    let about: About = parse(value)?;
+fn read_about(value: &str) -> Option<(NodeMetadata, Fingerprint)> {
+    let about: NodeMetadata = parse(value)?;
     let is_text = |text: &str| {
         text.len() <= NAME_BYTES_MAX && text.bytes().all(|byte| byte.is_ascii_graphic())
     };

@@ -181,9 +181,9 @@ impl ScriptedPeer {
 }
 
 /// Counts a call that is dropped before its end.
-struct Unfinished<'a>(Option<&'a ScriptedPeer>);
+struct DroppedCallGuard<'a>(Option<&'a ScriptedPeer>);
 
-impl Drop for Unfinished<'_> {
+impl Drop for DroppedCallGuard<'_> {
     fn drop(&mut self) {
         if let Some(scripted) = self.0 {
             scripted.0.lock().dropped += 1;
@@ -213,7 +213,7 @@ impl PeerClient for ScriptedPeer {
             head: head.clone(),
             payload: payload.clone(),
         });
-        let mut unfinished = Unfinished(Some(self));
+        let mut unfinished = DroppedCallGuard(Some(self));
         let deadline = Instant::from_std(deadline.instant());
         let mut step = self.next(&peer.id);
         let outcome = loop {

@@ -21,7 +21,7 @@ use crate::answer::{decimal, has_no_body};
 use crate::{Output, write_content_length, write_field};
 
 /// A response that is being sent.
-pub(super) struct Sending<B> {
+pub(super) struct ResponseWriter<B> {
     /// Dropped at its end, before the last bytes are sent: a client that has them must find the body's permits free.
     body: Option<B>,
     framing: Framing,
@@ -39,7 +39,7 @@ enum Framing {
     UntilClose,
 }
 
-impl<B> Sending<B>
+impl<B> ResponseWriter<B>
 where
     B: Body<Data = Bytes, Error: Into<Box<dyn Error + Send + Sync>>> + Unpin,
 {

@@ -62,11 +62,11 @@ enum Work {
     StartCall(usize, Option<Box<NewExecution>>),
     /// Goes on with the call at this position, which a resumption has reopened, and its execution.
     RejoinCall(usize, ExecutionId),
-    Invoke(Box<Prepared>),
+    Invoke(Box<PreparedInvocation>),
 }
 
 /// An invocation that waits for a slot.
-struct Prepared {
+struct PreparedInvocation {
     request: Request,
     invocation: Invocation,
     timeout: Duration,
@@ -303,7 +303,7 @@ impl Run<'_> {
         Work::Nothing
     }
 
-    fn prepare(&self, state: &State, delivery: String, now_ms: u64) -> Prepared {
+    fn prepare(&self, state: &State, delivery: String, now_ms: u64) -> PreparedInvocation {
         let basis = (state.head.invocations, state.events.len());
         let view = state.trial_view(now_ms);
         let state = view.as_ref().unwrap_or(state);
@@ -337,7 +337,7 @@ impl Run<'_> {
             answer: AnswerRule::Whole,
             ..HttpCall::default()
         });
-        Prepared {
+        PreparedInvocation {
             request: Request {
                 id: invocation.id.clone(),
                 space: head.space.clone(),
@@ -363,7 +363,7 @@ impl Run<'_> {
 
     async fn invoke(
         &self,
-        prepared: Prepared,
+        prepared: PreparedInvocation,
         functions: &dyn FunctionCaller,
     ) -> Result<Completion, Error> {
         let gate = Gate {

@@ -22,13 +22,13 @@ const PROGRESS_PERCENT: u64 = 150;
 #[derive(Debug, Default)]
 pub(super) struct Usage {
     bytes_max: u64,
-    known: Mutex<Known>,
+    known: Mutex<UsageTotals>,
     /// Held while changes move from `unsent` to the store, when they are in both.
     exchange: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct UsageTotals {
     /// What the store had at the last read, with this node's later changes.
     bytes: HashMap<Space, u64>,
     total: u64,
@@ -144,7 +144,7 @@ impl Usage {
     }
 }
 
-impl Known {
+impl UsageTotals {
     fn add(&mut self, space: &Space, change: i64) {
         let bytes = self.bytes.entry(space.clone()).or_default();
         let before = std::mem::replace(bytes, bytes.saturating_add_signed(change));

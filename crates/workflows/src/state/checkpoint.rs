@@ -16,7 +16,7 @@ const CALL_DEPTH_MAX: u32 = 100;
 
 /// The answer to a checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Acknowledged {
+pub(crate) struct CheckpointAck {
     /// The token of the next one.
     pub(crate) token: String,
     /// The first event that the function has not seen.
@@ -31,7 +31,7 @@ impl State {
         resolve: &dyn Fn(&str) -> Result<Target, String>,
         rules: Rules,
         now_ms: u64,
-    ) -> Result<Acknowledged, TransitionError> {
+    ) -> Result<CheckpointAck, TransitionError> {
         let sent = &checkpoint.checkpoint_token;
         if let Some(repeated) = self.repeat(checkpoint) {
             return Ok(repeated);
@@ -62,7 +62,7 @@ impl State {
             self.head.events_seen = self.events.len();
         }
         let token = token.unwrap_or_else(|| sent.clone());
-        Ok(Acknowledged { token, since })
+        Ok(CheckpointAck { token, since })
     }
 
     /// Checks that a token is the next one of the invocation that runs.
@@ -74,13 +74,13 @@ impl State {
     }
 
     /// The answer to the last checkpoint, if this repeats it. An invocation sends the next only after it has that answer.
-    fn repeat(&mut self, checkpoint: &Checkpoint) -> Option<Acknowledged> {
+    fn repeat(&mut self, checkpoint: &Checkpoint) -> Option<CheckpointAck> {
         let invocation = self.head.invocation.as_ref()?;
         let (client_token, since) = invocation.last_checkpoint.as_ref()?;
         let last = invocation.checkpoints.wrapping_sub(1);
         let is_repeated = checkpoint.client_token.as_ref() == Some(client_token)
             && is_token(invocation, last, &checkpoint.checkpoint_token);
-        is_repeated.then(|| Acknowledged {
+        is_repeated.then(|| CheckpointAck {
             token: invocation.token(invocation.checkpoints),
             since: *since,
         })

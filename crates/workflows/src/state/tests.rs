@@ -140,14 +140,14 @@ impl Machine {
         token: &str,
         client_token: Option<&str>,
         updates: &[Value],
-    ) -> Result<Acknowledged, TransitionError> {
+    ) -> Result<CheckpointAck, TransitionError> {
         let body =
             json!({"CheckpointToken": token, "ClientToken": client_token, "Updates": updates});
         let checkpoint = Checkpoint::parse(body.to_string().as_bytes())?;
         self.change(|state, now_ms| state.checkpoint(&checkpoint, &|_| Ok(target()), RULES, now_ms))
     }
 
-    fn checkpoint(&mut self, updates: &[Value]) -> Result<Acknowledged, TransitionError> {
+    fn checkpoint(&mut self, updates: &[Value]) -> Result<CheckpointAck, TransitionError> {
         self.send(&self.token(), None, updates)
     }
 

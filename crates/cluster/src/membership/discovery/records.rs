@@ -39,9 +39,9 @@ struct Announcement {
 
 /// For each record of a node that gossip does not know: its revision, and since when this node has seen it so. No clocks are compared.
 #[derive(Default)]
-pub(super) struct Absences(BTreeMap<String, (Revision, Instant)>);
+pub(super) struct AbsenceTracker(BTreeMap<String, (Revision, Instant)>);
 
-impl Absences {
+impl AbsenceTracker {
     /// Takes a listing, and returns the nodes whose records are to be removed.
     pub(super) fn update(
         &mut self,

@@ -42,7 +42,7 @@ pub(super) struct Reassembly {
 
 /// What became of a part.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Added {
+pub(super) enum ReassemblyOutcome {
     /// It completed this message.
     Complete(Vec<u8>),
     /// Other parts are missing.
@@ -55,35 +55,35 @@ pub(super) enum Added {
 
 impl Reassembly {
     /// Adds the payload of a datagram. Each counter comes at most once.
-    pub(super) fn add(&mut self, counter: u64, payload: &[u8]) -> Added {
+    pub(super) fn add(&mut self, counter: u64, payload: &[u8]) -> ReassemblyOutcome {
         let [index, count, bytes @ ..] = payload else {
-            return Added::Malformed;
+            return ReassemblyOutcome::Malformed;
         };
         let Some(first) = counter.checked_sub(u64::from(*index)) else {
-            return Added::Malformed;
+            return ReassemblyOutcome::Malformed;
         };
         let index = usize::from(*index);
         let count = usize::from(*count);
         if index >= count || count > PARTS_MAX || bytes.len() > PART_BYTES_MAX {
-            return Added::Malformed;
+            return ReassemblyOutcome::Malformed;
         }
         if first < self.first {
-            return Added::Incomplete;
+            return ReassemblyOutcome::Incomplete;
         }
         let is_new = first > self.first || self.parts.is_empty();
         let has_replaced = is_new && !self.parts.is_empty();
         if is_new {
             (self.first, self.parts) = (first, vec![None; count]);
         } else if count != self.parts.len() {
-            return Added::Malformed;
+            return ReassemblyOutcome::Malformed;
         }
         self.parts[index] = Some(bytes.to_vec());
         if self.parts.iter().all(Option::is_some) {
-            Added::Complete(self.parts.drain(..).flatten().flatten().collect())
+            ReassemblyOutcome::Complete(self.parts.drain(..).flatten().flatten().collect())
         } else if has_replaced {
-            Added::Incomplete
+            ReassemblyOutcome::Incomplete
         } else {
-            Added::Pending
+            ReassemblyOutcome::Pending
         }
     }
 }
@@ -100,11 +100,11 @@ mod tests {
         let next = vec![2; 2000];
         let parts: Vec<_> = split(&lost).chain(split(&next)).collect();
         let mut reassembly = Reassembly::default();
-        assert_eq!(reassembly.add(0, &parts[0]), Added::Pending);
-        assert_eq!(reassembly.add(2, &parts[2]), Added::Pending);
-        assert_eq!(reassembly.add(4, &parts[4]), Added::Incomplete);
-        assert_eq!(reassembly.add(1, &parts[1]), Added::Incomplete);
-        assert_eq!(reassembly.add(3, &parts[3]), Added::Complete(next));
+        assert_eq!(reassembly.add(0, &parts[0]), ReassemblyOutcome::Pending);
+        assert_eq!(reassembly.add(2, &parts[2]), ReassemblyOutcome::Pending);
+        assert_eq!(reassembly.add(4, &parts[4]), ReassemblyOutcome::Incomplete);
+        assert_eq!(reassembly.add(1, &parts[1]), ReassemblyOutcome::Incomplete);
+        assert_eq!(reassembly.add(3, &parts[3]), ReassemblyOutcome::Complete(next));
     }
 
     proptest! {
@@ -117,8 +117,8 @@ mod tests {
             parts.sort_by_key(|(_, part)| order[usize::from(part[0])]);
             let mut reassembly = Reassembly::default();
             let mut added: Vec<_> = parts.iter().map(|(counter, part)| reassembly.add(*counter, part)).collect();
-            prop_assert_eq!(added.pop(), Some(Added::Complete(message)));
-            prop_assert!(added.iter().all(|added| *added == Added::Pending));
+            prop_assert_eq!(added.pop(), Some(ReassemblyOutcome::Complete(message)));
+            prop_assert!(added.iter().all(|added| *added == ReassemblyOutcome::Pending));
         }
 
         #[test]

@@ -11,7 +11,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
 
-use super::parts::{self, Added, DATAGRAM_BYTES_MAX, PARTS_MAX, PAYLOAD_BYTES_MAX, Reassembly};
+use super::parts::{self, ReassemblyOutcome, DATAGRAM_BYTES_MAX, PARTS_MAX, PAYLOAD_BYTES_MAX, Reassembly};
 use super::seal::{Kind, OVERHEAD_BYTES, OpenError, OpenedDatagram, Seal, Session};
 use super::window::Window;
 
@@ -174,13 +174,13 @@ impl Sessions {
                 _ => return Incoming::Dropped(Dropped::Incomplete, None),
             },
             Kind::Part => match sender.parts.add(opened.counter, &opened.payload) {
-                Added::Complete(message) => {
+                ReassemblyOutcome::Complete(message) => {
                     self.set_session(address, &opened);
                     return Incoming::Deliver(message);
                 }
-                Added::Pending => {}
-                Added::Incomplete => return Incoming::Dropped(Dropped::Incomplete, None),
-                Added::Malformed => return Incoming::Dropped(Dropped::Malformed, None),
+                ReassemblyOutcome::Pending => {}
+                ReassemblyOutcome::Incomplete => return Incoming::Dropped(Dropped::Incomplete, None),
+                ReassemblyOutcome::Malformed => return Incoming::Dropped(Dropped::Malformed, None),
             },
             Kind::Whole => {
                 self.set_session(address, &opened);

@@ -42,7 +42,8 @@ pub enum EmailConflict {
     },
     /// The importer's email belongs to a member. Anybody may have signed up with it, so that account must not become an admin.
     #[error(
-        "record {key:?} has your email {email:?}, but is no active admin: delete your account, and import as an admin with another email"
+        "record {key:?} has your email {email:?}, but is not an active admin: delete your account, and import \
+         as an admin with another email"
     )]
     NotAdmin {
         /// The email.

@@ -78,7 +78,7 @@ fn read_file(data_dir: &Path, cluster_id: &str) -> io::Result<Snapshot> {
         Err(io::Error::new(
             io::ErrorKind::InvalidData,
             format!(
-                "it is of cluster {} and format {}",
+                "the snapshot belongs to cluster {} and uses format {}",
                 snapshot.cluster, snapshot.format
             ),
         ))

@@ -23,7 +23,7 @@ pub enum CredentialError {
     Unavailable,
     /// It is an access key whose secret this node cannot open.
     #[error(
-        "this node cannot open the secret of the access key: an admin finds the cause in its log, or with `hearth doctor`"
+        "this node cannot decrypt the secret of the access key: ask an admin to check the node's log or run `hearth doctor`"
     )]
     Unreadable,
     /// This node does not know it yet, and too many such credentials are being looked up.
@@ -125,7 +125,7 @@ pub enum Error {
     PasswordsOff,
     /// The change would last only until the user's next sign-in, or would bypass it.
     #[error(
-        "this user signs in through the identity provider, which has its password, and whose groups decide its role and spaces"
+        "this user signs in through the identity provider: change their password there, and use its groups to change their role and spaces"
     )]
     ManagedByProvider,
     /// No group of a person gives access.

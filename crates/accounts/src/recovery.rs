@@ -78,8 +78,8 @@ impl Accounts {
         if record.state == UserState::Deleting {
             return Err(Error::Field {
                 field: "email",
-                value: "that of an account that is being deleted".to_owned(),
-                expected: "another one, until the deletion has ended",
+                value: "used by an account that is being deleted".to_owned(),
+                expected: "a different email until the deletion has finished",
             });
         }
         let (recovery, ended) = match record.role {

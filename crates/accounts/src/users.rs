@@ -215,7 +215,7 @@ impl Accounts {
             return Err(Error::Field {
                 field: "space",
                 value: space.to_string(),
-                expected: "another space than the user's own",
+                expected: "a space other than the user's own",
             });
         }
         self.change_user(id, &[], |record| {

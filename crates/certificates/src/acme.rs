@@ -104,7 +104,7 @@ async fn answer_challenges(order: &mut Order, responder: &dyn Responder) -> Resu
             continue;
         }
         let Some(mut challenge) = authorization.challenge(ChallengeType::Http01) else {
-            return Err(other("the authority does not offer the challenge http-01"));
+            return Err(other("the CA does not offer the http-01 challenge"));
         };
         let response = challenge.key_authorization();
         let published = responder.publish(&challenge.token, response.as_str()).await;
@@ -127,7 +127,7 @@ async fn validation_error(order: &mut Order) -> Error {
             }
         }
     }
-    other("the authority has refused the order without a reason")
+    other("the CA rejected the order without giving a reason")
 }
 
 /// A new key as PEM, after the request to sign it.
@@ -146,7 +146,7 @@ fn classify(error: &Error, requested_pause: Option<Duration>) -> AuthorityError 
     let reason = match error {
         Error::Api(problem) => describe(problem),
         // The body of such a response may be a proxy's page.
-        _ if requested_pause.is_some() => "the authority is busy, and asks for a pause".to_owned(),
+        _ if requested_pause.is_some() => "the CA is busy and asked to retry later".to_owned(),
         error => error.to_string(),
     };
     match requested_pause {

@@ -202,7 +202,7 @@ impl Attempt<'_> {
         tracing::info!(host, "ordering certificate");
         let result = tokio::select! {
             result = timeout(ORDER_TIMEOUT, self.obtain()) => {
-                result.unwrap_or_else(|_| Err("the authority has not finished in time".to_owned().into()))
+                result.unwrap_or_else(|_| Err("the CA did not complete the order in time".to_owned().into()))
             }
             () = claim::renew_until_lost(|| self.renew_claim()) => {
                 tracing::info!(host, "certificate order taken over by another node");

@@ -160,7 +160,7 @@ impl Service {
         let has_failed = self.status(space, host.as_str()).error.is_some();
         let Some(entry) = store.get(&key).await?.filter(|_| has_failed) else {
             return Err(Error::Conflict(format!(
-                "no order for {host} has failed, so there is none to repeat"
+                "no order for {host} has failed, so there is nothing to retry"
             )));
         };
         let mut order: Order = serde_json::from_slice(&entry.value).unwrap_or_default();

@@ -12,7 +12,7 @@ pub(crate) enum Error {
     #[error(transparent)]
     Contended(#[from] store::retry::ContentionError),
     /// The record is not what a limit writes.
-    #[error("the record {key} is not a limit's")]
+    #[error("the record {key} is not a valid limit record")]
     Damaged {
         /// The record's key.
         key: String,

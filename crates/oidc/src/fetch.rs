@@ -67,7 +67,7 @@ impl dyn Transport {
             return Err(failed(&format!("answers {}", response.status())));
         }
         serde_json::from_slice(response.body())
-            .map_err(|_| failed("does not answer with the JSON of OpenID Connect"))
+            .map_err(|_| failed("did not respond with valid OpenID Connect JSON"))
     }
 }
 
@@ -116,7 +116,7 @@ impl Transport for HttpTransport {
         *response.headers_mut() = std::mem::take(answer.headers_mut());
         while let Some(chunk) = answer.chunk().await.map_err(|error| failed(&error))? {
             if response.body().len() + chunk.len() > BODY_BYTES_MAX {
-                return Err(refused("the answer has more than 256 KiB"));
+                return Err(refused("the response is larger than 256 KiB"));
             }
             response.body_mut().extend_from_slice(&chunk);
         }

@@ -180,7 +180,7 @@ impl SignIn {
         let _permit = self
             .exchanges
             .try_acquire()
-            .map_err(|_| Error::Unavailable("too many sign-ins wait for it".to_owned()))?;
+            .map_err(|_| Error::Unavailable("too many sign-ins are in progress".to_owned()))?;
         let metadata = self.metadata().await?;
         let tokens = self.redeem(&metadata, code, verifier).await?;
         let id_token = &tokens.extra_fields().id_token;
@@ -214,7 +214,7 @@ impl SignIn {
                 .await?;
             if more["sub"] != subject {
                 return Err(Error::SignIn(
-                    "the user info is of another subject".to_owned(),
+                    "the user info belongs to another subject".to_owned(),
                 ));
             }
             email = email.or_else(|| email_of(&more));
@@ -250,7 +250,7 @@ impl SignIn {
                 Error::SignIn(format!("the provider answers {:.300}", refusal.to_string()))
             }
             RequestTokenError::Request(error) => error,
-            _ => Error::Unavailable("its token_endpoint answers without an ID token".to_owned()),
+            _ => Error::Unavailable("its token_endpoint responded without an ID token".to_owned()),
         })
     }
 

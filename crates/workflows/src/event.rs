@@ -219,7 +219,7 @@ impl ErrorObject {
         let error = object.and_then(|object| serde_json::from_value(object.into()));
         error.map_err(|error| {
             crate::TransitionError::Invalid(format!(
-                "the body is no error, expected an object with ErrorType, ErrorMessage or ErrorData: {error}"
+                "the body is not a valid error, expected an object with ErrorType, ErrorMessage or ErrorData: {error}"
             ))
         })
     }

@@ -80,7 +80,7 @@ impl Checkpoint {
     /// Names the first update that is invalid.
     pub fn parse(body: &[u8]) -> Result<Self, TransitionError> {
         let checkpoint: Self = serde_json::from_slice(body).map_err(|error| {
-            TransitionError::Invalid(format!("the body is no checkpoint: {error}"))
+            TransitionError::Invalid(format!("the body is not a valid checkpoint: {error}"))
         })?;
         check_len("ClientToken", checkpoint.client_token.as_deref(), 64)
             .map_err(TransitionError::Invalid)?;

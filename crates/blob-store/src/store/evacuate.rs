@@ -89,7 +89,7 @@ impl Packages {
         let search = Box::pin(self.find_missing(peers, counts_own));
         tokio::time::timeout(timeout, search).await.map_err(|_| {
             Error::Unavailable(format!(
-                "the nodes did not say within {timeout:?} which code they have (packages.transfer_timeout)"
+                "the nodes did not report their stored code within {timeout:?} (packages.transfer_timeout)"
             ))
         })?
     }

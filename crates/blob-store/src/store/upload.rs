@@ -34,7 +34,7 @@ impl Packages {
         let own = self.settings().bucket.as_ref();
         if own.is_some_and(|own| own.eq_ignore_ascii_case(bucket)) {
             return Err(Error::Invalid(format!(
-                "S3Bucket is {bucket:?}, expected another than packages.bucket, which has the code of all spaces"
+                "S3Bucket is {bucket:?}, expected a bucket other than packages.bucket, which stores the code of all spaces"
             )));
         }
         let bytes_max = self.settings().unpacked_max.as_u64();

@@ -53,7 +53,7 @@ pub(super) async fn fetch(
     let retry_after = retry_after(&response.parts.headers, support::clock::now());
     let info: RenewalInfo = read_json(response).await?;
     let Some(window_ms) = info.suggested_window.to_range_ms() else {
-        return Err(other("the authority suggests an invalid renewal window"));
+        return Err(other("the CA suggested an invalid renewal window"));
     };
     Ok(Some(RenewalAdvice {
         window_ms,
@@ -64,7 +64,7 @@ pub(super) async fn fetch(
 async fn read_json<T: DeserializeOwned>(mut response: BytesResponse) -> Result<T, Error> {
     let status = response.parts.status;
     if !status.is_success() {
-        return Err(other(format!("the authority answered {status}")));
+        return Err(other(format!("the CA responded with {status}")));
     }
     let body = response.body.into_bytes().await.map_err(Error::Other)?;
     Ok(serde_json::from_slice(&body)?)

@@ -134,7 +134,7 @@ impl Workflows {
                 ErrorCode::Draining,
                 Component::Gateway,
                 Effect::Refused,
-                "this node handles no ends of workflows now",
+                "this node cannot process finished workflows right now",
             )
         })?;
         hook.run(ended).await

@@ -203,7 +203,7 @@ impl Workflows {
             }
         }
         let message = format!(
-            "execution {id} goes on, but did not end within {WAIT_MAX:?}: invoke asynchronously"
+            "execution {id} is still running after {WAIT_MAX:?}: invoke asynchronously"
         );
         Err(Failure::new(
             ErrorCode::DeadlineExceeded,
@@ -416,7 +416,7 @@ fn read_input(payload: &Bytes, function: &Function) -> Result<Arc<str>, Error> {
     }
     let text = std::str::from_utf8(payload).map_err(|error| {
         TransitionError::Invalid(format!(
-            "the payload is no text, expected JSON in UTF-8: {error}"
+            "the payload is not valid text, expected JSON in UTF-8: {error}"
         ))
     })?;
     Ok(text.into())

@@ -1,4 +1,4 @@
-//! The accounts of a cluster, as one node has them.
+//! This node's view of the cluster's accounts.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::signing::SigningKeyCache;
 use crate::sweep;
 use crate::{Caller, CredentialError, Error, UserId};
 
-/// How long a write waits until this node's replica has it; it is stored by then.
+/// How long a committed write waits to appear in this node's replica.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The dependencies of the accounts.
@@ -48,7 +48,7 @@ pub struct Args {
     pub stop: CancellationToken,
 }
 
-/// The accounts of a cluster, as one node has them; cheap to clone.
+/// A handle to the cluster's accounts; cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Accounts {
     pub(crate) inner: Arc<Inner>,
@@ -75,11 +75,11 @@ pub(crate) struct Inner {
 /// The result of checking a credential.
 #[derive(Debug, Clone)]
 pub enum CredentialVerdict {
-    /// It is valid.
+    /// The credential is valid.
     Known(Caller),
-    /// It may be so new that only the store has it: use [`Accounts::verify_in_store`].
+    /// The credential may not be replicated yet. Use [`Accounts::verify_in_store`].
     Unknown,
-    /// It is refused.
+    /// The credential is rejected.
     Denied(CredentialError),
 }
 
@@ -90,7 +90,7 @@ pub struct Tokens {
     pub token: Secret,
     /// How long the token is valid.
     pub expires_in: Duration,
-    /// Gets the next token; works once.
+    /// A single-use token for requesting the next token pair.
     pub refresh_token: Secret,
     /// The user.
     pub user: UserId,
@@ -152,7 +152,6 @@ impl Accounts {
         self.inner.replica.read()
     }
 
-    /// Changes the replica.
     pub(crate) fn update_replica<T>(&self, change: impl FnOnce(&mut Replica) -> T) -> T {
         change(&mut self.inner.replica.write())
     }
@@ -210,7 +209,7 @@ pub(crate) fn value(record: &impl Serialize) -> Result<Bytes, Error> {
     Ok(value.into())
 }
 
-/// Encodes a record that replaces an entry, with the fields of that which this version does not know.
+/// Encodes a replacement for an entry, preserving fields that this version does not know.
 pub(crate) fn rewritten<T>(before: Option<&Entry>, record: &T) -> Bytes
 where
     T: Serialize + serde::de::DeserializeOwned,

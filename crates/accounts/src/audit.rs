@@ -79,7 +79,7 @@ pub struct AuditedRequest {
     pub annotation: Annotation,
 }
 
-/// What only the handler of a request knows.
+/// Audit details supplied by the request handler.
 #[derive(Debug, Default)]
 pub struct Annotation {
     /// The sender, if it has proved who it is in the body.
@@ -176,7 +176,7 @@ impl AuditLog {
         let until = filter.until_ms.map_or(u128::MAX, entry::first_id_at);
         let since = entry::first_id_at(filter.since_ms.unwrap_or(0));
         let ids = since.max(self.retention_cutoff_id())..after.min(until);
-        // So that a client finds its last change. A store that refuses writes may still answer reads.
+        // Flush first, so that a client sees its latest change. Reads may work even if the flush fails.
         self.try_flush().await;
         let stored = match &filter.space {
             Some(space) => {
@@ -244,7 +244,7 @@ impl Pending {
     }
 }
 
-/// As much of a text as an entry takes.
+/// Truncates text to the size limit of an audit field.
 pub fn shortened(text: &str) -> String {
     text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned()
 }

@@ -53,8 +53,8 @@ pub enum EmailConflict {
     },
 }
 
-/// Replaces the account that an admin made in order to import with the document's account of the same email. That one owns the
-/// keys and the personal space. It gets the password of the replaced one, which the admin is known to have.
+/// Replaces the importing admin's account with the imported account of the same email, which owns the keys and the
+/// personal space. The admin's current password is kept, because they are known to have it.
 #[derive(Debug)]
 pub struct AccountReplacement {
     /// The email of both accounts.

@@ -1,4 +1,4 @@
-//! Trust rules, and the tokens that CI jobs get by them. A token is not stored: it is valid while its space has its rule.
+//! Trust rules and token exchange for CI jobs. Tokens are not stored, and are valid only while their rule exists.
 
 use std::time::Duration;
 
@@ -157,7 +157,7 @@ impl Accounts {
             .unwrap_or_else(|| no_rule(claims, space)))
     }
 
-    /// Those of the default space first, since commands that name no space act there.
+    /// Returns the matching rules. The default space comes first, because commands use it unless they name another.
     fn rules_concerning(
         &self,
         claims: JobClaims<'_>,

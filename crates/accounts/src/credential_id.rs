@@ -1,4 +1,4 @@
-//! Names a session or a key in a record that must end with it. The name is no secret.
+//! Non-secret IDs of sessions and keys, for records that must expire with a credential.
 
 use std::collections::BTreeSet;
 

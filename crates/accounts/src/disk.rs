@@ -33,7 +33,7 @@ pub(crate) async fn write_snapshots(accounts: Accounts, data_dir: PathBuf) {
     let mut progress = accounts.inner.sync_progress.subscribe();
     progress.mark_changed();
     while progress.changed().await.is_ok() {
-        // A part of the records is no use for a start, and records from the disk are there already.
+        // Skip a partial replica, which is useless at startup, and one that was itself loaded from disk.
         if !progress.borrow_and_update().is_listed() {
             continue;
         }

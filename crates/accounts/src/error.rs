@@ -9,19 +9,19 @@ use protocol::{Component, Effect, ErrorCode, Failure};
 /// Why a credential is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CredentialError {
-    /// It is neither a token of this cluster nor a key.
+    /// The credential is neither a token from this cluster nor a key.
     #[error("the credential is not valid here: log in, or create a new key")]
     Invalid,
-    /// It has expired.
+    /// The credential has expired.
     #[error("the token or key has expired: refresh it, or log in")]
     Expired,
-    /// Its session, key or user no longer exists.
+    /// The session, key or user no longer exists.
     #[error("the session or key has ended: log in, or create a new key")]
     Ended,
     /// This node does not know it yet, and the config store does not answer.
     #[error("the credential is new to this node and the config store cannot be reached")]
     Unavailable,
-    /// It is an access key whose secret this node cannot open.
+    /// This node cannot decrypt the access key's secret.
     #[error(
         "this node cannot decrypt the secret of the access key: ask an admin to check the node's log or run `hearth doctor`"
     )]
@@ -32,7 +32,7 @@ pub enum CredentialError {
 }
 
 impl CredentialError {
-    /// Its name in metrics.
+    /// The metric label.
     fn label(self) -> &'static str {
         match self {
             Self::Invalid => "invalid",

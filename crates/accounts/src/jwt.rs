@@ -38,7 +38,7 @@ pub(crate) struct Claims {
     pub(crate) iat: u64,
     pub(crate) exp: u64,
     pub(crate) jti: String,
-    /// The job, in the token of one. Its `sub` is of no user, so earlier versions refuse it.
+    /// Set in CI tokens. Their `sub` matches no user, so earlier versions reject them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ci: Option<CiJob>,
 }

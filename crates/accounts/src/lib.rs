@@ -1,4 +1,19 @@
-//! Who calls and what they may: users, sessions, tokens, API keys and the settings of spaces, in the config store.
+//! Authentication and authorization: users, sessions, tokens, API keys, space settings and the audit log.
+//!
+//! Each node replicates these records from the config store (`replica.rs`) and checks credentials against its replica
+//! (`verify.rs`). `ci.rs` and `sign_in.rs` accept identities from OIDC providers.
+//!
+//! # Invariants
+//!
+//! - A credential is valid only while the store holds its user and its session or key, or a CI job's trust rule.
+//!   Deleting a record therefore revokes it on every node (docs/adr/0030).
+//! - Checking a known credential never awaits, because it happens on every request.
+//! - Store preconditions enforce unique emails and quotas, because nodes write concurrently.
+//! - The replica and its snapshot contain no passwords or tokens, so they cannot leak them. Access key secrets are
+//!   derived from the data key (docs/adr/0043).
+//! - A throttled login costs neither a hash nor a write, which bounds the load from guessing.
+//! - [`Caller::can_access`] grants viewers only `read`, so a key cannot widen its user's access.
+//! - No request waits for its audit entry, so the log adds no latency (docs/adr/0072).
 
 mod accounts;
 pub mod audit;

@@ -1,4 +1,4 @@
-//! The records of accounts in the config store, a file a kind, and their keys.
+//! Account records and their store keys, with one module per kind.
 
 pub mod key;
 pub mod login;

@@ -1,4 +1,4 @@
-//! Gives an admin back to whoever can write to the data directory of a node.
+//! Restores admin access for anyone who can write to a node's data directory.
 
 use std::io;
 use std::path::Path;
@@ -26,11 +26,11 @@ const TOKEN_BYTES_MIN: usize = 32;
 /// What a recovery did to the account with the given email.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Recovery {
-    /// There was none.
+    /// The account did not exist.
     Created,
-    /// It was a member. Its keys were revoked: a stranger may have signed up with the email.
+    /// A member became an admin. Their keys were revoked, because someone else may have signed up with the email.
     Promoted,
-    /// It was an admin.
+    /// An existing admin's password was reset.
     Reset,
 }
 

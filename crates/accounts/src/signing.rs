@@ -25,7 +25,7 @@ const RETIREMENT_GRACE: Duration = Duration::from_secs(60);
 /// What a new key does to the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum OlderKeys {
-    /// They stay until their tokens have expired.
+    /// Keep older keys until their tokens expire.
     Retire,
     Delete,
 }

@@ -30,7 +30,7 @@ pub(crate) async fn run_maintenance(accounts: Accounts) {
     let mut epoch = history.epoch();
     loop {
         let listings = progress.borrow().listings;
-        // The token of the log is not in another history.
+        // A restored or wiped store may lack the token that was logged.
         has_logged_token &= std::mem::replace(&mut epoch, history.epoch()) == epoch;
         let pause = match accounts.sweep(&mut has_logged_token).await {
             Ok(()) => {

@@ -282,7 +282,7 @@ fn check_token(
         {
             return Err(CheckFailure::Missing);
         }
-        // Never current, so each request looks for the rule again.
+        // Mark the result as stale, so that every request checks the rule again.
         return Ok(VerifiedCredential {
             caller: Caller::ci(job.clone()),
             expires_at_ms,

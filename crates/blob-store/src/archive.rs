@@ -95,10 +95,11 @@ impl CheckedArchive {
         })
     }
 
-    /// Checks new code for the secrets of a node, which `zip -r` takes along from a project. Code that is restored is not checked.
+    /// Rejects new code that contains a node's secrets, which `zip -r` can pick up from a project. Restored code is not
+    /// checked.
     ///
     /// # Errors
-    /// When it has them.
+    /// Fails if the archive contains such secrets.
     pub fn refuse_node_secrets(self) -> Result<Self, Error> {
         match self.data_dir {
             Some(name) => Err(Error::Invalid(format!(
@@ -108,7 +109,7 @@ impl CheckedArchive {
         }
     }
 
-    /// Its digest and sizes.
+    /// The archive's digest and sizes.
     pub fn archive(&self) -> Archive {
         self.archive
     }

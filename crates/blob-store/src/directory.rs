@@ -1,4 +1,4 @@
-//! A directory whose entries appear and disappear whole, and stay while they are leased.
+//! A directory whose entries are created and removed atomically, and kept while leased.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::{self, DirBuilder};

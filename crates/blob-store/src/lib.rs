@@ -1,5 +1,15 @@
-//! Blobs by digest, on the nodes or in a bucket: zip archives of functions and layers, the images that no registry serves, and
-//! large checkpoints of workflows. It also checks archives, and unpacks them for containers.
+//! Content-addressed storage, on the nodes or in a bucket, for function and layer archives, images that no registry
+//! serves, and large workflow checkpoints.
+//!
+//! Start at [`Packages`]. `archive.rs` validates and unpacks zip files, and `store/images.rs` handles images.
+//!
+//! # Invariants
+//!
+//! - An archive belongs to one space, and a space owns a blob only after uploading its bytes. Knowing a digest must not
+//!   grant access to another space's code (docs/adr/0064).
+//! - Digests are verified before use, because any copy may be damaged.
+//! - Starting an instance does not need the config store, so cold starts work during an outage.
+//! - Nothing that a record or an instance uses is removed, because no other source may exist (docs/adr/0049).
 
 mod archive;
 mod directory;

@@ -8,7 +8,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// Says that a space has an archive. Each new use writes it again, so a removal that names its revision removes nothing in use.
+/// Records that a space owns an archive. Each new use bumps the revision, so a conditional delete cannot remove an
+/// archive in use.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ArchiveRecord {

@@ -1,4 +1,4 @@
-//! The other places that have archives: peers, and S3. Images also come from the runtime of containers.
+//! Interfaces to other sources of code: peers, S3 and the container runtime.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -16,7 +16,7 @@ use crate::Error;
 /// The other nodes of the cluster.
 #[boxed_async]
 pub trait Peers: Debug + Send + Sync {
-    /// Those that are alive.
+    /// Returns the live peers.
     fn live(&self) -> Vec<NodeId>;
 
     /// Sends a query to a peer's [`crate::Packages::answer`].

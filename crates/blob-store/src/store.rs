@@ -1,4 +1,4 @@
-//! The archives of a cluster, as one node has them. See docs/adr/0049.
+//! This node's access to the cluster's archives. See docs/adr/0049.
 
 use std::collections::HashMap;
 use std::io;
@@ -84,7 +84,7 @@ struct Shared {
     blobs: Directory,
     /// The records of the images whose blobs this node has, so that a start needs no config store.
     manifests: Directory,
-    /// Weak, since the runtime has this store.
+    /// A weak reference, because the runtime holds this store.
     runtime: OnceLock<Weak<dyn ImageRuntime>>,
     /// Part of the names of trees. They are not flushed to disk, so they are only trusted until the machine restarts.
     boot_id: String,
@@ -118,7 +118,7 @@ impl Packages {
         }))
     }
 
-    /// Its settings.
+    /// The `[packages]` settings.
     pub fn settings(&self) -> &PackagesSettings {
         &self.0.args.settings
     }

@@ -1,4 +1,4 @@
-//! What an order needs of a certificate authority.
+//! The interface to a certificate authority (CA).
 
 use std::fmt::Debug;
 use std::ops::Range;
@@ -28,18 +28,18 @@ pub trait Authority: Debug + Send + Sync + 'static {
     ) -> Result<Option<RenewalAdvice>, AuthorityError>;
 }
 
-/// Why an authority has not done what it was asked.
+/// Why a request to the CA failed.
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorityError {
-    /// It is busy, or a rate limit is reached.
+    /// The CA is busy, or a rate limit was reached.
     #[error("{reason}")]
     Throttled {
-        /// Its message.
+        /// The CA's message.
         reason: String,
-        /// The pause that it asks for.
+        /// The delay that the CA requested.
         retry_after: Duration,
     },
-    /// It refuses the key of the account for good.
+    /// The CA permanently rejects the account key.
     #[error("{0}")]
     AccountRefused(String),
     /// Any other reason.

@@ -1,4 +1,4 @@
-//! What listeners ask of the certificates.
+//! Certificate and challenge lookups for listeners.
 
 use std::sync::{Arc, OnceLock};
 

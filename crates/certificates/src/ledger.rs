@@ -103,7 +103,7 @@ pub(crate) fn base_domain(host: &str) -> &str {
     dot.map_or(host, |(index, _)| &host[index + 1..])
 }
 
-/// Until when a window has `count_max` of the times; `None` if there are fewer.
+/// Returns when the sliding window drops below `count_max` entries, or `None` if there are fewer entries in total.
 fn full_until(
     times_ms: impl Iterator<Item = u64>,
     count_max: usize,

@@ -1,7 +1,14 @@
-//! The certificates of domains: ordered by ACME or uploaded, sealed in the store, and served by every node. See docs/adr/0069.
+//! TLS certificates for domains: ordered through ACME or uploaded, and served by every node (docs/adr/0069).
 //!
-//! Invariants: no authority is contacted before an admin has enabled ACME; private keys are stored only sealed, and never shown;
-//! a TLS handshake waits neither for the store nor for an authority. This crate knows neither listeners nor the records of domains.
+//! Start at [`Service`], `records.rs` and `orders.rs`. This crate does not depend on listeners or domain records.
+//!
+//! # Invariants
+//!
+//! - No CA is contacted until an admin enables ACME, because orders disclose host names to a third party.
+//! - A node claims a host before ordering, because duplicate orders consume the CA's rate limits.
+//! - A TLS handshake reads only memory, so it works while the store or the CA is down.
+//! - Private keys are stored encrypted and never shown, so reading the store does not reveal them.
+//! - An uploaded certificate is served only for its space, because a host can move to another space.
 
 mod acme;
 mod authority;

@@ -99,7 +99,7 @@ fn plan<'a>(inner: &'a Inner, running: &BTreeSet<String>) -> Vec<Attempt<'a>> {
         let failures = of.failure(now_ms).map_or(0, |failure| failure.count);
         (of.issued.is_none(), failures, *host)
     });
-    // Of two claims that change one ledger, only one would succeed.
+    // Claim one first order per space, because concurrent ledger updates would conflict.
     let mut spaces = BTreeSet::new();
     due.retain(|(space, _, of)| !of.is_first_order(now_ms) || spaces.insert(*space));
     due.truncate(ORDERS_MAX.saturating_sub(busy.len()));
@@ -144,7 +144,7 @@ struct Attempt<'a> {
     issued_revision: Option<Revision>,
     order_revision: Option<Revision>,
     failure: Option<OrderFailure>,
-    /// For a first order: the ledger of the space with this order, and the revision that it replaces.
+    /// The space's ledger including this order, and the revision to replace. Set only for a first order.
     ledger: Option<(Ledger, Option<Revision>)>,
 }
 
@@ -328,7 +328,7 @@ impl Attempt<'_> {
         Ok(true)
     }
 
-    /// Stores it also if the claim is lost, which ends the other node's order.
+    /// Stores the certificate even if the claim was lost, which cancels the other node's order.
     async fn store_certificate(&self, issued: &Issued) -> Result<(), Error> {
         let key = issued_key(&self.host);
         let data_key = self.inner.args.vault.key().await?;

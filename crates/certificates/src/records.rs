@@ -22,7 +22,7 @@ pub(crate) const ORDERS_PREFIX: &str = "certificates/orders/";
 pub(crate) const LEDGERS_PREFIX: &str = "certificates/ledgers/";
 pub(crate) const CHALLENGES_PREFIX: &str = "certificates/challenges/";
 
-/// The record of an issued certificate. That of an uploaded one has the same `chain` and `sealed`.
+/// The record of an issued certificate. Records of uploads share the `chain` and `sealed` fields.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct CertificateRecord {

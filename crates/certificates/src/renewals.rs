@@ -1,4 +1,4 @@
-//! Asks the authority whether it wants certificates renewed early, as it does before it revokes them, and stores that time.
+//! Polls the CA for early renewal requests, which precede revocations, and stores the renewal time.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! Keeps a node's copy of the records equal to the store's, and its certificates in a file for a start without the store.
+//! Replicates certificate records from the store, and saves certificates to disk for startup during an outage.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -81,7 +81,7 @@ enum Parsed {
     Settings(Option<(AcmeSettings, Revision)>),
     Certificate(String, StoredCertificate),
     Order(String, StoredOrder),
-    /// With the name of its space.
+    /// A ledger and the name of its space.
     Ledger(String, Ledger, Revision),
     Deleted(String),
     Other,
@@ -196,7 +196,7 @@ async fn open(
     Ok((certificate, record))
 }
 
-/// Waits for a node that lacks the data key, which must not take the record for damaged and order again.
+/// Decrypts a key, waiting for the data key if necessary. Treating the record as damaged would trigger a new order.
 async fn open_key(vault: &Vault, key: &str, sealed: &[u8]) -> Result<Plaintext, String> {
     let mut failures = FailureLog::default();
     loop {

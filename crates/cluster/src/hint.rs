@@ -17,7 +17,8 @@ pub struct CapacityHint {
     pub failing: u32,
     /// Instances that are starting.
     pub starting: u32,
-    /// Calls that run or wait. It changes often, so it is 0 unless calls wait, or the node is saturated or leaves.
+    /// Running and waiting calls. To limit gossip traffic, this is 0 unless calls are waiting or the node is saturated
+    /// or leaving.
     pub busy: u32,
 }
 

@@ -166,7 +166,7 @@ fn create_directory(path: &Path) -> Result<(), Error> {
         .map_err(disk_error("create the data directory", path))
 }
 
-/// A process that a killed node was just starting shares the node's lock until it executes its program, so the lock is tried again.
+/// Locking is retried because a child that a killed node had just forked holds the lock until it calls `exec`.
 const LOCK_ATTEMPTS_MAX: u32 = 25;
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
 

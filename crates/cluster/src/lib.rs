@@ -1,4 +1,15 @@
-//! Communication between nodes: gossip for membership and load, HTTP over mutual TLS for everything else.
+//! Communication between nodes: gossip for membership and load (`membership.rs`), and HTTP over mutual TLS for
+//! everything else (`peer.rs`). Callers decide routing and retries.
+//!
+//! # Invariants
+//!
+//! - chitchat's types stay inside `membership`, so other code does not depend on the gossip library.
+//! - Gossip carries only data that may arrive late or never, because UDP is lossy. It avoids IP fragments, which some
+//!   networks drop.
+//! - Only `membership/pace.rs` decides how gossip slows in a large cluster, which keeps the traffic budget in one place
+//!   (docs/adr/0063).
+//! - Peer messages are validated like any input, because a peer may be faulty or run another version.
+//! - The peer client reports *refused* only if no handler can have seen the call, because refused calls are retried.
 
 pub mod hint;
 pub mod identity;

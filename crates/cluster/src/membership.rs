@@ -67,7 +67,7 @@ pub type Members = BTreeMap<NodeId, Arc<Member>>;
 /// A node as gossip reports it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Member {
-    /// Its persistent id.
+    /// The node's persistent ID.
     pub id: NodeId,
     /// The generation of its incarnation.
     pub generation: Generation,
@@ -94,7 +94,7 @@ pub struct LocalState {
     pub functions_address: SocketAddr,
     /// The address of its config API.
     pub config_address: SocketAddr,
-    /// The URLs at which clients reach its APIs; `None` if it is of a version that does not say.
+    /// The URLs of the node's client APIs, or `None` if its version does not report them.
     pub urls: Option<Arc<protocol::api::NodeAddresses>>,
     /// Whether it drains and accepts no new work.
     pub is_draining: bool,
@@ -104,23 +104,24 @@ pub struct LocalState {
     pub drain: Option<protocol::api::DrainProgress>,
     /// Why instances cannot start there now.
     pub problem: Option<String>,
-    /// Its `node.zone`.
+    /// The `node.zone` setting.
     pub zone: Option<String>,
-    /// Its `node.labels`.
+    /// The `node.labels` setting.
     pub labels: BTreeMap<String, String>,
-    /// Its processors, and their use.
+    /// CPU capacity and usage.
     pub processors: Processors,
     /// Whether `container` functions can run there: its container engine responds.
     pub has_engine: bool,
     /// Whether `process` functions may run there.
     pub allows_processes: bool,
-    /// Why it cannot deliver queued events and invocations now; `None` if it can, or is of a version that does not say.
+    /// Why the node cannot deliver queued work. `None` if it can, or if its version does not report this.
     pub delivery_problem: Option<String>,
     /// The ids of the cluster secrets it opens messages with; it seals with the first.
     pub secrets: Vec<String>,
-    /// Its load.
+    /// The node's current load.
     pub load: Load,
-    /// Its most recently used instance keys, latest first; the first `hints_max` are gossiped. Unordered for a peer.
+    /// The most recently used instance keys, newest first. Only the first `hints_max` are gossiped, and peers see them
+    /// unordered.
     pub hints: Vec<CapacityHint>,
     /// The digests of its engine's images, latest first; the first `images_max` are gossiped. Unordered for a peer.
     pub images: Vec<String>,
@@ -141,16 +142,16 @@ pub struct Load {
     pub memory_max_mb: u64,
 }
 
-/// The processors of a node, and their use.
+/// A node's CPU capacity and usage.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Processors {
-    /// Thousandths of a core that it may use; 0 for a node of an earlier version.
+    /// Available CPU in millicores, or 0 for an older node.
     pub total_millis: u32,
     /// The sum of `limits.cpus` of its busy and starting instances, in the same unit.
     pub asked_millis: u32,
-    /// The measured share of its processor time that is in use.
+    /// Measured CPU utilization.
     pub pressure_percent: u8,
-    /// Whether it has no processor time to spare.
+    /// Whether the node has no spare CPU.
     pub is_saturated: bool,
 }
 
@@ -405,7 +406,7 @@ impl Membership {
         self.failed.cancelled().await;
     }
 
-    /// Stops gossip. Peers take the node for dead, so publish that it drains before.
+    /// Stops gossip. Publish the draining state first, because peers will consider this node dead.
     pub async fn shutdown(&self) {
         self.stop.cancel();
         self.tasks.wait().await;

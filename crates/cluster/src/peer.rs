@@ -27,9 +27,9 @@ pub(crate) const TLS_NAME: &str = "hearth-peer";
 /// How to reach a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
-    /// Its persistent id.
+    /// The node's persistent ID.
     pub id: NodeId,
-    /// Its name, for messages.
+    /// The node's name, for messages.
     pub name: String,
     /// The address of its peer listener.
     pub address: SocketAddr,

@@ -1,4 +1,9 @@
-//! The one builder of HTTP clients. Who chose a URL decides whether the outbound rules or the environment's proxy apply.
+//! Builds HTTP clients with the right proxy, root certificates and outbound rules.
+//!
+//! # Invariants
+//!
+//! - Every `reqwest` client is built here with a [`UrlSource`], so no caller can forget the outbound rules.
+//! - A user's URL never goes through a proxy, because the address that the proxy connects to cannot be checked.
 
 mod builder;
 mod outbound;

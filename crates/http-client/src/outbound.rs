@@ -1,4 +1,5 @@
-//! Restricts where users' URLs may lead: not to this machine, its links or the cluster, unless the settings allow it.
+//! SSRF protection: blocks user URLs that point to this machine, link-local addresses or the cluster, unless the
+//! settings allow them.
 
 use std::error::Error;
 use std::fmt;
@@ -45,7 +46,7 @@ impl OutboundPolicy {
         Self { allowed, own }
     }
 
-    /// Checks a URL whose host is an address, which no resolver sees.
+    /// Checks a URL whose host is an IP literal, which bypasses the resolver.
     ///
     /// # Errors
     /// [`ForbiddenAddress`].

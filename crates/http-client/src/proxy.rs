@@ -12,7 +12,7 @@ const LOCAL_HOSTS: &str = "localhost,127.0.0.0/8,::1,169.254.0.0/16,fe80::/10,fd
 pub(crate) static ENVIRONMENT: LazyLock<Proxies> =
     LazyLock::new(|| Proxies::read(|name| std::env::var(name).ok()));
 
-/// The proxy that an operator's request for `url` passes, without its user and password.
+/// Returns the proxy for an operator's request to `url`, without credentials.
 pub fn proxy_for(url: &Url) -> Option<String> {
     ENVIRONMENT.find(url)
 }
@@ -61,7 +61,7 @@ impl Proxies {
         }
     }
 
-    /// Uses the matcher that the client uses, which does not tell what it chose.
+    /// Repeats the client's proxy matching, because the client does not expose its choice.
     fn find(&self, url: &Url) -> Option<String> {
         let matcher = Matcher::builder()
             .http(self.http.as_deref().unwrap_or_default())

@@ -1,6 +1,6 @@
-//! Parses an HTTP/1.1 answer from bytes as they arrive. No I/O, so every way to split the bytes can be tested.
+//! An incremental HTTP/1.1 response parser. It does no I/O, so tests can split the input at any point.
 //!
-//! The bytes come from a function, so they are not trusted: heads, lines and bodies have bounds, and invalid HTTP is an error.
+//! Function output is untrusted: heads, lines and bodies have size limits, and invalid HTTP is an error.
 
 use std::mem::MaybeUninit;
 use std::time::Duration;
@@ -12,21 +12,21 @@ mod body;
 
 pub use self::body::{BUFFERED_BYTES_MAX, Framing, RemainingBody};
 
-/// An answer, either whole or with a body that is still to be read.
+/// A response with a buffered or streamed body.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answer {
     pub status: u16,
     pub content_type: Option<String>,
-    /// The other headers, if they were requested, without those for one connection only.
+    /// The remaining headers, if requested, excluding hop-by-hop headers.
     pub headers: Headers,
     pub body: Bytes,
     /// The body, if it is streamed.
     pub rest: Option<Box<RemainingBody>>,
-    /// Whether the other side takes another request on the connection.
+    /// Whether the server allows the connection to be reused.
     pub is_kept: bool,
-    /// How long it keeps the connection open, as it announced.
+    /// The server's keep-alive timeout.
     pub kept_for: Option<Duration>,
-    /// Where or when to retry, which few answers say.
+    /// Redirect and retry headers, boxed because they are rare.
     pub retry_hints: Option<Box<RetryHints>>,
 }
 
@@ -39,21 +39,21 @@ pub struct RetryHints {
     pub retry_after: Option<String>,
 }
 
-/// Why the bytes are not a complete answer.
+/// Why a response could not be parsed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// It is not HTTP, or not readable for a client of HTTP/1.1.
+    /// The response is not valid HTTP/1.1.
     #[error("{0}")]
     Malformed(String),
-    /// Its body is longer than allowed.
+    /// The body exceeds the size limit.
     #[error("the body is too large")]
     TooLarge,
-    /// The bytes ended before the answer did.
+    /// The response is truncated.
     #[error("connection closed early")]
     Cut,
 }
 
-/// How to read an answer.
+/// Options for parsing a response.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct AnswerOptions {
     /// The most bytes of a buffered body.
@@ -62,7 +62,7 @@ pub struct AnswerOptions {
     pub stream_bytes_max: Option<usize>,
     /// Whether to return its other headers.
     pub has_headers: bool,
-    /// Whether it is the answer to `HEAD`, which has the head of a body and no body.
+    /// Whether the request was `HEAD`, whose response describes a body without sending it.
     pub is_of_head: bool,
 }
 
@@ -73,7 +73,7 @@ impl AnswerOptions {
     }
 }
 
-/// An answer that is being read.
+/// The parser state for one response.
 #[derive(Debug)]
 pub struct Parser {
     options: AnswerOptions,
@@ -355,7 +355,7 @@ pub fn has_no_body(status: u16) -> bool {
     matches!(status, 204 | 304)
 }
 
-/// Returns the headers, except those for this connection only, and those that the answer has elsewhere.
+/// Returns the headers, except hop-by-hop headers and those parsed into separate fields.
 fn forwarded_headers(fields: &[httparse::Header<'_>], options: AnswerOptions) -> Headers {
     // The other side declares in `connection` which headers are for this connection only.
     let is_connection =

@@ -1,14 +1,15 @@
-//! Lets a busy thread send its requests together (docs/adr/0089).
+//! Batches the requests of a busy thread (docs/adr/0089).
 //!
-//! A write wakes its receiver, which often takes the processor and its caches from the node. Writes in a row wake it once.
+//! A write wakes its receiver, which often preempts the node and evicts its CPU caches. Consecutive writes wake the
+//! receiver only once.
 
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::task::Poll;
 use std::thread;
 
-/// Requests that do not yield after a yield that no other request used. The number doubles with each further such yield, since
-/// each may wake an idle worker.
+/// Bounds on how many requests skip the yield after one that batched nothing. The count doubles with each wasted yield,
+/// because yielding may wake an idle worker.
 const SKIPS_MIN: u16 = 32;
 const SKIPS_MAX: u16 = 512;
 

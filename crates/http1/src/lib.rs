@@ -1,7 +1,12 @@
-//! HTTP/1 on the warm path: the server for clients, peers and Lambda runtimes, and the client for instances and webhooks.
+//! HTTP/1 on the warm path: the server for clients, peers and Lambda runtimes, and the client for instances and
+//! webhooks.
 //!
-//! A connection is driven by the one future that uses it. There is no task or channel between them, and no timer is created for a
-//! request (docs/adr/0053). Tasks only send a streamed request ([`Duplex`], docs/adr/0070), and probe a server (docs/adr/0089).
+//! # Invariants
+//!
+//! - The future that uses a connection also drives it. Requests create no task, channel or timer, which would slow
+//!   every warm call (docs/adr/0053). Tasks only send streamed requests ([`Duplex`], docs/adr/0070) and probe servers
+//!   (docs/adr/0089).
+//! - A connection serves nothing after a request with ambiguous framing, which prevents request smuggling.
 
 pub mod answer;
 mod batch;

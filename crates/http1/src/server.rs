@@ -1,6 +1,6 @@
-//! Serves the requests of one connection, one after the other.
+//! Serves the requests of one connection sequentially.
 //!
-//! Time limits are the caller's: [`Activity`] has that of heads, the handler that of bodies, and the stream that of writes.
+//! The caller enforces timeouts: [`Activity`] for request heads, the handler for bodies, and the stream for writes.
 
 use std::error::Error;
 use std::future::poll_fn;

@@ -46,7 +46,7 @@ impl<F: Future + Unpin> Future for WhenWoken<F> {
             task: context.waker().clone(),
         }));
         let waker = Waker::from(Arc::clone(signal));
-        // Without the budget of the task, which a client that never pauses uses up before each poll.
+        // Bypass the task's cooperative budget, which a continuously sending client exhausts before each poll.
         Pin::new(&mut tokio::task::unconstrained(&mut self.future))
             .poll(&mut Context::from_waker(&waker))
     }

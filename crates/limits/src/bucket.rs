@@ -10,15 +10,15 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// A token in millionths, the unit of all counts here: a rate a second adds as many a microsecond, without rounding.
+/// One token, in millionths. In this unit, a rate of N tokens per second adds exactly N per microsecond.
 pub(crate) const TOKEN: i64 = 1_000_000;
 
-/// How many calls a second, and how many at once after a pause.
+/// A sustained rate and a burst size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rate {
-    /// Calls a second.
+    /// Calls per second.
     pub per_second: NonZeroU32,
-    /// Calls at once, after as long a pause as fills the bucket.
+    /// The bucket's capacity, in calls.
     pub burst: NonZeroU32,
 }
 
@@ -62,9 +62,9 @@ impl Rate {
 pub(crate) struct Bucket {
     /// Distinguishes this record from an earlier one, whose time is unrelated.
     pub(crate) epoch: u64,
-    /// Its own time, as of which `left` holds.
+    /// The bucket's logical time at which `left` was computed.
     pub(crate) at_micros: u64,
-    /// Millionths of a token; below zero what was given on credit.
+    /// The balance in millionths of a token. Negative if tokens were granted on credit.
     pub(crate) left: i64,
 }
 
@@ -86,8 +86,8 @@ impl Bucket {
         self.at_micros = self.at_micros.max(to_micros);
     }
 
-    /// Takes back what a node holds, or pays what it owes, and then gives it what it wants, as far as there are whole tokens.
-    /// Returns by how much that changes what the node holds.
+    /// Returns a node's balance or debt to the bucket, then grants up to `wanted` in whole tokens. Returns the change
+    /// in the node's balance.
     pub(crate) fn exchange(&mut self, rate: Rate, held: i64, wanted: i64) -> i64 {
         self.left = self.left.saturating_add(held).min(rate.capacity());
         let available = self.left.max(0) / TOKEN * TOKEN;

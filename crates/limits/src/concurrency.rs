@@ -1,4 +1,4 @@
-//! A concurrency limit on one node: its share of the whole, settled in the store with the shares of the other nodes.
+//! This node's share of a cluster-wide concurrency limit, reconciled through the store.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -29,7 +29,7 @@ pub(crate) struct ConcurrencyLimit {
     own_id: String,
     max: AtomicU32,
     external_usage: Option<ExternalUsage>,
-    /// In one atomic word, so that nothing enters by an outdated allowance.
+    /// Usage and allowance share one atomic word, so that no call is admitted under a stale allowance.
     usage: AtomicU64,
     /// The most that was used since the last settlement.
     peak: AtomicU32,
@@ -46,7 +46,7 @@ pub(crate) struct ConcurrencyLimit {
     settling: Mutex<SettlementState>,
 }
 
-/// What is used, and what may be used, at most what is held.
+/// Current usage and allowance. The allowance never exceeds the node's share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Usage {
     allowed: u32,
@@ -60,7 +60,7 @@ struct SettlementState {
     settled_at: Option<Duration>,
 }
 
-/// One use of a limit, or several; dropped when it ends.
+/// Holds one or more units of a limit until dropped.
 #[derive(Debug)]
 pub struct Permit {
     limit: Arc<ConcurrencyLimit>,
@@ -113,7 +113,7 @@ impl ConcurrencyLimit {
         }
     }
 
-    /// Enters if there is room in this node's share.
+    /// Acquires a permit if this node's share has capacity.
     pub(crate) fn try_enter(self: &Arc<Self>, count: u32) -> Option<Permit> {
         let external_usage = self.external_usage();
         let before = self.update_usage(|Usage { allowed, used }| {
@@ -210,7 +210,8 @@ impl ConcurrencyLimit {
             } else {
                 shares.fair_share(&self.own_id, max, demand)
             };
-            // Lowered before the write, so that what is used can only become less meanwhile; raised after it.
+            // Lower the allowance before the write, so that usage cannot outgrow the new share. Raise it only
+            // afterwards.
             let held = allowed.max(self.external_usage() + u64::from(self.lower_allowed(allowed)));
             let share = Share {
                 held,
@@ -228,7 +229,7 @@ impl ConcurrencyLimit {
             } else {
                 match self.write(store, entry.as_ref(), &shares).await {
                     Ok(written) => {
-                        // Not the maximum: a restored store has lower revisions.
+                        // Overwrite instead of taking the maximum, because a restored store has lower revisions.
                         self.written.store(written.0, Ordering::Relaxed);
                     }
                     Err(store::Error::Precondition { .. }) => continue,

@@ -2,7 +2,7 @@
 
 use config::store;
 
-/// Why a limit could not be settled. The node still gives what it may give by itself.
+/// Why a settlement failed. The node keeps admitting calls within its local allowance.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     /// The store did not answer, or refused.
@@ -11,7 +11,7 @@ pub(crate) enum Error {
     /// Other nodes changed the record at each try.
     #[error(transparent)]
     Contended(#[from] store::retry::ContentionError),
-    /// The record is not what a limit writes.
+    /// The record cannot be decoded.
     #[error("the record {key} is not a valid limit record")]
     Damaged {
         /// The record's key.

@@ -1,9 +1,15 @@
-//! Limits for the whole cluster, shared through the config store: calls a second, and concurrent calls.
+//! Cluster-wide rate limits (`rate.rs`) and concurrency limits (`concurrency.rs`). Each node holds a share of a limit,
+//! and periodically reconciles it with the config store, which is called a *settlement*. This crate does not depend on
+//! HTTP or accounts.
 //!
-//! Invariants: of a rate, all nodes together give at most the burst, what the rate has added since, and credit, which is repaid
-//! before more is given. All nodes together admit at most the limit of concurrent calls, as long as each reaches the store. The
-//! clocks of two nodes are never compared. A node decides a call that it has room for without an await or the store; other calls
-//! wait for a settlement, for a limited time. This crate knows neither HTTP nor accounts.
+//! # Invariants
+//!
+//! - Together, nodes admit at most a rate's burst, the tokens added since, and a credit that is repaid before more is
+//!   granted.
+//! - Together, nodes stay within a concurrency limit as long as each can reach the store.
+//! - Nodes never compare clocks, because skew would create or destroy tokens (docs/adr/0033).
+//! - A call within the node's share needs no await or store access, which keeps warm calls fast. Other calls wait a
+//!   bounded time for a settlement.
 
 mod bucket;
 mod concurrency;

@@ -1,10 +1,10 @@
-//! The tokens that a node holds of a bucket, and gives to calls without the store.
+//! Tokens that a node holds locally and spends without store access.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use crate::bucket::TOKEN;
 
-/// Tokens of one node, in millionths; below zero what was given on credit and is owed to the bucket.
+/// A node's token balance, in millionths. A negative balance is owed to the bucket.
 #[derive(Debug)]
 pub(crate) struct LocalTokens {
     held: AtomicI64,
@@ -60,7 +60,7 @@ impl LocalTokens {
     pub(crate) fn add_up_to(&self, more: i64, most: i64) {
         let set = Ordering::Relaxed;
         let fetch = Ordering::Relaxed;
-        // It cannot fail: the closure always has a value.
+        // Cannot fail, because the closure always returns `Some`.
         let _ = self.held.fetch_update(set, fetch, |held| {
             Some(held.saturating_add(more).min(most.max(held)))
         });

@@ -18,9 +18,9 @@ use crate::record;
 /// The decision of a limit about a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// It may run.
+    /// The call may run.
     Allowed,
-    /// It may not, as the rate is used up.
+    /// The rate limit is exhausted.
     Refused,
     /// This node has no token, but the bucket may have some: the next settlement decides.
     Unknown,
@@ -47,12 +47,12 @@ struct SettlementState {
     settled_at: Option<Duration>,
 }
 
-/// The status of a rate for its caller: what the headers of an answer say.
+/// The values for rate limit response headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RateLimitStatus {
-    /// Calls at once after a pause.
+    /// The burst size.
     pub limit: NonZeroU32,
-    /// Calls at once now, as far as this node knows.
+    /// This node's estimate of the remaining calls.
     pub remaining: u32,
     /// How long until the bucket is full again, in whole seconds.
     pub reset_seconds: u32,
@@ -156,8 +156,8 @@ impl RateLimit {
                 }
                 Err(store::Error::Precondition { .. }) => {}
                 Err(error) => {
-                    // The write may have happened. So what was returned counts as gone, and what was taken as not received: never
-                    // too much.
+                    // The write may have succeeded. To stay within the limit, treat returned tokens as gone and
+                    // requested tokens as not received.
                     self.tokens.adjust(change.min(0));
                     return Err(error.into());
                 }
@@ -223,8 +223,8 @@ impl RateLimit {
     }
 }
 
-/// What a node may give before the next settlement: its part of what is left, at most its part of an interval; a whole token if
-/// one is left.
+/// The credit available until the next settlement: the node's share of the remaining tokens, capped at its share of one
+/// interval. At least one token if one remains.
 fn credit(rate: Rate, interval: Duration, nodes: u32, left: i64) -> i64 {
     let part = rate.added_in(micros(interval)).min(left) / i64::from(nodes.max(1));
     if left >= TOKEN { part.max(TOKEN) } else { 0 }

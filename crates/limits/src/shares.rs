@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// How long a node keeps what rounding leaves of a limit, before it is the next node's turn.
+/// How long a node keeps the rounding remainder of a limit before it rotates to the next node.
 const TURN_MICROS: u64 = 1_000_000;
 
 /// The record in the store. A limit that nobody uses has none.
@@ -13,7 +13,7 @@ const TURN_MICROS: u64 = 1_000_000;
 pub(crate) struct Shares {
     /// Distinguishes this record from an earlier one, whose time is unrelated.
     pub(crate) epoch: u64,
-    /// Its own time, as that of a [`Bucket`](crate::bucket::Bucket).
+    /// The record's logical time, as in a [`Bucket`](crate::bucket::Bucket).
     pub(crate) at_micros: u64,
     /// The share of each run of a node.
     pub(crate) nodes: BTreeMap<String, Share>,
@@ -23,9 +23,9 @@ pub(crate) struct Shares {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Share {
-    /// What this node may use, and no other.
+    /// The capacity reserved for this node.
     pub(crate) held: u64,
-    /// What it would use if it could.
+    /// The capacity that this node wants.
     pub(crate) demand: u64,
     /// When it reported this, in the record's time.
     pub(crate) at_micros: u64,

@@ -1,4 +1,4 @@
-//! Who is limited, by what, and the error of an exceeded limit.
+//! Limit subjects, limit kinds, and the error for an exceeded limit.
 
 use std::fmt;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use protocol::{Component, Effect, ErrorCode, Failure, FunctionId, Space};
 use crate::bucket::Rate;
 use crate::rate::RateLimitStatus;
 
-/// Whose limit it is.
+/// The user, function or space that a limit applies to.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Subject {
     /// All calls of one user.
@@ -22,9 +22,9 @@ pub enum Subject {
 /// What is limited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LimitKind {
-    /// Calls a second.
+    /// Calls per second.
     Rate(Rate),
-    /// Calls at once.
+    /// Concurrent calls.
     Concurrent(u32),
     /// Deliveries that wait or run.
     Queued(u32),
@@ -44,7 +44,7 @@ pub struct LimitExceeded {
 }
 
 impl Subject {
-    /// Its name in metrics.
+    /// The metric label.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Caller(_) => "caller",
@@ -53,7 +53,7 @@ impl Subject {
         }
     }
 
-    /// The subject of a record whose key has this end.
+    /// Parses a subject from the suffix of a record key.
     pub(crate) fn of_key(key: &str) -> Option<Self> {
         let (kind, name) = key.split_once('/')?;
         match kind {
@@ -67,7 +67,7 @@ impl Subject {
         }
     }
 
-    /// The end of its records' keys.
+    /// The suffix of the subject's record keys.
     pub(crate) fn key(&self) -> String {
         match self {
             Self::Caller(id) => format!("caller/{id}"),
@@ -78,7 +78,7 @@ impl Subject {
 }
 
 impl LimitKind {
-    /// Its name in metrics.
+    /// The metric label.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Rate(_) => "rate",

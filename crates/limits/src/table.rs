@@ -168,10 +168,10 @@ impl Limits {
         }
     }
 
-    /// Returns a permit of which there may be `max` at once; `None` if this node has no room for it.
+    /// Tries to acquire one of `max` permits. Returns `None` if this node's share is exhausted.
     ///
     /// # Errors
-    /// [`LimitExceeded`], if this node applies as many limits as it may.
+    /// [`LimitExceeded`] if this node already tracks the maximum number of limits.
     pub fn try_enter(&self, subject: &Subject, max: u32) -> Result<Option<Permit>, LimitExceeded> {
         if max == 0 {
             return Err(exceeded(subject, LimitKind::Concurrent(max)));
@@ -180,14 +180,13 @@ impl Limits {
         Ok(limit.try_enter(1))
     }
 
-    /// Returns a permit of which there may be `max` at once. If this node has no room for it, this waits for what others give
-    /// back, at most `quotas.wait`.
+    /// Acquires one of `max` permits, waiting up to `quotas.wait` for one to be released.
     ///
     /// # Errors
     /// [`LimitExceeded`].
     ///
     /// # Cancel safety
-    /// Safe: a dropped call has no permit.
+    /// Safe: a dropped call holds no permit.
     pub async fn enter(&self, subject: &Subject, max: u32) -> Result<Permit, LimitExceeded> {
         let what = LimitKind::Concurrent(max);
         let limit = self.concurrency_limit(subject, what, max, || None)?;

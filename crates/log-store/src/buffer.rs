@@ -1,4 +1,4 @@
-//! Encoded records that wait for the writer, within a size.
+//! Bounded buffers of encoded records that are waiting for the writer.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -11,11 +11,11 @@ use serde::Serialize;
 use crate::file::{BATCH_BYTES_MAX, BATCH_SPAN_MS_MAX};
 use crate::record::{FunctionKey, Kind};
 
-/// Threads add calls to different shards. One more has all other records, which keeps lines in their order.
+/// Calls are sharded by thread. One extra shard holds all other records, which keeps log lines in order.
 const CALL_SHARDS: usize = 8;
 /// From this size of a shard, the writer is asked to write early.
 const FILLING_BYTES: usize = 1 << 20;
-/// The sizes of a shard up to which it takes any record, an important one, and one of a function that has added little.
+/// Shard size limits for accepting any record, an important record, and a record from a low-volume function.
 const ANY_BYTES_MAX: usize = 4 << 20;
 const IMPORTANT_BYTES_MAX: usize = 6 << 20;
 const QUIET_BYTES_MAX: usize = 8 << 20;
@@ -26,7 +26,7 @@ const ARRAY_32: u8 = 0xdd;
 /// What the records of a batch have in common. The counts of the whole node have no function.
 pub(crate) type Key = (Option<FunctionKey>, Kind, Option<Version>);
 
-/// All that is not written yet.
+/// All unwritten records and pending removals.
 #[derive(Debug, Default)]
 pub(crate) struct Buffers {
     /// Locked before any shard, so that the writer takes no record together with a later request to forget its function.
@@ -51,7 +51,7 @@ pub(crate) struct Pending {
     dropped: u64,
 }
 
-/// What became of a record.
+/// The result of buffering a record.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum BufferOutcome {
     Kept,

@@ -1,4 +1,4 @@
-//! The tables of the file, and what is removed from them by age and size.
+//! The database tables, and retention by age and size.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::OpenOptions;
@@ -24,7 +24,7 @@ pub(crate) const BATCHES: TableDefinition<BatchKey, BatchValue> = TableDefinitio
 /// The bytes of the file that each series takes.
 pub(crate) const SIZES: TableDefinition<SeriesKey, u64> = TableDefinition::new("sizes");
 
-/// With its key, a batch fills a page of 16 KiB.
+/// Sized so that a batch and its key fill a 16 KiB page.
 pub(crate) const BATCH_BYTES_MAX: usize = 15 * 1024;
 /// The longest time between two records of a batch, so that a search knows which keys can have older records.
 pub(crate) const BATCH_SPAN_MS_MAX: u64 = 60_000;
@@ -33,7 +33,7 @@ const CACHE_BYTES: usize = 4 << 20;
 const PAGE_BYTES: usize = 4096;
 /// What a row takes besides its names and records.
 const ROW_BYTES: usize = 64;
-/// The most that a series loses before the largest one is looked for again.
+/// The maximum bytes to remove from one series before picking the largest series again.
 const STEP_BYTES: u64 = 1 << 20;
 
 /// A copy of the table of sizes.
@@ -43,7 +43,7 @@ pub(crate) type Sizes = BTreeMap<Series, u64>;
 #[derive(Debug, Default)]
 pub(crate) struct Change<'a> {
     pub(crate) removed: Vec<Series>,
-    /// Each with its release and its number.
+    /// New batches, each with its release and batch number.
     pub(crate) added: Vec<(Series, Option<u64>, u64, &'a Batch)>,
     /// Batches up to this time are removed.
     pub(crate) expired_ms: Option<u64>,

@@ -1,7 +1,14 @@
-//! The output of functions, the list of calls and the counts for charts, on the disk of one node. See docs/adr/0071.
+//! Stores function output, call history and chart counts on one node's disk (docs/adr/0071).
 //!
-//! Invariants: adding a record never waits for the disk; what is dropped is counted; no fault of the file reaches a call; a search
-//! sees all that was added before it, and nothing of a function that was forgotten.
+//! Start at `store.rs`. Every batch passes through `writer.rs`, and `search.rs` reads them back.
+//!
+//! # Invariants
+//!
+//! - Adding a record never waits for the disk, so a slow or damaged file cannot affect calls.
+//! - Dropped records are counted, so readers can tell that a result is incomplete.
+//! - A search sees everything added before it, and nothing from a forgotten function, whose name may be reused.
+//! - Records are not removed merely because their function is absent, since the config store may have been wiped.
+//!   `actors/src/log_sweep.rs` makes that decision.
 
 mod buffer;
 mod export;

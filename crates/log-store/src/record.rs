@@ -34,7 +34,7 @@ pub struct Line<'a, Ids = Vec<&'a str>> {
     pub text: &'a str,
 }
 
-/// A call that has ended.
+/// A finished call.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Call<'a> {
     /// When it began, in milliseconds since 1970.
@@ -50,8 +50,8 @@ pub struct Call<'a> {
     /// The method of an HTTP request.
     #[serde(borrow)]
     pub method: Option<&'a str>,
-    /// Its path, without the query. With the trigger `event`, this holds the event's type, because the previous version could
-    /// not read a record with an additional field after a rollback.
+    /// The request path without the query. For the `event` trigger this holds the event type, because after a rollback
+    /// the previous version could not read an additional field.
     #[serde(borrow)]
     pub path: Option<&'a str>,
     /// The status of the answer, if there was one.

@@ -6,7 +6,7 @@ use support::Disk;
 
 use crate::store::Args;
 
-/// What the records may take on any disk, so that a node that is short of space still has its newest ones.
+/// The minimum size limit, so that a node that is low on disk space keeps its newest records.
 const LIMIT_BYTES_MIN: u64 = 4 << 20;
 
 /// The size that the records may take now.

@@ -19,13 +19,13 @@ type Position = (u64, u64);
 /// A batch with its release and its number.
 type Row = (Option<u64>, u64, Batch);
 
-/// Returns the number of batches that were copied. Of each series, those before the first and after the last damaged page are.
+/// Copies each series' batches from before its first damaged page and after its last. Returns the number copied.
 pub(crate) fn copy(damaged: &Path, database: &Database, sizes: &mut Sizes) -> usize {
-    // Damaged pages can lead in a circle, so no more is copied than the file has.
+    // Damaged pages can form a cycle, so copy no more than the file's size.
     let mut bytes_left = std::fs::metadata(damaged).map_or(0, |file| file.len());
     let mut copied = 0;
     attempt(|| {
-        // Without the check of its integrity, which has failed.
+        // Skip the integrity check, which has already failed.
         let source = Builder::new().set_cache_size(CACHE_BYTES).open(damaged)?;
         for series in list_series(&source) {
             let mut unread = (0, 0)..=(u64::MAX, u64::MAX);

@@ -1,4 +1,4 @@
-//! Reads the file: each series from its newest batch back, until older ones cannot be in the result.
+//! Searches each series from its newest batch backwards, until older batches cannot affect the result.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +38,7 @@ pub struct Filter {
     pub invocation: Option<String>,
     /// Only calls that ended like this.
     pub status: Option<StatusFilter>,
-    /// The most records.
+    /// The maximum number of records.
     pub limit: usize,
 }
 
@@ -56,7 +56,7 @@ pub enum StatusFilter {
 pub struct SearchResults<T> {
     /// The newest records that pass the filter, oldest first.
     pub records: Vec<T>,
-    /// Whether older ones pass it too.
+    /// Whether older records also match.
     pub is_truncated: bool,
     /// Whether records of any age may be missing: the time ran out, or the disk fails.
     pub is_partial: bool,
@@ -83,7 +83,7 @@ pub struct FoundLine {
     pub function_id: String,
 }
 
-/// A call that has ended.
+/// A finished call.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FoundCall {
@@ -105,18 +105,18 @@ pub struct FoundCall {
     /// The method of an HTTP request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub method: Option<String>,
-    /// The beginning of its path, without the query.
+    /// The request path without the query, truncated if it is long.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
-    /// The status that the function answered with; 499 if the caller left before.
+    /// The function's response status, or 499 if the caller disconnected first.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub status: Option<u16>,
     /// The code and message of its error. The middle of a long message is omitted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// When it began, in milliseconds since 1970.
+    /// When the call started, in milliseconds since 1970.
     pub started_at_ms: u64,
-    /// Microseconds until the answer, or until the head of a streamed one.
+    /// Microseconds until the response, or until the headers of a streamed response.
     pub duration_us: u64,
     /// The node where it ran or failed.
     pub node: String,

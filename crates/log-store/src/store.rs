@@ -1,4 +1,4 @@
-//! The handle by which a node adds and searches records.
+//! The handle for adding and searching records.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
@@ -81,7 +81,7 @@ struct Handle {
     shared: Arc<Shared>,
     requests: SyncSender<Request>,
     searches: Arc<Semaphore>,
-    /// One permit for each space that searches now, so that no space has all of `searches`. The whole node counts as one.
+    /// One permit per searching space, so that no space monopolizes `searches`. Node-wide searches count as one space.
     space_searches: Mutex<HashMap<Option<Space>, Weak<Semaphore>>>,
 }
 

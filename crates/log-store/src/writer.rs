@@ -28,7 +28,7 @@ const EARLY_WRITE_DELAY: Duration = Duration::from_millis(100);
 /// How often expired records are removed.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(3600);
-/// What the file may take besides one and a half times its limit before it is compacted.
+/// The file is compacted when it exceeds 1.5 times its limit by this much.
 const SLACK_BYTES: u64 = 16 << 20;
 
 /// A request to the writer.

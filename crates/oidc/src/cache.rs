@@ -1,4 +1,4 @@
-//! Remembers verified tokens, so that the next request with one costs no signature.
+//! Caches verified tokens, so that repeated requests skip signature verification.
 
 use std::sync::Arc;
 
@@ -49,7 +49,7 @@ impl TokenCache {
         let ended = has_ended.then(|| std::mem::replace(&mut *generation, next));
         generation.bytes += token.len();
         generation.tokens.insert(token.into(), verified);
-        // No request waits for the memory to be freed.
+        // Release the lock first, so that requests do not wait while the memory is freed.
         drop((generation, ended));
     }
 }

@@ -1,11 +1,11 @@
-//! Why a token or a sign-in is refused.
+//! Token and sign-in errors.
 
 use protocol::{Component, Effect, ErrorCode, Failure};
 
-/// Why a token or a sign-in is refused.
+/// Why a token or a sign-in is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The token is not valid. The text has nothing of the token, so it may stand in a header.
+    /// The token is invalid. The message quotes no token content, so it is safe in a header.
     #[error("the token {0}")]
     Token(&'static str),
     /// The provider cannot be reached, or its answer cannot be used.

@@ -1,4 +1,4 @@
-//! Requests to a provider: under the outbound rules, and limited in time and size.
+//! Requests to an identity provider, subject to outbound rules, a timeout and a size limit.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -22,7 +22,7 @@ pub(crate) trait Transport: Send + Sync {
     async fn send(&self, request: Request<Vec<u8>>) -> Result<Response<Vec<u8>>, Error>;
 }
 
-/// What a provider says of itself (OpenID Connect Discovery). CI services have only the first two fields.
+/// A provider's OpenID Connect Discovery document. CI services publish only the first two fields.
 #[derive(Deserialize)]
 pub(crate) struct Metadata {
     issuer: String,

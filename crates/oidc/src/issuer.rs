@@ -29,7 +29,7 @@ const PROBE_WAIT_MAX: Duration = Duration::from_secs(3);
 /// Where a token comes from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TokenSource {
-    /// Anybody.
+    /// An untrusted client.
     Caller,
     /// The provider itself, so an unknown key is new, and its fetch is not throttled.
     Provider,
@@ -66,7 +66,7 @@ impl Issuer {
         }
     }
 
-    /// When its keys are too old. The earlier that is, the longer it has not been used.
+    /// When the keys become stale. An earlier time means that the issuer has been unused for longer.
     pub(crate) fn refresh_at(&self) -> Option<Instant> {
         self.state.borrow().refresh_at
     }

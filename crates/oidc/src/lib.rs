@@ -1,4 +1,12 @@
-//! Tokens of identity providers: one verifier for routes, CI jobs and people, and the code flow of a sign-in. See docs/adr/0084.
+//! OpenID Connect: token verification for routes, CI jobs and users (`verifier.rs`), key fetching (`issuer.rs`), and
+//! the authorization code flow (`sign_in.rs`). See docs/adr/0084.
+//!
+//! # Invariants
+//!
+//! - Tokens are untrusted input, so they never choose which server is contacted, and unknown keys trigger at most one
+//!   fetch a minute.
+//! - Verifying a cached token never awaits, because it happens on every request. Issuer, audience and expiry are
+//!   checked again, because callers share the cache.
 
 mod cache;
 mod error;

@@ -31,7 +31,7 @@ use crate::issuer::TokenSource;
 use crate::token::texts;
 use crate::{Error, Verifier};
 
-/// Short, so that a person learns of an outage here, and not from the browser's error page.
+/// Kept short, so that Hearth reports a provider outage instead of redirecting to a browser error page.
 const METADATA_AGE_MAX: Duration = Duration::from_secs(2);
 /// The most codes that are redeemed at once, since anybody can send one.
 const EXCHANGES_MAX: usize = 32;
@@ -63,7 +63,7 @@ pub struct SignIn {
     exchanges: Semaphore,
 }
 
-/// What ties the end of a sign-in to its start.
+/// The PKCE challenge and nonce that bind a sign-in's callback to its start.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Attempt {
     challenge: String,
@@ -275,7 +275,7 @@ impl SignIn {
 
     fn groups_of(&self, claims: &Value) -> Option<BTreeSet<String>> {
         let claim = match self.settings.groups_claim.as_str() {
-            // Anybody can enter an email.
+            // An unverified email proves nothing.
             "email" | "/email" if claims["email_verified"] != true => None,
             path if path.starts_with('/') => claims.pointer(path),
             name => claims.get(name),

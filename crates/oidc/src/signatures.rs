@@ -1,4 +1,4 @@
-//! Lets `jsonwebtoken` verify signatures with ring, which TLS uses already. It has no algorithm with a shared secret.
+//! A `jsonwebtoken` backend based on ring, which TLS already uses. Symmetric algorithms are not supported.
 
 use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier, KeyUtils};
 use jsonwebtoken::errors::ErrorKind;

@@ -8,7 +8,7 @@ use ring::digest::{SHA256, digest};
 use crate::keys::KeySet;
 
 const PREFIX: &str = "issuerkeys/";
-/// Beyond this, the oldest record goes. An issuer that is in use writes it again at its next fetch.
+/// Above this count the oldest records are evicted. An active issuer's record returns at its next fetch.
 const RECORDS_MAX: usize = 200;
 
 pub(crate) async fn load(store: &dyn Store, issuer: &str) -> Option<KeySet> {
@@ -28,7 +28,7 @@ pub(crate) async fn save(store: &dyn Store, issuer: &str, keys: &KeySet) -> Resu
         None if store.count(PREFIX).await? >= RECORDS_MAX => {
             let mut entries = store.list(PREFIX).await?.entries;
             entries.sort_by_key(|entry| entry.revision);
-            // Two, since concurrent writers choose the same ones.
+            // Evict two, because concurrent writers choose the same records.
             transaction.writes.extend(
                 entries
                     .into_iter()

@@ -1,4 +1,4 @@
-//! Reads a token, and checks its claims. `jsonwebtoken` would judge them by the machine's clock, not the cluster's.
+//! Parses tokens and validates their claims against cluster time. `jsonwebtoken` would use the machine's clock.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub struct VerifiedToken {
     not_before_ms: u64,
     expires_at_ms: u64,
     json: String,
-    /// Parsed for those who ask, since it is many times larger than the text.
+    /// Parsed lazily, because the parsed form is much larger than the text.
     authorization: OnceLock<Value>,
 }
 
@@ -103,13 +103,13 @@ impl VerifiedToken {
         required.iter().all(|scope| self.scopes.contains(scope))
     }
 
-    /// What a function learns of it: `principalId`, `claims` and `scopes`.
+    /// The authorization context passed to functions: `principalId`, `claims` and `scopes`.
     pub fn authorization(&self) -> &Value {
         self.authorization
             .get_or_init(|| serde_json::from_str(&self.json).unwrap_or_default())
     }
 
-    /// The same as JSON in printable ASCII, which a header can carry.
+    /// The authorization context as printable ASCII JSON, for use in a header.
     pub fn authorization_json(&self) -> &str {
         &self.json
     }

@@ -1,4 +1,4 @@
-//! The answer of a sync plugin.
+//! Parses the response of a sync plugin.
 
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
@@ -9,11 +9,11 @@ const TEXT_BYTES_MAX: usize = 1024;
 /// What happens to the event.
 #[derive(Debug)]
 pub(crate) enum Answer<'a> {
-    /// It continues unchanged.
+    /// The event continues unchanged.
     Pass,
-    /// It continues with other data.
+    /// The event continues with new data.
     Change(&'a RawValue),
-    /// It is refused, for this reason.
+    /// The event is rejected for this reason.
     Veto(String),
 }
 

@@ -15,16 +15,16 @@ use crate::limits::Limiter;
 /// Why a call of a plugin failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Failure {
-    /// It ran out of time.
+    /// The call timed out.
     #[error("it took longer than plugins.timeout")]
     TimedOut,
-    /// It was refused more memory, and then failed.
+    /// The plugin failed after reaching its memory limit.
     #[error("it needs more than plugins.memory_max: {0}")]
     Memory(String),
-    /// It trapped or aborted.
+    /// The plugin trapped or aborted.
     #[error("{0}")]
     Trapped(String),
-    /// It does not follow the interface of plugins.
+    /// The module violates the plugin interface.
     #[error("{0}")]
     Malformed(String),
 }
@@ -143,7 +143,7 @@ impl Call {
         store.limiter(|state| &mut state.limiter);
         store.set_epoch_deadline(1);
         store.epoch_deadline_callback(|context| {
-            // All calls of the engine share its epoch, so another call may be meant.
+            // All calls share the engine's epoch, so the interrupt may be meant for another call.
             Ok(if context.data().is_over.load(Ordering::Acquire) {
                 UpdateDeadline::Interrupt
             } else {

@@ -10,7 +10,7 @@ use crate::call::State;
 /// The longest text of one line of the log.
 const LINE_BYTES_MAX: usize = 4 * 1024;
 
-/// The log of one call, with the room that is left.
+/// One call's log and its remaining byte budget.
 #[derive(Debug)]
 pub(crate) struct Log {
     pub(crate) plugin: Arc<str>,
@@ -31,7 +31,7 @@ impl Log {
         let plugin = &*self.plugin;
         let text = &*String::from_utf8_lossy(text);
         let stage = self.stage.map(tracing::field::display);
-        // As a field, which is written with escapes: the text may contain a client's input.
+        // Log the text as a field, which is escaped, because it may contain client input.
         match level {
             0 => tracing::debug!(target: "plugin", plugin, stage, text, "plugin log message"),
             1 => tracing::info!(target: "plugin", plugin, stage, text, "plugin log message"),

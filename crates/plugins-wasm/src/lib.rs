@@ -1,4 +1,5 @@
-//! Plugins that are core WebAssembly modules, run by wasmtime.
+//! Runs plugins as core WebAssembly modules. wasmtime's types stay in this crate, so that the gateway does not depend
+//! on the engine (docs/adr/0014).
 //!
 //! Log targets start with `plugins::wasm`, because operators use that name in log filters.
 

@@ -29,12 +29,12 @@ pub(crate) struct Plugin {
     file_bytes_max: u64,
     timeout: Duration,
     on_failure: OnFailure,
-    /// Its settings, a JSON object.
+    /// The plugin's options, as a JSON object.
     options: String,
     loaded: ArcSwap<Loaded>,
-    /// Calls that it may answer at the same time.
+    /// Limits concurrent calls.
     pub(crate) permits: Semaphore,
-    /// By outcome, so that one does not hide another.
+    /// Throttled separately per outcome, so that one kind of failure does not hide another.
     failures: Mutex<BTreeMap<&'static str, FailureLog>>,
 }
 
@@ -106,10 +106,10 @@ impl Plugin {
         self.loaded.load().mode(stage)
     }
 
-    /// Calls it about something that waits for the answer.
+    /// Calls the plugin and applies its response to the subject.
     ///
     /// # Errors
-    /// When it does not let it pass.
+    /// Fails if the event is rejected.
     pub(crate) async fn call_sync(
         &self,
         stage: Stage,

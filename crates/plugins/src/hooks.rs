@@ -36,9 +36,9 @@ pub trait Hooks: Send + Sync + fmt::Debug + 'static {
     fn notify_async(&self, stage: Stage, about: Bytes);
 }
 
-/// What a stage is about, such as an event, and what a plugin may change of it.
+/// The input of a stage, such as an event, which a plugin may modify.
 pub trait Subject: Send {
-    /// Its current state, as a JSON object.
+    /// Serializes the current state as a JSON object.
     fn to_json(&self) -> Bytes;
 
     /// Replaces the event's data.
@@ -51,7 +51,7 @@ pub trait Subject: Send {
 /// A plugin did not let an event pass. The text is for the event's sender, the cause is in the log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PluginRejection {
-    /// It vetoed the event, with this text.
+    /// The plugin vetoed the event.
     #[error("{text}")]
     Vetoed {
         /// The plugin's name.
@@ -59,7 +59,7 @@ pub enum PluginRejection {
         /// The plugin's text.
         text: String,
     },
-    /// It failed or took too long, and its `on_failure` is `refuse`.
+    /// The plugin failed or timed out, and its `on_failure` is `refuse`.
     #[error("plugin {plugin} failed at {stage}. Please check logs.")]
     Failed {
         /// The plugin's name.
@@ -70,7 +70,7 @@ pub enum PluginRejection {
     /// All plugins together took too long for the events of one request.
     #[error("the plugins did not finish this request in time")]
     TooSlow,
-    /// It had no free permit in time, and its `on_failure` is `refuse`.
+    /// No permit became available in time, and the plugin's `on_failure` is `refuse`.
     #[error("plugin {plugin} is busy at {stage}")]
     Busy {
         /// The plugin's name.

@@ -1,8 +1,14 @@
-//! Plugins: the operator's WebAssembly modules, which observe, change or refuse events.
+//! Hooks through which an operator's plugins observe, change or reject events. This crate sees an event only as a
+//! stage, JSON and a mutable [`Subject`].
 //!
-//! Invariants: a plugin delays a request by its time limit at most, and not at all if it does not hook into it; each call has its
-//! own instance, so that calls share no state; no call runs on the runtime's threads; a failure of a plugin ends only its call,
-//! and is logged. This crate does not know what an event is: it has stages, JSON, and a [`Subject`] that may change.
+//! # Invariants
+//!
+//! These rules keep a faulty plugin from harming the node:
+//!
+//! - A plugin delays a request by at most its time limit, and only in stages that it hooks into.
+//! - Each call runs in its own instance, so calls share no state. A failure affects only that call, and is logged.
+//! - Plugins never run on the async runtime's threads, where they would block other requests.
+//! - Queues of async plugins drop events when full, so a slow plugin cannot exhaust memory.
 
 pub mod hooks;
 mod stage;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// A stage of an event. Its name is that of the system event that reports it.
+/// A stage in an event's lifecycle, named after the system event that reports it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Stage {
     /// An event was received, and is not delivered yet.
@@ -33,7 +33,7 @@ impl Stage {
         Self::InvocationFailed,
     ];
 
-    /// Its name.
+    /// The name of the stage's system event.
     pub fn name(self) -> &'static str {
         match self {
             Self::Received => "gateway.event.received",

@@ -5,22 +5,22 @@
 
 use crate::Seconds;
 
-/// Number of time ranges in which idle times are counted.
+/// The number of buckets in the idle time histogram.
 const RANGES: usize = 36;
 /// The end of the first range, in seconds, and the ratio between the ends of two neighbours. The last one ends after 36 hours.
 const FIRST_END: f32 = 1.0;
 const RATIO: f32 = 1.4;
 
-/// How much of what a level knows remains after each idle time, so that it follows changed habits.
+/// The decay factor applied after each idle period, so that a level adapts to changing traffic.
 const KEPT_PER_IDLE_TIME: f32 = 0.99;
-/// The same, for whether another instance was needed beside it.
+/// The decay factor for how often an additional instance was needed.
 const KEPT_PER_USE: f32 = 0.95;
 
 /// Up to this number, each instance has its own level. Above, eight levels cover the instances up to twice the number.
 const EXACT: u32 = 16;
 const LEVELS_PER_DOUBLING: u32 = 8;
 
-/// The minutes of which the greatest need is remembered.
+/// How many minutes of peak demand are kept.
 const MINUTES: usize = 10;
 
 /// The demand for one function on one node.
@@ -39,7 +39,7 @@ pub struct Demand {
     minute: u64,
 }
 
-/// What is known of one instance, or of a few where there are many.
+/// Usage statistics for one instance, or for a group of instances at high concurrency.
 #[derive(Debug, Clone)]
 pub(crate) struct Level {
     /// How many idle times ended in each range, with a new call.
@@ -118,7 +118,7 @@ impl Demand {
         let is_regular = intervals
             .iter()
             .all(|interval| (interval - mean).abs() <= tolerance);
-        // Shorter ones are no different from chance.
+        // Shorter intervals could match by chance.
         (is_regular && mean > 50.0 * tolerance).then_some(last + mean)
     }
 
@@ -135,7 +135,7 @@ impl Demand {
         let minute = truncate(now / 60.0);
         for _ in 0..(minute.saturating_sub(self.minute)).min(MINUTES as u64) {
             self.peaks.rotate_right(1);
-            // Those that are still busy are noted below, or by the next observation.
+            // Instances that are still busy are recorded below, or by the next observation.
             self.peaks[0] = self.busy_instances;
         }
         self.minute = minute.max(self.minute);

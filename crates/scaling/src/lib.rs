@@ -1,4 +1,8 @@
-//! How many instances of a function to keep up: the policy of the nodes, and a simulator that replays recorded calls through it.
+//! The autoscaling policy, which decides how many instances to keep warm, and a simulator that replays recorded calls
+//! through it.
+//!
+//! A decision depends only on demand, the price of memory and the time passed in, so that nodes and the simulator
+//! decide alike (docs/adr/0044).
 
 pub mod demand;
 pub mod policy;

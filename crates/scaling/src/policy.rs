@@ -1,13 +1,13 @@
-//! Decides how many instances of a function to keep, from its demand and the price of memory. A pure function of both.
+//! Decides how many instances to keep, as a pure function of demand and the price of memory.
 //!
-//! An idle instance costs memory for as long as it waits, and saves a cold start if a call comes. It stays while the second is worth more
-//! than the first, which is learned for each instance of each function: see `Level`.
+//! An idle instance costs memory, but saves a cold start if a call arrives. It is kept while the expected saving
+//! exceeds the cost. The estimate is learned per instance and function; see `Level`.
 
 use crate::Seconds;
 use crate::demand::{Demand, Level, REGULAR_CALLS, count_at, narrow, ranges};
 
-/// How sure the next call's need for another instance has to be, for starting that one ahead. A start ahead costs processor time, about a
-/// tenth of what a caller's wait is worth.
+/// The probability of needing another instance above which it is prewarmed. Prewarming costs CPU time worth about a
+/// tenth of a caller's wait.
 const OVERFLOW_PROBABILITY_MIN: f32 = 0.1;
 
 /// How far regular calls may be off, as nodes look at their functions once a second.
@@ -19,12 +19,12 @@ const RESTART_COST: f64 = 0.2;
 
 /// The weight, in idle times, of what neighbouring ranges say about one range.
 const NEIGHBOURS_WEIGHT: f32 = 0.2;
-/// The weight, in idle times, of the assumption that a function of which nothing is known is called again after this time.
+/// The prior for a function without history: its weight in idle periods, and the assumed time until the next call.
 const ASSUMED_WEIGHT: f32 = 1.0;
 const ASSUMED_IDLE_SECONDS: f32 = 600.0;
 
-/// An instance of which less than this number of idle times is known stays for at least this time, whatever its memory: people who try a
-/// function call it again.
+/// With fewer than `TRIAL_CALLS` observed idle periods, an instance stays for at least `TRIAL_IDLE` regardless of
+/// memory. People who try a function tend to call it again.
 const TRIAL_CALLS: f32 = 10.0;
 const TRIAL_IDLE: Seconds = 60.0;
 
@@ -40,14 +40,14 @@ pub struct Decision {
     pub until: Seconds,
     /// Why the last of these instances is wanted.
     pub reason: Reason,
-    /// When the next of regular calls is due.
+    /// When the next periodic call is expected.
     pub next_call: Option<Seconds>,
 }
 
 /// Why a [`Decision`] wants its last instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reason {
-    /// It is busy, or there is none: no idle instance is worth its memory.
+    /// No idle instance is worth its memory, so only busy ones are kept.
     NoSpare,
     /// Another call is likely enough.
     LikelyCall,
@@ -143,8 +143,8 @@ pub fn decide_fixed(demand: &Demand, idle: Seconds, now: Seconds) -> Decision {
     decision
 }
 
-/// How many calls a second are expected for the instance that is the first to stop, of `up` instances. When memory is short, the function
-/// with the fewest loses one.
+/// The expected calls per second for the instance that would stop first, out of `up`. Under memory pressure, the
+/// function with the lowest rate loses an instance.
 pub fn call_rate(demand: &Demand, up: u32, now: Seconds) -> f64 {
     let mut idle = demand.idle_levels();
     let last = idle.rfind(|(index, _)| count_at(*index) < up);

@@ -1,7 +1,7 @@
-//! The price of memory: how many cold starts a node avoids with it elsewhere.
+//! The price of memory, measured in the cold starts that it could prevent elsewhere on the node.
 //!
-//! It rises while the instances use more memory than they may, and falls while they use less. So all functions share the memory by what it
-//! is worth to their callers.
+//! The price rises while instances exceed the memory budget and falls otherwise, so memory goes to the functions whose
+//! callers benefit most.
 
 use crate::Seconds;
 

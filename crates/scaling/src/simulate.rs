@@ -18,14 +18,14 @@ const MINUTE: Seconds = 60.0;
 /// How long idle instances are kept.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Policy {
-    /// For the same time after the last call.
+    /// Keeps instances for a fixed time after their last call.
     Fixed {
-        /// That time.
+        /// The idle timeout.
         idle: Seconds,
     },
-    /// By demand, with this part of the memory that a fixed time of ten minutes uses.
+    /// Keeps instances according to demand, within a memory budget.
     Adaptive {
-        /// The part, such as 1.0.
+        /// The budget relative to a fixed ten-minute idle timeout, such as 1.0.
         memory_share: f64,
     },
 }
@@ -60,7 +60,7 @@ pub fn simulate(trace: &Trace, policy: Policy, start_time: Seconds) -> Outcome {
 }
 
 impl Policy {
-    /// Its name in the output.
+    /// The policy's name in reports.
     pub fn name(self) -> String {
         match self {
             Self::Fixed { idle } => format!("fixed-{}m", idle / MINUTE),

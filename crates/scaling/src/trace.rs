@@ -35,7 +35,7 @@ pub struct Call {
     pub duration: Seconds,
 }
 
-/// Why a file is no trace.
+/// Why a trace could not be parsed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The file has the format of a spreadsheet program.

@@ -1,4 +1,4 @@
-//! The signature of a request: reads it, and computes the one that it should have.
+//! Parses a request's signature and computes the expected one.
 
 use std::time::{Duration, SystemTime};
 

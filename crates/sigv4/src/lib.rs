@@ -9,13 +9,13 @@ mod time;
 
 pub use claim::RequestSignature;
 
-/// Why a signature is refused, in the words of AWS.
+/// Why a signature is rejected. The messages follow AWS's.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// A part of it is missing or malformed.
+    /// Part of the signature is missing or malformed.
     #[error("{0}")]
     Incomplete(String),
-    /// It does not fit the request, the time or the key.
+    /// The signature does not match the request, time or key.
     #[error("{0}")]
     Mismatch(String),
 }

@@ -11,8 +11,8 @@ const JITTER_MAX: f64 = 0.5;
 /// After this many doublings, a nanosecond is longer than any maximum in use.
 const DOUBLINGS_MAX: u32 = 64;
 
-/// A series of pauses that double from `first` up to `max`. Each is up to half longer at random, so that nodes which failed
-/// together do not retry together. The caller decides when to give up.
+/// Exponential backoff from `first` to `max`, with up to 50% jitter so that nodes that failed together do not retry
+/// together. The caller decides when to give up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Backoff {
     first: Duration,
@@ -70,7 +70,7 @@ impl Backoff {
     }
 }
 
-/// Makes a pause up to half longer, at random.
+/// Adds up to 50% random jitter to a delay.
 pub fn with_jitter(pause: Duration) -> Duration {
     pause.saturating_add(pause.mul_f64(rand::random_range(0.0..JITTER_MAX)))
 }

@@ -1,7 +1,7 @@
-//! The cluster time, which records carry and by which they are judged. Durations are measured with `Instant`.
+//! Cluster time, used to write and compare timestamps in records. Use `Instant` for durations.
 //!
-//! It is an offset to the time since the machine's boot, so setting the machine's clock does not move it. `config::clock` sets the
-//! offset. In a process without a node, it is the machine's clock.
+//! Cluster time is the time since boot plus an offset that `config::clock` sets, so changing the system clock does not
+//! move it. A process without a node uses the system clock.
 
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -18,7 +18,7 @@ static RETENTION_OFFSET_US: AtomicI64 = AtomicI64::new(UNSET);
 /// The offset at the moment when the time became known.
 static FIRST_OFFSET_US: AtomicI64 = AtomicI64::new(UNSET);
 
-/// A time, in microseconds since 1970 at the machine's boot.
+/// Clock offsets, each expressed as the Unix time of the machine's boot in microseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Offsets {
     /// The cluster time.

@@ -1,4 +1,4 @@
-//! Keeps a node's data directory from other users and from git. It has the secrets, and the key that opens them.
+//! Protects a node's data directory from other users and from git, because it holds secrets and their decryption key.
 
 use std::fs::{self, DirBuilder, Permissions};
 use std::io;

@@ -1,4 +1,4 @@
-//! The space of a file system, and the reserve that a node leaves free on it.
+//! Disk space measurements, and the reserve that a node leaves free.
 
 use std::io;
 use std::path::Path;
@@ -12,7 +12,7 @@ const RESERVE_BYTES_MAX: u64 = 2 << 30;
 pub struct Disk {
     /// 0 if the file system reports no size.
     pub size_bytes: u64,
-    /// What a user other than root may still write.
+    /// Bytes available to unprivileged users.
     pub free_bytes: u64,
     /// `None` if the file system creates inodes as it needs them.
     pub free_inodes: Option<u64>,

@@ -1,4 +1,11 @@
-//! Small mechanisms that several crates need, each in one place.
+//! Shared utilities: backoff, atomic file replacement, cluster time, throttled logs, TLS pinning and terminals.
+//!
+//! # Invariants
+//!
+//! - User-supplied files are read through `input.rs`, so that size limits and encodings are handled uniformly.
+//! - Every growing retry delay comes from [`Backoff`], whose jitter keeps nodes from retrying together.
+//! - Timestamps in records come from `clock::now`, and deletion by age uses `clock::retention_ms`, so that one wrong
+//!   clock cannot expire data early (docs/adr/0074).
 
 mod backoff;
 pub mod clock;

@@ -35,7 +35,7 @@ pub struct Terminal {
 #[derive(Debug)]
 pub struct Relay(mpsc::Receiver<()>);
 
-/// Passes every key of the user's terminal on unchanged, until it is dropped.
+/// Keeps the user's terminal in raw mode until dropped.
 #[derive(Debug)]
 pub struct RawMode(Termios);
 
@@ -170,10 +170,10 @@ pub fn own_size() -> Option<TerminalSize> {
 }
 
 impl RawMode {
-    /// Switches the terminal at standard input.
+    /// Puts standard input into raw mode.
     ///
     /// # Errors
-    /// When that is no terminal.
+    /// Fails if standard input is not a terminal.
     pub fn enter() -> io::Result<Self> {
         let before = tcgetattr(io::stdin())?;
         let mut raw = before.clone();

@@ -1,4 +1,4 @@
-//! TLS between parties that know each other by their certificates, without names or authorities.
+//! TLS with pinned certificates, without host names or CAs.
 
 use std::fmt;
 use std::sync::Arc;

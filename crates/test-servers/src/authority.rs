@@ -12,7 +12,7 @@ use crate::LOOPBACK;
 pub struct CertificateAuthority {
     issuer: CertifiedIssuer<'static, KeyPair>,
     dir: TempDir,
-    /// Its own certificate.
+    /// The CA's certificate file.
     pub ca_file: PathBuf,
 }
 

@@ -122,12 +122,12 @@ impl Etcd {
         }
     }
 
-    /// Its client URL.
+    /// The URL for clients.
     pub fn url(&self) -> String {
         format!("{}://{}", self.scheme, self.address())
     }
 
-    /// Its client address.
+    /// The address for clients.
     pub fn address(&self) -> String {
         format!("{}:{}", self.host, self.client_port)
     }
@@ -306,7 +306,7 @@ impl Etcd {
         ]
     }
 
-    /// Its entry in the list of members. The peer port serves as its name.
+    /// The entry for the member list, named after the peer port.
     fn member(&self) -> String {
         format!("{}={}", self.peer_port, self.peer_url())
     }

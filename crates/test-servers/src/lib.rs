@@ -1,6 +1,6 @@
-//! The servers that tests start, kill, stop and cut off: etcd and NATS, on ports that no other test uses.
+//! etcd and NATS servers that tests can start, kill, pause and partition, on ports that no other test uses.
 //!
-//! All functions are for tests, and panic with the details when a test cannot continue.
+//! All functions panic with the details when a test cannot continue.
 
 mod authority;
 pub mod etcd;

@@ -88,12 +88,12 @@ impl Nats {
         }
     }
 
-    /// Its URL.
+    /// The URL for clients.
     pub fn url(&self) -> String {
         format!("nats://{}", self.address())
     }
 
-    /// Its client address.
+    /// The address for clients.
     pub fn address(&self) -> String {
         format!("{}:{}", self.host, self.port)
     }

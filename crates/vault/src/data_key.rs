@@ -79,7 +79,7 @@ impl DataKey {
         keys.find_map(|key| key.open_current(context, sealed))
     }
 
-    /// Like [`DataKey::open`] without the former keys, which a thief may know. For what clients send.
+    /// Like [`DataKey::open`], but ignores former keys, which may be compromised. Use this for client input.
     pub fn open_current(&self, context: &str, sealed: &[u8]) -> Option<Vec<u8>> {
         let (version, sealed) = sealed.split_first()?;
         let (nonce, sealed) = sealed.split_first_chunk::<NONCE_BYTES>()?;

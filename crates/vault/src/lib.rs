@@ -1,7 +1,11 @@
-//! Seals values for the config store.
+//! Encrypts ("seals") and decrypts ("opens") opaque values for the config store with the cluster's data key.
 //!
-//! Invariants: opened values are never logged or shown in `Debug`; a sealed value opens only under the key of the record that it
-//! was sealed for; the data key is in the store wrapped only. This crate knows neither HTTP nor the meaning of the values.
+//! # Invariants
+//!
+//! - Decrypted values never appear in logs or `Debug` output, which are not protected like secrets.
+//! - A sealed value is bound to its record's key, so copying it to another record does not reveal it.
+//! - The store holds the data key only in wrapped form, so a copy of the store alone decrypts nothing.
+//! - Nothing is sealed with a key that the store has lost, because other nodes could not open it.
 
 mod data_key;
 mod plaintext;

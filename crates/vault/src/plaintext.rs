@@ -1,4 +1,4 @@
-//! An opened value, which is in memory only as long as it is needed.
+//! Decrypted values that are zeroed on drop.
 
 use std::fmt;
 

@@ -1,5 +1,5 @@
-//! The data key in the store: made once for the cluster, wrapped once for each secret of the keyring, wrapped again when that
-//! changes, and written back when the store has lost it.
+//! Manages the cluster's data key in the store. The key is created once, wrapped for each keyring secret, rewrapped
+//! when the keyring changes, and restored if the store loses it.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -180,10 +180,11 @@ impl Vault {
         }
     }
 
-    /// Returns the key without asking the store, if this node has it. For what is not stored, and for checking what clients send.
+    /// Returns the cached key if there is one, without reading the store. Use it for values that are not stored, and to
+    /// verify client input.
     ///
     /// # Errors
-    /// As [`Vault::key`], where there is no copy.
+    /// As [`Vault::key`], if there is no local copy.
     pub async fn cached_key(&self) -> Result<DataKey, Error> {
         match self.local_key().await {
             Some(key) => Ok(key),

@@ -1,4 +1,4 @@
-//! Executions and operations in the JSON of AWS Lambda's API, and the payloads and answers of invocations.
+//! Converts executions, operations and invocation payloads to and from AWS Lambda's JSON.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ mod history;
 
 pub use history::HistoryQuery;
 
-/// The payloads on one page, unless its first operation has more.
+/// The payload size limit of a page. The first operation is included even if it is larger.
 const PAGE_BYTES_MAX: usize = 1 << 20;
 
 /// What an operation takes on a page, besides its payloads.
@@ -35,7 +35,7 @@ enum Unit {
 }
 
 impl Arns {
-    /// For the region and account of these settings.
+    /// Creates an ARN builder for the configured region and account.
     pub fn new(settings: &LambdaSettings) -> Self {
         Self(format!(
             "arn:aws:lambda:{}:{}:function",
@@ -63,7 +63,7 @@ impl Arns {
         ])
     }
 
-    /// The answer of `GetDurableExecution`.
+    /// Builds the `GetDurableExecution` response.
     pub fn detail(&self, state: &State, includes_data: bool) -> Value {
         let head = &state.head;
         let outcome = state.outcome();

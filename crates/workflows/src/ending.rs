@@ -1,4 +1,4 @@
-//! What a head has for the end hook: who is to be notified, and whether the last end has been handled.
+//! End hook state in the head: whom to notify, and whether the latest completion was handled.
 
 use protocol::Qualifier;
 use protocol::destination::QueuedNotification;
@@ -6,25 +6,25 @@ use serde::{Deserialize, Serialize};
 
 use crate::Head;
 
-/// How long the hook is left to the delivery that has claimed it. It is shorter than the pause before a timer is queued again.
+/// How long a delivery's claim on the hook lasts. Shorter than the delay before a timer is requeued.
 const CLAIM_MS: u64 = 15_000;
 
-/// What the start of a workflow says about its end: who is notified, and which group it leaves.
+/// Options set at the start that apply when a workflow finishes: whom to notify, and which group to leave.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct CompletionOptions {
-    /// The URL that its caller named.
+    /// The callback URL from the caller.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub callback: Option<String>,
     /// The version or alias that its caller named, which can have destinations of its own.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub qualifier: Option<Qualifier>,
-    /// How many notifications in a row led to it.
+    /// The length of the notification chain that started the workflow.
     pub depth: u32,
     /// The name of its group.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
-    /// The key of the place that it holds in that group until its first end.
+    /// The key of the workflow's group membership, which it holds until it first finishes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub member: Option<String>,
 }
@@ -33,20 +33,20 @@ pub struct CompletionOptions {
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Ending {
     pub(crate) notify: CompletionOptions,
-    /// How many of its ends have needed the hook.
+    /// How many of the workflow's completions needed the hook.
     pub(crate) count: u32,
-    /// Whether the hook has yet to succeed for the last of them.
+    /// Whether the hook has yet to succeed for the latest completion.
     pub(crate) is_pending: bool,
     /// The delivery that runs the hook, and when another may take over.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) claim: Option<(String, u64)>,
-    /// The notifications that it queued for that one.
+    /// The notifications queued for the latest completion.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) told: Vec<QueuedNotification>,
 }
 
 impl Ending {
-    /// That of a new workflow; `None` if there is nothing to store.
+    /// Creates the state for a new workflow, or `None` if there is nothing to store.
     pub(crate) fn new(notify: CompletionOptions) -> Option<Box<Self>> {
         (notify != CompletionOptions::default()).then(|| {
             Box::new(Self {
@@ -67,7 +67,7 @@ impl Ending {
 }
 
 impl Head {
-    /// What its start said about notifications. A summary keeps only the group.
+    /// The notification options given at the start. A summary keeps only the group.
     pub fn notify(&self) -> CompletionOptions {
         if let Some(summary) = &self.log.summary {
             return CompletionOptions {

@@ -12,7 +12,8 @@ pub enum TransitionError {
     /// The request breaks a rule of the protocol, or a limit.
     #[error("{0}")]
     Invalid(String),
-    /// The token is used, or its invocation was superseded. By the first words, AWS's SDKs end only the invocation.
+    /// The token was already used, or its invocation was superseded. AWS's SDKs match the message prefix to abort only
+    /// the invocation.
     #[error("Invalid checkpoint token: it was used before, or its invocation has ended")]
     StaleToken,
     /// The space has no such callback.
@@ -50,7 +51,7 @@ pub enum Error {
         "execution {0} has succeeded, but its result was removed with its details to make room (workflows.bytes_max)"
     )]
     ResultRemoved(ExecutionId),
-    /// Workflows have used their part of the store.
+    /// The storage quota for workflows is exhausted.
     #[error("{0}")]
     Full(String),
     /// Concurrent changes of the same execution exhausted the retries.
@@ -112,7 +113,7 @@ impl From<Error> for Failure {
     }
 }
 
-/// Never a fault of the request: a 4xx would fail the workflow for good.
+/// Storage errors are never the request's fault, and a 4xx would fail the workflow permanently.
 impl From<blob_store::Error> for Error {
     fn from(error: blob_store::Error) -> Self {
         match error {

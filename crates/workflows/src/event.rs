@@ -54,7 +54,7 @@ pub(crate) enum EventKind {
         outcome: Outcome,
         replays_children: bool,
     },
-    /// The execution goes on after a failure, or with other code.
+    /// The execution resumes after a failure, or moves to other code.
     Resumed {
         version: Option<Version>,
         force: bool,
@@ -97,7 +97,7 @@ pub(crate) enum Options {
 /// A call of another function, which runs as an execution of its own.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct CallOptions {
-    /// As the workflow wrote it.
+    /// The target name as the workflow wrote it.
     pub(crate) function_name: String,
     pub(crate) tenant_id: Option<String>,
     pub(crate) input: Arc<str>,
@@ -117,7 +117,7 @@ pub(crate) struct Target {
     pub(crate) retry: Option<CallRetry>,
 }
 
-/// How the call of a function that is not durable is repeated. Without this, it is repeated only if its node is lost.
+/// The retry policy for calling a non-durable function. Without one, the call is retried only if its node is lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CallRetry {
     pub(crate) attempts: u32,
@@ -140,7 +140,7 @@ pub struct Outcome {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct ErrorObject {
-    /// Its class.
+    /// The error's class name.
     #[serde(alias = "errorType", skip_serializing_if = "Option::is_none")]
     pub error_type: Option<String>,
     /// What went wrong.
@@ -235,7 +235,7 @@ impl ErrorObject {
         error.to_string()
     }
 
-    /// Only its type and its message, each cut to this many bytes.
+    /// Keeps only the type and message, each truncated to `bytes_max`.
     #[must_use]
     pub fn shortened(&self, bytes_max: usize) -> Self {
         let cut = |text: &String| text[..text.floor_char_boundary(bytes_max)].to_owned();

@@ -28,11 +28,11 @@ const RETENTION_MIN_MS: u64 = 600_000;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Head {
-    /// Its id.
+    /// The execution's ID.
     pub id: ExecutionId,
-    /// Its function's space.
+    /// The function's space.
     pub space: Space,
-    /// Its function.
+    /// The function being executed.
     pub function_id: FunctionId,
     /// The version that it runs; `None` for `$LATEST`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -43,22 +43,22 @@ pub struct Head {
     /// The name that its caller chose.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) name: Option<String>,
-    /// `None` for the call of a function that is not durable, which lists leave out.
+    /// `None` for a call to a non-durable function. Listings omit these.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) durable: Option<DurableSpec>,
-    /// The attempts of such a call.
+    /// The retry policy of a non-durable call.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) retry: Option<CallRetry>,
     /// The state of its end hook.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ending: Option<Box<Ending>>,
-    /// Its move to other code, until that is accepted or rejected.
+    /// A pending move to other code.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) trial: Option<Box<Trial>>,
     /// Why its last move was rejected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) trial_error: Option<String>,
-    /// Its status.
+    /// The execution's status.
     pub status: Status,
     /// The name of the node that accepted it.
     pub(crate) node: String,
@@ -66,20 +66,20 @@ pub struct Head {
     pub(crate) deadline_ms: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ended_at_ms: Option<u64>,
-    /// The beginning of its error, or of that of its last invocation.
+    /// The truncated error of the execution or of its last invocation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) error: Option<ErrorObject>,
-    /// The workflow that called it, until that has learned of its end.
+    /// The calling workflow, kept until it has received the outcome.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) caller: Option<Caller>,
-    /// How many workflows wait for it, each through the next.
+    /// The number of ancestor workflows in the call chain.
     #[serde(default)]
     pub(crate) depth: u32,
     /// Random; the ids of callbacks are derived from it.
     pub(crate) secret: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) invocation: Option<Invocation>,
-    /// When the function is to be invoked. While it runs, this says that something has changed meanwhile.
+    /// When to invoke the function. If set during an invocation, the state has changed since that started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) invoke_at_ms: Option<u64>,
     pub(crate) invocations: u32,
@@ -89,7 +89,8 @@ pub struct Head {
     pub(crate) events_seen: usize,
     /// How many of its calls were started.
     pub(crate) calls_started: usize,
-    /// The last heartbeat of open callbacks, by position. These would make the history grow without end.
+    /// The last heartbeat of each open callback, by position. Storing these as events would grow the history without
+    /// bound.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) heartbeats: BTreeMap<usize, u64>,
     pub(crate) timer: Timer,
@@ -103,15 +104,15 @@ pub struct Head {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum Status {
-    /// It runs or waits.
+    /// The execution is running or waiting.
     Running,
-    /// It has a result.
+    /// The execution returned a result.
     Succeeded,
-    /// It has an error.
+    /// The execution failed with an error.
     Failed,
-    /// Its time limit passed.
+    /// The execution exceeded its time limit.
     TimedOut,
-    /// Somebody stopped it.
+    /// The execution was stopped on request.
     Stopped,
 }
 
@@ -129,7 +130,7 @@ pub(crate) struct Invocation {
     pub(crate) id: InvocationId,
     /// The delivery that runs it. If that is leased again, the invocation was lost.
     pub(crate) delivery: String,
-    /// Random; the beginning of its tokens.
+    /// The random prefix of the invocation's checkpoint tokens.
     pub(crate) secret: String,
     pub(crate) checkpoints: u32,
     pub(crate) started_at_ms: u64,
@@ -147,7 +148,7 @@ pub(crate) struct Timer {
     /// Grows each time it is set.
     pub(crate) number: u32,
     pub(crate) due_ms: u64,
-    /// Its place in the index: when it is due or, once it is queued, when that is repeated.
+    /// The time in the timer index: the due time or, once queued, the time to requeue.
     pub(crate) indexed_ms: u64,
     pub(crate) is_queued: bool,
 }
@@ -158,7 +159,7 @@ pub(crate) struct Log {
     pub(crate) entries: u32,
     /// What they count towards `workflows.bytes_max`.
     pub(crate) bytes: u64,
-    /// CRC-32 of all entries, which shows a cached history that a restored store does not have.
+    /// CRC-32 of all entries. Detects a cached history that differs from a restored store.
     pub(crate) checksum: u32,
     /// What the store has in place of the head and the entries, once the execution is reduced.
     #[serde(skip)]
@@ -166,7 +167,7 @@ pub(crate) struct Log {
 }
 
 impl Head {
-    /// Its name; without one, its id.
+    /// The execution's name, or its ID if it is unnamed.
     pub fn name(&self) -> String {
         self.name.clone().unwrap_or_else(|| self.id.to_string())
     }
@@ -179,7 +180,7 @@ impl Head {
             && self.trial.is_none()
     }
 
-    /// When it is removed. One that cannot be read any more never ends, and is kept from its deadline on.
+    /// When the execution is removed. An unreadable execution never finishes, so its retention starts at its deadline.
     pub(crate) fn expires_at_ms(&self) -> u64 {
         let from_ms = match self.ended_at_ms {
             Some(at_ms) if self.is_settled() => at_ms,

@@ -1,4 +1,4 @@
-//! A request to resume an execution, and what its head has while other code is on trial.
+//! Resume requests, and the state kept in the head during a trial of new code.
 
 use protocol::Version;
 use protocol::application::ReleaseId;
@@ -26,12 +26,12 @@ pub(crate) struct Code {
     pub(crate) durable: DurableSpec,
 }
 
-/// A move that waits for the first invocation of the new code. Status and history stay as they are until that accepts it.
+/// A pending move to new code. Status and history stay unchanged until the first invocation accepts the move.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Trial {
     pub(crate) resumption: Resumption,
-    /// Also tells it from other trials of the execution.
+    /// When the trial was requested. Also identifies it among the execution's trials.
     pub(crate) requested_at_ms: u64,
     /// How many events its invocation knows of, once that has begun.
     pub(crate) events_seen: Option<usize>,
@@ -43,7 +43,7 @@ impl Head {
         self.trial.is_some()
     }
 
-    /// Its trial, if that is the invocation that runs.
+    /// The trial, if its invocation is running.
     pub(crate) fn running_trial(&self) -> Option<&Trial> {
         self.trial.as_deref().filter(|trial| trial.events_seen.is_some())
     }

@@ -1,4 +1,4 @@
-//! The workflows of a cluster, as one node runs them. Every node can read and change each of them.
+//! The workflow service. Any node can read and change any workflow in the cluster.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
@@ -65,15 +65,15 @@ pub struct Args {
     pub lambda: LambdaSettings,
     /// The `--name` of the node.
     pub node_name: Arc<str>,
-    /// Has the executions.
+    /// Stores the executions.
     pub store: Arc<dyn Store>,
-    /// Has the work that is due.
+    /// Queues work that is due.
     pub queue: Arc<dyn Queue>,
     /// The functions.
     pub registry: Reader<Registry>,
     /// Knows which features all nodes have.
     pub catalog: Catalog,
-    /// Has the large parts of histories. Without it, the store must take them.
+    /// Stores large history entries. If `None`, they go to the config store.
     pub packages: Option<Packages>,
     /// Whether only the current invocation of an execution may write. False only to prove that the chaos checker notices.
     pub is_fenced: bool,
@@ -155,7 +155,8 @@ impl Workflows {
             Ok(state.acknowledgement(acknowledged))
         });
         let answer = changed.await.map_err(hide_absence)?;
-        // The answer lets the function begin its next step, which a successor may have finished.
+        // Check the token again. The response lets the function start its next step, which a newer invocation may
+        // already have run.
         if began.elapsed() > PAUSE_SUSPECTED && self.rules.is_fenced {
             let head = self.head(space, id).await.map_err(hide_absence)?;
             let token = head.invocation.map(|invocation| invocation.token(invocation.checkpoints));
@@ -283,7 +284,7 @@ fn check_sender(head: &Head, sender: Option<&FunctionId>) -> Result<(), Transiti
     }
 }
 
-/// A token says nothing about executions that it is not for.
+/// Reports a missing execution as a token error, so that a token reveals nothing about other executions.
 fn hide_absence(error: Error) -> Error {
     match error {
         Error::NotFound(_) => TransitionError::StaleToken.into(),

@@ -30,10 +30,10 @@ pub(crate) use lifecycle::NewExecution;
 /// An execution with its history.
 #[derive(Debug, Clone, PartialEq)]
 pub struct State {
-    /// Its summary.
+    /// The execution's metadata.
     pub head: Head,
     pub(crate) events: Vec<Event>,
-    /// In the order of their starts. The first is the execution.
+    /// Operations in start order. The first is the execution itself.
     pub(crate) operations: Vec<Operation>,
     /// The positions of the others, by id, unless they are discarded.
     positions: HashMap<String, usize>,
@@ -57,7 +57,7 @@ pub(crate) struct Operation {
     pub(crate) attempts: u32,
     pub(crate) outcome: Outcome,
     pub(crate) replays_children: bool,
-    /// Whether a resumption has taken it back.
+    /// Whether a resumption discarded the operation.
     pub(crate) is_discarded: bool,
 }
 
@@ -103,12 +103,12 @@ impl State {
             .expect("these events were applied before");
     }
 
-    /// The payload of its start.
+    /// The execution's input payload.
     pub fn input(&self) -> &Arc<str> {
         self.start().0
     }
 
-    /// Its result or error, once it has ended.
+    /// The result or error of a finished execution.
     pub fn outcome(&self) -> &Outcome {
         &self.operations[0].outcome
     }

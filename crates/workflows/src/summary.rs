@@ -17,7 +17,7 @@ use crate::{ErrorObject, Head, Outcome, State, Status};
 /// A larger result is removed with the history.
 const RESULT_BYTES_MAX: usize = 256;
 
-/// It is stored as MessagePack under the key of the head, which has its space and id, and is never rewritten.
+/// An immutable summary, stored as MessagePack under the head's key, which contains the space and ID.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Summary {
     #[serde(rename = "f")]
@@ -136,7 +136,7 @@ impl Head {
         self.log.summary.is_some()
     }
 
-    /// Whether its result was removed with them.
+    /// Whether the result was dropped when the execution was reduced to a summary.
     pub fn lacks_result(&self) -> bool {
         self.log.summary.as_ref().is_some_and(|summary| summary.lacks_result)
     }
@@ -184,7 +184,7 @@ impl State {
     }
 }
 
-/// 64 bits suffice: a caller who finds a collision gets the execution that has its name, instead of a refusal.
+/// Hashes an input. 64 bits suffice: a collision only returns the execution of the same name instead of an error.
 fn hash(input: &str) -> u64 {
     let digest = Sha256::digest(input.as_bytes());
     u64::from_be_bytes(std::array::from_fn(|index| digest[index]))

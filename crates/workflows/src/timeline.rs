@@ -27,7 +27,7 @@ impl Status {
         Self::Stopped,
     ];
 
-    /// The same status of other executions.
+    /// Converts to the status type of ordinary executions.
     pub fn of_execution(self) -> execution::Status {
         match self {
             Self::Running => execution::Status::Running,

@@ -1,4 +1,4 @@
-//! Adds to an entry how the work ended that its request began.
+//! Records the outcome of asynchronous work in the audit entry of the request that started it.
 
 use config::store::Precondition;
 use protocol::Space;

@@ -20,7 +20,7 @@ const ID_TIME_SHIFT: u32 = 80;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AuditEntry {
-    /// Its id.
+    /// The entry's ID.
     pub id: String,
     /// When the request ended, in milliseconds since 1970.
     pub at_ms: u64,
@@ -30,9 +30,9 @@ pub struct AuditEntry {
     pub address: String,
     /// The node that received it.
     pub node: String,
-    /// Its method.
+    /// The HTTP method.
     pub method: String,
-    /// Its path, with the parameters of the query that select records.
+    /// The request path, including query parameters that select records.
     pub path: String,
     /// The space that it concerns.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -43,13 +43,14 @@ pub struct AuditEntry {
     /// The status of the response; absent if the client left before it, so the change may have happened.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<u16>,
-    /// Whom or what it concerns, where `path` and `name` have only an id: the email of a user, the name of a key.
+    /// A readable name for the target, such as a user's email or a key's name, when `path` and `name` contain only an
+    /// ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
-    /// What it asked for, such as `role`, and its `error`. Never a password or the value of a secret.
+    /// The requested values, such as `role`, and any `error`. Never contains passwords or secret values.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub details: BTreeMap<String, String>,
-    /// How it ended; absent if that is unknown.
+    /// The request's outcome, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcome: Option<AuditOutcome>,
 }
@@ -58,13 +59,13 @@ pub struct AuditEntry {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum AuditOutcome {
-    /// It had its effect.
+    /// The request took effect.
     Succeeded,
     /// There was nothing to remove.
     Unchanged,
-    /// Its work has begun. The entry of a release changes to `succeeded` or `failed` when the release ends.
+    /// The work has started. A release's entry changes to `succeeded` or `failed` when the release finishes.
     Accepted,
-    /// It was not allowed, or not valid.
+    /// The request was forbidden or invalid.
     Refused,
     /// The node or the work failed.
     Failed,
@@ -85,18 +86,18 @@ impl AuditOutcome {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AuditActor {
-    /// Its credential.
+    /// The kind of credential used.
     pub kind: ActorKind,
-    /// The id of its user.
+    /// The user's ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user_id: Option<UserId>,
-    /// The email of its user.
+    /// The user's email.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub email: Option<String>,
-    /// The id of its key.
+    /// The key's ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_id: Option<String>,
-    /// The name of its key.
+    /// The key's name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_name: Option<String>,
 }

@@ -37,7 +37,7 @@ pub struct NewKey {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, utoipa::ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Key {
-    /// Its id.
+    /// The key's ID.
     pub id: String,
     /// The name of the key.
     pub name: String,
@@ -72,7 +72,7 @@ pub(crate) struct Record {
     /// Whether it is an access key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) aws: bool,
-    /// For an access key that was imported from a cluster with another data key: what that one derived, sealed, in base64url.
+    /// The secret of an access key imported from a cluster with another data key, sealed and base64url-encoded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) sealed_secret: Option<String>,
 }

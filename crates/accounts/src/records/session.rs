@@ -20,7 +20,7 @@ pub(crate) struct Record {
     pub(crate) limits: SessionLimits,
 }
 
-/// The times that no refresh extends. An ordinary login with a password has none.
+/// Hard deadlines that refreshing cannot extend. An ordinary password login has none.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct SessionLimits {

@@ -130,15 +130,15 @@ pub enum UserState {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, utoipa::ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct User {
-    /// Its id.
+    /// The user's ID.
     pub id: UserId,
     /// The email, as it was entered.
     pub email: String,
     /// The role of the user.
     pub role: Role,
-    /// The spaces it is a member of, besides its own.
+    /// The spaces that the user is a member of, besides their own.
     pub spaces: BTreeSet<Space>,
-    /// The spaces in which it reads and changes nothing.
+    /// The spaces to which the user has read-only access.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub viewer_spaces: BTreeSet<Space>,
     /// Whether the user is active.
@@ -148,7 +148,7 @@ pub struct User {
     /// The limits of the user, if any are set.
     #[serde(default, skip_serializing_if = "is_default")]
     pub limits: UserLimits,
-    /// Who it is at the identity provider, if it signs in there.
+    /// The user's identity at the identity provider, if they sign in there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<Identity>,
 }
@@ -164,7 +164,8 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// The key of the record that prevents a second user of this person. No email and no issuer has a space.
+    /// The key of the record that keeps this identity unique. The separator is safe because emails and issuers contain
+    /// no whitespace.
     pub(crate) fn guard_key(&self) -> String {
         format!(
             "{EMAILS_PREFIX}{}",
@@ -188,7 +189,7 @@ pub(crate) struct Record {
     pub(crate) role: Role,
     #[serde(default)]
     pub(crate) spaces: BTreeSet<Space>,
-    /// Apart from `spaces`, so that a node that knows no viewers grants them nothing.
+    /// Stored separately from `spaces`, so that older nodes grant viewers no access.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) viewer_spaces: BTreeSet<Space>,
     #[serde(default)]

@@ -24,9 +24,9 @@ use crate::{CheckedArchive, Error};
 /// One of the two directories of a package.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tree {
-    /// Its code.
+    /// The function's code.
     Code,
-    /// All its layers.
+    /// The merged layers.
     Layers,
 }
 

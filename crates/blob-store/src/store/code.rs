@@ -25,22 +25,22 @@ const PAGE_LEN: usize = 500;
 pub enum Code {
     /// The zip archive of a function or a layer.
     Archive {
-        /// Its space.
+        /// The owning space.
         space: Space,
-        /// Its digest and sizes.
+        /// The archive's digest and sizes.
         archive: Archive,
     },
     /// The configuration or a layer of an image.
     Blob {
-        /// Its space; `None` for an image of the cluster.
+        /// The owning space, or `None` for a cluster-wide image.
         space: Option<Space>,
-        /// Its digest and size.
+        /// The blob's digest and size.
         blob: Blob,
     },
 }
 
 impl Code {
-    /// Its space; `None` if it belongs to the cluster.
+    /// The owning space, or `None` for cluster-wide code.
     pub fn space(&self) -> Option<&Space> {
         match self {
             Self::Archive { space, .. } => Some(space),
@@ -48,7 +48,7 @@ impl Code {
         }
     }
 
-    /// Its digest and size.
+    /// The file's digest and size.
     pub fn content(&self) -> Blob {
         match self {
             Self::Archive { archive, .. } => Blob {

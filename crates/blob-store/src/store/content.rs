@@ -1,4 +1,4 @@
-//! Stores other content than code, which is the large parts of the histories of workflows, as archives of one file.
+//! Stores large parts of workflow histories as single-file archives.
 
 use std::io::{self, Cursor, Read, Write};
 

@@ -29,7 +29,7 @@ use crate::{Error, ImageRuntime};
 /// The stored image that a reference selects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FoundImage {
-    /// Its digest.
+    /// The image's digest.
     pub sha256: Digest,
     /// The record of the name; `None` if the reference has a digest.
     pub name: Option<ImageName>,

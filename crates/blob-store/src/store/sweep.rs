@@ -77,7 +77,7 @@ if let Some((error, FailureSummary { times, seconds })) = failing.observe(result
         unused_since: &mut UnusedSince,
         uses: &mut KnownUses,
     ) -> Result<(), Error> {
-        // Read before their uses, so a use that is not seen has moved the revision.
+        // Read archives before their uses. Any use that this pass misses has then bumped the revision.
         let mut records: Vec<(ArchiveRecord, Revision)> = Vec::new();
         for entry in self.0.args.store.list(ArchiveRecord::PREFIX).await?.entries {
             records.push((decode(&entry)?, entry.revision));
@@ -98,7 +98,7 @@ if let Some((error, FailureSummary { times, seconds })) = failing.observe(result
                 missing.push(record);
             }
         }
-        // After the reads, so that none of them was answered by a history that this node has not noticed yet.
+        // Verify after reading, in case the reads came from a restored store that this node has not noticed yet.
         let store = &*self.0.args.store;
         store.history().verify(store).await?;
         if self.keeps_all_for().is_some() {
@@ -148,8 +148,8 @@ if let Some((error, FailureSummary { times, seconds })) = failing.observe(result
         }
     }
 
-    /// Finds what the records of the spaces with archives use. A recent result stands for a space if it has all its archives: it
-    /// can only delay a removal then.
+    /// Finds the archives and trees in use. A space's recent result is reused if it covers all its archives, because it
+    /// can then only delay a removal.
     async fn update_uses(
         &self,
         records: &[(ArchiveRecord, Revision)],

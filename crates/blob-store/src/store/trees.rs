@@ -56,7 +56,7 @@ impl Packages {
 
     async fn tree(&self, space: &Space, archives: Vec<Archive>) -> Result<Arc<Lease>, Error> {
         let lease = self.0.trees.lease(&self.tree_name(space, &archives));
-        // One look at the kernel's cache, which costs a start less than a switch of threads.
+        // This blocking call hits the kernel's cache, which is cheaper than switching threads.
         if !lease.path.exists() {
             let creation = self
                 .clone()

@@ -59,7 +59,7 @@ impl Packages {
             permit: _permit,
             ..
         } = checked;
-        // The record comes first, since it leads to all that an interrupted upload leaves.
+        // Write the record first, so that the sweep can clean up an interrupted upload.
         let record = self.put_record(space, archive).await?;
         let lease = self.0.archives.lease(&file_name(space, &archive));
         self.write_file(&lease, bytes.clone()).await?;

@@ -21,10 +21,10 @@ impl Service {
         ))
     }
 
-    /// Gives up the account, and makes all issued certificates due. They are served until their successors arrive.
+    /// Abandons the ACME account and marks all issued certificates for renewal. They are served until replaced.
     ///
     /// # Errors
-    /// When the store fails.
+    /// Fails if the store is unavailable.
     pub async fn rotate_keys(&self) -> Result<(), Error> {
         self.0.args.store.delete(ACCOUNT_KEY, None).await?;
         for host in self.names(ISSUED_PREFIX).await? {

@@ -69,9 +69,9 @@ pub(super) struct Discovery {
 /// The addresses at which peers may be.
 #[derive(Default)]
 pub(super) struct KnownAddresses {
-    /// As of the last listing of the store.
+    /// Addresses from the last store listing.
     announced: BTreeSet<SocketAddr>,
-    /// As of the last time that a peer was alive, which may be before this node's start.
+    /// Addresses from the last time a peer was alive, possibly before this node started.
     remembered: BTreeSet<SocketAddr>,
 }
 
@@ -111,7 +111,7 @@ impl Discovery {
         let mut missing = Vec::from_iter(missing);
         missing.shuffle(&mut rand::rng());
         for address in missing.into_iter().take(CONTACTS_PER_ROUND) {
-            // What finds no room is sent in a later round.
+            // If the channel is full, a later round retries.
             let _ = self.contact.try_send(address);
         }
     }
@@ -250,7 +250,7 @@ impl Discovery {
         }
     }
 
-    /// Sleeps for one time without live peers, and for the other with them. Losing the last peer ends the second.
+    /// Sleeps for `alone` without live peers, or else for `joined`. Losing the last peer interrupts the `joined` sleep.
     async fn pause(&self, alone: Duration, joined: Duration) {
         if is_alone(&self.members()) {
             sleep(alone).await;

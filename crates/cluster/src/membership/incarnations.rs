@@ -1,4 +1,4 @@
-//! What this node knows of every incarnation in chitchat: whether it is alive, and its parsed state.
+//! Tracks the liveness and parsed state of every node incarnation in chitchat.
 
 use std::sync::Arc;
 
@@ -45,7 +45,7 @@ impl KnownIncarnations {
         }
     }
 
-    /// Takes over what chitchat knows; returns whether the members may have changed.
+    /// Syncs with chitchat. Returns whether the members may have changed.
     pub(super) fn update(&mut self, chitchat: &Chitchat, reading: ReadOptions) -> bool {
         let own = chitchat.self_chitchat_id();
         let states = chitchat.node_states();

@@ -99,7 +99,7 @@ struct LoadValue {
     instances_max: u32,
     memory_used_mb: u64,
     memory_max_mb: u64,
-    /// Total, asked for, pressure, saturated: without names, since it is sent often.
+    /// Total CPU, requested CPU, pressure and saturation. A tuple keeps this frequently sent value small.
     cpu: (u32, u32, u8, bool),
 }
 

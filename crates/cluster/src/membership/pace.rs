@@ -20,8 +20,8 @@ const ROUND_MAX: Duration = Duration::from_millis(800);
 /// The most gossip intervals in a round, so that a short `cluster.gossip_interval` has an effect in a large cluster too.
 const INTERVALS_PER_ROUND_MAX: f64 = 4.0;
 
-/// What the changes of all nodes together may cost one node. The digests of 500 nodes take up to 180 kB/s of the 300 kB/s that
-/// are the target.
+/// The bandwidth per node for all state changes. The overall target is 300 kB/s, of which digests use up to 180 kB/s
+/// with 500 nodes.
 const CHANGE_BYTES_PER_SECOND: f64 = 100_000.0;
 
 /// The bytes for hints and images that a publication has in any cluster: six hints.
@@ -55,7 +55,7 @@ impl Pace {
         (per_interval / self.further_nodes()).max(LIST_BYTES_MIN)
     }
 
-    /// How long this node's share of the traffic takes to pay for a publication.
+    /// The delay after publishing `bytes` that keeps this node within its bandwidth share.
     pub(super) fn pause_after(self, bytes: usize) -> Duration {
         Duration::from_secs_f64(bytes as f64 * self.further_nodes() / CHANGE_BYTES_PER_SECOND)
     }

@@ -70,7 +70,7 @@ impl Seeds {
                 }
                 let found = join_all(self.names.iter().map(|name| self.look_up(name))).await;
                 for address in found.iter().flatten().flatten() {
-                    // What finds no room is sent in the next round.
+                    // If the channel is full, the next round retries.
                     let _ = contact.try_send(*address);
                 }
                 if Instant::now() >= warn_at {

@@ -11,7 +11,8 @@ use tokio::sync::watch;
 
 use super::Members;
 
-/// The gossip key of a node that knows longer rounds. A node without it would take their late heartbeats for deaths.
+/// The gossip key that advertises support for longer rounds. Nodes without it would mistake late heartbeats for
+/// failures.
 pub(super) const THROTTLE_KEY: &str = "throttle";
 
 /// Opens sockets that drop the first message of some exchanges.

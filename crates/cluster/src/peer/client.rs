@@ -43,7 +43,8 @@ use stream::Streaming;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a peer may take to start sending output. After that there is no timeout.
 const LOGS_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a peer without heartbeats keeps its calls while it answers no probe: it may only be paused, or short of processor time.
+/// How long calls may stay in flight to a peer that misses both heartbeats and probes. The peer may only be paused or
+/// short of CPU.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
 
 /// Arguments of [`HttpPeerClient::new`].
@@ -369,7 +370,7 @@ async fn probe_suspect(
 ) {
     // Counted in probes, since this node may be paused too.
     let mut silence = Duration::ZERO;
-    // Only an answer ends a silence: another node may pass on a heartbeat from before the peer was lost.
+    // Only a probe response resets the timer, because another node may relay a stale heartbeat.
     while (connections.is_suspect() || !silence.is_zero()) && !connections.gone.is_cancelled() {
         if silence >= SILENCE_MAX {
             // The callers log the failed calls.

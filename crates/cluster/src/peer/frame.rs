@@ -66,7 +66,7 @@ pub(super) enum Operation {
 /// Why a peer did not call its handler.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Refusal {
-    /// It drains.
+    /// The node is draining.
     Draining,
     /// The message is longer than this many bytes.
     TooLarge(usize),
@@ -76,7 +76,7 @@ pub(super) enum Refusal {
     NotMember,
     /// The path names another version of the protocol.
     OtherVersion,
-    /// WebSockets have their whole share of its connections.
+    /// WebSockets have exhausted their share of the node's connections.
     TooManyWebSockets,
     /// The path or method is unknown.
     Unknown,

@@ -1,4 +1,5 @@
-//! Relays a TCP connection to a worker. Between nodes it has a TLS connection of its own: one request, one answer, then its bytes.
+//! Relays a TCP connection to a worker. Each relay between nodes uses its own TLS connection: one request, one
+//! response, then raw bytes.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -35,7 +36,7 @@ pub struct Request {
     pub space: Space,
     /// The worker.
     pub function_id: FunctionId,
-    /// The versions that may get it, the preferred one first. `None` is the current record.
+    /// Eligible versions in order of preference. `None` is the current record.
     pub versions: Vec<Option<Version>>,
     /// The port that the caller connected to.
     pub port: u16,
@@ -44,11 +45,11 @@ pub struct Request {
 /// Why a node made no connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RelayRejection {
-    /// It has no instance that accepts connections.
+    /// No instance on the node accepts connections.
     NotReady,
-    /// The space has this number of connections there, which is its limit.
+    /// The space has reached this connection limit on the node.
     Full(usize),
-    /// It did not answer.
+    /// The node did not respond.
     Unreachable(String),
 }
 
@@ -57,7 +58,7 @@ pub enum RelayRejection {
 pub struct WorkerConnection {
     /// The connection.
     pub stream: TcpStream,
-    /// Counts it until it is dropped.
+    /// Counts the connection against the limit until dropped.
     pub permit: Box<dyn fmt::Debug + Send>,
 }
 

@@ -28,21 +28,21 @@ pub type Stream = Arc<dyn Fn(&InvokeHead) -> (ReplyHead, BodyStream) + Send + Sy
 /// What a scripted peer does with one invocation.
 #[derive(Clone)]
 pub enum Step {
-    /// It responds; see [`Step::answer`].
+    /// Responds with a fixed reply. See [`Step::answer`].
     Answer(Box<(ReplyHead, Bytes)>),
-    /// It responds with what a function computes from head and payload.
+    /// Computes a response from the head and payload.
     Compute(Compute),
-    /// It responds with a streamed body.
+    /// Responds with a streamed body.
     Stream(Stream),
-    /// It cannot be reached.
+    /// Simulates an unreachable peer.
     Refuse,
-    /// It responds with a refusal, as a draining peer does.
+    /// Rejects the call, like a draining peer.
     Decline,
-    /// It is lost during the call.
+    /// Drops the connection during the call.
     Interrupt,
-    /// It does not respond until the deadline, or until the call is dropped.
+    /// Hangs until the deadline, or until the call is dropped.
     Hang,
-    /// It waits, then does something else.
+    /// Runs another step after a delay.
     After(Duration, Box<Step>),
 }
 

@@ -1,4 +1,4 @@
-//! Where a body ends, and the pieces of a streamed one.
+//! Body framing and incremental decoding.
 
 use bytes::{Buf, Bytes, BytesMut};
 use http::{HeaderName, HeaderValue};
@@ -49,8 +49,8 @@ pub struct RemainingBody {
 
 /// The longest line with the size of a chunk. Its extensions are ignored.
 pub(super) const SIZE_LINE_BYTES_MAX: usize = 1024;
-/// The most bytes of all extensions of a body, and of its trailers with their line ends. No limit of the body's size counts
-/// them. Both are hyper's.
+/// Limits for all chunk extensions and for trailers with their line endings, which body size limits do not cover. Both
+/// match hyper's.
 const EXTENSION_BYTES_MAX: usize = 16 * 1024 - 1;
 const TRAILER_BYTES_MAX: usize = 16 * 1024 - 1;
 /// The digits of the largest size. Zeros and spaces that pad a size beyond this count as extensions.
@@ -64,7 +64,7 @@ impl Framing {
         Self::chunked_with(TRAILER_BYTES_MAX)
     }
 
-    /// The same with another limit of its trailers.
+    /// Like [`Self::chunked`], with a custom trailer size limit.
     pub(crate) fn chunked_with(trailer_bytes_max: usize) -> Self {
         Self::Chunked(Chunks {
             part: Part::Size,

@@ -36,7 +36,7 @@ pub struct Connection {
     pub(super) timer: Timer,
 }
 
-/// Why a request got no answer.
+/// Why a request received no response.
 #[derive(Debug)]
 pub enum Error {
     /// No byte of it was written.
@@ -47,7 +47,7 @@ pub enum Error {
     Malformed(String),
     /// The answer is larger than allowed.
     TooLarge,
-    /// The time limit ended first.
+    /// The request timed out.
     TimedOut,
 }
 
@@ -56,14 +56,14 @@ const READ_BYTES_MIN: usize = 1024;
 const READ_BYTES: usize = 4096;
 /// Free space before each read of a streamed body. With the piece copied from it, this is all that a streamed answer holds.
 const STREAM_READ_BYTES: usize = 32 * 1024;
-/// The same for a body of known length, which is rarely idle. Most pages fit.
+/// The maximum read size for a body of known length, which is rarely idle. Most web pages fit.
 const SIZED_READ_BYTES_MAX: usize = 128 * 1024;
 
 /// A payload up to this size is copied behind its head: one short write costs less than one of two pieces.
 const COPY_BYTES_MAX: usize = 8 * 1024;
 
-/// How long before the end of its `keep-alive` a connection is no longer used: a request that crosses the close cannot be
-/// distinguished from one that ran.
+/// Stop reusing a connection this long before its keep-alive expires. A request that races with the close is
+/// indistinguishable from one that ran.
 const KEEP_ALIVE_MARGIN: Duration = Duration::from_millis(500);
 
 impl Connection {
@@ -99,7 +99,7 @@ impl Connection {
         if has_passed(self.kept_until) || has_passed(self.idle_until) || !self.read.is_empty() {
             return false;
         }
-        // Its end, an error and unexpected bytes all mean that it cannot be used for another request.
+        // EOF, an error or unexpected bytes all make the connection unusable.
         peek(&self.stream) == Err(Errno::EAGAIN)
     }
 
@@ -171,7 +171,7 @@ impl Connection {
         let is_kept = allows_reuse(&answer, whole_payload) && sent == request_len;
         let is_reusable = is_kept && (answer.rest.is_some() || self.is_reusable(answer.kept_for));
         if is_reusable && (options.is_of_head || answer::has_no_body(answer.status)) {
-            // So that a body that the server must not send, but does, arrives before the next request is sent.
+            // If the server wrongly sends a body, make it arrive before the next request goes out.
             self.acknowledge();
         }
         Ok((answer, is_reusable))
@@ -191,7 +191,7 @@ impl Connection {
                 break;
             }
             let left = rest.length().and_then(|left| usize::try_from(left).ok());
-            // A read that leaves room tells the runtime that the socket is empty, which saves a system call.
+            // A short read tells the runtime that the socket is drained, which saves a system call.
             self.read.reserve(left.map_or(STREAM_READ_BYTES, |left| {
                 left.min(SIZED_READ_BYTES_MAX - 1) + 1
             }));
@@ -220,7 +220,7 @@ impl Connection {
             match self.stream.try_write(&self.unsent) {
                 Ok(count) => self.unsent.advance(count),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                // It reads no more, but may still answer.
+                // The server stopped reading, but may still respond.
                 Err(_) => self.unsent.clear(),
             }
         }
@@ -331,11 +331,11 @@ impl Connection {
 
 /// The result of waiting for a full socket.
 enum Progress {
-    /// It took this many more bytes.
+    /// The socket accepted this many bytes.
     Sent(usize),
     /// The answer came before the whole request was sent.
     Answered(Answer),
-    /// It takes no more.
+    /// The socket accepts no more bytes.
     Refused,
 }
 

@@ -52,14 +52,14 @@ pub enum DuplexError {
 #[derive(Debug, Clone)]
 pub struct SendProgress(Arc<Mutex<SendState>>);
 
-/// Whom the sending of a request waits for.
+/// What the request sender is waiting for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SendState {
-    /// The client, for its next piece.
+    /// Waiting for the client's next chunk.
     Waiting,
-    /// The other side, which has not taken a piece since this time.
+    /// Waiting since this time for the server to accept a chunk.
     Writing(Instant),
-    /// Nobody: nothing is sent since this time.
+    /// Sending stopped at this time.
     Ended(Instant),
 }
 
@@ -179,7 +179,7 @@ impl SendProgress {
     }
 }
 
-/// A body that fails is never ended, so that the other side can tell.
+/// Sends the body. A failed body is left unterminated, so that the server can detect the failure.
 async fn send_pieces<W: AsyncWrite + Unpin>(
     writer: &mut W,
     mut pieces: RequestChunks,

@@ -16,15 +16,15 @@ use crate::{Answer, AnswerOptions, join_batch};
 /// Boxed, since a connection is moved several times for each request.
 type Connections = Vec<Box<Connection>>;
 
-/// A request that cannot be repeated takes no connection to an instance that was unused for this long, since it could cross the
-/// server's close. The shortest common idle timeout is gunicorn's, 2 s.
+/// Non-idempotent requests skip instance connections that were idle this long, to avoid racing with the server's close.
+/// The shortest common idle timeout is gunicorn's 2 s.
 const UNUSED_MAX: Duration = Duration::from_secs(1);
 
 /// New connections per second beyond which they end with a reset. After an orderly close, a connection keeps one of about 28,000
 /// local ports for a minute.
 const ORDERLY_CLOSES_MAX: u32 = 200;
 
-/// Open connections without a request.
+/// A pool of idle connections.
 #[derive(Debug)]
 pub struct Pool {
     /// The most recently used one is last.
@@ -59,9 +59,9 @@ impl<'a> Content<'a> {
 /// How long a request may take.
 #[derive(Debug, Clone, Copy)]
 pub struct RequestTimeouts {
-    /// When it began.
+    /// When the request started.
     pub began: Instant,
-    /// Its deadline.
+    /// The request's deadline.
     pub until: Instant,
 }
 
@@ -73,7 +73,7 @@ impl RequestTimeouts {
         Self { began, until }
     }
 
-    /// The time between both.
+    /// The total time allowed.
     pub fn limit(&self) -> Duration {
         self.until - self.began
     }
@@ -83,7 +83,7 @@ impl RequestTimeouts {
 #[derive(Debug)]
 pub struct ExchangeOutcome {
     pub answer: Answer,
-    /// The connection by which it came.
+    /// The connection that carried the response.
     pub connection: Box<Connection>,
     /// Whether the connection takes another request, once the rest of the answer was read.
     pub is_reusable: bool,

@@ -14,7 +14,7 @@ pub struct Activity {
 }
 
 impl Default for Activity {
-    /// Of a connection that was just opened.
+    /// Returns the state of a newly opened connection.
     fn default() -> Self {
         Self {
             wait: Mutex::new(Some((Instant::now(), false))),
@@ -29,8 +29,8 @@ impl Activity {
         *self.wait.lock()
     }
 
-    /// Ends when the first head takes longer than `first`, or a later one longer than both limits. A head that trickles in gains no
-    /// time.
+    /// Resolves when the first request head takes longer than `first`, or a later one exceeds both limits. Partial
+    /// input does not extend the timeout.
     pub async fn head_timeout(&self, first: Duration, idle: Duration) {
         let idle = idle.max(first);
         loop {

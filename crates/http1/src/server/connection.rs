@@ -243,7 +243,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             let length = rest
                 .length()
                 .and_then(|length| usize::try_from(length).ok());
-            // A read that leaves room tells the runtime that the socket is empty, which saves a system call.
+            // A short read tells the runtime that the socket is drained, which saves a system call.
             self.grow_input(
                 length
                     .unwrap_or(CHUNKED_READ_BYTES)
@@ -261,7 +261,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// Discards what the handler left of the body. Unless that is little and has arrived, the connection ends with the response.
+    /// Discards the unread request body. The connection stays reusable only if the remainder is small and has already
+    /// arrived.
     pub(super) fn end_request_body(&mut self, context: &mut Context<'_>) {
         let Some(mut body) = self.body.take() else {
             return;

@@ -1,4 +1,4 @@
-//! Headers of a response that need no map.
+//! Pre-serialized response headers.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 
@@ -17,7 +17,7 @@ impl Default for FieldLines {
 }
 
 impl FieldLines {
-    /// Adds a header. It must not be one of framing.
+    /// Adds a header, which must not be a framing header.
     #[inline]
     pub fn push(&mut self, name: &HeaderName, value: &HeaderValue) {
         write_field(&mut self.0, name.as_str(), value.as_bytes());

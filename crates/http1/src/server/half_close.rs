@@ -37,14 +37,14 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// The zeros that may precede one chunk: some clients accept no more than 16 digits for its length.
 const CHUNK_START: &[u8] = b"000000";
 
-/// How far the answer is.
+/// The progress of the response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// It has not begun.
+    /// The response has not started.
     Unanswered,
-    /// It is sent in chunks.
+    /// The response uses chunked encoding.
     Chunked,
-    /// It is sent in pieces without chunks, so no byte can be added.
+    /// The response is streamed without chunked encoding, so no probe byte can be inserted.
     Unchunked,
 }
 
@@ -52,7 +52,7 @@ pub(super) enum Stage {
 #[derive(Debug, Default)]
 pub(super) struct Probes {
     count: usize,
-    /// Those since the last regular write.
+    /// Probe bytes sent since the last regular write.
     ahead: usize,
     due: Option<Instant>,
     timer: Timer,

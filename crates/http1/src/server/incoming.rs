@@ -20,11 +20,11 @@ enum Source {
     Streamed(Pin<Box<dyn Body<Data = Bytes, Error = io::Error> + Send + Sync>>),
 }
 
-/// As an extension of a response: the request's body can be read until the response ends.
+/// A response extension that keeps the request body readable until the response finishes.
 #[derive(Debug, Clone, Copy)]
 pub struct FullDuplex;
 
-/// As an extension of a response with status 101: its body is sent as it is, and all that the client sends goes to an [`Incoming`].
+/// An extension for 101 responses. The body is sent without framing, and all client bytes go to an [`Incoming`].
 #[derive(Debug, Clone)]
 pub struct Tunnel(Arc<Mutex<Handover>>);
 

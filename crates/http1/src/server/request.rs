@@ -17,7 +17,7 @@ const NOT_IN_URI: &AsciiSet = &CONTROLS.add(b'"').add(b'<').add(b'>').add(b'`');
 /// Room for headers that the handler adds.
 const ADDED_HEADERS: usize = 5;
 
-/// Why a head is not served.
+/// Why a request head is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum HeadError {
     #[error("{0}")]
@@ -55,7 +55,7 @@ pub(super) enum Caller {
     Runtime,
 }
 
-/// What a request means for its connection.
+/// The properties of a request that affect its connection.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Exchange {
     pub(super) is_http_10: bool,
@@ -202,7 +202,7 @@ fn read_fields(
         if caller == Caller::Runtime {
             return Err(INVALID_LENGTH);
         }
-        // A proxy may have read the request by its length, and so have let another one through in its body.
+        // A proxy may have framed the request by `Content-Length`, which would allow request smuggling.
         headers.remove(CONTENT_LENGTH);
         is_last = true;
     }

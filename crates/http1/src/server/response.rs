@@ -22,7 +22,7 @@ use crate::{Output, write_content_length, write_field};
 
 /// A response that is being sent.
 pub(super) struct ResponseWriter<B> {
-    /// Dropped at its end, before the last bytes are sent: a client that has them must find the body's permits free.
+    /// Dropped before the last bytes are sent, so that the body's permits are free once the client has the response.
     body: Option<B>,
     framing: Framing,
     /// A piece that waits for room in the output.

@@ -10,13 +10,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::sync::{parent, rename, sync_parent};
 
-/// Tells the temporary files of this process from those that a killed one left. In a container, both have the same pid.
+/// Distinguishes this process's temporary files from those of a killed process, which in a container had the same PID.
 static PROCESS: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(()));
 
 /// Numbers the temporary files of this process.
 static NEXT: AtomicU64 = AtomicU64::new(0);
 
-/// A file that only its owner can read, and that does not have its name yet. Dropping it removes it.
+/// A temporary file that only its owner can read. It is deleted on drop unless moved into place.
 #[derive(Debug)]
 pub struct NewFile {
     file: File,
@@ -24,10 +24,10 @@ pub struct NewFile {
     path: PathBuf,
 }
 
-/// Creates or replaces a file, which only its owner can read.
+/// Atomically creates or replaces a file that only its owner can read.
 ///
 /// # Errors
-/// Those of the file system.
+/// Returns any I/O error.
 pub fn replace(path: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
     let new = NewFile::begin(path)?;
     new.file().write_all(content.as_ref())?;
@@ -79,24 +79,24 @@ impl NewFile {
         &self.file
     }
 
-    /// Its present path, for a library that opens the file by itself.
+    /// The temporary path, for libraries that open the file themselves.
     pub fn temporary_path(&self) -> &Path {
         &self.temporary
     }
 
-    /// Gives the file its name, and replaces a file that has this name.
+    /// Moves the file into place, replacing any existing file.
     ///
     /// # Errors
-    /// Those of the file system.
+    /// Returns any I/O error.
     pub fn replace(self) -> io::Result<()> {
         self.file.sync_all()?;
         rename(&self.temporary, &self.path)
     }
 
-    /// Gives the file its name, unless a file has this name.
+    /// Moves the file into place without overwriting.
     ///
     /// # Errors
-    /// [`ErrorKind::AlreadyExists`] if one has, and those of the file system.
+    /// [`ErrorKind::AlreadyExists`] if the target exists, or any other I/O error.
     pub fn create(self) -> io::Result<()> {
         self.file.sync_all()?;
         // A link, unlike a rename, never replaces a file that another process made meanwhile.
@@ -111,7 +111,7 @@ impl NewFile {
 
 impl Drop for NewFile {
     fn drop(&mut self) {
-        // It is gone already after a rename.
+        // After a rename, the temporary file no longer exists.
         let _ = fs::remove_file(&self.temporary);
     }
 }

@@ -1,4 +1,4 @@
-//! Flushes the names of files, which belong to their directory: flushing a file does not flush its name.
+//! Syncs directories, because syncing a file does not make its directory entry durable.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -18,10 +18,10 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Flushes the directory that has this path.
+/// Syncs the parent directory of `path`.
 ///
 /// # Errors
-/// Those of the file system.
+/// Returns any I/O error.
 pub fn sync_parent(path: &Path) -> io::Result<()> {
     #[cfg(test)]
     super::tests::SYNCED.with_borrow_mut(|synced| synced.push(parent(path).to_owned()));

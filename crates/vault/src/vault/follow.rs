@@ -30,7 +30,7 @@ impl Vault {
             let result = if must_rewrap {
                 self.rewrap().await
             } else {
-                // Nodes whose secrets differ would answer each other's wraps without end.
+                // Only reload. Otherwise nodes with different secrets would rewrap the key in an endless loop.
                 self.reload().await
             };
             if !matches!(result, Err(Error::Store(_))) {

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 use super::Wrapped;
 
-/// The name of its file.
 const FILE: &str = "vault.key";
 
 /// The copy of one node.

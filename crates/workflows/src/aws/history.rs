@@ -17,7 +17,7 @@ const PAGE_BYTES_MAX: usize = 5 << 20;
 pub struct HistoryQuery {
     /// The id of its first event.
     pub from: Option<usize>,
-    /// The most events.
+    /// The maximum number of events.
     pub len_max: usize,
     /// Whether the newest comes first.
     pub is_reversed: bool,

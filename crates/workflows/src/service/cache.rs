@@ -1,4 +1,4 @@
-//! The executions that this node has used last, so that a checkpoint reads nothing. The store refuses a change of an outdated one.
+//! An LRU cache of executions, so that checkpoints need no reads. The store rejects changes based on a stale entry.
 
 use std::collections::HashMap;
 use std::sync::Arc;

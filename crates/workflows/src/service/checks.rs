@@ -1,6 +1,7 @@
-//! Runs the workflows of a release that is being checked. They pass the queue, where the backlog of the release in service waits.
+//! Runs the workflows of a release that is being verified. They bypass the queue, which holds the live release's
+//! backlog.
 //!
-//! Work that is lost here is brought back by the execution's timer, like any other.
+//! As usual, the execution's timer recovers lost work.
 
 use actors::invoker::{CompletedInvocation, Invoker, Request, StartGate};
 use boxed_async::boxed_async;
@@ -78,7 +79,8 @@ impl Workflows {
         head.release.as_ref().is_some_and(is_checking)
     }
 
-    /// Checks that the store has room for an execution to go on. A check goes on in any case, but for what it calls.
+    /// Checks that the storage quota lets an execution continue. Release checks are exempt, but the executions that
+    /// they call are not.
     pub(super) async fn admit_progress(&self, space: &Space, id: ExecutionId) -> Result<(), Error> {
         let Err(full) = self.usage.admit_progress(space) else {
             return Ok(());

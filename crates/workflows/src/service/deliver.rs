@@ -1,4 +1,5 @@
-//! Does the work of an execution that is due. A delivery names only the execution, so a repeated or outdated one is harmless.
+//! Runs an execution's due work. A delivery only identifies the execution, so duplicate or stale deliveries are
+//! harmless.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -56,11 +57,11 @@ pub trait FunctionCaller: Send + Sync {
 enum Work {
     Nothing,
     RunEndHook(Box<EndedWorkflow>),
-    /// Tells the workflow that waits for it of its end.
+    /// Reports the outcome to the calling workflow.
     Report(Caller),
     /// Starts the call at this position, unless it has failed already.
     StartCall(usize, Option<Box<NewExecution>>),
-    /// Goes on with the call at this position, which a resumption has reopened, and its execution.
+    /// Reattaches the call at this position to its execution, after a resumption reopened it.
     RejoinCall(usize, ExecutionId),
     Invoke(Box<PreparedInvocation>),
 }
@@ -72,7 +73,7 @@ struct PreparedInvocation {
     timeout: Duration,
     /// The numbers of invocations and of events when its payload was made.
     basis: (u32, usize),
-    /// When the trial that it is was requested.
+    /// When the trial was requested, if this invocation is one.
     trial_ms: Option<u64>,
     is_durable: bool,
     /// The statuses that its function wants retried besides the usual ones.
@@ -85,7 +86,7 @@ struct PreparedInvocation {
 struct Run<'a> {
     workflows: &'a Workflows,
     delivery: DeliveryId,
-    /// `None` for a check, which no queue has.
+    /// `None` for a release check, which bypasses the queue.
     attempt: Option<&'a Attempt<'a>>,
     key: (&'a Space, ExecutionId),
     /// The number of the timer that it was queued for.
@@ -137,7 +138,7 @@ impl Workflows {
             timer: delivery.ordinal,
         };
         match run.work(functions).await {
-            // Without room, its timer brings it back.
+            // If the quota is exhausted, the execution's timer retries later.
             Err(Error::NotFound(_) | Error::Full(_)) => Ok(Completion::Void),
             outcome => Ok(outcome?),
         }
@@ -149,7 +150,8 @@ impl Workflows {
         if !timer.is_queued || before.is_some_and(|before| before.timer == timer) {
             return None;
         }
-        // A queue ignores a repetition, and the copies of two nodes do not take each other for lost.
+        // A deterministic ID lets the queue drop duplicates. Including the node keeps two nodes' deliveries from
+        // treating each other as lost.
         let hash = Sha256::digest(format!(
             "{} {} {} {}",
             head.id, timer.number, timer.due_ms, self.args.node_name
@@ -170,7 +172,7 @@ impl Workflows {
         })
     }
 
-    /// A failure only delays the work: the index of timers has it too.
+    /// Queues a delivery. A failure only delays the work, because the timer index also records it.
     pub(super) async fn enqueue(&self, mut delivery: Option<Delivery>, is_of_check: bool) {
         if is_of_check {
             delivery = delivery.and_then(|delivery| self.checks.push(delivery));

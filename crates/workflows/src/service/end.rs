@@ -16,25 +16,25 @@ use super::Workflows;
 use super::storage::Read;
 use crate::{Error, Head, Outcome, State, Status};
 
-/// What follows the end of a workflow, whatever its status. Calls of plain functions and the checks of releases have no hook.
+/// Runs after a workflow finishes with any status. Not used for non-durable calls or release checks.
 #[boxed_async]
 pub trait EndHook: Send + Sync + fmt::Debug + 'static {
     /// Whether an end needs the hook, which costs a delivery and two commits. Runs before the end is stored.
     fn is_needed(&self, head: &Head) -> bool;
 
-    /// Handles a stored end, on any node and at least once. Returns the notifications that it has queued.
+    /// Handles a stored completion at least once, on any node. Returns the queued notifications.
     ///
     /// # Errors
-    /// It is repeated then.
+    /// The hook is retried after an error.
     async fn run(&self, ended: EndedWorkflow) -> Result<Vec<QueuedNotification>, Failure>;
 }
 
-/// An end of a workflow.
+/// One completion of a workflow.
 #[derive(Debug)]
 pub struct EndedWorkflow {
     /// The workflow.
     pub head: Head,
-    /// Its number among the ends of this workflow that needed the hook, from 1. A repetition of the hook has the same.
+    /// The 1-based sequence number among completions that needed the hook. Stays the same across retries.
     pub number: u32,
     /// The payload of the start; `None` if the history is lost.
     pub input: Option<Arc<str>>,
@@ -60,12 +60,12 @@ impl EndedWorkflow {
 }
 
 impl Workflows {
-    /// Sets the hook, unless it is set. It is weak, since it has the workflows.
+    /// Sets the hook once. The reference is weak because the hook holds the workflows.
     pub fn set_end_hook(&self, hook: Weak<dyn EndHook>) {
         self.end_hook.get_or_init(|| hook);
     }
 
-    /// Follows every change of a stored execution, which had this head before. One change can resume it and end it again.
+    /// Runs after every change to a stored execution, with its previous head. One change can both resume and finish it.
     pub(super) fn conclude(&self, state: &mut State, before: &Head, now_ms: u64) {
         let head = &mut state.head;
         let is_new = (before.status, before.ended_at_ms) != (head.status, head.ended_at_ms);
@@ -87,7 +87,8 @@ impl Workflows {
         settled.await
     }
 
-    /// The same for an execution that was stopped although its history cannot be read. Returns `unreadable` for any other.
+    /// Runs the end hook of an execution that was stopped with an unreadable history. Returns `unreadable` for any
+    /// other execution.
     pub(super) async fn run_end_hook_without_history(
         &self,
         (space, id): (&Space, ExecutionId),
@@ -119,7 +120,8 @@ impl Workflows {
             && (self.supports_hook() || head.notify().member.is_some())
     }
 
-    /// An earlier node removes an ended execution as soon as its timer is due, as that of a pending hook is.
+    /// Whether all nodes support end hooks. Older nodes remove a finished execution once its timer is due, which it is
+    /// while a hook is pending.
     fn supports_hook(&self) -> bool {
         let catalog = &self.args.catalog;
         catalog

@@ -48,9 +48,9 @@ pub struct WorkflowFixture {
 /// A workflow of a [`WorkflowFixture`].
 #[derive(Debug, Clone, Serialize)]
 pub struct FixtureSample {
-    /// Its id.
+    /// The execution's ID.
     pub id: ExecutionId,
-    /// Its name, which is as long as a UUID.
+    /// The execution's name, as long as a UUID.
     pub name: String,
     /// The payload of its start.
     pub input: String,

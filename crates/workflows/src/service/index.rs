@@ -1,4 +1,4 @@
-//! Brings the indexes of ended executions up to date after nodes of an earlier version, which do not keep them, have written.
+//! Backfills the indexes of finished executions, which older nodes do not maintain.
 
 use config::store::{Error as StoreError, Precondition, Transaction, Write};
 use config::{Revision, retry_on_conflict};

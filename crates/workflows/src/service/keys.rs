@@ -41,7 +41,7 @@ pub(super) fn derived(head: &Head) -> BTreeMap<String, Bytes> {
     keys
 }
 
-/// Those of them that index ended executions. Nodes without `workflows.summaries` neither write nor delete these.
+/// The derived keys that index finished executions. Nodes without `workflows.summaries` neither write nor delete them.
 pub(super) fn of_end(head: &Head) -> BTreeMap<String, Bytes> {
     let space = &head.space;
     let mut keys = BTreeMap::new();
@@ -72,7 +72,7 @@ pub(super) fn head(space: &Space, id: ExecutionId) -> String {
     newest_first(&heads(space), id)
 }
 
-/// The key before which are the heads that were started after this time.
+/// The upper key bound for heads that started after this time.
 pub(super) fn heads_since(space: &Space, at_ms: u64) -> String {
     head(
         space,
@@ -107,7 +107,7 @@ pub(super) fn reducible(space: &Space) -> String {
     format!("workflows/reducible/{space}/")
 }
 
-/// Those that ended at a time are the first keys after this.
+/// The lower key bound for executions that finished at this time or later.
 pub(super) fn reducible_at(space: &Space, at_ms: u64) -> String {
     format!("{}{at_ms:015}", reducible(space))
 }
@@ -133,7 +133,7 @@ pub(super) fn name(space: &Space, function_id: &FunctionId, name: &str) -> Strin
     format!("workflows/names/{space}/{function_id}/{name}")
 }
 
-/// The keys by which a running execution keeps its version, and the functions of its release.
+/// The keys that pin a running execution's version and its release's functions.
 fn running(
     head: &Head,
     version: Option<Version>,
@@ -144,7 +144,7 @@ fn running(
     prefixes.map(move |prefix| (format!("{prefix}{}", head.id), Bytes::new()))
 }
 
-/// The timers of a time are the first keys after this.
+/// The lower key bound for timers at this time or later.
 pub(super) fn timers_at(at_ms: u64) -> String {
     format!("{TIMERS}{at_ms:015}")
 }

@@ -34,15 +34,15 @@ type Candidates = Vec<(ExecutionId, Option<Head>)>;
 /// Selects the workflows of a list. Times are in milliseconds since 1970.
 #[derive(Debug, Clone, Default)]
 pub struct Filter {
-    /// Of this function only.
+    /// Filters by function.
     pub function_id: Option<FunctionId>,
-    /// Of this group only.
+    /// Filters by group.
     pub group: Option<String>,
-    /// Of these versions only; `None` among them is `$LATEST`.
+    /// Filters by version. A `None` element means `$LATEST`.
     pub versions: Option<Vec<Option<Version>>>,
-    /// With this name only. It needs a function.
+    /// Filters by name. Requires `function_id`.
     pub name: Option<String>,
-    /// With one of these statuses only.
+    /// Filters by status.
     pub statuses: Option<Vec<Status>>,
     /// Started at this time or later.
     pub since_ms: Option<u64>,
@@ -50,7 +50,7 @@ pub struct Filter {
     pub until_ms: Option<u64>,
 }
 
-/// A page of workflows. One with fewer than were asked for need not be the last.
+/// A page of workflows. A short page is not necessarily the last.
 #[derive(Debug, Default)]
 pub struct Page {
     /// The workflows.

@@ -1,6 +1,6 @@
-//! What each node does in the background: queues the timers that are about to be due, removes what has expired, and makes room.
+//! Background maintenance: queues upcoming timers, removes expired executions, and frees storage.
 //!
-//! All nodes do the same. The revision of a head decides which one succeeds.
+//! Every node runs it. The head's revision decides which node's change succeeds.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -140,7 +140,7 @@ impl Workflows {
                 .await;
         }
         if keys::timer_of(&before) != key {
-            // It has moved since it was listed.
+            // The timer changed after it was listed.
             return Ok(());
         }
         let lag_ms = retention_lag_ms();
@@ -273,7 +273,7 @@ impl Workflows {
     }
 }
 
-/// Handles all items, and returns the first error, except that another node came first.
+/// Handles all items and returns the first error, ignoring races with other nodes.
 pub(super) async fn for_each<T, F: Future<Output = Result<(), Error>>>(
     items: Vec<T>,
     handle: impl FnMut(T) -> F,

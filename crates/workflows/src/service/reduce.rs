@@ -1,4 +1,4 @@
-//! Makes room in a space that nears its share: reduces its oldest succeeded and stopped executions to summaries.
+//! Frees storage in a space that nears its quota, by reducing its oldest succeeded and stopped executions to summaries.
 
 use bytes::Bytes;
 use config::store::Write;

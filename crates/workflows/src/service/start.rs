@@ -1,4 +1,4 @@
-//! Starts executions, and waits for their ends.
+//! Starts executions and waits for them to finish.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -191,7 +191,7 @@ impl Workflows {
             {
                 continue;
             }
-            // A commit of this node during the pause has shown the status as well as a read.
+            // If this node committed during the pause, the cached status is as fresh as a read.
             let is_known = |loaded: &Loaded| loaded.is_committed_within(pause);
             if slot.loaded.lock().await.as_ref().is_some_and(is_known) {
                 continue;
@@ -255,7 +255,7 @@ impl Workflows {
         Ok(Some(id.map_err(|_| damaged(&entry.key))?))
     }
 
-    /// The answer of a call that this node has given in place of the function.
+    /// Builds a response on behalf of the function.
     pub fn completed(&self, body: Bytes) -> CompletedInvocation {
         CompletedInvocation {
             reply: Reply {
@@ -360,8 +360,8 @@ fn resolve<'a>(
     Ok((target, function))
 }
 
-/// The version that runs like the current record of a durable function: the one in service, or the newest. Unlike the record, it
-/// keeps its code.
+/// Finds the published version equivalent to a durable function's current record: the live one, or else the newest.
+/// Unlike the record, a version is immutable.
 fn equal_version(registry: &Registry, current: &Function) -> Option<Version> {
     let published = registry
         .versions_of(&current.space, &current.function_id)

@@ -45,7 +45,7 @@ pub(super) enum Read {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum LogEntry<E> {
     Events(E),
-    /// Its one file has the entry.
+    /// An archive whose only file contains the entry.
     Archive(Archive),
 }
 
@@ -118,7 +118,7 @@ impl Workflows {
                 self.enqueue(delivery, is_of_check).await;
                 return Ok(decided?);
             }
-            // If the commit happened after all, the next one is refused, and reads it.
+            // If the commit did succeed, the next commit conflicts and reloads the state.
             loaded.state.roll_back(before, events_len);
             self.cache.keep(&mut cached, loaded);
             if !matches!(written, Err(Error::Store(StoreError::Precondition { .. }))) {
@@ -132,7 +132,7 @@ impl Workflows {
         self.create_with(state, Transaction::default()).await
     }
 
-    /// The same, in one commit with further changes.
+    /// Like [`Self::create`], with additional changes in the same commit.
     pub(super) async fn create_with(
         &self,
         mut state: State,
@@ -174,7 +174,7 @@ impl Workflows {
         match events.and_then(|events| State::replay(head, events)) {
             Some(state) => Ok(Loaded::read(state, revision)),
             None => {
-                // It may have been removed or reduced meanwhile.
+                // The execution may have been removed or reduced meanwhile.
                 let (head, revision) = self.versioned_head(space, id).await?;
                 let state =
                     State::of_reduced(&head).ok_or_else(|| damaged(&keys::log(space, id)))?;
@@ -328,7 +328,7 @@ pub(super) fn head_transaction(head: &Head, before: Option<(&Head, Revision)>) -
     record_transaction(to_json(head), head, before)
 }
 
-/// The same for a head whose stored form is `value`.
+/// Like [`head_transaction`], with `value` as the stored form of the head.
 pub(super) fn record_transaction(
     value: Bytes,
     head: &Head,
@@ -379,7 +379,7 @@ pub(super) fn damaged(key: &str) -> StoreError {
 fn report(head: &Head, failures: &Failures) {
     let status = head.status.to_string().to_lowercase();
     if head.status.is_failure() {
-        // Without the error, which is the function's own text.
+        // Omit the error, because its text comes from the function.
         tracing::info!(execution = %head.id, space = %head.space, function = %head.function_id, status, "workflow failed");
         failures.add((head.space.clone(), head.function_id.clone()), now_ms());
     }

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 const KEPT: Duration = Duration::from_secs(600);
 const LEN_MAX: usize = 20;
 
-/// Those that this node has recently failed to read.
+/// Workflows that this node recently failed to read.
 #[derive(Debug, Default)]
 pub(super) struct Unreadable(Mutex<HashMap<ExecutionId, (Space, Instant)>>);
 

@@ -1,7 +1,7 @@
-//! The bytes that the workflows of each space have in the store, and the quota on them.
+//! Tracks the storage used by each space's workflows, and enforces the quota.
 //!
-//! Each node adds its changes to a record of the space every few seconds, so a checkpoint shares no key with another. A count
-//! after the start of a node corrects what a killed node did not add.
+//! Each node adds its changes to a per-space record every few seconds, so checkpoints do not contend on a key. A
+//! recount after startup corrects changes that a killed node never wrote.
 
 use std::collections::HashMap;
 
@@ -13,7 +13,7 @@ use protocol::Space;
 use super::keys;
 use crate::Error;
 
-/// The part of `workflows.bytes_max`, in percent, from which ended executions are reduced to summaries, and down to which.
+/// The high and low watermarks for reducing executions to summaries, in percent of `workflows.bytes_max`.
 pub(super) const REDUCTION_PERCENT: (u64, u64) = (80, 75);
 
 /// The part of `workflows.bytes_max`, in percent, up to which running executions go on.
@@ -91,7 +91,8 @@ impl Usage {
         self.known.lock().total == 0
     }
 
-    /// The bytes that a space has too many. It may have two thirds of what the others leave, so that they always find room.
+    /// The bytes by which a space exceeds its share. It may use two thirds of the capacity that other spaces leave, so
+    /// some always remains for them.
     fn excess(&self, own: u64, total: u64, percent: u64) -> u64 {
         let left = (self.bytes_max / 100 * percent).saturating_sub(total.saturating_sub(own));
         own.saturating_sub(left / 3 * 2)

@@ -13,11 +13,11 @@ use crate::{ErrorObject, Outcome, Status, TransitionError};
 /// What is sent to a callback.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CallbackAction {
-    /// Its result.
+    /// Completes the callback with a result.
     Succeed(Outcome),
-    /// Its error.
+    /// Completes the callback with an error.
     Fail(Outcome),
-    /// Its sender is still at work.
+    /// Reports that the sender is still working.
     Heartbeat,
 }
 

@@ -11,13 +11,13 @@ use crate::head::Invocation;
 use crate::update::{Action, Update, invalid_update};
 use crate::{Checkpoint, ErrorObject, Outcome, Status, TransitionError};
 
-/// How many workflows may wait for each other in a row. This ends a recursion before it has used its space's quota.
+/// The maximum depth of nested workflow calls. Stops runaway recursion before it exhausts the space's quota.
 const CALL_DEPTH_MAX: u32 = 100;
 
-/// The answer to a checkpoint.
+/// The response to a checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CheckpointAck {
-    /// The token of the next one.
+    /// The token for the next checkpoint.
     pub(crate) token: String,
     /// The first event that the function has not seen.
     pub(crate) since: usize,

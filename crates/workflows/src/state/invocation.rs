@@ -38,9 +38,9 @@ pub(crate) enum Answer {
     Pending,
     /// The function threw, exited, timed out or did not start.
     Crashed(ErrorObject),
-    /// Its node or instance was lost.
+    /// The node or instance was lost.
     Interrupted(ErrorObject),
-    /// It lost its slot before the function saw it.
+    /// The invocation lost its slot before reaching the function.
     Refused(ErrorObject),
 }
 
@@ -97,7 +97,7 @@ impl State {
             Answer::Failed(outcome) => (Status::Failed, outcome),
             Answer::Pending => return self.suspend(now_ms),
             Answer::Refused(error) if self.head.retry.is_some() => {
-                // It uses no attempt of the call.
+                // A refusal does not count against the call's attempts.
                 let refusals = self.head.invocations.saturating_sub(self.head.failures);
                 if refusals < rules.attempts_max {
                     let pause = RETRY_BACKOFF.exact_pause_at(refusals.saturating_sub(1));

@@ -70,7 +70,7 @@ impl State {
             events_seen: 0,
             calls_started: 0,
             heartbeats: [].into(),
-            // The queue takes the timer with the number 1 for new work, which a call is not.
+            // The queue treats timer number 1 as new work, so calls skip that number.
             timer: Timer {
                 number: u32::from(new.caller.is_some()),
                 ..Timer::default()
@@ -96,7 +96,7 @@ impl State {
     /// Records all that the passing of time has changed. Precedes every other change.
     pub(crate) fn advance(&mut self, rules: Rules, now_ms: u64) {
         if self.head.status != Status::Running {
-            // It may have a trial.
+            // A finished execution may still have a running trial.
             return self.expire_invocation(rules, now_ms);
         }
         if self.head.deadline_ms <= now_ms {
@@ -161,7 +161,7 @@ impl State {
         }
     }
 
-    /// Stops it. A running invocation goes on until its next checkpoint.
+    /// Stops the execution. A running invocation continues until its next checkpoint.
     pub(crate) fn stop(&mut self, error: ErrorObject, now_ms: u64) -> Result<(), TransitionError> {
         let outcome = Outcome::error(error);
         check_size("the error", outcome.bytes(), PAYLOAD_BYTES_MAX)
@@ -190,7 +190,7 @@ impl State {
         }
     }
 
-    /// Ends a call as its execution did. A repetition changes nothing.
+    /// Completes a call with the called execution's outcome. Idempotent.
     pub(crate) fn complete_call(&mut self, position: usize, called: &(Head, Outcome), now_ms: u64) {
         let (head, outcome) = called;
         let is_waiting = self.operations.get(position).is_some_and(|operation| {

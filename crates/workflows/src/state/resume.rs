@@ -149,7 +149,7 @@ impl State {
         }
     }
 
-    /// Moves it to the code of the trial that runs, whose invocation goes on as an ordinary one.
+    /// Accepts the running trial and switches to its code. The invocation continues as an ordinary one.
     pub(super) fn accept_trial(&mut self, now_ms: u64) {
         let Some(trial) = self.head.trial.take_if(|trial| trial.events_seen.is_some()) else {
             return;

@@ -1,6 +1,7 @@
-//! Finds the operations that a resumption takes back. See docs/adr/0081.
+//! Finds the operations that a resumption discards. See docs/adr/0081.
 //!
-//! The SDKs number operations by their order, and replay a stored error. So the failed operation must go, and all that followed it.
+//! The SDKs number operations sequentially and replay stored errors, so the failed operation and everything after it
+//! must be discarded.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +24,7 @@ pub(super) struct Rewind {
     pub(super) reopened: BTreeSet<usize>,
     /// Steps and calls that are discarded, so that they run again.
     pub(super) repeated: BTreeSet<usize>,
-    /// Those of them that may have had their effect.
+    /// The repeated operations that may already have had side effects.
     uncertain: BTreeSet<usize>,
     /// Operations that began after the failure, and are discarded.
     pub(super) later: BTreeSet<usize>,
@@ -172,7 +173,7 @@ impl<'a> Tree<'a> {
         let Some(cause) = cause.or_else(|| failed().next_back().filter(|_| guesses)) else {
             return BTreeSet::new();
         };
-        // With it go those that ran at the same time, as in `Promise.all`.
+        // Include failed operations that ran concurrently with the cause, as in `Promise.all`.
         let overlaps = |other: &usize| self.successors[*other] > cause && *other < self.successors[cause];
         failed().filter(overlaps).collect()
     }
@@ -237,7 +238,7 @@ impl<'a> Tree<'a> {
                 }
                 // Nobody could complete it meanwhile, so its time limits start anew.
                 OperationType::Callback => (false, operation.due_ms.is_some()),
-                // Its execution may have ended meanwhile.
+                // The called execution may have finished meanwhile.
                 OperationType::ChainedInvoke if !unstarted.contains(&position) => {
                     (self.lost_calls.contains(&position), true)
                 }

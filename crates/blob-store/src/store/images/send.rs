@@ -69,10 +69,10 @@ impl Packages {
         Ok(blobs.map(|blob| (blob.sha256, blob.size)).collect())
     }
 
-    /// Those of some blobs that a space has to send: it never did, or no live node has them.
+    /// Returns the blobs that a space must upload, because it never did or no live node stores them.
     ///
     /// # Errors
-    /// When they are more than an image has, or the config store fails.
+    /// Fails if there are too many digests for one image, or the config store fails.
     pub async fn missing_blobs(
         &self,
         space: &Space,

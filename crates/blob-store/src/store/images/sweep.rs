@@ -92,7 +92,7 @@ impl Packages {
     ) -> Result<(), Error> {
         state.unstored.clear();
         let uploads = self.read_all::<Upload>(Upload::PREFIX).await?;
-        // Read before their names and uses, so one that is not seen has moved the revision.
+        // Read images before their names and uses. Any use that this pass misses has then bumped the revision.
         let images = self.read_all::<StoredImage>(StoredImage::PREFIX).await?;
         let mut blobs = HashSet::new();
         let mut manifests = HashSet::new();

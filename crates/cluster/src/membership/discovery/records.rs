@@ -15,7 +15,7 @@ use crate::membership::Members;
 /// A record's key is `peers/<node id>`. No other part of any release lists or watches this prefix.
 pub(super) const PREFIX: &str = "peers/";
 
-/// How long gossip must not know a node before its record is removed. A node that is only cut off writes it again.
+/// How long a node must be absent from gossip before its record is removed. A partitioned node writes it again.
 pub(super) const GONE_AFTER: Duration = Duration::from_secs(60 * 60);
 
 /// The most records that one check removes.
@@ -37,7 +37,8 @@ struct Announcement {
     address: SocketAddr,
 }
 
-/// For each record of a node that gossip does not know: its revision, and since when this node has seen it so. No clocks are compared.
+/// Tracks the record revision of each node that is absent from gossip, and when this node first saw it absent. Uses
+/// only the local clock.
 #[derive(Default)]
 pub(super) struct AbsenceTracker(BTreeMap<String, (Revision, Instant)>);
 

@@ -40,16 +40,16 @@ pub(super) struct Reassembly {
     parts: Vec<Option<Vec<u8>>>,
 }
 
-/// What became of a part.
+/// The result of adding a part.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ReassemblyOutcome {
-    /// It completed this message.
+    /// The part completed this message.
     Complete(Vec<u8>),
     /// Other parts are missing.
     Pending,
-    /// It, or the message that it replaced, will never be complete: gossip repeats what was lost.
+    /// This message, or the one it replaced, can never be completed. Gossip resends the lost data.
     Incomplete,
-    /// It is no part of any message.
+    /// The payload is not a valid part.
     Malformed,
 }
 

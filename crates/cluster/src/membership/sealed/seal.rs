@@ -51,7 +51,7 @@ pub(super) enum Kind {
     Whole,
     /// The first half of a gossip message, from or to a node that knows no [`Kind::Part`].
     First,
-    /// The rest of it.
+    /// The second half of a gossip message.
     Rest,
     /// Tells the sender's session, in response to a datagram that names another one. Payload: that datagram's counter.
     Hello,

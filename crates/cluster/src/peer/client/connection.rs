@@ -24,7 +24,7 @@ use tokio_rustls::client::TlsStream;
 use crate::peer::frame::{self, PeerRequest, SMALL_BYTES_MAX};
 use crate::peer::{Error, Peer, tls};
 
-/// Room for one read: of a head, and of a streamed body, which is that of a TLS record.
+/// Read buffer sizes for a response head and for a streamed body. The latter fits one TLS record.
 const READ_BYTES: usize = 2 * 1024;
 const STREAM_READ_BYTES: usize = 16 * 1024;
 
@@ -53,7 +53,7 @@ pub(super) struct Answer {
 pub(super) enum ExchangeError {
     /// The connection had ended before a byte of the request was written.
     Unsent,
-    /// It ended afterwards.
+    /// The connection closed after writing began.
     Lost(String),
     TooLarge(usize),
 }
@@ -85,7 +85,7 @@ impl Connection {
         self.stream
     }
 
-    /// Whether an idle connection is still open. It has nothing to read but its end.
+    /// Whether an idle connection is still open. The only thing to read from one is EOF.
     pub(super) async fn is_open(&mut self) -> bool {
         poll_fn(|context| Poll::Ready(pin!(self.read(READ_BYTES)).poll(context).is_pending())).await
     }

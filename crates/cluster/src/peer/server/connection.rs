@@ -71,7 +71,7 @@ async fn admit(
     Some((stream, gone))
 }
 
-/// The limit of its space counts such a connection, so it leaves the task that holds a permit for calls.
+/// Moves a relay to its own task to release the call permit. Relays count against their space's limit instead.
 fn spawn_relay(stream: TlsStream<TcpStream>, shared: &Arc<Shared>) {
     let Some(caller) = fingerprint(&stream) else {
         return;

@@ -37,7 +37,7 @@ pub(super) async fn invoke(
     shared: &Shared,
     request: &mut Request<Incoming>,
 ) -> Result<Response<AnswerBody>, Refusal> {
-    // Taken, so that a refusal does not wait for the rest, which the caller holds back.
+    // Take the body, so that a rejection does not wait for bytes that the caller is holding back.
     let mut body = std::mem::replace(request.body_mut(), Incoming::from(Bytes::new()));
     let head = read_head(&mut body).await?;
     if shared.is_draining.load(Ordering::Acquire) {

@@ -131,7 +131,7 @@ async fn malformed_bucket_record_is_named_and_kept() {
     let error = limit.settle(&store, || INTERVAL, 1).await.unwrap_err();
     assert_eq!(
         error.to_string(),
-        "the record limits/caller is not a limit's"
+        "the record limits/caller is not a valid limit record"
     );
     let stored = store.get("limits/caller").await.unwrap().unwrap();
     assert_eq!(&stored.value[..], b"{}");

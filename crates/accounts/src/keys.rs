@@ -79,7 +79,8 @@ impl Accounts {
             }
             let keys = self.inner.store.list(&key::prefix_of(user)).await?;
             let is_expired = |entry: &&Entry| {
-                parse::<Record>(entry).is_ok_and(|key| key.expires_at_ms.is_some_and(|at| at <= now))
+                parse::<Record>(entry)
+                    .is_ok_and(|key| key.expires_at_ms.is_some_and(|at| at <= now))
             };
             // The oldest expired key makes room.
             let is_full = keys.entries.len() >= max;

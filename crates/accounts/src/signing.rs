@@ -73,7 +73,9 @@ impl Accounts {
         let key = signing::record_key(number);
         let seed = self.inner.vault.open_record(&key, &sealed).await?;
         let pair = Ed25519KeyPair::from_seed_and_public_key(seed.expose(), &public);
-        let pair = Arc::new(pair.map_err(|_| invalid("has a private key that does not match its public key"))?);
+        let pair = Arc::new(
+            pair.map_err(|_| invalid("has a private key that does not match its public key"))?,
+        );
         let mut cache = self.inner.signing_keys.0.lock();
         cache.retain(|number, _| self.replica().signing.contains_key(number));
         cache.insert(number, Arc::clone(&pair));

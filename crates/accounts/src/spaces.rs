@@ -103,10 +103,9 @@ impl Accounts {
             }
         }
         let replica = self.replica();
-        let granted = replica
-            .spaces
-            .iter()
-            .filter(|(_, settings)| !settings.trust_rules.is_empty() || !settings.member_groups.is_empty());
+        let granted = replica.spaces.iter().filter(|(_, settings)| {
+            !settings.trust_rules.is_empty() || !settings.member_groups.is_empty()
+        });
         spaces.extend(granted.map(|(space, _)| space.clone()));
         spaces
     }

@@ -80,7 +80,10 @@ fn plan<'a>(inner: &'a Inner, running: &BTreeSet<String>) -> Vec<Attempt<'a>> {
     let hosts = inner.args.hosts.all().unwrap_or_default();
     let records = inner.records.read();
     let now_ms = inner.now_ms();
-    let claimed = records.orders.iter().filter(|(_, order)| order.is_claimed());
+    let claimed = records
+        .orders
+        .iter()
+        .filter(|(_, order)| order.is_claimed());
     let claimed = claimed.filter_map(|(key, _)| key.strip_prefix(ORDERS_PREFIX));
     let busy: BTreeSet<&str> = claimed.chain(running.iter().map(String::as_str)).collect();
     let failed = records.failed_hosts(now_ms.saturating_sub(FAILURE_WINDOW_MS));
@@ -112,7 +115,10 @@ fn plan<'a>(inner: &'a Inner, running: &BTreeSet<String>) -> Vec<Attempt<'a>> {
             let is_shared = hosts
                 .iter()
                 .any(|(owner, other)| owner != space && base_domain(other) == base_domain(host));
-            let mut ledger = of.ledger.map(|(ledger, _)| ledger.clone()).unwrap_or_default();
+            let mut ledger = of
+                .ledger
+                .map(|(ledger, _)| ledger.clone())
+                .unwrap_or_default();
             ledger.record(host, is_shared, now_ms);
             (ledger, of.ledger.map(|(_, revision)| *revision))
         });
@@ -293,7 +299,9 @@ impl Attempt<'_> {
             .map_err(|error| Error::Invalid(format!("cannot make a key: {error}")))?;
         let sealed = STANDARD.encode(data_key.seal(ACCOUNT_KEY, key.expose()));
         let value = encode(&AccountRecord { sealed });
-        let precondition = entry.map_or(Precondition::Absent, |entry| Precondition::At(entry.revision));
+        let precondition = entry.map_or(Precondition::Absent, |entry| {
+            Precondition::At(entry.revision)
+        });
         let Err(error) = store.put(ACCOUNT_KEY, value, Some(precondition)).await else {
             return Ok(key);
         };

@@ -154,7 +154,8 @@ impl<'a> HostRecords<'a> {
     pub(crate) fn served(&self, now_ms: u64) -> Option<(CertificateSource, &'a Certificate)> {
         let issued = self.issued.and_then(|stored| stored.certificate.as_ref());
         let candidates = [
-            self.uploaded.map(|certificate| (CertificateSource::Uploaded, certificate)),
+            self.uploaded
+                .map(|certificate| (CertificateSource::Uploaded, certificate)),
             issued.map(|certificate| (CertificateSource::Acme, certificate)),
         ];
         let candidates = candidates.into_iter().flatten();
@@ -195,7 +196,10 @@ impl<'a> HostRecords<'a> {
 
     /// Whether the next order counts in the ledger of the space. One that the authority has postponed was counted already.
     pub(crate) fn is_first_order(&self, now_ms: u64) -> bool {
-        self.issued.is_none() && self.failure(now_ms).is_none_or(|failure| !failure.is_throttled)
+        self.issued.is_none()
+            && self
+                .failure(now_ms)
+                .is_none_or(|failure| !failure.is_throttled)
     }
 
     /// Why the ledger of the space holds back the order that the host needs.

@@ -49,7 +49,10 @@ pub(crate) async fn follow(inner: &Inner) {
             match event {
                 WatchEvent::Reset(listing) => {
                     must_save |= !inner.records.read().certificates.is_empty();
-                    must_save |= listing.entries.iter().any(|entry| is_certificate(&entry.key));
+                    must_save |= listing
+                        .entries
+                        .iter()
+                        .any(|entry| is_certificate(&entry.key));
                     revision = listing.revision;
                     replace(inner, listing.entries).await;
                 }

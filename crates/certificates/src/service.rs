@@ -265,7 +265,12 @@ impl Service {
     /// Waits for this node's copy, so that the caller can read its own write.
     async fn applied(&self, revision: Revision) {
         let mut applied = self.0.applied.subscribe();
-        let reached = async { applied.wait_for(|current| *current >= revision).await.is_ok() };
+        let reached = async {
+            applied
+                .wait_for(|current| *current >= revision)
+                .await
+                .is_ok()
+        };
         if timeout(APPLY_TIMEOUT, reached).await.is_err() {
             tracing::warn!(
                 revision = revision.0,

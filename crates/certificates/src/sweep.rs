@@ -45,7 +45,10 @@ pub(crate) async fn run(inner: &Inner) {
 fn count_states(inner: &Inner) {
     let statuses = inner.statuses(None);
     for state in CertificateState::ALL {
-        let count = statuses.iter().filter(|status| status.state == state).count();
+        let count = statuses
+            .iter()
+            .filter(|status| status.state == state)
+            .count();
         metrics::gauge!("hearth_domain_certificates", "state" => state.as_str())
             .set(f64::from(u32::try_from(count).unwrap_or(u32::MAX)));
     }

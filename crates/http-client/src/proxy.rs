@@ -93,7 +93,9 @@ mod tests {
             ("HTTP_PROXY=p:1", "http://[fe80::1]", false),
         ] {
             let proxies = Proxies::read(|name| {
-                let mut all = variables.split(' ').filter_map(|variable| variable.split_once('='));
+                let mut all = variables
+                    .split(' ')
+                    .filter_map(|variable| variable.split_once('='));
                 Some(all.find(|(known, _)| *known == name)?.1.to_owned())
             });
             let found = proxies.find(&url.parse().unwrap());

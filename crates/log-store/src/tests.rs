@@ -6,7 +6,7 @@ use protocol::Version;
 use support::clock::now_ms;
 use tokio::time::Instant;
 
-use crate::buffer::{BufferOutcome, Batch, Buffers};
+use crate::buffer::{Batch, BufferOutcome, Buffers};
 use crate::file::{self, Change, Series};
 use crate::record::Kind;
 use crate::{Args, Call, Filter, FunctionKey, Functions, Line, LogStore, StatusFilter};

@@ -237,7 +237,9 @@ impl SignIn {
         let url = endpoint("token_endpoint", metadata.token_endpoint.as_deref())?;
         let mut client = self.client.clone().set_token_uri(TokenUrl::from_url(url));
         let methods = metadata.token_endpoint_auth_methods_supported.as_ref();
-        if methods.is_some_and(|methods| !methods.iter().any(|method| method == "client_secret_basic")) {
+        if methods
+            .is_some_and(|methods| !methods.iter().any(|method| method == "client_secret_basic"))
+        {
             client = client.set_auth_type(AuthType::RequestBody);
         }
         let request = client

@@ -213,8 +213,9 @@ fn write_message(
     parts: &[Bytes],
 ) -> Result<(u32, u32), Failure> {
     let bytes = parts.iter().map(Bytes::len).sum();
-    let length = u32::try_from(bytes)
-        .map_err(|_| Failure::Malformed("the message is too large for a WebAssembly memory".to_owned()))?;
+    let length = u32::try_from(bytes).map_err(|_| {
+        Failure::Malformed("the message is too large for a WebAssembly memory".to_owned())
+    })?;
     let alloc = instance.get_typed_func::<u32, u32>(&mut *store, "hearth_alloc");
     let alloc = alloc.map_err(|_| missing_export("hearth_alloc(i32) -> i32"))?;
     let pointer = alloc.call(&mut *store, length).map_err(trapped)?;

@@ -86,7 +86,10 @@ pub async fn wait_until_known() {
 /// The offset of a time that stops following the cluster time once that is known, and so never jumps afterwards.
 pub fn steady_offset_us() -> i64 {
     let offsets = [FIRST_OFFSET_US.load(Relaxed), OFFSET_US.load(Relaxed)];
-    offsets.into_iter().find(|offset| *offset != UNSET).unwrap_or(0)
+    offsets
+        .into_iter()
+        .find(|offset| *offset != UNSET)
+        .unwrap_or(0)
 }
 
 /// By how many microseconds the cluster time has jumped ahead since it became known.

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::event::Options;
-use crate::state::{CheckpointAck, Answer, Operation, after};
+use crate::state::{Answer, CheckpointAck, Operation, after};
 use crate::{ErrorObject, Head, Outcome, State};
 
 mod history;
@@ -248,10 +248,12 @@ impl Answer {
             Ok(returned) if returned.status == "SUCCEEDED" => {
                 Self::Succeeded(Outcome::result(returned.result))
             }
-            Ok(HandlerOutput { status, error, .. }) if status == "FAILED" => Self::Failed(Outcome {
-                result: None,
-                error,
-            }),
+            Ok(HandlerOutput { status, error, .. }) if status == "FAILED" => {
+                Self::Failed(Outcome {
+                    result: None,
+                    error,
+                })
+            }
             _ => {
                 let shown = String::from_utf8_lossy(&body[..body.len().min(100)]);
                 let why = format!(

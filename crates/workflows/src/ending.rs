@@ -58,7 +58,10 @@ impl Ending {
 
     /// The size of its URLs and names.
     pub(crate) fn bytes(&self) -> u64 {
-        let told = self.told.iter().map(|notified| notified.destination.to_string().len());
+        let told = self
+            .told
+            .iter()
+            .map(|notified| notified.destination.to_string().len());
         let notify = &self.notify;
         let texts = [&notify.callback, &notify.group, &notify.member];
         let of_start = texts.into_iter().flatten().map(String::len);
@@ -76,7 +79,9 @@ impl Head {
             };
         }
         let ending = self.ending.as_ref();
-        ending.map(|ending| ending.notify.clone()).unwrap_or_default()
+        ending
+            .map(|ending| ending.notify.clone())
+            .unwrap_or_default()
     }
 
     /// The number of the end that waits for the hook, from 1.

@@ -45,7 +45,9 @@ impl Head {
 
     /// The trial, if its invocation is running.
     pub(crate) fn running_trial(&self) -> Option<&Trial> {
-        self.trial.as_deref().filter(|trial| trial.events_seen.is_some())
+        self.trial
+            .as_deref()
+            .filter(|trial| trial.events_seen.is_some())
     }
 
     /// The release in which the invocation that runs makes its calls.

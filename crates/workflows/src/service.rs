@@ -159,7 +159,9 @@ impl Workflows {
         // already have run.
         if began.elapsed() > PAUSE_SUSPECTED && self.rules.is_fenced {
             let head = self.head(space, id).await.map_err(hide_absence)?;
-            let token = head.invocation.map(|invocation| invocation.token(invocation.checkpoints));
+            let token = head
+                .invocation
+                .map(|invocation| invocation.token(invocation.checkpoints));
             if token.as_deref() != answer["CheckpointToken"].as_str() {
                 return Err(TransitionError::StaleToken.into());
             }

@@ -138,7 +138,10 @@ impl Head {
 
     /// Whether the result was dropped when the execution was reduced to a summary.
     pub fn lacks_result(&self) -> bool {
-        self.log.summary.as_ref().is_some_and(|summary| summary.lacks_result)
+        self.log
+            .summary
+            .as_ref()
+            .is_some_and(|summary| summary.lacks_result)
     }
 
     /// Whether it may be reduced to a summary. The call of a function that is not durable expires within minutes anyway.

@@ -70,7 +70,11 @@ impl Head {
             attempts: Vec::new(),
             error,
             callback: self.notify().callback,
-            told: self.ending.iter().flat_map(|ending| ending.told.clone()).collect(),
+            told: self
+                .ending
+                .iter()
+                .flat_map(|ending| ending.told.clone())
+                .collect(),
             retry_of: None,
             retried_as: None,
             workflow: Some(Workflow {
@@ -90,13 +94,19 @@ impl State {
     pub fn timeline(&self, after: usize, len_max: usize) -> Timeline {
         let first = after.saturating_add(1);
         let page = self.operations.iter().skip(first).take(len_max);
-        let mut operations: Vec<_> = page.map(|operation| self.timeline_operation(operation)).collect();
-        let running = self.head.invocation.iter().map(|invocation| TimelineInvocation {
-            id: invocation.id.clone(),
-            started_at_ms: invocation.started_at_ms,
-            ended_at_ms: None,
-            error: None,
-        });
+        let mut operations: Vec<_> = page
+            .map(|operation| self.timeline_operation(operation))
+            .collect();
+        let running = self
+            .head
+            .invocation
+            .iter()
+            .map(|invocation| TimelineInvocation {
+                id: invocation.id.clone(),
+                started_at_ms: invocation.started_at_ms,
+                ended_at_ms: None,
+                error: None,
+            });
         // The events of steps precede the end of their invocation.
         let mut invocations: Vec<_> = self.completed_invocations().chain(running).collect();
         let mut number = 0;

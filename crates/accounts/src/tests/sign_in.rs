@@ -14,7 +14,8 @@ async fn team(store: &Arc<dyn Store>) -> (Node, Tokens) {
     sign_up(&node.accounts, EMAIL).await;
     let shop = "shop".parse().unwrap();
     let mapped = node.accounts.change_space(&shop, |settings| {
-        (settings.member_groups, settings.viewer_groups) = (vec!["devs".into()], vec!["support".into()]);
+        (settings.member_groups, settings.viewer_groups) =
+            (vec!["devs".into()], vec!["support".into()]);
     });
     mapped.await.unwrap();
     let tokens = login(&node.accounts, EMAIL).await;
@@ -161,7 +162,9 @@ async fn without_passwords_only_a_recovered_admin_logs_in() {
     assert!(check(accounts, &tokens.token).await.unwrap().is_admin());
     let hour_ago = support::clock::now_ms() - 3_600_000;
     accounts
-        .change_user(&tokens.user, &[], |record| record.recovered_at_ms = Some(hour_ago))
+        .change_user(&tokens.user, &[], |record| {
+            record.recovered_at_ms = Some(hour_ago)
+        })
         .await
         .unwrap();
     assert!(matches!(

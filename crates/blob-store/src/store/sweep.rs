@@ -53,7 +53,7 @@ impl Packages {
             tokio::time::sleep(self.settings().sweep_interval).await;
             self.log_keeping(&mut keeping);
             let result = self.sweep(&mut unused, &mut uses).await;
-if let Some((error, FailureSummary { times, seconds })) = failing.observe(result) {
+            if let Some((error, FailureSummary { times, seconds })) = failing.observe(result) {
                 tracing::warn!(%error, times, seconds, "sweep of archives failed, retrying");
             }
         }
@@ -65,7 +65,7 @@ if let Some((error, FailureSummary { times, seconds })) = failing.observe(result
         loop {
             tokio::time::sleep(self.settings().sweep_interval).await;
             let result = self.sweep_images(&mut state).await;
-if let Some((error, FailureSummary { times, seconds })) = failing.observe(result) {
+            if let Some((error, FailureSummary { times, seconds })) = failing.observe(result) {
                 tracing::warn!(%error, times, seconds, "sweep of images failed, retrying");
             }
         }
@@ -165,7 +165,8 @@ if let Some((error, FailureSummary { times, seconds })) = failing.observe(result
         let mut all = InUse::default();
         for (space, names) in spaces {
             let recent = before.remove(&space).filter(|(in_use, read_at)| {
-                read_at.elapsed() < age_max && names.iter().all(|name| in_use.archives.contains(name))
+                read_at.elapsed() < age_max
+                    && names.iter().all(|name| in_use.archives.contains(name))
             });
             let (in_use, read_at) = match recent {
                 Some(recent) => recent,

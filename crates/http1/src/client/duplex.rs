@@ -186,7 +186,8 @@ async fn send_pieces<W: AsyncWrite + Unpin>(
     kind: StreamKind,
     progress: &SendProgress,
 ) -> Result<(), DuplexError> {
-    let wrong_length = || DuplexError::Request("the body length differs from the declared length".to_owned());
+    let wrong_length =
+        || DuplexError::Request("the body length differs from the declared length".to_owned());
     let mut sent_bytes = 0;
     while let Some(piece) = pieces.next().await {
         let piece = piece.map_err(|failure| DuplexError::Request(failure.message))?;

@@ -218,7 +218,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Adds what has arrived to a body that began in the buffer of its head: a reader need not copy one that is a single piece.
     fn complete_body(&mut self, context: &mut Context<'_>, rest: &RemainingBody) -> io::Result<()> {
-        if let Some(length) = rest.length().and_then(|length| usize::try_from(length).ok())
+        if let Some(length) = rest
+            .length()
+            .and_then(|length| usize::try_from(length).ok())
             && length <= BODY_READ_BYTES_MAX
             && (1..length).contains(&self.input.len())
         {

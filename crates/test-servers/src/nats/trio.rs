@@ -96,7 +96,11 @@ impl NatsCluster {
                 let streams = self.streams(place).await;
                 let leader = streams
                     .iter()
-                    .filter(|info| info["name"].as_str().is_some_and(|name| name.ends_with(stream)))
+                    .filter(|info| {
+                        info["name"]
+                            .as_str()
+                            .is_some_and(|name| name.ends_with(stream))
+                    })
                     .find_map(|info| info["cluster"]["leader"].as_str());
                 // Only the leader itself is asked: others may still name a dead one.
                 if leader == Some(&name(place)) {

@@ -190,8 +190,11 @@ impl History<'_> {
             Options::Call(call) => {
                 let target = call.target.as_ref();
                 let arn = target.map(|target| {
-                    self.arns
-                        .of((&target.function_id, target.version), &target.id.to_string(), target.id)
+                    self.arns.of(
+                        (&target.function_id, target.version),
+                        &target.id.to_string(),
+                        target.id,
+                    )
                 });
                 object([
                     ("FunctionName", json!(call.function_name)),

@@ -333,8 +333,9 @@ impl Run<'_> {
             state.input().as_bytes().to_vec()
         };
         // Only functions of Lambda's contract report their errors in a reply.
-        let is_lambda = function
-            .is_some_and(|registered| registered.function.contract() == Some(protocol::function::Contract::Lambda));
+        let is_lambda = function.is_some_and(|registered| {
+            registered.function.contract() == Some(protocol::function::Contract::Lambda)
+        });
         let call = is_lambda.then(|| HttpCall {
             answer: AnswerRule::Whole,
             ..HttpCall::default()
@@ -522,7 +523,9 @@ impl StartGate for Gate<'_> {
                 .head(key.0, key.1)
                 .await
                 .map_err(|error| refuse(error.to_string()))?;
-            has_begun = head.invocation.is_some_and(|invocation| invocation.id == self.request_id);
+            has_begun = head
+                .invocation
+                .is_some_and(|invocation| invocation.id == self.request_id);
         }
         self.has_begun.store(has_begun, Ordering::Release);
         has_begun

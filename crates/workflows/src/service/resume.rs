@@ -191,7 +191,9 @@ impl Workflows {
         let id = &head.function_id;
         if !options.latest {
             let own = registry.at(space, id, head.version);
-            if head.durable.is_none() || own.is_some_and(|registered| registered.function.is_durable()) {
+            if head.durable.is_none()
+                || own.is_some_and(|registered| registered.function.is_durable())
+            {
                 return Ok(None);
             }
             let why = format!(

@@ -202,9 +202,8 @@ impl Workflows {
                 Err(error) => return Err(error),
             }
         }
-        let message = format!(
-            "execution {id} is still running after {WAIT_MAX:?}: invoke asynchronously"
-        );
+        let message =
+            format!("execution {id} is still running after {WAIT_MAX:?}: invoke asynchronously");
         Err(Failure::new(
             ErrorCode::DeadlineExceeded,
             Component::Gateway,

@@ -28,7 +28,9 @@ impl CallbackAction {
     /// When the body is no text.
     pub fn succeed(body: &[u8]) -> Result<Self, TransitionError> {
         let text = std::str::from_utf8(body).map_err(|error| {
-            TransitionError::Invalid(format!("the result is not valid text, expected UTF-8: {error}"))
+            TransitionError::Invalid(format!(
+                "the result is not valid text, expected UTF-8: {error}"
+            ))
         })?;
         Ok(Self::Succeed(Outcome::result(
             (!text.is_empty()).then(|| text.into()),

@@ -42,11 +42,17 @@ impl State {
         if !checkpoint.updates.is_empty() {
             self.accept_trial(now_ms);
         }
-        let of_trial = self.head.running_trial().and_then(|trial| trial.events_seen);
+        let of_trial = self
+            .head
+            .running_trial()
+            .and_then(|trial| trial.events_seen);
         let since = of_trial.unwrap_or(self.head.events_seen);
         let token = self.head.invocation.as_mut().map(|invocation| {
             invocation.checkpoints = invocation.checkpoints.wrapping_add(1);
-            invocation.last_checkpoint = checkpoint.client_token.clone().map(|client_token| (client_token, since));
+            invocation.last_checkpoint = checkpoint
+                .client_token
+                .clone()
+                .map(|client_token| (client_token, since));
             invocation.token(invocation.checkpoints)
         });
         for (index, update) in checkpoint.updates.iter().enumerate() {
@@ -155,8 +161,9 @@ impl State {
             .filter(|id| !id.is_empty())
             .map(|id| {
                 let found = self.positions.get(id).copied();
-                let context =
-                    found.filter(|index| self.operations[*index].identity.kind == OperationType::Context);
+                let context = found.filter(|index| {
+                    self.operations[*index].identity.kind == OperationType::Context
+                });
                 context.ok_or_else(|| format!("ParentId is \"{id}\", expected the id of a context"))
             });
         let identity = Identity {

@@ -61,7 +61,10 @@ impl State {
 
     /// Whether this is the invocation that may write.
     pub(crate) fn is_running(&self, id: &InvocationId) -> bool {
-        self.head.invocation.as_ref().is_some_and(|invocation| invocation.id == *id)
+        self.head
+            .invocation
+            .as_ref()
+            .is_some_and(|invocation| invocation.id == *id)
     }
 
     /// Begins an invocation whose payload was made after this many invocations and events; false if that is outdated.
@@ -125,7 +128,8 @@ impl State {
             }
             Answer::Interrupted(error) | Answer::Refused(error) => {
                 let earlier = self.head.failures.checked_sub(1);
-                let pause = earlier.map_or(Duration::ZERO, |count| RETRY_BACKOFF.exact_pause_at(count));
+                let pause =
+                    earlier.map_or(Duration::ZERO, |count| RETRY_BACKOFF.exact_pause_at(count));
                 return self.retry(&error, rules.attempts_max, pause, now_ms);
             }
         };
@@ -173,7 +177,10 @@ impl State {
     /// The pause after a failed attempt of a call; `None` after its last one.
     fn pause_of_call(&self) -> Option<Duration> {
         let failures = self.head.failures;
-        let retry = self.head.retry.filter(|retry| failures + 1 < retry.attempts)?;
+        let retry = self
+            .head
+            .retry
+            .filter(|retry| failures + 1 < retry.attempts)?;
         let (first, max) = retry.backoff.pauses(RETRY_PAUSES);
         Some(Backoff::new(first, max).exact_pause_at(failures))
     }

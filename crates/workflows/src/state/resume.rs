@@ -99,7 +99,9 @@ impl State {
     /// Fails a reopened call whose execution has been removed.
     pub(crate) fn fail_removed_call(&mut self, position: usize, id: ExecutionId, now_ms: u64) {
         let operation = self.operations.get(position);
-        if self.head.status == Status::Running && operation.is_some_and(|operation| !operation.status.is_end()) {
+        if self.head.status == Status::Running
+            && operation.is_some_and(|operation| !operation.status.is_end())
+        {
             let why = format!("execution {id} was removed before its caller went on");
             let outcome = Outcome::error(ErrorObject::new("Execution.Removed", why));
             self.complete(position, OperationStatus::Failed, outcome, now_ms);
@@ -182,12 +184,14 @@ impl State {
             ));
             return false;
         }
-        let guessed = trial.filter(|trial| !trial.resumption.force).and_then(|trial| {
-            let risks = self.risks(&self.rewind(&trial.resumption.lost_calls, true))?;
-            Some(format!(
-                "; force (--force) goes back to the last failed operation, but {risks}"
-            ))
-        });
+        let guessed = trial
+            .filter(|trial| !trial.resumption.force)
+            .and_then(|trial| {
+                let risks = self.risks(&self.rewind(&trial.resumption.lost_calls, true))?;
+                Some(format!(
+                    "; force (--force) goes back to the last failed operation, but {risks}"
+                ))
+            });
         let invocation = invocation.unwrap_or_default();
         let guessed = guessed.unwrap_or_default();
         self.head.trial_error = Some(format!("the live code {why}{invocation}{guessed}"));

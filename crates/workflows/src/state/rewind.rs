@@ -59,12 +59,17 @@ impl State {
 
     /// Why a rewind needs `force`; `None` if it does not.
     pub(super) fn risks(&self, rewind: &Rewind) -> Option<String> {
-        let has_effect = |index: &usize| self.operations[*index].identity.kind != OperationType::Context;
+        let has_effect =
+            |index: &usize| self.operations[*index].identity.kind != OperationType::Context;
         let later = self.labels(rewind.later.iter().copied().filter(has_effect));
         let uncertain = self.labels(rewind.uncertain.iter().copied());
         let risks: Vec<_> = [
-            later.map(|operation| format!("{operation} ran after the failure, and would be discarded")),
-            uncertain.map(|operation| format!("{operation} may have had an effect, and would run again")),
+            later.map(|operation| {
+                format!("{operation} ran after the failure, and would be discarded")
+            }),
+            uncertain.map(|operation| {
+                format!("{operation} may have had an effect, and would run again")
+            }),
         ]
         .into_iter()
         .flatten()
@@ -88,7 +93,8 @@ impl State {
     /// Whether an operation is inside a map or a set of parallel branches.
     pub(super) fn is_in_batch(&self, position: usize) -> bool {
         let parent = |position: &usize| self.operations[*position].identity.parent;
-        std::iter::successors(parent(&position), parent).any(|ancestor| self.operations[ancestor].is_batch())
+        std::iter::successors(parent(&position), parent)
+            .any(|ancestor| self.operations[ancestor].is_batch())
     }
 
     fn labels(&self, mut positions: impl Iterator<Item = usize>) -> Option<String> {
@@ -157,7 +163,12 @@ impl<'a> Tree<'a> {
     fn causes(&self, context: usize, guesses: bool) -> BTreeSet<usize> {
         let operations = &self.state.operations;
         let children = &self.children[context];
-        let failed = || children.iter().filter(|child| self.has_failed(**child)).copied();
+        let failed = || {
+            children
+                .iter()
+                .filter(|child| self.has_failed(**child))
+                .copied()
+        };
         if operations[context].is_batch() {
             return failed().collect();
         }
@@ -174,7 +185,8 @@ impl<'a> Tree<'a> {
             return BTreeSet::new();
         };
         // Include failed operations that ran concurrently with the cause, as in `Promise.all`.
-        let overlaps = |other: &usize| self.successors[*other] > cause && *other < self.successors[cause];
+        let overlaps =
+            |other: &usize| self.successors[*other] > cause && *other < self.successors[cause];
         failed().filter(overlaps).collect()
     }
 
@@ -197,9 +209,15 @@ impl<'a> Tree<'a> {
         let error = operation.outcome.error.as_ref();
         let error_type = error.and_then(|error| error.error_type.as_deref());
         let is_uncertain = match (operation.identity.kind, &operation.options) {
-            (OperationType::Step, _) => error_type.is_some_and(|name| name.contains(STEP_INTERRUPTED)),
+            (OperationType::Step, _) => {
+                error_type.is_some_and(|name| name.contains(STEP_INTERRUPTED))
+            }
             // A called workflow is resumed, since a new call would repeat its steps.
-            (_, Options::Call(call)) if call.target.iter().all(|target| target.durable.is_none()) => false,
+            (_, Options::Call(call))
+                if call.target.iter().all(|target| target.durable.is_none()) =>
+            {
+                false
+            }
             _ if self.lost_calls.contains(&position) => true,
             _ => {
                 rewind.reopened.insert(position);

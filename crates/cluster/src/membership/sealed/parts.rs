@@ -104,7 +104,10 @@ mod tests {
         assert_eq!(reassembly.add(2, &parts[2]), ReassemblyOutcome::Pending);
         assert_eq!(reassembly.add(4, &parts[4]), ReassemblyOutcome::Incomplete);
         assert_eq!(reassembly.add(1, &parts[1]), ReassemblyOutcome::Incomplete);
-        assert_eq!(reassembly.add(3, &parts[3]), ReassemblyOutcome::Complete(next));
+        assert_eq!(
+            reassembly.add(3, &parts[3]),
+            ReassemblyOutcome::Complete(next)
+        );
     }
 
     proptest! {

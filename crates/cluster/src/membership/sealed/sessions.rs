@@ -11,7 +11,9 @@
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
 
-use super::parts::{self, ReassemblyOutcome, DATAGRAM_BYTES_MAX, PARTS_MAX, PAYLOAD_BYTES_MAX, Reassembly};
+use super::parts::{
+    self, DATAGRAM_BYTES_MAX, PARTS_MAX, PAYLOAD_BYTES_MAX, Reassembly, ReassemblyOutcome,
+};
 use super::seal::{Kind, OVERHEAD_BYTES, OpenError, OpenedDatagram, Seal, Session};
 use super::window::Window;
 
@@ -179,7 +181,9 @@ impl Sessions {
                     return Incoming::Deliver(message);
                 }
                 ReassemblyOutcome::Pending => {}
-                ReassemblyOutcome::Incomplete => return Incoming::Dropped(Dropped::Incomplete, None),
+                ReassemblyOutcome::Incomplete => {
+                    return Incoming::Dropped(Dropped::Incomplete, None);
+                }
                 ReassemblyOutcome::Malformed => return Incoming::Dropped(Dropped::Malformed, None),
             },
             Kind::Whole => {

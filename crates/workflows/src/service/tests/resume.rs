@@ -77,8 +77,13 @@ impl Shop {
         let mut token = payload["CheckpointToken"].clone();
         for (index, name) in names.into_iter().enumerate() {
             let id = index.to_string();
-            match operations.iter().find(|operation| operation["Id"] == id.as_str()) {
-                Some(operation) if operation["Name"] != name => return failed(&format!("another at id='{id}'")),
+            match operations
+                .iter()
+                .find(|operation| operation["Id"] == id.as_str())
+            {
+                Some(operation) if operation["Name"] != name => {
+                    return failed(&format!("another at id='{id}'"));
+                }
                 Some(operation) if operation["Status"] == "SUCCEEDED" => continue,
                 Some(operation) if operation["Status"] == "FAILED" => return failed("down"),
                 Some(_) => return json!({"Status": "PENDING"}),

@@ -97,7 +97,11 @@ fn failed_step_runs_again_once_and_the_history_shows_it() {
 
     let state = &machine.state;
     let timeline = state.timeline(0, 9);
-    let discarded: Vec<_> = timeline.operations.iter().map(|operation| operation.discarded).collect();
+    let discarded: Vec<_> = timeline
+        .operations
+        .iter()
+        .map(|operation| operation.discarded)
+        .collect();
     assert_eq!(discarded, [false, true, false]);
     assert_eq!(
         timeline.resumptions[0].error.as_deref(),

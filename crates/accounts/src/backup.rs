@@ -42,7 +42,8 @@ pub enum EmailConflict {
     },
     /// The importer's email belongs to a member. Anybody may have signed up with it, so that account must not become an admin.
     #[error(
-        "record {key:?} has your email {email:?}, but is no active admin: delete your account, and import as an admin with another email"
+        "record {key:?} has your email {email:?}, but is not an active admin: delete your account, and import \
+         as an admin with another email"
     )]
     NotAdmin {
         /// The email.
@@ -52,8 +53,8 @@ pub enum EmailConflict {
     },
 }
 
-/// Replaces the account that an admin made in order to import with the document's account of the same email. That one owns the
-/// keys and the personal space. It gets the password of the replaced one, which the admin is known to have.
+/// Replaces the importing admin's account with the imported account of the same email, which owns the keys and the
+/// personal space. The admin's current password is kept, because they are known to have it.
 #[derive(Debug)]
 pub struct AccountReplacement {
     /// The email of both accounts.

@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::store::{self, Listing, Precondition, Transaction, Write};
+use config::store::{Listing, Precondition, Transaction, Write};
 use parking_lot::Mutex;
 use protocol::time::duration_ms;
 use ring::signature::{Ed25519KeyPair, KeyPair};
@@ -25,7 +25,7 @@ const RETIREMENT_GRACE: Duration = Duration::from_secs(60);
 /// What a new key does to the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum OlderKeys {
-    /// They stay until their tokens have expired.
+    /// Keep older keys until their tokens expire.
     Retire,
     Delete,
 }
@@ -73,7 +73,9 @@ impl Accounts {
         let key = signing::record_key(number);
         let seed = self.inner.vault.open_record(&key, &sealed).await?;
         let pair = Ed25519KeyPair::from_seed_and_public_key(seed.expose(), &public);
-        let pair = Arc::new(pair.map_err(|_| invalid("has halves that do not match"))?);
+        let pair = Arc::new(
+            pair.map_err(|_| invalid("has a private key that does not match its public key"))?,
+        );
         let mut cache = self.inner.signing_keys.0.lock();
         cache.retain(|number, _| self.replica().signing.contains_key(number));
         cache.insert(number, Arc::clone(&pair));
@@ -184,10 +186,7 @@ impl Accounts {
         let is_stored = match older_keys {
             // Until this node has the new key, it would sign with a deleted one.
             OlderKeys::Delete => self.commit(transaction).await?,
-            OlderKeys::Retire => match self.inner.store.commit(transaction).await {
-                Err(store::Error::Precondition { .. }) => false,
-                committed => committed.map(|_| true)?,
-            },
+            OlderKeys::Retire => self.inner.store.try_commit(transaction).await?,
         };
         if !is_stored {
             return Err(Error::Conflict);

@@ -80,7 +80,10 @@ fn plan<'a>(inner: &'a Inner, running: &BTreeSet<String>) -> Vec<Attempt<'a>> {
     let hosts = inner.args.hosts.all().unwrap_or_default();
     let records = inner.records.read();
     let now_ms = inner.now_ms();
-    let claimed = records.orders.iter().filter(|(_, it)| it.is_claimed());
+    let claimed = records
+        .orders
+        .iter()
+        .filter(|(_, order)| order.is_claimed());
     let claimed = claimed.filter_map(|(key, _)| key.strip_prefix(ORDERS_PREFIX));
     let busy: BTreeSet<&str> = claimed.chain(running.iter().map(String::as_str)).collect();
     let failed = records.failed_hosts(now_ms.saturating_sub(FAILURE_WINDOW_MS));
@@ -99,7 +102,7 @@ fn plan<'a>(inner: &'a Inner, running: &BTreeSet<String>) -> Vec<Attempt<'a>> {
         let failures = of.failure(now_ms).map_or(0, |failure| failure.count);
         (of.issued.is_none(), failures, *host)
     });
-    // Of two claims that change one ledger, only one would succeed.
+    // Claim one first order per space, because concurrent ledger updates would conflict.
     let mut spaces = BTreeSet::new();
     due.retain(|(space, _, of)| !of.is_first_order(now_ms) || spaces.insert(*space));
     due.truncate(ORDERS_MAX.saturating_sub(busy.len()));
@@ -112,7 +115,10 @@ fn plan<'a>(inner: &'a Inner, running: &BTreeSet<String>) -> Vec<Attempt<'a>> {
             let is_shared = hosts
                 .iter()
                 .any(|(owner, other)| owner != space && base_domain(other) == base_domain(host));
-            let mut ledger = of.ledger.map(|(it, _)| it.clone()).unwrap_or_default();
+            let mut ledger = of
+                .ledger
+                .map(|(ledger, _)| ledger.clone())
+                .unwrap_or_default();
             ledger.record(host, is_shared, now_ms);
             (ledger, of.ledger.map(|(_, revision)| *revision))
         });
@@ -144,7 +150,7 @@ struct Attempt<'a> {
     issued_revision: Option<Revision>,
     order_revision: Option<Revision>,
     failure: Option<OrderFailure>,
-    /// For a first order: the ledger of the space with this order, and the revision that it replaces.
+    /// The space's ledger including this order, and the revision to replace. Set only for a first order.
     ledger: Option<(Ledger, Option<Revision>)>,
 }
 
@@ -202,7 +208,7 @@ impl Attempt<'_> {
         tracing::info!(host, "ordering certificate");
         let result = tokio::select! {
             result = timeout(ORDER_TIMEOUT, self.obtain()) => {
-                result.unwrap_or_else(|_| Err("the authority has not finished in time".to_owned().into()))
+                result.unwrap_or_else(|_| Err("the CA did not complete the order in time".to_owned().into()))
             }
             () = claim::renew_until_lost(|| self.renew_claim()) => {
                 tracing::info!(host, "certificate order taken over by another node");
@@ -293,7 +299,9 @@ impl Attempt<'_> {
             .map_err(|error| Error::Invalid(format!("cannot make a key: {error}")))?;
         let sealed = STANDARD.encode(data_key.seal(ACCOUNT_KEY, key.expose()));
         let value = encode(&AccountRecord { sealed });
-        let precondition = entry.map_or(Precondition::Absent, |it| Precondition::At(it.revision));
+        let precondition = entry.map_or(Precondition::Absent, |entry| {
+            Precondition::At(entry.revision)
+        });
         let Err(error) = store.put(ACCOUNT_KEY, value, Some(precondition)).await else {
             return Ok(key);
         };
@@ -328,7 +336,7 @@ impl Attempt<'_> {
         Ok(true)
     }
 
-    /// Stores it also if the claim is lost, which ends the other node's order.
+    /// Stores the certificate even if the claim was lost, which cancels the other node's order.
     async fn store_certificate(&self, issued: &Issued) -> Result<(), Error> {
         let key = issued_key(&self.host);
         let data_key = self.inner.args.vault.key().await?;

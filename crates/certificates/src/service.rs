@@ -160,7 +160,7 @@ impl Service {
         let has_failed = self.status(space, host.as_str()).error.is_some();
         let Some(entry) = store.get(&key).await?.filter(|_| has_failed) else {
             return Err(Error::Conflict(format!(
-                "no order for {host} has failed, so there is none to repeat"
+                "no order for {host} has failed, so there is nothing to retry"
             )));
         };
         let mut order: Order = serde_json::from_slice(&entry.value).unwrap_or_default();
@@ -265,7 +265,12 @@ impl Service {
     /// Waits for this node's copy, so that the caller can read its own write.
     async fn applied(&self, revision: Revision) {
         let mut applied = self.0.applied.subscribe();
-        let reached = async { applied.wait_for(|it| *it >= revision).await.is_ok() };
+        let reached = async {
+            applied
+                .wait_for(|current| *current >= revision)
+                .await
+                .is_ok()
+        };
         if timeout(APPLY_TIMEOUT, reached).await.is_err() {
             tracing::warn!(
                 revision = revision.0,

@@ -1,6 +1,6 @@
-//! Serves the requests of one connection, one after the other.
+//! Serves the requests of one connection sequentially.
 //!
-//! Time limits are the caller's: [`Activity`] has that of heads, the handler that of bodies, and the stream that of writes.
+//! The caller enforces timeouts: [`Activity`] for request heads, the handler for bodies, and the stream for writes.
 
 use std::error::Error;
 use std::future::poll_fn;
@@ -26,7 +26,7 @@ pub use self::field_lines::FieldLines;
 pub use self::incoming::{FullDuplex, Incoming, Tunnel};
 use self::request::Caller;
 pub use self::request::HeadError;
-use self::response::Sending;
+use self::response::ResponseWriter;
 pub use self::runtime::RuntimeConnection;
 
 /// How a connection is served.
@@ -68,7 +68,7 @@ where
                 response.map_ok(|response| {
                     connection.begin_response(context, &response);
                     connection.exchange.is_kept &= !activity.is_closing();
-                    Sending::begin(&mut connection, response)
+                    ResponseWriter::begin(&mut connection, response)
                 })
             })
             .await?

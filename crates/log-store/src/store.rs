@@ -1,4 +1,4 @@
-//! The handle by which a node adds and searches records.
+//! The handle for adding and searching records.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
@@ -19,7 +19,7 @@ use support::clock::retention_ms;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, timeout};
 
-use crate::buffer::{Added, Buffers, Key};
+use crate::buffer::{BufferOutcome, Buffers, Key};
 use crate::export::LineSink;
 use crate::file;
 use crate::record::{Call, FunctionKey, Kind, Line};
@@ -81,7 +81,7 @@ struct Handle {
     shared: Arc<Shared>,
     requests: SyncSender<Request>,
     searches: Arc<Semaphore>,
-    /// One permit for each space that searches now, so that no space has all of `searches`. The whole node counts as one.
+    /// One permit per searching space, so that no space monopolizes `searches`. Node-wide searches count as one space.
     space_searches: Mutex<HashMap<Option<Space>, Weak<Semaphore>>>,
 }
 
@@ -278,9 +278,9 @@ impl LogStore {
         let Some(handle) = &self.0 else { return };
         let kind = key.1;
         match handle.shared.buffers.add(key, at_ms, record, is_important) {
-            Added::Kept if kind != Kind::FailedCalls => {}
-            Added::Kept | Added::Filling => handle.request_write(),
-            Added::Dropped => handle.shared.count_dropped(kind, 1),
+            BufferOutcome::Kept if kind != Kind::FailedCalls => {}
+            BufferOutcome::Kept | BufferOutcome::Filling => handle.request_write(),
+            BufferOutcome::Dropped => handle.shared.count_dropped(kind, 1),
         }
     }
 

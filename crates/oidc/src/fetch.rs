@@ -1,4 +1,4 @@
-//! Requests to a provider: under the outbound rules, and limited in time and size.
+//! Requests to an identity provider, subject to outbound rules, a timeout and a size limit.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -22,7 +22,7 @@ pub(crate) trait Transport: Send + Sync {
     async fn send(&self, request: Request<Vec<u8>>) -> Result<Response<Vec<u8>>, Error>;
 }
 
-/// What a provider says of itself (OpenID Connect Discovery). CI services have only the first two fields.
+/// A provider's OpenID Connect Discovery document. CI services publish only the first two fields.
 #[derive(Deserialize)]
 pub(crate) struct Metadata {
     issuer: String,
@@ -67,7 +67,7 @@ impl dyn Transport {
             return Err(failed(&format!("answers {}", response.status())));
         }
         serde_json::from_slice(response.body())
-            .map_err(|_| failed("does not answer with the JSON of OpenID Connect"))
+            .map_err(|_| failed("did not respond with valid OpenID Connect JSON"))
     }
 }
 
@@ -101,8 +101,8 @@ impl Transport for HttpTransport {
         }
         // Requests are rare, and the provider may have closed an idle connection.
         let build = || {
-            http_client::build(&self.chosen_by, |it| {
-                it.timeout(TIMEOUT).pool_max_idle_per_host(0).build()
+            http_client::build(&self.chosen_by, |builder| {
+                builder.timeout(TIMEOUT).pool_max_idle_per_host(0).build()
             })
         };
         let client = self.client.get_or_init(build).as_ref().map_err(failed)?;
@@ -116,7 +116,7 @@ impl Transport for HttpTransport {
         *response.headers_mut() = std::mem::take(answer.headers_mut());
         while let Some(chunk) = answer.chunk().await.map_err(|error| failed(&error))? {
             if response.body().len() + chunk.len() > BODY_BYTES_MAX {
-                return Err(refused("the answer has more than 256 KiB"));
+                return Err(refused("the response is larger than 256 KiB"));
             }
             response.body_mut().extend_from_slice(&chunk);
         }

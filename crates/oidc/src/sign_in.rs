@@ -31,7 +31,7 @@ use crate::issuer::TokenSource;
 use crate::token::texts;
 use crate::{Error, Verifier};
 
-/// Short, so that a person learns of an outage here, and not from the browser's error page.
+/// Kept short, so that Hearth reports a provider outage instead of redirecting to a browser error page.
 const METADATA_AGE_MAX: Duration = Duration::from_secs(2);
 /// The most codes that are redeemed at once, since anybody can send one.
 const EXCHANGES_MAX: usize = 32;
@@ -63,7 +63,7 @@ pub struct SignIn {
     exchanges: Semaphore,
 }
 
-/// What ties the end of a sign-in to its start.
+/// The PKCE challenge and nonce that bind a sign-in's callback to its start.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Attempt {
     challenge: String,
@@ -180,7 +180,7 @@ impl SignIn {
         let _permit = self
             .exchanges
             .try_acquire()
-            .map_err(|_| Error::Unavailable("too many sign-ins wait for it".to_owned()))?;
+            .map_err(|_| Error::Unavailable("too many sign-ins are in progress".to_owned()))?;
         let metadata = self.metadata().await?;
         let tokens = self.redeem(&metadata, code, verifier).await?;
         let id_token = &tokens.extra_fields().id_token;
@@ -214,7 +214,7 @@ impl SignIn {
                 .await?;
             if more["sub"] != subject {
                 return Err(Error::SignIn(
-                    "the user info is of another subject".to_owned(),
+                    "the user info belongs to another subject".to_owned(),
                 ));
             }
             email = email.or_else(|| email_of(&more));
@@ -237,7 +237,9 @@ impl SignIn {
         let url = endpoint("token_endpoint", metadata.token_endpoint.as_deref())?;
         let mut client = self.client.clone().set_token_uri(TokenUrl::from_url(url));
         let methods = metadata.token_endpoint_auth_methods_supported.as_ref();
-        if methods.is_some_and(|methods| !methods.iter().any(|it| it == "client_secret_basic")) {
+        if methods
+            .is_some_and(|methods| !methods.iter().any(|method| method == "client_secret_basic"))
+        {
             client = client.set_auth_type(AuthType::RequestBody);
         }
         let request = client
@@ -250,7 +252,7 @@ impl SignIn {
                 Error::SignIn(format!("the provider answers {:.300}", refusal.to_string()))
             }
             RequestTokenError::Request(error) => error,
-            _ => Error::Unavailable("its token_endpoint answers without an ID token".to_owned()),
+            _ => Error::Unavailable("its token_endpoint responded without an ID token".to_owned()),
         })
     }
 
@@ -275,7 +277,7 @@ impl SignIn {
 
     fn groups_of(&self, claims: &Value) -> Option<BTreeSet<String>> {
         let claim = match self.settings.groups_claim.as_str() {
-            // Anybody can enter an email.
+            // An unverified email proves nothing.
             "email" | "/email" if claims["email_verified"] != true => None,
             path if path.starts_with('/') => claims.pointer(path),
             name => claims.get(name),

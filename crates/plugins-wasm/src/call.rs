@@ -15,16 +15,16 @@ use crate::limits::Limiter;
 /// Why a call of a plugin failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Failure {
-    /// It ran out of time.
+    /// The call timed out.
     #[error("it took longer than plugins.timeout")]
     TimedOut,
-    /// It was refused more memory, and then failed.
+    /// The plugin failed after reaching its memory limit.
     #[error("it needs more than plugins.memory_max: {0}")]
     Memory(String),
-    /// It trapped or aborted.
+    /// The plugin trapped or aborted.
     #[error("{0}")]
     Trapped(String),
-    /// It does not follow the interface of plugins.
+    /// The module violates the plugin interface.
     #[error("{0}")]
     Malformed(String),
 }
@@ -143,7 +143,7 @@ impl Call {
         store.limiter(|state| &mut state.limiter);
         store.set_epoch_deadline(1);
         store.epoch_deadline_callback(|context| {
-            // All calls of the engine share its epoch, so another call may be meant.
+            // All calls share the engine's epoch, so the interrupt may be meant for another call.
             Ok(if context.data().is_over.load(Ordering::Acquire) {
                 UpdateDeadline::Interrupt
             } else {
@@ -213,8 +213,9 @@ fn write_message(
     parts: &[Bytes],
 ) -> Result<(u32, u32), Failure> {
     let bytes = parts.iter().map(Bytes::len).sum();
-    let length = u32::try_from(bytes)
-        .map_err(|_| Failure::Malformed("the message is larger than a memory".to_owned()))?;
+    let length = u32::try_from(bytes).map_err(|_| {
+        Failure::Malformed("the message is too large for a WebAssembly memory".to_owned())
+    })?;
     let alloc = instance.get_typed_func::<u32, u32>(&mut *store, "hearth_alloc");
     let alloc = alloc.map_err(|_| missing_export("hearth_alloc(i32) -> i32"))?;
     let pointer = alloc.call(&mut *store, length).map_err(trapped)?;

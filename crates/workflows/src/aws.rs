@@ -1,4 +1,4 @@
-//! Executions and operations in the JSON of AWS Lambda's API, and the payloads and answers of invocations.
+//! Converts executions, operations and invocation payloads to and from AWS Lambda's JSON.
 
 use std::sync::Arc;
 
@@ -10,14 +10,14 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::event::Options;
-use crate::state::{Acknowledged, Answer, Operation, after};
+use crate::state::{Answer, CheckpointAck, Operation, after};
 use crate::{ErrorObject, Head, Outcome, State};
 
 mod history;
 
 pub use history::HistoryQuery;
 
-/// The payloads on one page, unless its first operation has more.
+/// The payload size limit of a page. The first operation is included even if it is larger.
 const PAGE_BYTES_MAX: usize = 1 << 20;
 
 /// What an operation takes on a page, besides its payloads.
@@ -35,7 +35,7 @@ enum Unit {
 }
 
 impl Arns {
-    /// For the region and account of these settings.
+    /// Creates an ARN builder for the configured region and account.
     pub fn new(settings: &LambdaSettings) -> Self {
         Self(format!(
             "arn:aws:lambda:{}:{}:function",
@@ -63,7 +63,7 @@ impl Arns {
         ])
     }
 
-    /// The answer of `GetDurableExecution`.
+    /// Builds the `GetDurableExecution` response.
     pub fn detail(&self, state: &State, includes_data: bool) -> Value {
         let head = &state.head;
         let outcome = state.outcome();
@@ -133,7 +133,7 @@ impl State {
     }
 
     /// The answer of `CheckpointDurableExecution`.
-    pub(crate) fn acknowledgement(&self, acknowledged: Acknowledged) -> Value {
+    pub(crate) fn acknowledgement(&self, acknowledged: CheckpointAck) -> Value {
         let changed = self.changed_since(acknowledged.since);
         let changed = changed.map(|operation| self.operation(operation, Unit::Seconds));
         object([
@@ -238,20 +238,22 @@ impl Answer {
     pub(crate) fn parse(body: &[u8]) -> Self {
         #[derive(Deserialize)]
         #[serde(rename_all = "PascalCase")]
-        struct Returned {
+        struct HandlerOutput {
             status: String,
             result: Option<Arc<str>>,
             error: Option<Arc<ErrorObject>>,
         }
-        match serde_json::from_slice::<Returned>(body) {
+        match serde_json::from_slice::<HandlerOutput>(body) {
             Ok(returned) if returned.status == "PENDING" => Self::Pending,
             Ok(returned) if returned.status == "SUCCEEDED" => {
                 Self::Succeeded(Outcome::result(returned.result))
             }
-            Ok(Returned { status, error, .. }) if status == "FAILED" => Self::Failed(Outcome {
-                result: None,
-                error,
-            }),
+            Ok(HandlerOutput { status, error, .. }) if status == "FAILED" => {
+                Self::Failed(Outcome {
+                    result: None,
+                    error,
+                })
+            }
             _ => {
                 let shown = String::from_utf8_lossy(&body[..body.len().min(100)]);
                 let why = format!(

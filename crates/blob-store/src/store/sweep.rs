@@ -52,11 +52,8 @@ impl Packages {
         loop {
             tokio::time::sleep(self.settings().sweep_interval).await;
             self.log_keeping(&mut keeping);
-            let Err(error) = self.sweep(&mut unused, &mut uses).await else {
-                failing.reset(Instant::now());
-                continue;
-            };
-            if let Some(FailureSummary { times, seconds }) = failing.record(Instant::now()) {
+            let result = self.sweep(&mut unused, &mut uses).await;
+            if let Some((error, FailureSummary { times, seconds })) = failing.observe(result) {
                 tracing::warn!(%error, times, seconds, "sweep of archives failed, retrying");
             }
         }
@@ -67,11 +64,8 @@ impl Packages {
         let mut failing = FailureLog::default();
         loop {
             tokio::time::sleep(self.settings().sweep_interval).await;
-            let Err(error) = self.sweep_images(&mut state).await else {
-                failing.reset(Instant::now());
-                continue;
-            };
-            if let Some(FailureSummary { times, seconds }) = failing.record(Instant::now()) {
+            let result = self.sweep_images(&mut state).await;
+            if let Some((error, FailureSummary { times, seconds })) = failing.observe(result) {
                 tracing::warn!(%error, times, seconds, "sweep of images failed, retrying");
             }
         }
@@ -83,7 +77,7 @@ impl Packages {
         unused_since: &mut UnusedSince,
         uses: &mut KnownUses,
     ) -> Result<(), Error> {
-        // Read before their uses, so a use that is not seen has moved the revision.
+        // Read archives before their uses. Any use that this pass misses has then bumped the revision.
         let mut records: Vec<(ArchiveRecord, Revision)> = Vec::new();
         for entry in self.0.args.store.list(ArchiveRecord::PREFIX).await?.entries {
             records.push((decode(&entry)?, entry.revision));
@@ -104,7 +98,7 @@ impl Packages {
                 missing.push(record);
             }
         }
-        // After the reads, so that none of them was answered by a history that this node has not noticed yet.
+        // Verify after reading, in case the reads came from a restored store that this node has not noticed yet.
         let store = &*self.0.args.store;
         store.history().verify(store).await?;
         if self.keeps_all_for().is_some() {
@@ -154,8 +148,8 @@ impl Packages {
         }
     }
 
-    /// Finds what the records of the spaces with archives use. A recent result stands for a space if it has all its archives: it
-    /// can only delay a removal then.
+    /// Finds the archives and trees in use. A space's recent result is reused if it covers all its archives, because it
+    /// can then only delay a removal.
     async fn update_uses(
         &self,
         records: &[(ArchiveRecord, Revision)],
@@ -171,7 +165,8 @@ impl Packages {
         let mut all = InUse::default();
         for (space, names) in spaces {
             let recent = before.remove(&space).filter(|(in_use, read_at)| {
-                read_at.elapsed() < age_max && names.iter().all(|it| in_use.archives.contains(it))
+                read_at.elapsed() < age_max
+                    && names.iter().all(|name| in_use.archives.contains(name))
             });
             let (in_use, read_at) = match recent {
                 Some(recent) => recent,

@@ -34,7 +34,7 @@ impl Packages {
         let own = self.settings().bucket.as_ref();
         if own.is_some_and(|own| own.eq_ignore_ascii_case(bucket)) {
             return Err(Error::Invalid(format!(
-                "S3Bucket is {bucket:?}, expected another than packages.bucket, which has the code of all spaces"
+                "S3Bucket is {bucket:?}, expected a bucket other than packages.bucket, which stores the code of all spaces"
             )));
         }
         let bytes_max = self.settings().unpacked_max.as_u64();
@@ -59,7 +59,7 @@ impl Packages {
             permit: _permit,
             ..
         } = checked;
-        // The record comes first, since it leads to all that an interrupted upload leaves.
+        // Write the record first, so that the sweep can clean up an interrupted upload.
         let record = self.put_record(space, archive).await?;
         let lease = self.0.archives.lease(&file_name(space, &archive));
         self.write_file(&lease, bytes.clone()).await?;

@@ -27,7 +27,7 @@ mod records;
 #[cfg(test)]
 mod tests;
 
-use records::Absences;
+use records::AbsenceTracker;
 
 /// The name of the file of remembered peers in the data directory.
 pub(super) const FILE: &str = "peers.json";
@@ -69,9 +69,9 @@ pub(super) struct Discovery {
 /// The addresses at which peers may be.
 #[derive(Default)]
 pub(super) struct KnownAddresses {
-    /// As of the last listing of the store.
+    /// Addresses from the last store listing.
     announced: BTreeSet<SocketAddr>,
-    /// As of the last time that a peer was alive, which may be before this node's start.
+    /// Addresses from the last time a peer was alive, possibly before this node started.
     remembered: BTreeSet<SocketAddr>,
 }
 
@@ -111,13 +111,13 @@ impl Discovery {
         let mut missing = Vec::from_iter(missing);
         missing.shuffle(&mut rand::rng());
         for address in missing.into_iter().take(CONTACTS_PER_ROUND) {
-            // What finds no room is sent in a later round.
+            // If the channel is full, a later round retries.
             let _ = self.contact.try_send(address);
         }
     }
 
     async fn follow_store(&self) {
-        let mut absences = Absences::default();
+        let mut absences = AbsenceTracker::default();
         let mut log = FailureLog::default();
         let mut failures = 0_u32;
         loop {
@@ -148,7 +148,7 @@ impl Discovery {
     }
 
     /// Reads the announced addresses, announces this node if the store lacks its address, and removes nodes that are long gone.
-    async fn synchronize(&self, absences: &mut Absences) -> Result<(), store::Error> {
+    async fn synchronize(&self, absences: &mut AbsenceTracker) -> Result<(), store::Error> {
         let store = &*self.store;
         let mut listed = self.list().await?;
         let own = listed.get(self.node_id.as_str());
@@ -250,7 +250,7 @@ impl Discovery {
         }
     }
 
-    /// Sleeps for one time without live peers, and for the other with them. Losing the last peer ends the second.
+    /// Sleeps for `alone` without live peers, or else for `joined`. Losing the last peer interrupts the `joined` sleep.
     async fn pause(&self, alone: Duration, joined: Duration) {
         if is_alone(&self.members()) {
             sleep(alone).await;

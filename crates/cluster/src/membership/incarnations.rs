@@ -1,4 +1,4 @@
-//! What this node knows of every incarnation in chitchat: whether it is alive, and its parsed state.
+//! Tracks the liveness and parsed state of every node incarnation in chitchat.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ pub(super) struct KnownIncarnations {
 
 /// How [`KnownIncarnations::update`] reads chitchat.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Reading {
+pub(super) struct ReadOptions {
     /// A member stays alive for this many ticks after a heartbeat, whatever chitchat says. Its failure detector is too quick
     /// after a burst of heartbeats, after rounds became longer, and after a pause of this node, which counts as one tick.
     pub(super) silent_ticks_max: f64,
@@ -45,8 +45,8 @@ impl KnownIncarnations {
         }
     }
 
-    /// Takes over what chitchat knows; returns whether the members may have changed.
-    pub(super) fn update(&mut self, chitchat: &Chitchat, reading: Reading) -> bool {
+    /// Syncs with chitchat. Returns whether the members may have changed.
+    pub(super) fn update(&mut self, chitchat: &Chitchat, reading: ReadOptions) -> bool {
         let own = chitchat.self_chitchat_id();
         let states = chitchat.node_states();
         let live: HashSet<&ChitchatId> = chitchat.live_nodes().collect();
@@ -116,7 +116,7 @@ impl Incarnation {
         id: &ChitchatId,
         state: &NodeState,
         is_live: bool,
-        reading: Reading,
+        reading: ReadOptions,
     ) -> bool {
         if self.heartbeat != state.heartbeat() {
             (self.heartbeat, self.silent_ticks) = (state.heartbeat(), 0);

@@ -21,8 +21,8 @@ use crate::answer::{decimal, has_no_body};
 use crate::{Output, write_content_length, write_field};
 
 /// A response that is being sent.
-pub(super) struct Sending<B> {
-    /// Dropped at its end, before the last bytes are sent: a client that has them must find the body's permits free.
+pub(super) struct ResponseWriter<B> {
+    /// Dropped before the last bytes are sent, so that the body's permits are free once the client has the response.
     body: Option<B>,
     framing: Framing,
     /// A piece that waits for room in the output.
@@ -39,7 +39,7 @@ enum Framing {
     UntilClose,
 }
 
-impl<B> Sending<B>
+impl<B> ResponseWriter<B>
 where
     B: Body<Data = Bytes, Error: Into<Box<dyn Error + Send + Sync>>> + Unpin,
 {

@@ -17,7 +17,7 @@ const PAGE_BYTES_MAX: usize = 5 << 20;
 pub struct HistoryQuery {
     /// The id of its first event.
     pub from: Option<usize>,
-    /// The most events.
+    /// The maximum number of events.
     pub len_max: usize,
     /// Whether the newest comes first.
     pub is_reversed: bool,
@@ -189,9 +189,12 @@ impl History<'_> {
             ]),
             Options::Call(call) => {
                 let target = call.target.as_ref();
-                let arn = target.map(|it| {
-                    self.arns
-                        .of((&it.function_id, it.version), &it.id.to_string(), it.id)
+                let arn = target.map(|target| {
+                    self.arns.of(
+                        (&target.function_id, target.version),
+                        &target.id.to_string(),
+                        target.id,
+                    )
                 });
                 object([
                     ("FunctionName", json!(call.function_name)),
@@ -199,7 +202,7 @@ impl History<'_> {
                     ("Input", self.wrap(&call.input)),
                     (
                         "ExecutedVersion",
-                        target.map(|it| version_name(it.version)).into(),
+                        target.map(|target| version_name(target.version)).into(),
                     ),
                     ("DurableExecutionArn", arn.into()),
                 ])

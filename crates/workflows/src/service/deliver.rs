@@ -1,4 +1,5 @@
-//! Does the work of an execution that is due. A delivery names only the execution, so a repeated or outdated one is harmless.
+//! Runs an execution's due work. A delivery only identifies the execution, so duplicate or stale deliveries are
+//! harmless.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -56,23 +57,23 @@ pub trait FunctionCaller: Send + Sync {
 enum Work {
     Nothing,
     RunEndHook(Box<EndedWorkflow>),
-    /// Tells the workflow that waits for it of its end.
+    /// Reports the outcome to the calling workflow.
     Report(Caller),
     /// Starts the call at this position, unless it has failed already.
     StartCall(usize, Option<Box<NewExecution>>),
-    /// Goes on with the call at this position, which a resumption has reopened, and its execution.
+    /// Reattaches the call at this position to its execution, after a resumption reopened it.
     RejoinCall(usize, ExecutionId),
-    Invoke(Box<Prepared>),
+    Invoke(Box<PreparedInvocation>),
 }
 
 /// An invocation that waits for a slot.
-struct Prepared {
+struct PreparedInvocation {
     request: Request,
     invocation: Invocation,
     timeout: Duration,
     /// The numbers of invocations and of events when its payload was made.
     basis: (u32, usize),
-    /// When the trial that it is was requested.
+    /// When the trial was requested, if this invocation is one.
     trial_ms: Option<u64>,
     is_durable: bool,
     /// The statuses that its function wants retried besides the usual ones.
@@ -85,7 +86,7 @@ struct Prepared {
 struct Run<'a> {
     workflows: &'a Workflows,
     delivery: DeliveryId,
-    /// `None` for a check, which no queue has.
+    /// `None` for a release check, which bypasses the queue.
     attempt: Option<&'a Attempt<'a>>,
     key: (&'a Space, ExecutionId),
     /// The number of the timer that it was queued for.
@@ -137,7 +138,7 @@ impl Workflows {
             timer: delivery.ordinal,
         };
         match run.work(functions).await {
-            // Without room, its timer brings it back.
+            // If the quota is exhausted, the execution's timer retries later.
             Err(Error::NotFound(_) | Error::Full(_)) => Ok(Completion::Void),
             outcome => Ok(outcome?),
         }
@@ -149,7 +150,8 @@ impl Workflows {
         if !timer.is_queued || before.is_some_and(|before| before.timer == timer) {
             return None;
         }
-        // A queue ignores a repetition, and the copies of two nodes do not take each other for lost.
+        // A deterministic ID lets the queue drop duplicates. Including the node keeps two nodes' deliveries from
+        // treating each other as lost.
         let hash = Sha256::digest(format!(
             "{} {} {} {}",
             head.id, timer.number, timer.due_ms, self.args.node_name
@@ -173,7 +175,7 @@ impl Workflows {
         })
     }
 
-    /// A failure only delays the work: the index of timers has it too.
+    /// Queues a delivery. A failure only delays the work, because the timer index also records it.
     pub(super) async fn enqueue(&self, mut delivery: Option<Delivery>, is_of_check: bool) {
         if is_of_check {
             delivery = delivery.and_then(|delivery| self.checks.push(delivery));
@@ -254,7 +256,7 @@ impl Run<'_> {
             .head
             .invocation
             .as_ref()
-            .is_some_and(|it| it.delivery == delivery)
+            .is_some_and(|invocation| invocation.delivery == delivery)
         {
             state.finish(Answer::lost(), self.workflows.rules, now_ms);
         }
@@ -306,7 +308,7 @@ impl Run<'_> {
         Work::Nothing
     }
 
-    fn prepare(&self, state: &State, delivery: String, now_ms: u64) -> Prepared {
+    fn prepare(&self, state: &State, delivery: String, now_ms: u64) -> PreparedInvocation {
         let basis = (state.head.invocations, state.events.len());
         let view = state.trial_view(now_ms);
         let state = view.as_ref().unwrap_or(state);
@@ -327,20 +329,21 @@ impl Run<'_> {
         let payload = if is_durable {
             // JSON within JSON can double in size.
             let bytes_max = limits
-                .and_then(|it| it.body_bytes)
+                .and_then(|limits| limits.body_bytes)
                 .map_or(usize::MAX, |max| max as usize / 2);
             state.invocation_payload(&self.workflows.arns, &invocation.token(0), bytes_max)
         } else {
             state.input().as_bytes().to_vec()
         };
         // Only functions of Lambda's contract report their errors in a reply.
-        let is_lambda = function
-            .is_some_and(|it| it.function.contract() == Some(protocol::function::Contract::Lambda));
+        let is_lambda = function.is_some_and(|registered| {
+            registered.function.contract() == Some(protocol::function::Contract::Lambda)
+        });
         let call = is_lambda.then(|| HttpCall {
             answer: AnswerRule::Whole,
             ..HttpCall::default()
         });
-        Prepared {
+        PreparedInvocation {
             request: Request {
                 id: invocation.id.clone(),
                 space: head.space.clone(),
@@ -354,12 +357,12 @@ impl Run<'_> {
                 is_from_release: false,
             },
             invocation,
-            timeout: limits.map(|it| it.timeout).unwrap_or_default(),
+            timeout: limits.map(|limits| limits.timeout).unwrap_or_default(),
             basis,
-            trial_ms: head.trial.as_ref().map(|it| it.requested_at_ms),
+            trial_ms: head.trial.as_ref().map(|trial| trial.requested_at_ms),
             is_durable,
             retry_on: function
-                .and_then(|it| it.function.delivery.as_ref()?.retry_on.clone())
+                .and_then(|registered| registered.function.delivery.as_ref()?.retry_on.clone())
                 .unwrap_or_default(),
             is_root: head.depth == 0,
         }
@@ -367,7 +370,7 @@ impl Run<'_> {
 
     async fn invoke(
         &self,
-        prepared: Prepared,
+        prepared: PreparedInvocation,
         functions: &dyn FunctionCaller,
     ) -> Result<Completion, Error> {
         let gate = Gate {
@@ -524,7 +527,9 @@ impl StartGate for Gate<'_> {
                 .head(key.0, key.1)
                 .await
                 .map_err(|error| refuse(error.to_string()))?;
-            has_begun = head.invocation.is_some_and(|it| it.id == self.request_id);
+            has_begun = head
+                .invocation
+                .is_some_and(|invocation| invocation.id == self.request_id);
         }
         self.has_begun.store(has_begun, Ordering::Release);
         has_begun

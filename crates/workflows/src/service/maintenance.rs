@@ -1,6 +1,6 @@
-//! What each node does in the background: queues the timers that are about to be due, removes what has expired, and makes room.
+//! Background maintenance: queues upcoming timers, removes expired executions, and frees storage.
 //!
-//! All nodes do the same. The revision of a head decides which one succeeds.
+//! Every node runs it. The head's revision decides which node's change succeeds.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -12,9 +12,9 @@ use futures_util::{StreamExt, stream};
 use protocol::time::duration_ms;
 use protocol::{ExecutionId, Space};
 use support::clock::{now_ms, retention_lag_ms};
-use support::failure_log::{FailureLog, FailureSummary};
+use support::failure_log::FailureSummary;
+use support::{Pace, periodic};
 use tokio::sync::watch;
-use tokio::time::Instant;
 
 use super::list::PAGE_LEN;
 use super::storage::{head_transaction, parse_head};
@@ -140,7 +140,7 @@ impl Workflows {
                 .await;
         }
         if keys::timer_of(&before) != key {
-            // It has moved since it was listed.
+            // The timer changed after it was listed.
             return Ok(());
         }
         let lag_ms = retention_lag_ms();
@@ -166,7 +166,7 @@ impl Workflows {
         let registry = self.args.registry.load();
         let function = registry.function(&head.space, &head.function_id);
         let held_until_ms = function
-            .and_then(|it| it.function.age_start_ms(now_ms))
+            .and_then(|registered| registered.function.age_start_ms(now_ms))
             .or_else(|| (!registry.is_loaded).then_some(now_ms))
             .filter(|_| !head.is_settled());
         let kept_until_ms = held_until_ms.map_or(0, |at_ms| at_ms + head.retention_ms());
@@ -273,7 +273,7 @@ impl Workflows {
     }
 }
 
-/// Handles all items, and returns the first error, except that another node came first.
+/// Handles all items and returns the first error, ignoring races with other nodes.
 pub(super) async fn for_each<T, F: Future<Output = Result<(), Error>>>(
     items: Vec<T>,
     handle: impl FnMut(T) -> F,
@@ -300,19 +300,18 @@ fn ignore_race(result: Result<(), Error>) -> Result<(), Error> {
 }
 
 async fn repeat<F: Future<Output = Result<(), Error>>>(task: &str, mut run: impl FnMut() -> F) {
-    let mut failures = FailureLog::default();
-    loop {
-        match ignore_race(run().await) {
-            // The store reports its own outage.
-            Ok(()) | Err(Error::Store(StoreError::Unavailable { .. })) => {
-                failures.reset(Instant::now());
-            }
-            Err(error) => {
-                if let Some(FailureSummary { times, seconds }) = failures.record(Instant::now()) {
-                    tracing::warn!(task, %error, times, seconds, "maintenance of workflows failed, retrying");
-                }
+    let step = || {
+        let running = run();
+        async move {
+            match ignore_race(running.await) {
+                // The store reports its own outage.
+                Err(Error::Store(StoreError::Unavailable { .. })) => Ok(()),
+                result => result,
             }
         }
-        tokio::time::sleep(support::with_jitter(SCAN_INTERVAL)).await;
-    }
+    };
+    let log = |error: Error, FailureSummary { times, seconds }| {
+        tracing::warn!(task, %error, times, seconds, "maintenance of workflows failed, retrying");
+    };
+    periodic(Pace::Jittered(SCAN_INTERVAL), step, log).await;
 }

@@ -1,4 +1,4 @@
-//! Starts executions, and waits for their ends.
+//! Starts executions and waits for them to finish.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -180,7 +180,7 @@ impl Workflows {
                 .lock()
                 .await
                 .as_ref()
-                .and_then(|it| ended(&it.state))
+                .and_then(|loaded| ended(&loaded.state))
             {
                 return Ok(end);
             }
@@ -191,7 +191,7 @@ impl Workflows {
             {
                 continue;
             }
-            // A commit of this node during the pause has shown the status as well as a read.
+            // If this node committed during the pause, the cached status is as fresh as a read.
             let is_known = |loaded: &Loaded| loaded.is_committed_within(pause);
             if slot.loaded.lock().await.as_ref().is_some_and(is_known) {
                 continue;
@@ -202,9 +202,8 @@ impl Workflows {
                 Err(error) => return Err(error),
             }
         }
-        let message = format!(
-            "execution {id} goes on, but did not end within {WAIT_MAX:?}: invoke asynchronously"
-        );
+        let message =
+            format!("execution {id} is still running after {WAIT_MAX:?}: invoke asynchronously");
         Err(Failure::new(
             ErrorCode::DeadlineExceeded,
             Component::Gateway,
@@ -255,7 +254,7 @@ impl Workflows {
         Ok(Some(id.map_err(|_| damaged(&entry.key))?))
     }
 
-    /// The answer of a call that this node has given in place of the function.
+    /// Builds a response on behalf of the function.
     pub fn completed(&self, body: Bytes) -> CompletedInvocation {
         CompletedInvocation {
             reply: Reply {
@@ -353,15 +352,15 @@ fn resolve<'a>(
             backoff: function
                 .delivery
                 .as_ref()
-                .and_then(|it| it.backoff)
+                .and_then(|delivery| delivery.backoff)
                 .unwrap_or_default(),
         }),
     };
     Ok((target, function))
 }
 
-/// The version that runs like the current record of a durable function: the one in service, or the newest. Unlike the record, it
-/// keeps its code.
+/// Finds the published version equivalent to a durable function's current record: the live one, or else the newest.
+/// Unlike the record, a version is immutable.
 fn equal_version(registry: &Registry, current: &Function) -> Option<Version> {
     let published = registry
         .versions_of(&current.space, &current.function_id)
@@ -373,13 +372,13 @@ fn equal_version(registry: &Registry, current: &Function) -> Option<Version> {
     let newest = published.versions.keys().next_back();
     let runs_alike = |version: &Version| {
         published.versions.get(version).is_some_and(|registered| {
-            let it = &registered.function;
+            let record = &registered.function;
             (
-                &it.provider,
-                &it.sandbox,
-                &it.placement,
-                it.durable,
-                it.limits(),
+                &record.provider,
+                &record.sandbox,
+                &record.placement,
+                record.durable,
+                record.limits(),
             ) == (
                 &current.provider,
                 &current.sandbox,
@@ -416,7 +415,7 @@ fn read_input(payload: &Bytes, function: &Function) -> Result<Arc<str>, Error> {
     }
     let text = std::str::from_utf8(payload).map_err(|error| {
         TransitionError::Invalid(format!(
-            "the payload is no text, expected JSON in UTF-8: {error}"
+            "the payload is not valid text, expected JSON in UTF-8: {error}"
         ))
     })?;
     Ok(text.into())

@@ -13,11 +13,11 @@ use crate::{ErrorObject, Outcome, Status, TransitionError};
 /// What is sent to a callback.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CallbackAction {
-    /// Its result.
+    /// Completes the callback with a result.
     Succeed(Outcome),
-    /// Its error.
+    /// Completes the callback with an error.
     Fail(Outcome),
-    /// Its sender is still at work.
+    /// Reports that the sender is still working.
     Heartbeat,
 }
 
@@ -28,7 +28,9 @@ impl CallbackAction {
     /// When the body is no text.
     pub fn succeed(body: &[u8]) -> Result<Self, TransitionError> {
         let text = std::str::from_utf8(body).map_err(|error| {
-            TransitionError::Invalid(format!("the result is no text, expected UTF-8: {error}"))
+            TransitionError::Invalid(format!(
+                "the result is not valid text, expected UTF-8: {error}"
+            ))
         })?;
         Ok(Self::Succeed(Outcome::result(
             (!text.is_empty()).then(|| text.into()),

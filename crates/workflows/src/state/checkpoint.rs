@@ -11,13 +11,13 @@ use crate::head::Invocation;
 use crate::update::{Action, Update, invalid_update};
 use crate::{Checkpoint, ErrorObject, Outcome, Status, TransitionError};
 
-/// How many workflows may wait for each other in a row. This ends a recursion before it has used its space's quota.
+/// The maximum depth of nested workflow calls. Stops runaway recursion before it exhausts the space's quota.
 const CALL_DEPTH_MAX: u32 = 100;
 
-/// The answer to a checkpoint.
+/// The response to a checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Acknowledged {
-    /// The token of the next one.
+pub(crate) struct CheckpointAck {
+    /// The token for the next checkpoint.
     pub(crate) token: String,
     /// The first event that the function has not seen.
     pub(crate) since: usize,
@@ -31,7 +31,7 @@ impl State {
         resolve: &dyn Fn(&str) -> Result<Target, String>,
         rules: Rules,
         now_ms: u64,
-    ) -> Result<Acknowledged, TransitionError> {
+    ) -> Result<CheckpointAck, TransitionError> {
         let sent = &checkpoint.checkpoint_token;
         if let Some(repeated) = self.repeat(checkpoint) {
             return Ok(repeated);
@@ -42,11 +42,17 @@ impl State {
         if !checkpoint.updates.is_empty() {
             self.accept_trial(now_ms);
         }
-        let of_trial = self.head.running_trial().and_then(|it| it.events_seen);
+        let of_trial = self
+            .head
+            .running_trial()
+            .and_then(|trial| trial.events_seen);
         let since = of_trial.unwrap_or(self.head.events_seen);
         let token = self.head.invocation.as_mut().map(|invocation| {
             invocation.checkpoints = invocation.checkpoints.wrapping_add(1);
-            invocation.last_checkpoint = checkpoint.client_token.clone().map(|it| (it, since));
+            invocation.last_checkpoint = checkpoint
+                .client_token
+                .clone()
+                .map(|client_token| (client_token, since));
             invocation.token(invocation.checkpoints)
         });
         for (index, update) in checkpoint.updates.iter().enumerate() {
@@ -62,7 +68,7 @@ impl State {
             self.head.events_seen = self.events.len();
         }
         let token = token.unwrap_or_else(|| sent.clone());
-        Ok(Acknowledged { token, since })
+        Ok(CheckpointAck { token, since })
     }
 
     /// Checks that a token is the next one of the invocation that runs.
@@ -74,13 +80,13 @@ impl State {
     }
 
     /// The answer to the last checkpoint, if this repeats it. An invocation sends the next only after it has that answer.
-    fn repeat(&mut self, checkpoint: &Checkpoint) -> Option<Acknowledged> {
+    fn repeat(&mut self, checkpoint: &Checkpoint) -> Option<CheckpointAck> {
         let invocation = self.head.invocation.as_ref()?;
         let (client_token, since) = invocation.last_checkpoint.as_ref()?;
         let last = invocation.checkpoints.wrapping_sub(1);
         let is_repeated = checkpoint.client_token.as_ref() == Some(client_token)
             && is_token(invocation, last, &checkpoint.checkpoint_token);
-        is_repeated.then(|| Acknowledged {
+        is_repeated.then(|| CheckpointAck {
             token: invocation.token(invocation.checkpoints),
             since: *since,
         })
@@ -155,8 +161,9 @@ impl State {
             .filter(|id| !id.is_empty())
             .map(|id| {
                 let found = self.positions.get(id).copied();
-                let context =
-                    found.filter(|it| self.operations[*it].identity.kind == OperationType::Context);
+                let context = found.filter(|index| {
+                    self.operations[*index].identity.kind == OperationType::Context
+                });
                 context.ok_or_else(|| format!("ParentId is \"{id}\", expected the id of a context"))
             });
         let identity = Identity {

@@ -38,9 +38,9 @@ pub(crate) enum Answer {
     Pending,
     /// The function threw, exited, timed out or did not start.
     Crashed(ErrorObject),
-    /// Its node or instance was lost.
+    /// The node or instance was lost.
     Interrupted(ErrorObject),
-    /// It lost its slot before the function saw it.
+    /// The invocation lost its slot before reaching the function.
     Refused(ErrorObject),
 }
 
@@ -61,7 +61,10 @@ impl State {
 
     /// Whether this is the invocation that may write.
     pub(crate) fn is_running(&self, id: &InvocationId) -> bool {
-        self.head.invocation.as_ref().is_some_and(|it| it.id == *id)
+        self.head
+            .invocation
+            .as_ref()
+            .is_some_and(|invocation| invocation.id == *id)
     }
 
     /// Begins an invocation whose payload was made after this many invocations and events; false if that is outdated.
@@ -97,7 +100,7 @@ impl State {
             Answer::Failed(outcome) => (Status::Failed, outcome),
             Answer::Pending => return self.suspend(now_ms),
             Answer::Refused(error) if self.head.retry.is_some() => {
-                // It uses no attempt of the call.
+                // A refusal does not count against the call's attempts.
                 let refusals = self.head.invocations.saturating_sub(self.head.failures);
                 if refusals < rules.attempts_max {
                     let pause = RETRY_BACKOFF.exact_pause_at(refusals.saturating_sub(1));
@@ -125,7 +128,8 @@ impl State {
             }
             Answer::Interrupted(error) | Answer::Refused(error) => {
                 let earlier = self.head.failures.checked_sub(1);
-                let pause = earlier.map_or(Duration::ZERO, |it| RETRY_BACKOFF.exact_pause_at(it));
+                let pause =
+                    earlier.map_or(Duration::ZERO, |count| RETRY_BACKOFF.exact_pause_at(count));
                 return self.retry(&error, rules.attempts_max, pause, now_ms);
             }
         };
@@ -173,7 +177,10 @@ impl State {
     /// The pause after a failed attempt of a call; `None` after its last one.
     fn pause_of_call(&self) -> Option<Duration> {
         let failures = self.head.failures;
-        let retry = self.head.retry.filter(|it| failures + 1 < it.attempts)?;
+        let retry = self
+            .head
+            .retry
+            .filter(|retry| failures + 1 < retry.attempts)?;
         let (first, max) = retry.backoff.pauses(RETRY_PAUSES);
         Some(Backoff::new(first, max).exact_pause_at(failures))
     }

@@ -70,7 +70,7 @@ impl State {
             events_seen: 0,
             calls_started: 0,
             heartbeats: [].into(),
-            // The queue takes the timer with the number 1 for new work, which a call is not.
+            // The queue treats timer number 1 as new work, so calls skip that number.
             timer: Timer {
                 number: u32::from(new.caller.is_some()),
                 ..Timer::default()
@@ -96,7 +96,7 @@ impl State {
     /// Records all that the passing of time has changed. Precedes every other change.
     pub(crate) fn advance(&mut self, rules: Rules, now_ms: u64) {
         if self.head.status != Status::Running {
-            // It may have a trial.
+            // A finished execution may still have a running trial.
             return self.expire_invocation(rules, now_ms);
         }
         if self.head.deadline_ms <= now_ms {
@@ -161,7 +161,7 @@ impl State {
         }
     }
 
-    /// Stops it. A running invocation goes on until its next checkpoint.
+    /// Stops the execution. A running invocation continues until its next checkpoint.
     pub(crate) fn stop(&mut self, error: ErrorObject, now_ms: u64) -> Result<(), TransitionError> {
         let outcome = Outcome::error(error);
         check_size("the error", outcome.bytes(), PAYLOAD_BYTES_MAX)
@@ -190,12 +190,12 @@ impl State {
         }
     }
 
-    /// Ends a call as its execution did. A repetition changes nothing.
+    /// Completes a call with the called execution's outcome. Idempotent.
     pub(crate) fn complete_call(&mut self, position: usize, called: &(Head, Outcome), now_ms: u64) {
         let (head, outcome) = called;
         let is_waiting = self.operations.get(position).is_some_and(|operation| {
             // After a restore of the store, the position may be that of another call.
-            matches!(&operation.options, Options::Call(call) if call.target.as_ref().is_some_and(|it| it.id == head.id))
+            matches!(&operation.options, Options::Call(call) if call.target.as_ref().is_some_and(|target| target.id == head.id))
                 && !operation.status.is_end()
         });
         if !is_waiting || self.head.status != Status::Running {
@@ -260,20 +260,20 @@ impl State {
 
     fn expire_invocation(&mut self, rules: Rules, now_ms: u64) {
         let invocation = self.head.invocation.as_ref();
-        if invocation.is_some_and(|it| it.deadline_ms <= now_ms) {
+        if invocation.is_some_and(|invocation| invocation.deadline_ms <= now_ms) {
             self.finish(Answer::lost(), rules, now_ms);
         }
     }
 
     fn due_ms(&self) -> u64 {
         let head = &self.head;
-        let trial_ms = head.trial.as_ref().map(|it| it.requested_at_ms);
+        let trial_ms = head.trial.as_ref().map(|trial| trial.requested_at_ms);
         if let Some(ended_at_ms) = head.ended_at_ms {
             return if head.is_settled() {
                 head.expires_at_ms()
             } else {
                 let trial = head.invocation.as_ref();
-                let trial_ms = trial.map(|it| it.deadline_ms).or(trial_ms);
+                let trial_ms = trial.map(|trial| trial.deadline_ms).or(trial_ms);
                 trial_ms.unwrap_or(ended_at_ms)
             };
         }

@@ -132,7 +132,9 @@ impl Machine {
 
     fn token(&self) -> String {
         let invocation = self.state.head.invocation.as_ref();
-        invocation.map_or_else(String::new, |it| it.token(it.checkpoints))
+        invocation.map_or_else(String::new, |invocation| {
+            invocation.token(invocation.checkpoints)
+        })
     }
 
     fn send(
@@ -140,14 +142,14 @@ impl Machine {
         token: &str,
         client_token: Option<&str>,
         updates: &[Value],
-    ) -> Result<Acknowledged, TransitionError> {
+    ) -> Result<CheckpointAck, TransitionError> {
         let body =
             json!({"CheckpointToken": token, "ClientToken": client_token, "Updates": updates});
         let checkpoint = Checkpoint::parse(body.to_string().as_bytes())?;
         self.change(|state, now_ms| state.checkpoint(&checkpoint, &|_| Ok(target()), RULES, now_ms))
     }
 
-    fn checkpoint(&mut self, updates: &[Value]) -> Result<Acknowledged, TransitionError> {
+    fn checkpoint(&mut self, updates: &[Value]) -> Result<CheckpointAck, TransitionError> {
         self.send(&self.token(), None, updates)
     }
 
@@ -249,7 +251,7 @@ fn timeline_of_an_ended_workflow_has_no_open_operation() {
     let operations = machine.state.timeline(0, 9).operations;
     let ends: Vec<_> = operations
         .iter()
-        .map(|it| (it.status, it.ended_at_ms))
+        .map(|operation| (operation.status, operation.ended_at_ms))
         .collect();
     let expected = [
         (OperationStatus::Succeeded, Some(1000)),

@@ -9,7 +9,11 @@ use protocol::api::Findings;
 #[track_caller]
 pub fn describe(breakage: &str, report: &Findings, check: &str) -> String {
     let mut lines = vec![format!("broken: {breakage}")];
-    for finding in report.findings.iter().filter(|it| it.check == check) {
+    for finding in report
+        .findings
+        .iter()
+        .filter(|finding| finding.check == check)
+    {
         assert!(!finding.remedy.is_empty(), "{finding:?}");
         let node = finding.node.as_ref().map(|node| format!(" on {node}"));
         let severity = finding.severity.as_str();

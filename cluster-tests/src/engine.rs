@@ -141,7 +141,10 @@ impl Engine {
     /// When the program is not installed.
     pub async fn program_image(&self, dir: &Path, program: &str, others: &[&str], image: &str) {
         let file = find_program(program).unwrap_or_else(|| panic!("make deps installs {program}"));
-        let others = others.iter().copied().filter(|it| Path::new(it).exists());
+        let others = others
+            .iter()
+            .copied()
+            .filter(|path| Path::new(path).exists());
         let archive = dir.join(format!("{}.tar", program.replace('/', "-")));
         let packed = Command::new("tar")
             .args(["--create", "--dereference", "--absolute-names", "--file"])

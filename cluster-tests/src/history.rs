@@ -186,7 +186,7 @@ impl History {
 
     /// Checks the outcomes of all events, once no delivery is queued.
     pub fn evaluate(&self) -> Findings {
-        let count = |result| self.emits.values().filter(|it| it.0 == result).count();
+        let count = |result| self.emits.values().filter(|emit| emit.0 == result).count();
         let mut findings = Findings {
             accepted: count(EmitResult::Accepted),
             indeterminate: count(EmitResult::Unknown),
@@ -432,7 +432,11 @@ mod tests {
     fn fault_explains_only_a_late_run_of_a_grouped_job() {
         let broken = |lines: &str| -> Vec<Broken> {
             let record = format!("grouped 0 0\ngrouped 0 1\nrun 0 1 9100 9200 succeeded\n{lines}");
-            evaluate(&record).broken.iter().map(|it| it.0).collect()
+            evaluate(&record)
+                .broken
+                .iter()
+                .map(|violation| violation.0)
+                .collect()
         };
         let late = "run 0 0 8000 9300 succeeded";
         let fault = "trouble 8500 9000 stopped";

@@ -123,7 +123,7 @@ pub async fn run(plan: Plan, instances: Instances, programs: &Path) -> Outcome {
 
     let mut life = Arc::into_inner(life).expect("all tasks have ended");
     let history = life.history.get_mut();
-    for detector in life.ledger.iter().flat_map(|it| &it.detectors) {
+    for detector in life.ledger.iter().flat_map(|ledger| &ledger.detectors) {
         history.databases.starts.extend(detector.take_starts());
     }
     let record = life.application.read_record();
@@ -254,7 +254,7 @@ impl Life {
                 .application
                 .releases()
                 .into_iter()
-                .filter(|it| !live.starts_with(&format!("{it} ")));
+                .filter(|release| !live.starts_with(&format!("{release} ")));
             old.find(|release| self.application.is_running(release))
         })
         .await;
@@ -313,7 +313,11 @@ impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{} actions; {}", self.plan.steps().len(), self.summary)?;
         for (check, promise) in checks::PROMISES {
-            let violations: Vec<_> = self.broken.iter().filter(|it| it.0 == check).collect();
+            let violations: Vec<_> = self
+                .broken
+                .iter()
+                .filter(|violation| violation.0 == check)
+                .collect();
             let verdict = match (violations.len(), KNOWN_FAILURES.contains(&check)) {
                 (0, _) if self.skipped.contains(&check) => {
                     "skipped, since it needs containers or a later version of hearth".to_owned()

@@ -155,12 +155,16 @@ pub async fn wait_healthy(machines: &[&Machine]) {
         let what = format!("{} lists {names:?} as healthy", machine.name());
         eventually(&what, WAIT_MAX, || async {
             let list = machine.list().await?;
-            let mut listed: Vec<_> = list.machines.iter().map(|it| it.name.as_str()).collect();
+            let mut listed: Vec<_> = list
+                .machines
+                .iter()
+                .map(|member| member.name.as_str())
+                .collect();
             listed.sort_unstable();
-            let is_voter = |it: &&MachineState| it.role == EtcdRole::Voter;
+            let is_voter = |member: &&MachineState| member.role == EtcdRole::Voter;
             let voters = list.machines.iter().filter(is_voter).count();
             let has_voters = list.is_etcd_shared || voters == names.len().min(3);
-            let are_healthy = list.machines.iter().all(|it| it.is_healthy);
+            let are_healthy = list.machines.iter().all(|member| member.is_healthy);
             if listed == names && has_voters && are_healthy && !list.is_rotating {
                 Ok(())
             } else {
@@ -196,7 +200,10 @@ pub async fn wait_survived(machines: &[&Machine]) {
 }
 
 fn sorted_names(machines: &[&Machine]) -> Vec<String> {
-    let mut names: Vec<_> = machines.iter().map(|it| it.name().to_owned()).collect();
+    let mut names: Vec<_> = machines
+        .iter()
+        .map(|machine| machine.name().to_owned())
+        .collect();
     names.sort();
     names
 }

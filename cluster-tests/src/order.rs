@@ -83,10 +83,15 @@ impl Groups {
             let runs = self.runs_of(job);
             let next = self.first_run_after(job);
             let violation = find_violation(runs, next, &has_fault);
-            let violation = violation.filter(|it| *it != Violation::Lost || !may_be_lost(job));
-            violations.extend(violation.map(|it| (it, describe(job, runs, next))));
+            let violation = violation.filter(|kind| *kind != Violation::Lost || !may_be_lost(job));
+            violations.extend(violation.map(|kind| (kind, describe(job, runs, next))));
         }
-        let count = |kind: Violation| violations.iter().filter(|it| it.0 == kind).count();
+        let count = |kind: Violation| {
+            violations
+                .iter()
+                .filter(|violation| violation.0 == kind)
+                .count()
+        };
         let counts = Counts {
             jobs: self.accepted.len(),
             out_of_order: count(Violation::OutOfOrder),
@@ -237,7 +242,7 @@ mod tests {
     fn check(runs: &str, without_fault: &[Violation], with_fault: &[Violation]) {
         for (has_fault, expected) in [(false, without_fault), (true, with_fault)] {
             let (_, found) = groups(runs).evaluate(|_| has_fault, |_| false);
-            let kinds: Vec<_> = found.iter().map(|it| it.0).collect();
+            let kinds: Vec<_> = found.iter().map(|violation| violation.0).collect();
             assert_eq!(kinds, expected, "fault: {has_fault}; {found:?}");
         }
     }

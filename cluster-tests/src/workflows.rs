@@ -120,18 +120,20 @@ pub struct Findings {
 /// When one has too few words.
 pub fn lines(record: &str) -> impl Iterator<Item = Line<'_>> {
     let lines = record.split_inclusive('\n');
-    lines.filter_map(|it| it.strip_suffix('\n')).map(|line| {
-        let words: Vec<_> = line.trim_start().splitn(4, ' ').collect();
-        let [what, workflow, run, subject] = words[..] else {
-            panic!("invalid line {line:?}");
-        };
-        Line {
-            what,
-            workflow,
-            run,
-            subject,
-        }
-    })
+    lines
+        .filter_map(|line| line.strip_suffix('\n'))
+        .map(|line| {
+            let words: Vec<_> = line.trim_start().splitn(4, ' ').collect();
+            let [what, workflow, run, subject] = words[..] else {
+                panic!("invalid line {line:?}");
+            };
+            Line {
+                what,
+                workflow,
+                run,
+                subject,
+            }
+        })
 }
 
 /// The result that a client gives the callback of a workflow.
@@ -205,11 +207,11 @@ impl<'a> Workflow<'a> {
     fn check_steps(&self, name: &str, isolations: &[Range<usize>], findings: &mut Findings) {
         // A node that returns still delivers the invocations that it began before. None of their checkpoints is accepted.
         let may_be_late = |run: &Run, acknowledged: usize| {
-            let held = |it: &Range<usize>| self.submitted < it.end && it.start < acknowledged;
+            let held = |span: &Range<usize>| self.submitted < span.end && span.start < acknowledged;
             run.acknowledged_sent.is_none() && isolations.iter().any(held)
         };
         let operations = self.operations.iter();
-        for (id, step) in operations.filter(|(_, it)| !it.starts.is_empty()) {
+        for (id, step) in operations.filter(|(_, step)| !step.starts.is_empty()) {
             let acknowledged = step.acknowledgements.first().map(|(_, time)| *time);
             findings.acknowledged += usize::from(acknowledged.is_some());
             if let [(one, _), (other, _), ..] = step.acknowledgements[..] {
@@ -255,9 +257,9 @@ impl<'a> Workflow<'a> {
         let mut runs = Vec::new();
         for number in 0..steps {
             let step = self.operations.get(format!("step-{number}").as_str());
-            let acknowledged = step.and_then(|it| it.acknowledgements.first());
+            let acknowledged = step.and_then(|step| step.acknowledgements.first());
             // Without an acknowledgement, the checkpoint of any run may have been stored.
-            let mut senders = step.into_iter().flat_map(|it| &it.senders);
+            let mut senders = step.into_iter().flat_map(|step| &step.senders);
             let sender = senders.find(|run| result["steps"][number] == **run);
             findings.acknowledgements_lost +=
                 usize::from(acknowledged.is_none() && sender.is_some());
@@ -274,7 +276,10 @@ impl<'a> Workflow<'a> {
 impl Findings {
     /// The number of violations of this kind.
     pub fn count(&self, broken: Broken) -> usize {
-        self.broken.iter().filter(|it| it.0 == broken).count()
+        self.broken
+            .iter()
+            .filter(|violation| violation.0 == broken)
+            .count()
     }
 }
 

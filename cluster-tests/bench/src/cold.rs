@@ -163,7 +163,9 @@ impl Api {
     /// Builds the engine requests from a running instance of the node.
     async fn bodies(&mut self, cluster: &str) -> anyhow::Result<Bodies> {
         let instances = self.list("hearth.cluster", cluster).await?;
-        let id = instances.first().and_then(|it| it["Id"].as_str());
+        let id = instances
+            .first()
+            .and_then(|instance| instance["Id"].as_str());
         let id = id.context("the node has no instance")?;
         let path = format!("/containers/{id}/json");
         let inspected = self.call(Method::GET, &path, None).await?;
@@ -228,7 +230,7 @@ impl Api {
         loop {
             let instances = self.list("hearth.cluster", cluster).await?.len();
             let sandboxes = self.list("hearth.sandbox.cluster", cluster).await?;
-            let states: Vec<_> = sandboxes.iter().map(|it| &it["State"]).collect();
+            let states: Vec<_> = sandboxes.iter().map(|sandbox| &sandbox["State"]).collect();
             if instances == 0 && states == vec!["running"; spares] {
                 return Ok(());
             }

@@ -214,14 +214,14 @@ impl Store {
         ] {
             if let Some((ours, reference)) = samples {
                 let [ours, reference] =
-                    [ours, reference].map(|side| figures(side, |it| it.jobs_per_second));
+                    [ours, reference].map(|side| figures(side, |sample| sample.jobs_per_second));
                 let target = Some(Target::RatioAtLeast(ratio_min));
                 rows.push(Row::paired(name, &ours, &reference, "jobs/s", target));
             }
         }
         if let Some((ours, bullmq)) = single.zip(bullmq) {
-            let times = [ours, bullmq].map(|side| figures(side, |it| it.processor_us));
-            let commits = median(figures(ours, |it| it.commits));
+            let times = [ours, bullmq].map(|side| figures(side, |sample| sample.processor_us));
+            let commits = median(figures(ours, |sample| sample.commits));
             rows.extend([
                 Row::paired(self.processor_time, &times[0], &times[1], "us", None),
                 Row::alone(self.commits, commits, "commits", None, ours.len()),

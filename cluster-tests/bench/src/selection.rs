@@ -91,7 +91,7 @@ impl Selection {
             "--against {binary}: expected an executable file"
         );
         let possible: Vec<_> = Comparison::all()
-            .filter(|it| it.is_with_nginx())
+            .filter(|comparison| comparison.is_with_nginx())
             .flat_map(Comparison::names)
             .collect();
         if let Some(row) = self.only.iter().find(|row| !possible.contains(row)) {
@@ -114,7 +114,11 @@ impl Selection {
     fn only(&mut self, list: &str) -> anyhow::Result<()> {
         let known = names();
         self.only.clear();
-        for name in list.split(',').map(str::trim).filter(|it| !it.is_empty()) {
+        for name in list
+            .split(',')
+            .map(str::trim)
+            .filter(|name| !name.is_empty())
+        {
             let is_named = |row: &&String| match name.strip_suffix('*') {
                 Some(prefix) => row.starts_with(prefix),
                 None => row.as_str() == name,

@@ -106,7 +106,10 @@ fn parse(head: &[u8]) -> Option<Parts> {
     // Signing adds three, and a request may have 100.
     let mut fields = [httparse::EMPTY_HEADER; 97];
     let mut parsed = httparse::Request::new(&mut fields);
-    parsed.parse(head).ok().filter(|it| it.is_complete())?;
+    parsed
+        .parse(head)
+        .ok()
+        .filter(|status| status.is_complete())?;
     let mut request = Request::builder().method(parsed.method?).uri(parsed.path?);
     for field in parsed.headers.iter() {
         request = request.header(field.name, field.value);
@@ -143,7 +146,7 @@ fn sign(mut parts: Parts, is_in_query: bool) -> Option<Parts> {
     }
     let path = parts.uri.path().to_owned();
     let path = Some(path).filter(|path| path.starts_with('/'))?;
-    let sorted = pairs(&query).into_iter().map(|it| it.0 + "=" + &it.1);
+    let sorted = pairs(&query).into_iter().map(|pair| pair.0 + "=" + &pair.1);
     let sorted = Vec::from_iter(sorted).join("&");
     let mut hash = Sha256::new();
     hash.update(format!(

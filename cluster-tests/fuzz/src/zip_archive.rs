@@ -44,7 +44,10 @@ const SEEDS: &[(bool, &str)] = &[
 fn seeds() -> Vec<(bool, Vec<u8>)> {
     let mut seeds = text_seeds(SEEDS, "\n");
     for (_, lines) in &SEEDS[..2] {
-        let lines: Vec<_> = lines.split('|').map(|it| expand(it.as_bytes())).collect();
+        let lines: Vec<_> = lines
+            .split('|')
+            .map(|line| expand(line.as_bytes()))
+            .collect();
         let archive = build(&lines).expect("the seed is valid");
         seeds.push((true, [b"raw:", &*archive].concat()));
     }

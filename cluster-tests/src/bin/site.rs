@@ -122,7 +122,7 @@ impl Site {
         let of_visitor = ["host: site.example.com", "x-forwarded-proto: https"];
         if !of_visitor
             .iter()
-            .all(|it| head.lines().any(|line| line == *it))
+            .all(|header| head.lines().any(|line| line == *header))
         {
             return Ok(400);
         }

@@ -67,7 +67,9 @@ fn unprovoked_losses(troubles: &[(u64, u64, Cause)]) -> usize {
         })
     };
     // An injected fault overlaps with itself.
-    let losses = troubles.iter().filter(|it| !is_provoked(it.0, it.1));
+    let losses = troubles
+        .iter()
+        .filter(|trouble| !is_provoked(trouble.0, trouble.1));
     losses.count()
 }
 

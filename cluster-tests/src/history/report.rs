@@ -48,7 +48,10 @@ impl Report {
 
     /// Adds up a figure of the scenarios that completed.
     pub(super) fn sum(&self, count: impl Fn(&Findings) -> usize) -> usize {
-        let outcomes = self.0.iter().filter_map(|(_, _, it)| it.as_ref().ok());
+        let outcomes = self
+            .0
+            .iter()
+            .filter_map(|(_, _, outcome)| outcome.as_ref().ok());
         outcomes.map(|outcome| count(&outcome.findings)).sum()
     }
 

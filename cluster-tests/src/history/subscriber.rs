@@ -203,7 +203,7 @@ impl Served {
         let [group, number] = ["group", "number"].map(|field| {
             let value = payload[field]
                 .as_u64()
-                .and_then(|it| usize::try_from(it).ok());
+                .and_then(|number| usize::try_from(number).ok());
             value.unwrap_or_else(|| panic!("no {field} in {payload}"))
         });
         let job = Job { group, number };

@@ -248,7 +248,7 @@ impl History {
         let slots = starts.iter().filter(|((kind, _), _)| *kind == "slot");
         broken.extend(self.check_slots(slots.map(|((_, slot), runs)| (*slot, runs.as_slice()))));
         for (span, failure) in &self.failed_commands {
-            if !self.is_disturbed(span, |it| it != Disturbance::BrokenSecret) {
+            if !self.is_disturbed(span, |kind| kind != Disturbance::BrokenSecret) {
                 broken.push((
                     Check::CommandSucceeds,
                     format!("at {}: {failure}", span.start),
@@ -278,7 +278,8 @@ impl History {
     /// Names a failed workflow whose notification is not in the record.
     pub(super) fn find_unnotified(&self, record: &str) -> Option<String> {
         let mut resumed = self.resumed.iter();
-        let found = resumed.find(|it| !record.contains(&format!(" notice {}\n", it.execution)))?;
+        let found = resumed
+            .find(|workflow| !record.contains(&format!(" notice {}\n", workflow.execution)))?;
         Some(format!(
             "no notification for {}, which is {}",
             found.name, found.execution
@@ -311,12 +312,12 @@ impl History {
 
     fn check_visit(&self, visit: &Visit) -> Option<(Check, String)> {
         let error = visit.page.as_ref().err()?;
-        if self.is_disturbed(&visit.span, |it| {
-            it.loses_work() || it == Disturbance::Absent(visit.machine)
+        if self.is_disturbed(&visit.span, |kind| {
+            kind.loses_work() || kind == Disturbance::Absent(visit.machine)
         }) {
             return None;
         }
-        let check = if self.is_disturbed(&visit.span, |it| it == Disturbance::BrokenSecret) {
+        let check = if self.is_disturbed(&visit.span, |kind| kind == Disturbance::BrokenSecret) {
             Check::BrokenSecretIsHarmless
         } else {
             Check::VisitSucceeds
@@ -379,7 +380,7 @@ impl History {
         times_ms.push(self.ended_ms);
         for gap in times_ms.windows(2).map(|pair| pair[0]..pair[1]) {
             let is_long = gap.end.saturating_sub(gap.start) > SLOT_GAP_MS_MAX;
-            if is_long && !self.is_disturbed(&gap, |it| it != Disturbance::BrokenSecret) {
+            if is_long && !self.is_disturbed(&gap, |kind| kind != Disturbance::BrokenSecret) {
                 faults.push(format!("no slot has fired in {gap:?}"));
             }
         }
@@ -392,8 +393,10 @@ impl History {
     /// Whether a restore can have undone a change at this time.
     fn may_be_undone(&self, at_ms: u64) -> bool {
         let mut windows = self.windows.iter();
-        windows.any(|it| {
-            it.disturbance == Disturbance::Restore && it.span.start <= at_ms && at_ms <= it.span.end
+        windows.any(|window| {
+            window.disturbance == Disturbance::Restore
+                && window.span.start <= at_ms
+                && at_ms <= window.span.end
         })
     }
 
@@ -402,8 +405,8 @@ impl History {
         self.pauses.iter().any(|pause| {
             pause.contains(&span.start)
                 && pause.contains(&span.end)
-                && !self.is_disturbed(&(pause.start..span.end), |it| {
-                    it != Disturbance::BrokenSecret
+                && !self.is_disturbed(&(pause.start..span.end), |kind| {
+                    kind != Disturbance::BrokenSecret
                 })
         })
     }
@@ -415,8 +418,13 @@ impl History {
     }
 
     fn is_disturbed(&self, span: &Range<u64>, counts: impl Fn(Disturbance) -> bool) -> bool {
-        let mut windows = self.windows.iter().filter(|it| counts(it.disturbance));
-        windows.any(|it| it.span.start <= span.end && span.start <= it.span.end + AFTERMATH_MS)
+        let mut windows = self
+            .windows
+            .iter()
+            .filter(|window| counts(window.disturbance));
+        windows.any(|window| {
+            window.span.start <= span.end && span.start <= window.span.end + AFTERMATH_MS
+        })
     }
 }
 

@@ -128,7 +128,8 @@ impl Life {
             let request = request.header("host", DOMAIN).timeout(REQUEST_TIMEOUT);
             match request.send().await {
                 // This client waits for a handshake for less than a short pause, unlike a browser.
-                Err(it) if it.is_connect() && it.is_timeout() && Instant::now() < deadline => {}
+                Err(error)
+                    if error.is_connect() && error.is_timeout() && Instant::now() < deadline => {}
                 answer => break answer.map_err(|error| format!("{error:?}"))?,
             }
         };

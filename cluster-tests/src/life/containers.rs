@@ -37,9 +37,9 @@ impl Engines {
             PrivateEngine::start_in(&dir.path().join("builder"), &[], None, "--iptables=false")
                 .await;
         let [shop, workflow] =
-            ["shop", "workflow"].map(|it| programs.join(it).display().to_string());
-        let [included, needed] = [&shop, &workflow].map(|it| libraries(Path::new(it)));
-        let missing = needed.iter().filter(|it| !included.contains(it));
+            ["shop", "workflow"].map(|name| programs.join(name).display().to_string());
+        let [included, needed] = [&shop, &workflow].map(|program| libraries(Path::new(program)));
+        let missing = needed.iter().filter(|library| !included.contains(library));
         let mut others: Vec<&str> = missing.map(String::as_str).collect();
         others.push(&workflow);
         builder

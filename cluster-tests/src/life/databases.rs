@@ -56,7 +56,7 @@ impl Life {
             first.hearth_in(dir, &words).await.assert_ok();
             let seen = detector.take_starts();
             assert!(
-                seen.iter().any(|it| it.containers == 2),
+                seen.iter().any(|start| start.containers == 2),
                 "the detector misses a second container: {seen:?}"
             );
         }
@@ -174,12 +174,19 @@ impl Life {
             .await
             .assert_ok();
         self.expect(Check::OldReleaseStops, SETTLED, || async {
-            let running = ledger.detectors.iter().find(|it| it.is_running())?;
+            let running = ledger
+                .detectors
+                .iter()
+                .find(|detector| detector.is_running())?;
             Some(format!("{} of a deleted application", running.function))
         })
         .await;
         let volumes = self.list_volumes(first).await;
-        if !volumes.iter().map(|it| it.name.as_str()).eq(DATABASES) {
+        if !volumes
+            .iter()
+            .map(|volume| volume.name.as_str())
+            .eq(DATABASES)
+        {
             let fault = format!("after the application, the volumes are {volumes:?}");
             self.history.lock().broken.push((Check::RowsStay, fault));
         }
@@ -200,7 +207,8 @@ impl Life {
             let failure = self.try_volume_command(target, &words).await?;
             // A move goes on without its command.
             let volumes = self.list_volumes(target).await;
-            let is_moved = |it: &VolumeView| it.name.as_str() == name && it.node == target.name();
+            let is_moved =
+                |volume: &VolumeView| volume.name.as_str() == name && volume.node == target.name();
             (!volumes.iter().any(is_moved)).then_some(failure)
         })
         .await;

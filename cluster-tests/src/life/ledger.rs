@@ -41,7 +41,7 @@ impl Ledger {
         let image = Image::Ledger.name();
         let [announce_db, announce_sqlite] =
             self.detectors.each_ref().map(WriterDetector::announcement);
-        let [db_marker, sqlite_marker] = self.detectors.each_ref().map(|it| &it.marker);
+        let [db_marker, sqlite_marker] = self.detectors.each_ref().map(|detector| &detector.marker);
         let program = json!(PROGRAM);
         let manifest = format!(
             r#"app = "ledger"

@@ -133,7 +133,10 @@ impl Plan {
         let Self(mut steps) = Self::draw(seed, length);
         let mut rng = Rng::new(!seed);
         for _ in 0..length.as_secs().div_ceil(120) {
-            let actions = ACTIONS.iter().filter(|it| it.2 == 0).map(|it| it.0);
+            let actions = ACTIONS
+                .iter()
+                .filter(|entry| entry.2 == 0)
+                .map(|entry| entry.0);
             steps.extend(actions.chain([Action::Drain]).map(|action| Step {
                 at: rng.between(GAPS.0, length),
                 action,
@@ -170,8 +173,8 @@ impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = ACTIONS
             .iter()
-            .find(|it| it.0 == self.action)
-            .map_or("", |it| it.1);
+            .find(|entry| entry.0 == self.action)
+            .map_or("", |entry| entry.1);
         let at = self.at.as_secs_f64();
         let length = self.length.as_secs_f64();
         write!(f, "{at:.3} {name} n{} {length:.3}", self.machine + 1)
@@ -192,7 +195,7 @@ impl FromStr for Plan {
             .zip(text.lines())
             .filter(|(_, line)| !line.trim().is_empty());
         let steps = lines.map(|(number, line): (usize, &str)| {
-            let names = || ACTIONS.map(|it| it.1).join(", ");
+            let names = || ACTIONS.map(|entry| entry.1).join(", ");
             parse_step(line).ok_or_else(|| {
                 format!("line {number} is {line:?}, expected one like \"12.5 kill n2 4.0\", with n1 to n3 and one of {}", names())
             })
@@ -208,8 +211,10 @@ fn parse_step(line: &str) -> Option<Step> {
     };
     Some(Step {
         at: seconds(at)?,
-        action: ACTIONS.iter().find(|it| it.1 == name)?.0,
-        machine: ["n1", "n2", "n3"].iter().position(|it| *it == machine)?,
+        action: ACTIONS.iter().find(|entry| entry.1 == name)?.0,
+        machine: ["n1", "n2", "n3"]
+            .iter()
+            .position(|name| *name == machine)?,
         length: seconds(length)?,
     })
 }

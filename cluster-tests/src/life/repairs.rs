@@ -63,7 +63,9 @@ impl Life {
                 self.try_command(machine, &words).await;
             }
             let after = read_execution(machine, &path).await;
-            let is_resumed = after["status"].as_str().is_some_and(|it| it != "failed");
+            let is_resumed = after["status"]
+                .as_str()
+                .is_some_and(|status| status != "failed");
             (!is_resumed).then(|| format!("{name} is not resumed: {after}"))
         })
         .await;

@@ -94,7 +94,7 @@ impl Life {
             .timeout(REQUEST_TIMEOUT)
             .send()
             .await
-            .is_ok_and(|it| it.status().is_success())
+            .is_ok_and(|response| response.status().is_success())
         {
             self.history.lock().broken.push((
                 Check::TokenIsRequired,

@@ -289,7 +289,9 @@ impl Machine {
     /// The role of another machine as this one lists it; `None` if it is not listed, or there is no response.
     pub async fn role_of(&self, other: &Self) -> Option<EtcdRole> {
         let machines = self.list().await.ok()?.machines;
-        let listed = machines.iter().find(|it| it.name == other.name())?;
+        let listed = machines
+            .iter()
+            .find(|machine| machine.name == other.name())?;
         Some(listed.role)
     }
 

@@ -187,7 +187,7 @@ async fn run_client(node: Node, report: Arc<Mutex<Report>>) {
     let emit = async {
         while node.is_running() {
             let answer = node.try_emit(EVENT, &payload).await.ok();
-            match answer.filter(|it| it.status == 202) {
+            match answer.filter(|answer| answer.status == 202) {
                 // An event without an id counts as lost.
                 Some(answer) => report.lock().accept(answer.invocation.unwrap_or_default()),
                 None => report.lock().refused += 1,

@@ -137,7 +137,8 @@ impl Clients {
     /// The runs that have written this line, in the order of time. `subject` is a prefix.
     pub fn runs(&self, what: &str, subject: &str) -> Vec<String> {
         let record = self.read();
-        let found = lines(&record).filter(|it| it.what == what && it.subject.starts_with(subject));
+        let found =
+            lines(&record).filter(|line| line.what == what && line.subject.starts_with(subject));
         found.map(|line| line.run.to_owned()).collect()
     }
 

@@ -134,7 +134,7 @@ impl Cluster {
         let ports = Ports::reserve();
         let network = Network::create(ports.number(), NODES + 3);
         let places = [0, 1, 2].map(|member| network.place(NODES + member));
-        let etcd = Etcd::trio_in(places.map(|it| (it.namespace, it.peer_address))).await;
+        let etcd = Etcd::trio_in(places.map(|place| (place.namespace, place.peer_address))).await;
         // `embedded` only keeps the sandbox from starting an etcd of its own.
         let mut builder = with_quick_takeover().embedded().auth_required();
         for place in 0..NODES {

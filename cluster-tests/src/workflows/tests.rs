@@ -29,16 +29,24 @@ fn evaluate_with_end(script: &str, end: &str) -> Findings {
 }
 
 fn kinds(findings: &Findings) -> Vec<Broken> {
-    findings.broken.iter().map(|it| it.0).collect()
+    findings
+        .broken
+        .iter()
+        .map(|violation| violation.0)
+        .collect()
 }
 
 #[test]
 fn faults_that_keep_the_guarantees_are_counted() {
     // The counts are repeated bodies, lost acknowledgements, and starts by superseded invocations.
     let check = |script: &str, result, counts| {
-        let it = evaluate(script, result);
-        assert!(it.broken.is_empty(), "{script}: {it}");
-        let found = (it.repeated, it.acknowledgements_lost, it.superseded_starts);
+        let findings = evaluate(script, result);
+        assert!(findings.broken.is_empty(), "{script}: {findings}");
+        let found = (
+            findings.repeated,
+            findings.acknowledgements_lost,
+            findings.superseded_starts,
+        );
         assert_eq!(found, counts, "{script}");
     };
     let ab = ["a", "b"];

@@ -253,7 +253,9 @@ fn only_node_enables_backend_features() {
             .iter()
             .filter(|dependency| dependency.kind == DependencyKind::Normal);
         let has_backends = ["providers-local", "providers-remote", "queue"];
-        for dependency in runtime.filter(|it| has_backends.contains(&it.name.as_str())) {
+        for dependency in
+            runtime.filter(|dependency| has_backends.contains(&dependency.name.as_str()))
+        {
             let on: Vec<_> = dependency
                 .features
                 .iter()
@@ -285,7 +287,12 @@ fn only_http_client_builds_clients() {
     let metadata = metadata();
     let mut paths: Vec<_> = workspace(&metadata)
         .filter(|package| !exempt.contains(&package.name.as_str()))
-        .filter(|package| package.dependencies.iter().any(|it| it.name == "reqwest"))
+        .filter(|package| {
+            package
+                .dependencies
+                .iter()
+                .any(|dependency| dependency.name == "reqwest")
+        })
         .map(|package| package.manifest_path.with_file_name("src"))
         .collect();
     assert!(!paths.is_empty());

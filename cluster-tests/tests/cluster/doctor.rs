@@ -29,8 +29,14 @@ async fn expect_errors(node: &Node, expected: &[&str]) -> Findings {
     eventually("the faults are found", FOUND, || async {
         let (code, report) = doctor(node).await;
         let errors: Vec<_> = (report.findings.iter())
-            .filter(|it| it.severity == Severity::Error)
-            .map(|it| format!("{} {}", it.check, it.node.as_deref().unwrap_or("-")))
+            .filter(|finding| finding.severity == Severity::Error)
+            .map(|finding| {
+                format!(
+                    "{} {}",
+                    finding.check,
+                    finding.node.as_deref().unwrap_or("-")
+                )
+            })
             .collect();
         if errors != expected {
             return Err(format!("{report:#?}"));
@@ -57,7 +63,10 @@ async fn doctor_finds_old_backup_dead_member_dead_node_and_lost_quorum() {
     let node = sandbox.node(0);
     let healthy = expect_errors(&node, &[]).await;
     for check in ["clock", "etcd_members", "etcd_quota", "ports"] {
-        assert!(healthy.checks.iter().any(|it| it == check), "{healthy:?}");
+        assert!(
+            healthy.checks.iter().any(|name| name == check),
+            "{healthy:?}"
+        );
     }
 
     let key = format!("hearth/{}/backups/status", sandbox.id());
@@ -80,7 +89,7 @@ async fn doctor_finds_old_backup_dead_member_dead_node_and_lost_quorum() {
     let report = eventually("the lost quorum is found", FOUND, || async {
         let (_, report) = doctor(&node).await;
         let mut findings = report.findings.iter();
-        let is_found = findings.any(|it| it.problem.contains("no quorum"));
+        let is_found = findings.any(|finding| finding.problem.contains("no quorum"));
         if is_found {
             Ok(report)
         } else {

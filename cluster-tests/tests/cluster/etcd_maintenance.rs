@@ -58,7 +58,8 @@ async fn long_scheduled_defragmentation_shrinks_each_member_without_losing_event
         put_ballast(&site, &first, number).await.assert_ok();
     }
     until("both files have grown", WAIT_MAX, || async {
-        both.into_iter().all(|it| file_bytes(it) >= BALLAST_BYTES)
+        both.into_iter()
+            .all(|machine| file_bytes(machine) >= BALLAST_BYTES)
     })
     .await;
     let before = both.map(file_bytes);
@@ -120,7 +121,7 @@ async fn long_doctor_finds_full_etcd_and_the_node_restores_writes() {
         if report
             .findings
             .iter()
-            .any(|it| it.problem.contains("NOSPACE"))
+            .any(|finding| finding.problem.contains("NOSPACE"))
         {
             Ok(report)
         } else {
@@ -156,8 +157,12 @@ async fn long_doctor_finds_full_etcd_and_the_node_restores_writes() {
     wait_healthy(&[&first]).await;
     until("the finding is gone", WAIT_MAX, || async {
         let report = first.doctor().await;
-        let has_run = report.checks.iter().any(|it| it == "etcd_quota");
-        has_run && report.findings.iter().all(|it| it.check != "etcd_quota")
+        let has_run = report.checks.iter().any(|check| check == "etcd_quota");
+        has_run
+            && report
+                .findings
+                .iter()
+                .all(|finding| finding.check != "etcd_quota")
     })
     .await;
 }

@@ -94,7 +94,7 @@ async fn joining_machine_gets_current_settings_and_doctor_names_a_difference() {
     second.start().await;
     until("the difference is named", WAIT_MAX, || async {
         let mut findings = first.doctor().await.findings;
-        findings.retain(|it| it.check == "settings");
+        findings.retain(|finding| finding.check == "settings");
         findings.len() == 1 && findings[0].problem.starts_with("limits.body_max")
     })
     .await;
@@ -347,7 +347,7 @@ async fn drill_serves_the_records_and_sends_nothing() {
     assert!(
         findings
             .iter()
-            .any(|it| it.problem.contains("copy of a drill")),
+            .any(|finding| finding.problem.contains("copy of a drill")),
         "{findings:#?}"
     );
     wait_healthy(&[&production]).await;

@@ -318,7 +318,10 @@ async fn assert_refused(machine: &Machine, verb: &str, words: &[&str], code: i32
 
 async fn listed_names(machine: &Machine) -> Vec<String> {
     let list = machine.list().await.expect("the node answers");
-    list.machines.into_iter().map(|it| it.name).collect()
+    list.machines
+        .into_iter()
+        .map(|member| member.name)
+        .collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]

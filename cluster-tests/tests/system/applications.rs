@@ -249,7 +249,7 @@ async fn application_is_deployed_whole_or_not_at_all_and_rolled_back() {
 
     let listed = json_of(&bob, "site", "releases").await;
     let releases = listed["releases"].as_array().unwrap();
-    let states: Vec<_> = releases.iter().map(|it| &it["status"]).collect();
+    let states: Vec<_> = releases.iter().map(|release| &release["status"]).collect();
     assert_eq!(states, ["live", "superseded", "failed", "superseded"]);
     assert_eq!(releases[0]["restores"], 1, "{listed}");
     assert_eq!(releases[3]["output"], "one\n", "{listed}");

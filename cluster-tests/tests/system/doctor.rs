@@ -36,8 +36,11 @@ async fn long_wrong_clock_is_refused_by_join_and_found_by_doctor() {
     wait_healthy(&[&first, &second, &third]).await;
     let report = eventually("only the clock of n3 is wrong", WAIT_MAX, || async {
         let report = first.doctor().await;
-        let clocks = report.findings.iter().filter(|it| it.check == "clock");
-        let nodes: Vec<_> = clocks.map(|it| it.node.as_deref()).collect();
+        let clocks = report
+            .findings
+            .iter()
+            .filter(|finding| finding.check == "clock");
+        let nodes: Vec<_> = clocks.map(|finding| finding.node.as_deref()).collect();
         if nodes == [Some("n3")] {
             Ok(report)
         } else {
@@ -45,7 +48,10 @@ async fn long_wrong_clock_is_refused_by_join_and_found_by_doctor() {
         }
     })
     .await;
-    let finding = report.findings.iter().find(|it| it.check == "clock");
+    let finding = report
+        .findings
+        .iter()
+        .find(|finding| finding.check == "clock");
     let finding = finding.unwrap();
     assert_eq!(finding.severity, Severity::Error);
     assert!(finding.problem.contains("s ahead of"), "{finding:?}");

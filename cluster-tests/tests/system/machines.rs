@@ -271,7 +271,7 @@ async fn long_killed_join_command_can_be_repeated() {
     assert_eq!(listed.len(), 4 + moments.len(), "{listed:#?}");
     let voters = listed
         .iter()
-        .filter(|it| it.role == EtcdRole::Voter && it.is_healthy);
+        .filter(|member| member.role == EtcdRole::Voter && member.is_healthy);
     assert_eq!(voters.count(), 3, "{listed:#?}");
 }
 

@@ -71,7 +71,7 @@ async fn long_single_node_grows_to_three_machines_whole() {
     let settings = fixture.settings(site.dir());
     let words: Vec<_> = settings
         .iter()
-        .flat_map(|it| ["--set", it.as_str()])
+        .flat_map(|setting| ["--set", setting.as_str()])
         .collect();
     let token = first.init(&words).await;
     first.start().await;
@@ -93,7 +93,7 @@ async fn long_single_node_grows_to_three_machines_whole() {
 
     // Every node copies the two zip archives, but only one more the configuration and the layer of the image.
     until("other machines have the code", WAIT_MAX, || async {
-        let copies = |kind: &str| [&second, &third].map(|it| count_code(&it.data_dir(), kind));
+        let copies = |kind: &str| [&second, &third].map(|node| count_code(&node.data_dir(), kind));
         copies("archives") == [2, 2] && copies("blobs").iter().any(|count| *count >= 2)
     })
     .await;

@@ -151,7 +151,7 @@ pub(crate) async fn measure(
     execute(&node, json!({ "steps": 1 })).await?;
     requests::delay_job(&node).await?;
     let mut found = findings(&node).await?;
-    found.retain(|finding| known.iter().all(|it| it.check != finding.check));
+    found.retain(|finding| known.iter().all(|earlier| earlier.check != finding.check));
     rows.add("findings", found.len() as f64, "findings", Some(0.0));
     for finding in found {
         rows.note(&format!("hearth doctor: {}", finding.problem));
@@ -215,7 +215,9 @@ async fn busy_percent(ids: &[i32], length: Duration) -> anyhow::Result<Vec<f64>>
     let before = read()?;
     outage(length).await;
     let used = read()?.into_iter().zip(before).map(|(to, from)| to - from);
-    Ok(used.map(|it| 100.0 * it.div_duration_f64(length)).collect())
+    Ok(used
+        .map(|cpu_time| 100.0 * cpu_time.div_duration_f64(length))
+        .collect())
 }
 
 async fn measure_lookups(
@@ -261,7 +263,8 @@ async fn verify(node: &Node, samples: &Samples, sizes: Sizes) -> anyhow::Result<
         let steps = timeline.json()["operations"].as_array().map(Vec::len);
         ensure!(steps == Some(10), "workflow {id} has {steps:?} steps");
     }
-    let [succeeded, failed, queued] = ["succeeded", "failed", "queued"].map(|it| count(node, it));
+    let [succeeded, failed, queued] =
+        ["succeeded", "failed", "queued"].map(|status| count(node, status));
     let counted = try_join3(succeeded, failed, queued).await?;
     let expected = (
         sizes.workflows - sizes.failed + 1,

@@ -150,11 +150,11 @@ impl Store {
                 self.server_time,
                 "us",
                 Some(Target::RatioAtMost(self.server_time_ratio_max)),
-                |it| it.server_us,
+                |sample| sample.server_us,
             ),
-            row(self.total_time, "us", None, |it| it.total_us),
-            row(self.rate, "steps/s", None, |it| it.steps_per_second),
-            row(self.latency, "ms", None, |it| it.latency_ms),
+            row(self.total_time, "us", None, |sample| sample.total_us),
+            row(self.rate, "steps/s", None, |sample| sample.steps_per_second),
+            row(self.latency, "ms", None, |sample| sample.latency_ms),
         ]
     }
 }

@@ -151,10 +151,14 @@ fn origin(options: &Options, took: Duration) -> String {
     let model = model.and_then(|line| line.split_once(": "));
     let model = model.map_or("an unknown processor", |(_, model)| model);
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let names: Vec<_> = options.scenarios.iter().map(|it| it.name).collect();
+    let names: Vec<_> = options
+        .scenarios
+        .iter()
+        .map(|scenario| scenario.name)
+        .collect();
     let names = if scenario::ALL
         .iter()
-        .map(|it| it.name)
+        .map(|scenario| scenario.name)
         .eq(names.iter().copied())
     {
         "all".to_owned()
@@ -176,7 +180,7 @@ fn origin(options: &Options, took: Duration) -> String {
     };
     let life = options
         .life_minutes
-        .map(|it| format!(" --life {it}{containers}"));
+        .map(|minutes| format!(" --life {minutes}{containers}"));
     format!(
         "Nodes, stores and clients shared {cores} cores of {model}. The scenarios ran {parallel} at a time, and took {} s:\n\n\
         ```sh\nmake chaos ARGS=\"{release}--scenarios {names}{}{} --parallel {parallel}{} --seed {}\"\n```",

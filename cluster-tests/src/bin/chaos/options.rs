@@ -122,7 +122,9 @@ pub(crate) fn parse() -> anyhow::Result<Option<Options>> {
             }
             "--report" => {
                 report = PathBuf::from(&value);
-                let is_markdown = report.extension().is_some_and(|it| it == "md");
+                let is_markdown = report
+                    .extension()
+                    .is_some_and(|extension| extension == "md");
                 anyhow::ensure!(
                     is_markdown,
                     "--report {value}: expected a file that ends with .md"

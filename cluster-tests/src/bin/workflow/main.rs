@@ -14,7 +14,8 @@ use connection::Connection;
 const INVOCATION: &str = "/2018-06-01/runtime/invocation";
 
 fn main() -> anyhow::Result<()> {
-    let slots = env::var("AWS_LAMBDA_MAX_CONCURRENCY").map_or(Ok(1), |it| it.parse::<usize>())?;
+    let slots =
+        env::var("AWS_LAMBDA_MAX_CONCURRENCY").map_or(Ok(1), |value| value.parse::<usize>())?;
     let (failed, failure) = std::sync::mpsc::channel();
     for _ in 0..slots {
         let failed = failed.clone();

@@ -127,7 +127,7 @@ impl Run<'_> {
         let execution = self
             .operations
             .values()
-            .find(|it| it["Type"] == "EXECUTION");
+            .find(|operation| operation["Type"] == "EXECUTION");
         let execution = execution.context("the state has no execution")?;
         self.shape = serde_json::from_str(text(&execution["ExecutionDetails"]["InputPayload"])?)?;
         if let Some(path) = &self.shape.record {
@@ -175,8 +175,8 @@ impl Run<'_> {
             return Err(Exit::StepFailed(error));
         }
         thread::sleep(Duration::from_millis(self.shape.step_ms));
-        let hold = self.shape.hold.as_ref().filter(|it| it.step == number);
-        if let Some(dir) = hold.map(|it| it.dir.clone()) {
+        let hold = self.shape.hold.as_ref().filter(|hold| hold.step == number);
+        if let Some(dir) = hold.map(|hold| hold.dir.clone()) {
             // The empty checkpoint shows in the record that this invocation is the current one.
             self.checkpoint("poll", &[])?;
             while !dir.join(&self.name).exists() && !dir.join("all").exists() {

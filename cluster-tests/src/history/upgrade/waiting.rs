@@ -123,13 +123,17 @@ impl Waiting {
     /// `upgraded_ms` is when the last node got ready.
     pub(super) async fn finish(&self, upgraded_ms: u64) -> Ends {
         let mut ends = Ends::default();
-        if self.executions.iter().all(|it| it.kind == Kind::Job) {
+        if self
+            .executions
+            .iter()
+            .all(|execution| execution.kind == Kind::Job)
+        {
             ends.notes
                 .push("no workflows were tested: the old version has none");
         }
-        let has_delay = |it: &&Execution| matches!(it.kind, Kind::Job | Kind::Timer);
+        let has_delay = |execution: &&Execution| matches!(execution.kind, Kind::Job | Kind::Timer);
         let mut delayed = self.executions.iter().filter(has_delay);
-        if delayed.any(|it| it.due_ms < upgraded_ms) {
+        if delayed.any(|execution| execution.due_ms < upgraded_ms) {
             ends.notes
                 .push("the upgrade was slow: some delays ended before it did");
         }
@@ -143,7 +147,11 @@ impl Waiting {
                 Err(error) => ends.note_wrong(execution, &error),
             }
         }
-        let last_due_ms = self.executions.iter().map(|it| it.due_ms).max();
+        let last_due_ms = self
+            .executions
+            .iter()
+            .map(|execution| execution.due_ms)
+            .max();
         let give_up = Duration::from_millis(last_due_ms.unwrap_or(0).max(now_ms())) + WAIT_MAX;
         for (node, execution) in continued {
             match Box::pin(self.check_end(node, execution, give_up)).await {
@@ -264,8 +272,8 @@ impl Waiting {
     /// The run and the subject of each such line of a workflow.
     fn recorded(&self, workflow: &str, what: &str) -> anyhow::Result<Vec<(String, String)>> {
         let record = std::fs::read_to_string(&self.record)?;
-        let found = lines(&record).filter(|it| it.workflow == workflow && it.what == what);
-        let found = found.map(|it| (it.run.to_owned(), it.subject.to_owned()));
+        let found = lines(&record).filter(|line| line.workflow == workflow && line.what == what);
+        let found = found.map(|line| (line.run.to_owned(), line.subject.to_owned()));
         Ok(found.collect())
     }
 
@@ -284,7 +292,11 @@ impl Ends {
 impl fmt::Display for Ends {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (kind, name, _) in KINDS {
-            let count = self.correct.iter().filter(|it| **it == kind).count();
+            let count = self
+                .correct
+                .iter()
+                .filter(|correct| **correct == kind)
+                .count();
             writeln!(f, "{name:<18}{count:>7}")?;
         }
         writeln!(f, "{:<18}{:>7}", "wrong executions", self.wrong.len())?;

@@ -43,8 +43,11 @@ impl DatabaseHistory {
             return String::new();
         }
         let counts = self.tables.keys().map(|database| {
-            let writes = self.writes.iter().filter(|it| it.database == *database);
-            let acknowledged = writes.clone().filter(|it| it.row.is_ok()).count();
+            let writes = self
+                .writes
+                .iter()
+                .filter(|write| write.database == *database);
+            let acknowledged = writes.clone().filter(|write| write.row.is_ok()).count();
             format!(
                 "; {acknowledged} of {} rows acknowledged by {database}",
                 writes.count()
@@ -63,7 +66,11 @@ impl DatabaseHistory {
         for (database, table) in &self.tables {
             let stored = BTreeSet::from_iter(table.lines());
             let mut numbers = BTreeSet::new();
-            for write in self.writes.iter().filter(|it| it.database == *database) {
+            for write in self
+                .writes
+                .iter()
+                .filter(|write| write.database == *database)
+            {
                 let Ok(row) = &write.row else { continue };
                 if !stored.contains(row.trim_end()) {
                     broken.push((Check::RowsStay, format!("lost: {write:?}")));
@@ -96,7 +103,7 @@ impl History {
         let databases = &self.databases;
         let mut broken = databases.check_rows();
         let is_disturbed =
-            |span: &Range<u64>| self.is_disturbed(span, |it| it != Disturbance::BrokenSecret);
+            |span: &Range<u64>| self.is_disturbed(span, |kind| kind != Disturbance::BrokenSecret);
         let mut started = BTreeSet::new();
         for start in &databases.starts {
             let span = start.at_ms..start.at_ms;
@@ -109,7 +116,7 @@ impl History {
                 broken.push((Check::DatabaseKeepsRunning, format!("{start:?}")));
             }
         }
-        for write in databases.writes.iter().filter(|it| it.row.is_err()) {
+        for write in databases.writes.iter().filter(|write| write.row.is_err()) {
             // A release holds the requests of a web server, but ends the connections to a worker.
             let counts = |cause| cause == Cause::Operator || write.database == "postgres";
             if !is_disturbed(&write.span) && !databases.is_down(&write.span, counts) {
@@ -158,7 +165,12 @@ mod tests {
                 },
                 ..History::default()
             };
-            Vec::from_iter(history.check_databases().into_iter().map(|it| it.0))
+            Vec::from_iter(
+                history
+                    .check_databases()
+                    .into_iter()
+                    .map(|violation| violation.0),
+            )
         };
         assert_eq!(broken(["1 a", "2 b"], 1), []);
         assert_eq!(broken(["1 a", "2 b"], 2), [Check::OneWriter]);

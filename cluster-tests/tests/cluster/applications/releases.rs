@@ -150,7 +150,8 @@ async fn change_by_hand_warns_that_it_does_not_reach_the_site() {
         let response = request.send().await.unwrap();
         assert_eq!(response.status(), 200, "{response:?}");
         let warning = response.headers().get("x-hearth-warning");
-        let points_to_up = warning.is_some_and(|it| it.to_str().unwrap().contains("`hearth up`"));
+        let points_to_up =
+            warning.is_some_and(|value| value.to_str().unwrap().contains("`hearth up`"));
         assert_eq!(points_to_up, is_of_application, "{response:?}");
     }
     assert_eq!(site.page("/").await["release"], "one");

@@ -81,7 +81,7 @@ async fn domain_passes_headers_unchanged_and_refuses_grpc() {
         let status = response.headers().get("grpc-status");
         assert_eq!(response.status(), 200, "{media_type}");
         assert_eq!(
-            status.map(|it| it.to_str().unwrap()),
+            status.map(|value| value.to_str().unwrap()),
             expected,
             "{media_type}"
         );

@@ -68,10 +68,16 @@ async fn wait_edition_on_all_nodes(sandbox: &Sandbox, edition: u64) {
         let what = format!("{} has {expected}", node.name());
         eventually(&what, WAIT_MAX, || async {
             let domains = records(&node, "default", "domains").await;
-            let mut names: Vec<_> = domains.iter().map(|it| it["name"].as_str()).collect();
+            let mut names: Vec<_> = domains
+                .iter()
+                .map(|domain| domain["name"].as_str())
+                .collect();
             names.sort_unstable();
             let schedules = records(&node, "default", "schedules").await;
-            let cents: Vec<_> = schedules.iter().map(|it| &it["data"]["cents"]).collect();
+            let cents: Vec<_> = schedules
+                .iter()
+                .map(|schedule| &schedule["data"]["cents"])
+                .collect();
             let worker = read(&node, "functions/worker").await;
             let worker = &worker["provider"]["env"]["EDITION"];
             let found = json!({"domains": names, "cents": cents, "worker": worker});

@@ -35,7 +35,7 @@ fn page_shows_the_manifest_of_the_example() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn long_commands_deploy_django_with_its_databases_and_staging() {
-    let cluster = Box::pin(Cluster::start(&IMAGES.map(|it| it.0), &[])).await;
+    let cluster = Box::pin(Cluster::start(&IMAGES.map(|image| image.0), &[])).await;
     for (image, public) in IMAGES {
         Engine::suite()
             .docker(&["tag", &image.name(), public])
@@ -45,10 +45,12 @@ async fn long_commands_deploy_django_with_its_databases_and_staging() {
     for (index, block) in blocks
         .iter()
         .enumerate()
-        .filter(|(_, it)| it.language == "sh")
+        .filter(|(_, block)| block.language == "sh")
     {
-        let expected = blocks.get(index + 1).filter(|it| it.language == "text");
-        let expected = expected.map_or("", |it| it.text.as_str());
+        let expected = blocks
+            .get(index + 1)
+            .filter(|block| block.language == "text");
+        let expected = expected.map_or("", |block| block.text.as_str());
         let attempt = || async {
             let printed = run(&cluster, &block.text).await;
             let is_expected = has_text(&printed, expected) && !printed.contains("has VOLUME");

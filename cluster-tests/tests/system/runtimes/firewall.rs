@@ -89,7 +89,9 @@ async fn check(runtime: &str) {
     let members = host.sandbox.etcd().etcdctl(&["member", "list"]).await;
     let urls = format!("{members},{nats}");
     let endpoints = urls.split(',').filter_map(|url| url.split_once("://"));
-    let mut closed: Vec<_> = endpoints.map(|(_, it)| it.trim().to_owned()).collect();
+    let mut closed: Vec<_> = endpoints
+        .map(|(_, address)| address.trim().to_owned())
+        .collect();
     assert_eq!(closed.len(), 5, "{urls}");
     for endpoint in closed.iter().cloned().chain([format!("{other}:53")]) {
         until("the server listens", WAIT_MAX, || async {

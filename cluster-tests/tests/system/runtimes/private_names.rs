@@ -78,7 +78,7 @@ impl Scene {
         let instance = log
             .split(" got ")
             .next()
-            .and_then(|it| it.rsplit('"').next())
+            .and_then(|prefix| prefix.rsplit('"').next())
             .expect("the line has a host name");
 
         self.add(

@@ -55,7 +55,7 @@ pub(crate) async fn instance_outlives_restarts_and_stops_at_ctrl_c(host: &Host) 
         .expect("it still runs");
         // As a snapshot that was killed with all its processes leaves it.
         Cgroup::of_process(pid)
-            .and_then(|it| it.freeze())
+            .and_then(|cgroup| cgroup.freeze())
             .expect("freeze it");
         node.restart();
         node.wait_ready(WAIT_MAX).await;

@@ -24,7 +24,9 @@ async fn volumes_are_restored_and_moved_and_survive_their_machine() {
     let (destination, password) = schedule(&cluster, 1).await;
     let findings = n3.doctor().await.findings;
     assert!(
-        findings.iter().all(|it| !it.check.starts_with("volume")),
+        findings
+            .iter()
+            .all(|finding| !finding.check.starts_with("volume")),
         "{findings:?}"
     );
     let script = format!(
@@ -80,12 +82,15 @@ async fn long_target_of_a_move_or_restore_has_the_image_before_the_start() {
     let first = list.volumes[0].node.as_str();
     wait_for(n1, "data", first, VolumeState::Mounted).await;
     schedule(&cluster, 1).await;
-    let others = cluster.machines.iter().filter(|it| it.name() != first);
+    let others = cluster
+        .machines
+        .iter()
+        .filter(|machine| machine.name() != first);
     for (target, command) in others.zip(["move data", "restore data --node"]) {
         ok(n1, &format!("volume {command} {}", target.name())).await;
         let started = eventually("the function starts", WAIT_MAX, || async {
             let log = target.node().log();
-            let line = log.lines().find(|it| it.contains("instance started"));
+            let line = log.lines().find(|line| line.contains("instance started"));
             line.map(str::to_owned)
                 .ok_or_else(|| "no start is logged".to_owned())
         })

@@ -114,7 +114,7 @@ async fn long_backup_of_2_gib_pauses_writes_briefly() {
     assert!(
         taken
             .iter()
-            .all(|it| it.bytes > 2 << 30 && it.pause_ms < 4000),
+            .all(|backup| backup.bytes > 2 << 30 && backup.pause_ms < 4000),
         "{taken:?}"
     );
 }

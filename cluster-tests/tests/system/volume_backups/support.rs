@@ -75,7 +75,8 @@ pub(super) async fn wait_for(
     node: &str,
     state: VolumeState,
 ) -> VolumeView {
-    let is_named = |it: &str| it == name || (name.ends_with('-') && it.starts_with(name));
+    let is_named =
+        |candidate: &str| candidate == name || (name.ends_with('-') && candidate.starts_with(name));
     eventually(
         &format!("{name} is {state:?} on {node}"),
         WAIT_MAX,
@@ -83,10 +84,9 @@ pub(super) async fn wait_for(
             let outcome = hearth(machine, "volume list --json").await;
             let list: VolumeList =
                 serde_json::from_str(outcome.output()).map_err(|_| outcome.summary())?;
-            let found = list
-                .volumes
-                .into_iter()
-                .find(|it| is_named(it.name.as_str()) && it.node == node && it.state == state);
+            let found = list.volumes.into_iter().find(|volume| {
+                is_named(volume.name.as_str()) && volume.node == node && volume.state == state
+            });
             found.ok_or_else(|| outcome.output().to_owned())
         },
     )

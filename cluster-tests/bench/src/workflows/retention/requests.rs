@@ -118,7 +118,9 @@ pub(super) async fn back_up(node: &Node, destination: &str) -> anyhow::Result<u6
     let ended = eventually("the backup ends", WAIT_MAX, || async {
         let answer = get(node, "/v1/cluster/backups").await?;
         let report: BackupReport = serde_json::from_str(&answer.body)?;
-        let status = report.status.filter(|it| it.last_attempt_at.is_some());
+        let status = report
+            .status
+            .filter(|status| status.last_attempt_at.is_some());
         status.context("it still runs")
     });
     let status = ended.await;

@@ -65,9 +65,9 @@ fn files_below(dir: &Path) -> Vec<String> {
     for entry in entries {
         let path = entry.path();
         if path.is_dir() {
-            files.extend(files_below(&path))
+            files.extend(files_below(&path));
         } else {
-            files.push(path.display().to_string())
+            files.push(path.display().to_string());
         }
     }
     files

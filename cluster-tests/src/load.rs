@@ -290,9 +290,10 @@ pub fn counts(calls: &[Call]) -> String {
 /// Checks that all calls succeeded, and reports the first failures otherwise.
 ///
 /// # Panics
-/// When a call did not succeed.
+/// If a call failed, or if `calls` is empty, which would prove nothing.
 #[track_caller]
 pub fn assert_all_ok(calls: &[Call]) {
+    assert!(!calls.is_empty(), "expected at least one call");
     let failures = failures(calls);
     let first: Vec<_> = failures.iter().take(5).collect();
     assert!(

@@ -117,6 +117,7 @@ async fn drained_node_forwards_calls_across_a_restart_until_it_is_undrained() {
         "sleep",
         |_| json!({ "ms": 20 }),
     );
+    load.more_successes(2, Duration::from_secs(20)).await;
     let (code, printed) = run(&["drain", home.name(), "--force", "--wait", "30s"]);
     assert!(
         code == Some(0) && printed.contains("is drained"),

@@ -37,6 +37,7 @@ mod move_to_etcd;
 mod node_loss;
 mod outgoing_proxy;
 mod queue_etcd;
+mod queue_faults;
 mod queue_nats;
 mod routing;
 mod scheduled_backups;

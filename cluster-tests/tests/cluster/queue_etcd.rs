@@ -3,11 +3,11 @@
 //!
 //! Webhooks in the test process record the deliveries, as it outlives all nodes.
 
-use std::time::Duration;
-
 use cluster_tests::scene::{PATIENCE, Scene};
 use cluster_tests::{Does, Node, Record, Sandbox, Webhook, until};
 use serde_json::json;
+
+use crate::queue_faults;
 
 async fn scene() -> Scene {
     Scene::start(Sandbox::builder()).await
@@ -16,17 +16,7 @@ async fn scene() -> Scene {
 #[tokio::test(flavor = "multi_thread")]
 async fn accepted_events_survive_kill_of_one_node() {
     let scene = scene().await;
-    let nodes = scene.sandbox.nodes();
-    let killed = nodes[0].clone();
-    let kill = async {
-        scene.accepts(200).await;
-        killed.kill9();
-    };
-    tokio::join!(scene.emit(&nodes, 600), kill);
-    scene.checks(&nodes[1..]).await;
-    killed.restart();
-    killed.wait_ready(PATIENCE).await;
-    scene.checks(&nodes).await;
+    queue_faults::kill_one_node(&scene).await;
 }
 
 /// Each node is killed once, one after the other, then all at once; each starts again.
@@ -58,15 +48,7 @@ async fn accepted_events_survive_kill_of_every_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn leased_deliveries_of_dead_node_are_taken_over() {
     let scene = scene().await;
-    scene.takes.now(Does::Hang);
-    let nodes = scene.sandbox.nodes();
-    let killed = &nodes[2];
-    scene.emit(std::slice::from_ref(killed), 100).await;
-    killed.kill9();
-    scene.takes.now(Does::Answer(""));
-    let took = scene.taken_over(killed, &nodes[..2], 100.0).await;
-    assert!(took < Duration::from_secs(8), "{took:?}");
-    scene.checks(&nodes[..2]).await;
+    queue_faults::kill_node_with_leases(&scene).await;
 }
 
 /// When the stopped node continues, others have taken over its deliveries: it settles none of them, and starts a new session.
@@ -114,19 +96,9 @@ async fn accepted_events_survive_node_stopped_beyond_session_timeout() {
 #[tokio::test(flavor = "multi_thread")]
 async fn accepted_events_survive_kill_of_etcd() {
     let mut scene = scene().await;
-    let nodes = scene.sandbox.nodes();
-    scene.emit(&nodes, 100).await;
-    scene.sandbox.etcd().kill9();
-    for node in &nodes {
-        let refused = node.emit("tick", &json!("refused")).await;
-        assert_eq!(refused.status, 503, "{refused:?}");
-        assert_eq!(refused.component.as_deref(), Some("queue"), "{refused:?}");
-        // The timeout of an operation is 3 s, and a busy machine gets as much again.
-        assert!(refused.elapsed < Duration::from_secs(6), "{refused:?}");
-    }
-    scene.sandbox.etcd_mut().restart().await;
-    scene.emit(&nodes, 100).await;
-    scene.checks(&nodes).await;
+    let kill = |sandbox: &mut Sandbox| sandbox.etcd().kill9();
+    let restart = async |sandbox: &mut Sandbox| sandbox.etcd_mut().restart().await;
+    queue_faults::kill_backend(&mut scene, kill, restart).await;
 }
 
 /// Gossip needs no etcd, so each node also learns that its peers cannot deliver.
@@ -160,21 +132,8 @@ async fn stalled_nodes(node: &Node) -> Option<usize> {
 #[tokio::test(flavor = "multi_thread")]
 async fn queued_events_of_drained_node_are_delivered_by_others() {
     let scene = scene().await;
-    let nodes = scene.sandbox.nodes();
-    let drained = &nodes[0];
-    // The deliveries are retried only a second later, so they are queued when the node drains.
-    scene.takes.now(Does::Fail);
-    scene.emit(std::slice::from_ref(drained), 20).await;
-    until("each was tried", PATIENCE, || async {
-        scene.takes.ids().len() >= 20
-    })
-    .await;
-    drained.term();
-    scene.takes.now(Does::Answer(""));
-    assert!(drained.exited(PATIENCE).await.success());
-    let log = drained.log();
+    let log = queue_faults::drain_node(&scene).await;
     assert!(!log.contains("could not be ended"), "{log}");
-    scene.checks(&nodes[1..]).await;
 }
 
 /// The queue audit finds deliveries that were deleted directly in etcd: a gauge has their number, and the log says once what to

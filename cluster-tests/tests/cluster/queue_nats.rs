@@ -1,11 +1,11 @@
 //! Custom events of a cluster with its queue in NATS: accepted events are delivered or become dead letters, even if nodes or NATS
 //! are killed. Webhooks in the test process record the deliveries, as it outlives all nodes.
 
-use std::time::Duration;
-
 use cluster_tests::scene::{PATIENCE, Scene, taken_over};
 use cluster_tests::{Does, Sandbox, until};
 use serde_json::json;
+
+use crate::queue_faults;
 
 async fn scene() -> Scene {
     Scene::start(Sandbox::builder().nats()).await
@@ -14,32 +14,14 @@ async fn scene() -> Scene {
 #[tokio::test(flavor = "multi_thread")]
 async fn accepted_events_survive_kill_of_one_node() {
     let scene = scene().await;
-    let nodes = scene.sandbox.nodes();
-    let killed = nodes[0].clone();
-    let kill = async {
-        scene.accepts(200).await;
-        killed.kill9();
-    };
-    tokio::join!(scene.emit(&nodes, 600), kill);
-    scene.checks(&nodes[1..]).await;
-    killed.restart();
-    killed.wait_ready(PATIENCE).await;
-    scene.checks(&nodes).await;
+    queue_faults::kill_one_node(&scene).await;
 }
 
 /// Other nodes deliver what a dead node had leased before it is back, soon after gossip has detected its death.
 #[tokio::test(flavor = "multi_thread")]
 async fn leased_deliveries_of_dead_node_are_taken_over() {
     let scene = scene().await;
-    scene.takes.now(Does::Hang);
-    let nodes = scene.sandbox.nodes();
-    let killed = &nodes[2];
-    scene.emit(std::slice::from_ref(killed), 100).await;
-    killed.kill9();
-    scene.takes.now(Does::Answer(""));
-    let took = scene.taken_over(killed, &nodes[..2], 100.0).await;
-    assert!(took < Duration::from_secs(8), "{took:?}");
-    scene.checks(&nodes[..2]).await;
+    queue_faults::kill_node_with_leases(&scene).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -78,38 +60,15 @@ async fn accepted_events_survive_node_stopped_beyond_session_timeout() {
 #[tokio::test(flavor = "multi_thread")]
 async fn accepted_events_survive_kill_of_nats() {
     let mut scene = scene().await;
-    let nodes = scene.sandbox.nodes();
-    scene.emit(&nodes, 100).await;
-    scene.sandbox.nats_mut().kill9();
-    for node in &nodes {
-        let refused = node.emit("tick", &json!("refused")).await;
-        assert_eq!(refused.status, 503, "{refused:?}");
-        assert_eq!(refused.component.as_deref(), Some("queue"), "{refused:?}");
-        // The timeout of an operation is 3 s, and a busy machine gets as much again.
-        assert!(refused.elapsed < Duration::from_secs(6), "{refused:?}");
-    }
-    scene.sandbox.nats_mut().restart().await;
-    scene.emit(&nodes, 100).await;
-    scene.checks(&nodes).await;
+    let kill = |sandbox: &mut Sandbox| sandbox.nats_mut().kill9();
+    let restart = async |sandbox: &mut Sandbox| sandbox.nats_mut().restart().await;
+    queue_faults::kill_backend(&mut scene, kill, restart).await;
 }
 
 /// A drained node releases its queued deliveries, so that others need not wait until they detect its end.
 #[tokio::test(flavor = "multi_thread")]
 async fn queued_events_of_drained_node_are_delivered_by_others() {
     let scene = scene().await;
-    let nodes = scene.sandbox.nodes();
-    let drained = &nodes[0];
-    // The deliveries are retried only a second later, so they are queued when the node drains.
-    scene.takes.now(Does::Fail);
-    scene.emit(std::slice::from_ref(drained), 20).await;
-    until("each was tried", PATIENCE, || async {
-        scene.takes.ids().len() >= 20
-    })
-    .await;
-    drained.term();
-    scene.takes.now(Does::Answer(""));
-    assert!(drained.exited(PATIENCE).await.success());
-    let log = drained.log();
+    let log = queue_faults::drain_node(&scene).await;
     assert!(log.contains("left the queued deliveries in NATS"), "{log}");
-    scene.checks(&nodes[1..]).await;
 }

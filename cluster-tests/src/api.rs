@@ -45,7 +45,7 @@ pub struct Answer {
 
 /// A call without a response.
 #[derive(Debug, Clone)]
-pub struct Lost {
+pub struct NoResponse {
     /// The connection was never made, so nothing can have run.
     pub is_refused: bool,
     /// The client's error.
@@ -172,9 +172,9 @@ fn client_trusting(authority: Option<Certificate>) -> Client {
 ///
 /// # Errors
 /// When there is no complete response.
-pub async fn send(request: RequestBuilder) -> Result<Answer, Lost> {
+pub async fn send(request: RequestBuilder) -> Result<Answer, NoResponse> {
     let begun = Instant::now();
-    let lost = |error: reqwest::Error| Lost {
+    let lost = |error: reqwest::Error| NoResponse {
         is_refused: error.is_connect(),
         what: format!("{error:?}"),
         elapsed: begun.elapsed(),
@@ -199,7 +199,7 @@ impl Node {
     ///
     /// # Errors
     /// When there is no complete response.
-    pub async fn try_invoke(&self, function: &str, payload: Value) -> Result<Answer, Lost> {
+    pub async fn try_invoke(&self, function: &str, payload: Value) -> Result<Answer, NoResponse> {
         let body = json!({ "function_name": function, "payload": payload });
         send(
             self.request(Method::POST, &self.functions_url("/invoke"))
@@ -266,7 +266,7 @@ impl Node {
         method: Method,
         path: &str,
         body: Option<&Value>,
-    ) -> Result<Answer, Lost> {
+    ) -> Result<Answer, NoResponse> {
         let mut request = self.request(method, &self.config_url(path));
         if let Some(body) = body {
             request = request.json(body);
@@ -318,7 +318,7 @@ impl Node {
     ///
     /// # Errors
     /// When the connection is refused or lost.
-    pub async fn try_emit(&self, event: &str, data: &Value) -> Result<Answer, Lost> {
+    pub async fn try_emit(&self, event: &str, data: &Value) -> Result<Answer, NoResponse> {
         let request = self.request(Method::POST, &self.events_url("/"));
         send(request.header("event", event).json(data)).await
     }

@@ -262,11 +262,11 @@ impl fmt::Display for Report {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::Lost;
+    use crate::api::NoResponse;
 
     fn call(target: &str, from: u64, to: u64, begin: Instant) -> Call {
         let at = |ms| begin + Duration::from_millis(ms);
-        let lost = Lost {
+        let lost = NoResponse {
             is_refused: false,
             what: String::new(),
             elapsed: Duration::ZERO,

@@ -73,7 +73,7 @@ impl Moto {
     }
 
     /// The received messages by service: for queues those since the last call, for streams all.
-    pub async fn came(&self) -> Value {
+    pub async fn received_messages(&self) -> Value {
         self.step("read").await
     }
 

@@ -37,7 +37,7 @@ pub mod tap;
 pub mod webhook;
 pub mod workflows;
 
-pub use api::{Answer, Lost, client};
+pub use api::{Answer, NoResponse, client};
 pub use clouds::{Moto, Platforms};
 pub use engine::{Container, Engine};
 pub use etcd::Etcd;
@@ -50,4 +50,4 @@ pub use sandbox::{Builder, Sandbox, full_length, seed};
 pub use tap::Tap;
 pub use test_servers::{etcd, link, nats, ports, wait};
 pub use wait::{eventually, outage, until};
-pub use webhook::{Does, Webhook};
+pub use webhook::{Reaction, Webhook};

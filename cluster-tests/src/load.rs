@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::api::{Answer, Lost};
+use crate::api::{Answer, NoResponse};
 use crate::node::Node;
 use crate::wait::eventually;
 
@@ -39,7 +39,7 @@ pub struct Call {
     /// When it ended.
     pub ended: Instant,
     /// The response, or the error of the client.
-    pub outcome: Result<Answer, Lost>,
+    pub outcome: Result<Answer, NoResponse>,
 }
 
 impl Call {
@@ -232,7 +232,7 @@ impl Shared {
         }
     }
 
-    async fn call(&self, client: usize, number: u64) -> (String, Result<Answer, Lost>) {
+    async fn call(&self, client: usize, number: u64) -> (String, Result<Answer, NoResponse>) {
         let count = self.nodes.len();
         let payload = (self.payload)(number);
         if !self.is_balanced {

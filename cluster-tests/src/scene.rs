@@ -15,7 +15,7 @@ use crate::node::Node;
 use crate::record::Record;
 use crate::sandbox::{Builder, Sandbox};
 use crate::wait::{eventually, until};
-use crate::webhook::{Does, Webhook};
+use crate::webhook::{Reaction, Webhook};
 
 /// How long events may take to reach their subscribers on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(60);
@@ -37,8 +37,8 @@ impl Scene {
     /// Starts three nodes of this sandbox, and subscribes the functions.
     pub async fn start(builder: Builder) -> Self {
         let sandbox = builder.nodes(3).start().await;
-        let takes = Webhook::start(Does::Answer("")).await;
-        let refuses = Webhook::start(Does::AnswerWith("404 Not Found", "no such order")).await;
+        let takes = Webhook::start(Reaction::Answer("")).await;
+        let refuses = Webhook::start(Reaction::AnswerWith("404 Not Found", "no such order")).await;
         for (id, hook) in [("takes", &takes), ("refuses", &refuses)] {
             sandbox.register(&Record::http(id, hook.url())).await;
             let subscription = json!({ "event": "tick", "functionId": id });
@@ -78,7 +78,7 @@ impl Scene {
     }
 
     /// Waits until this many events were accepted.
-    pub async fn accepts(&self, count: usize) {
+    pub async fn wait_accepted(&self, count: usize) {
         let what = format!("{count} events were accepted");
         let accepted = || self.accepted.lock().len();
         until(&what, PATIENCE, || async { accepted() >= count }).await;
@@ -108,7 +108,7 @@ impl Scene {
         clippy::print_stdout,
         reason = "the result belongs in the output of the test"
     )]
-    pub async fn checks(&self, nodes: &[Node]) {
+    pub async fn assert_all_delivered(&self, nodes: &[Node]) {
         let accepted = self.accepted();
         for (what, hook) in [("taken", &self.takes), ("refused", &self.refuses)] {
             let what = format!("all {} accepted events were {what}", accepted.len());

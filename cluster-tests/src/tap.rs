@@ -25,7 +25,7 @@ pub(crate) const ADVERTISED: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
 const DATAGRAM_BYTES_MAX: usize = 65_507;
 
 /// The tap's sockets by the ports of their nodes.
-type Ends = BTreeMap<u16, UdpSocket>;
+type SocketsByPort = BTreeMap<u16, UdpSocket>;
 
 /// Forwards and records the gossip between nodes until it is dropped.
 #[derive(Debug)]
@@ -41,18 +41,18 @@ impl Tap {
     /// # Panics
     /// When a port is taken at [`ADVERTISED`].
     pub(crate) async fn between(ports: &[u16]) -> Self {
-        let mut ends = Ends::new();
+        let mut sockets = SocketsByPort::new();
         let mut links = Vec::new();
         for &port in ports {
             let end = UdpSocket::bind((ADVERTISED, port)).await;
-            ends.insert(port, end.expect("bind an end of the tap"));
+            sockets.insert(port, end.expect("bind an end of the tap"));
             let node = format!("{}:{port}", Ipv4Addr::LOCALHOST);
             links.push(Link::between((ADVERTISED, port).into(), node).await);
         }
-        let ends = Arc::new(ends);
+        let sockets = Arc::new(sockets);
         let recorded = Arc::default();
         let tasks = TaskTracker::new();
-        let carry = |&port| tasks.spawn(carry(port, Arc::clone(&ends), Arc::clone(&recorded)));
+        let carry = |&port| tasks.spawn(carry(port, Arc::clone(&sockets), Arc::clone(&recorded)));
         Self {
             _carrying: (ports.iter().map(carry).map(AbortOnDropHandle::new)).collect(),
             links: Mutex::new(links),
@@ -73,12 +73,12 @@ impl Tap {
 }
 
 /// Records the datagrams for one node, and forwards those from other nodes.
-async fn carry(port: u16, ends: Arc<Ends>, recorded: Arc<Mutex<Vec<Vec<u8>>>>) {
+async fn carry(port: u16, sockets: Arc<SocketsByPort>, recorded: Arc<Mutex<Vec<Vec<u8>>>>) {
     let mut datagram = vec![0; DATAGRAM_BYTES_MAX];
-    while let Ok((bytes, from)) = ends[&port].recv_from(&mut datagram).await {
+    while let Ok((bytes, from)) = sockets[&port].recv_from(&mut datagram).await {
         let datagram = &datagram[..bytes];
         recorded.lock().push(datagram.to_vec());
-        if let Some(end) = ends.get(&from.port()) {
+        if let Some(end) = sockets.get(&from.port()) {
             // The next gossip round replaces a lost datagram.
             let _ = end.send_to(datagram, (Ipv4Addr::LOCALHOST, port)).await;
         }

@@ -19,7 +19,7 @@ const DELIVERED: Duration = Duration::from_secs(20);
 
 /// The response of a webhook to a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Does {
+pub enum Reaction {
     /// Returns 200 with this text.
     Answer(&'static str),
     /// Returns this status, such as `404 Not Found`, and this text.
@@ -36,7 +36,7 @@ pub enum Does {
 #[derive(Debug)]
 pub struct Webhook {
     url: String,
-    does: Arc<Mutex<Does>>,
+    reaction: Arc<Mutex<Reaction>>,
     got: Arc<Mutex<Received>>,
     _serving: AbortOnDropHandle<()>,
 }
@@ -53,35 +53,35 @@ impl Webhook {
     ///
     /// # Panics
     /// When there is no free port.
-    pub async fn start(does: Does) -> Self {
-        Self::start_on(Ipv4Addr::LOCALHOST, does).await
+    pub async fn start(reaction: Reaction) -> Self {
+        Self::start_on(Ipv4Addr::LOCALHOST, reaction).await
     }
 
     /// Like [`Webhook::start`], on another address of this machine.
     ///
     /// # Panics
     /// When there is no free port.
-    pub async fn start_on(host: Ipv4Addr, does: Does) -> Self {
+    pub async fn start_on(host: Ipv4Addr, reaction: Reaction) -> Self {
         let listener = TcpListener::bind((host, 0)).await;
         let listener = listener.expect("the address has a free port");
         let address = listener.local_addr().expect("a listener has an address");
         let got = Arc::new(Mutex::default());
-        let does = Arc::new(Mutex::new(does));
+        let reaction = Arc::new(Mutex::new(reaction));
         let tasks = TaskTracker::new();
         let stored = Arc::clone(&got);
-        let mode = Arc::clone(&does);
+        let mode = Arc::clone(&reaction);
         let serving = tasks.clone().spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let stored = Arc::clone(&stored);
-                let does = *mode.lock();
+                let reaction = *mode.lock();
                 tasks.spawn(async move {
-                    let _ = serve(stream, does, &stored).await;
+                    let _ = serve(stream, reaction, &stored).await;
                 });
             }
         });
         Self {
             url: format!("http://{address}/"),
-            does,
+            reaction,
             got,
             _serving: AbortOnDropHandle::new(serving),
         }
@@ -93,8 +93,8 @@ impl Webhook {
     }
 
     /// Changes the response to further requests.
-    pub fn now(&self, does: Does) {
-        *self.does.lock() = does;
+    pub fn now(&self, reaction: Reaction) {
+        *self.reaction.lock() = reaction;
     }
 
     /// The received envelopes, in their order.
@@ -134,7 +134,11 @@ fn record_envelope(received: &Mutex<Received>, envelope: Value) -> usize {
 }
 
 /// Reads one request, stores its body, and responds as configured.
-async fn serve(mut stream: TcpStream, does: Does, received: &Mutex<Received>) -> io::Result<()> {
+async fn serve(
+    mut stream: TcpStream,
+    reaction: Reaction,
+    received: &Mutex<Received>,
+) -> io::Result<()> {
     let mut bytes = Vec::new();
     loop {
         if stream.read_buf(&mut bytes).await? == 0 {
@@ -155,12 +159,12 @@ async fn serve(mut stream: TcpStream, does: Does, received: &Mutex<Received>) ->
         let envelope = serde_json::from_slice(&body[..length]);
         let envelope = envelope.expect("a webhook is sent JSON");
         let times = record_envelope(received, envelope);
-        let (status, body) = match does {
-            Does::Answer(body) => ("200 OK", body),
-            Does::AnswerWith(status, body) => (status, body),
-            Does::FailFirst(failures) if times > failures => ("200 OK", ""),
-            Does::Fail | Does::FailFirst(_) => ("500 Internal Server Error", ""),
-            Does::Hang => return std::future::pending().await,
+        let (status, body) = match reaction {
+            Reaction::Answer(body) => ("200 OK", body),
+            Reaction::AnswerWith(status, body) => (status, body),
+            Reaction::FailFirst(failures) if times > failures => ("200 OK", ""),
+            Reaction::Fail | Reaction::FailFirst(_) => ("500 Internal Server Error", ""),
+            Reaction::Hang => return std::future::pending().await,
         };
         let length = body.len();
         let answer = format!(

@@ -6,7 +6,7 @@ use super::report::Target;
 
 /// The route of a call to the function.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Way {
+pub(super) enum CallPath {
     Nginx,
     Caddy,
     Haproxy,
@@ -52,30 +52,30 @@ pub(super) struct Cell {
 /// A comparison of Hearth with another proxy.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Comparison {
-    pub(super) ours: Way,
-    pub(super) reference: Way,
+    pub(super) ours: CallPath,
+    pub(super) reference: CallPath,
     /// The prefix of its rows' names.
     pub(super) prefix: &'static str,
 }
 
 /// A warm call that runs on the called node, compared with one nginx.
 pub(super) const WARM: Comparison = Comparison {
-    ours: Way::Local,
-    reference: Way::Nginx,
+    ours: CallPath::Local,
+    reference: CallPath::Nginx,
     prefix: "warm",
 };
 
 /// A call that the node forwards, compared with a chain of two nginx.
 pub(super) const FORWARD: Comparison = Comparison {
-    ours: Way::Forward,
-    reference: Way::Chain,
+    ours: CallPath::Forward,
+    reference: CallPath::Chain,
     prefix: "forward",
 };
 
 /// An `http` event for a webhook, compared with one nginx before the same upstream.
 pub(super) const HTTP_EVENT: Comparison = Comparison {
-    ours: Way::Event,
-    reference: Way::Nginx,
+    ours: CallPath::Event,
+    reference: CallPath::Nginx,
     prefix: "http_event",
 };
 
@@ -83,19 +83,19 @@ pub(super) const HTTP_EVENT: Comparison = Comparison {
 pub(super) const COMPARISONS: [Comparison; 3] = [WARM, FORWARD, HTTP_EVENT];
 
 /// The comparisons that have only some cells.
-const FURTHER: [(&str, Way, Way); 9] = [
-    ("raw", Way::Raw, Way::Nginx),
-    ("domain", Way::Domain, Way::Nginx),
-    ("domain_https", Way::Https, Way::Nginx),
-    ("domain_100k", Way::Page, Way::Nginx),
-    ("domain_100m", Way::Download, Way::Nginx),
-    ("domain_handshake", Way::Handshake, Way::Nginx),
-    ("domain_caddy", Way::Domain, Way::Caddy),
-    ("warm_haproxy", Way::Local, Way::Haproxy),
-    ("warm_pingora", Way::Local, Way::Pingora),
+const FURTHER: [(&str, CallPath, CallPath); 9] = [
+    ("raw", CallPath::Raw, CallPath::Nginx),
+    ("domain", CallPath::Domain, CallPath::Nginx),
+    ("domain_https", CallPath::Https, CallPath::Nginx),
+    ("domain_100k", CallPath::Page, CallPath::Nginx),
+    ("domain_100m", CallPath::Download, CallPath::Nginx),
+    ("domain_handshake", CallPath::Handshake, CallPath::Nginx),
+    ("domain_caddy", CallPath::Domain, CallPath::Caddy),
+    ("warm_haproxy", CallPath::Local, CallPath::Haproxy),
+    ("warm_pingora", CallPath::Local, CallPath::Pingora),
 ];
 
-impl Way {
+impl CallPath {
     /// Our routes of [`COMPARISONS`].
     pub(super) const HEARTH: [Self; 3] = [Self::Local, Self::Forward, Self::Event];
 
@@ -160,21 +160,23 @@ impl Comparison {
     }
 
     pub(super) fn is_with_nginx(self) -> bool {
-        matches!(self.reference, Way::Nginx | Way::Chain)
+        matches!(self.reference, CallPath::Nginx | CallPath::Chain)
     }
 
     pub(super) fn cells(self) -> Vec<Cell> {
         use Load::{Callers, Paced};
         use Payload::{Large, Small};
         let (payloads, loads): (&[_], &[_]) = match self.ours {
-            Way::Local if !self.is_with_nginx() => (&[Small], &[Callers(1), Callers(64), Paced]),
-            Way::Local | Way::Forward | Way::Event => (
+            CallPath::Local if !self.is_with_nginx() => {
+                (&[Small], &[Callers(1), Callers(64), Paced])
+            }
+            CallPath::Local | CallPath::Forward | CallPath::Event => (
                 &[Small, Large],
                 &[Callers(1), Callers(16), Callers(64), Paced],
             ),
-            Way::Raw => (&[Small], &[Callers(1), Callers(64)]),
-            Way::Download => (&[Small], &[Callers(2)]),
-            Way::Handshake => (&[Small], &[Callers(16)]),
+            CallPath::Raw => (&[Small], &[Callers(1), Callers(64)]),
+            CallPath::Download => (&[Small], &[Callers(2)]),
+            CallPath::Handshake => (&[Small], &[Callers(16)]),
             _ => (&[Small], &[Callers(64)]),
         };
         payloads

@@ -7,7 +7,7 @@ mod servers;
 
 use std::collections::HashMap;
 
-use super::cell::{COMPARISONS, Comparison, Way};
+use super::cell::{COMPARISONS, CallPath, Comparison};
 use super::cores::Cores;
 use super::progress;
 use super::report::{Report, Row, table};
@@ -34,13 +34,19 @@ const COLUMNS: [&str; 7] = [
 const WITH_ROWS: [&str; 3] = [SYSTEM_CALLS, INSTRUCTIONS, BYTES_COPIED];
 
 /// The lines of the table.
-const WAYS: [Way; 5] = [Way::Nginx, Way::Local, Way::Event, Way::Chain, Way::Forward];
+const WAYS: [CallPath; 5] = [
+    CallPath::Nginx,
+    CallPath::Local,
+    CallPath::Event,
+    CallPath::Chain,
+    CallPath::Forward,
+];
 
 /// The number of requests that a figure is the mean of.
 const CALLS: u32 = 2_000;
 
 /// The figures by route and column, for all [`CALLS`] together.
-type Totals = HashMap<(Way, &'static str), f64>;
+type Totals = HashMap<(CallPath, &'static str), f64>;
 
 /// The rows of this part.
 pub(super) fn names() -> Vec<String> {
@@ -102,7 +108,7 @@ fn name(comparison: Comparison, column: &str) -> String {
     format!("{}_{}", comparison.prefix, column.replace(' ', "_"))
 }
 
-fn line(way: Way, totals: &Totals) -> [String; 7] {
+fn line(way: CallPath, totals: &Totals) -> [String; 7] {
     let mut line = COLUMNS.map(|column| {
         let decimals = usize::from(![INSTRUCTIONS, BYTES_COPIED].contains(&column));
         match totals.get(&(way, column)) {

@@ -8,7 +8,7 @@ use cluster_tests::node::Node;
 use reqwest::Method;
 use serde::Deserialize;
 
-use super::cell::Way;
+use super::cell::CallPath;
 use super::cores::Cores;
 use super::load::{self, Shape, Subject};
 use super::progress;
@@ -52,11 +52,11 @@ pub(super) async fn measure(
     }
     Cores::pin(cores.servers)?;
     progress(DROPPED);
-    let site = Site::start(Way::Domain, None, cores).await?;
+    let site = Site::start(CallPath::Domain, None, cores).await?;
     let node = &site.sandbox.node(0);
     let subject = Subject {
         path: PACED_PATH,
-        ..site::subject(Way::Domain, site.address)?
+        ..site::subject(CallPath::Domain, site.address)?
     };
     let sample = load::run(cores, &subject, Shape::Paced(PACED_RATE), PACED_LENGTH).await?;
     ensure!(

@@ -9,7 +9,7 @@ use cluster_tests::ports::Ports;
 use cluster_tests::process::Process;
 use cluster_tests::proxy::{daemon, wait_listening};
 
-use super::cell::Way;
+use super::cell::CallPath;
 use super::site::HOST;
 
 /// The headers that a web server gets from a node too.
@@ -114,7 +114,7 @@ impl Nginx {
 /// Starts one nginx as the reference for a route of ours. For a domain, it runs as before a site: with the usual proxy headers, and
 /// an unbuffered access log in the default format.
 pub(super) fn spawn_single(
-    way: Way,
+    way: CallPath,
     dir: &Path,
     address: SocketAddr,
     function: SocketAddr,
@@ -130,11 +130,11 @@ pub(super) fn spawn_single(
         format!("listen {address};")
     };
     let mut pass = "proxy_pass http://up;".to_owned();
-    if Way::DOMAINS.contains(&way) {
+    if CallPath::DOMAINS.contains(&way) {
         listen.push_str("access_log access.log;");
         pass.push_str(PROXY_HEADERS);
     }
-    if matches!(way, Way::Page | Way::Download) {
+    if matches!(way, CallPath::Page | CallPath::Download) {
         pass.push_str(LARGE_BUFFERS);
     }
     let upstream = format!("server {function};");

@@ -12,7 +12,7 @@ use cluster_tests::wait::eventually;
 use http::{HeaderMap, HeaderValue};
 use serde_json::json;
 
-use super::cell::{Payload, Way};
+use super::cell::{CallPath, Payload};
 use super::function;
 use super::load::{self, Subject};
 use super::turns::Side;
@@ -34,12 +34,12 @@ const SLOTS: u32 = 128;
 /// How long a node may take to start, also under valgrind or with many records.
 pub(super) const READY_WITHIN: Duration = Duration::from_secs(180);
 
-/// The first node runs the function. For [`Way::Forward`] there is a second one that may not, so it forwards every call.
+/// The first node runs the function. For [`CallPath::Forward`] there is a second one that may not, so it forwards every call.
 #[derive(Debug)]
 pub(super) struct Nodes {
     pub(super) sandbox: Sandbox,
     /// The routes that are set up.
-    pub(super) ways: Vec<Way>,
+    pub(super) ways: Vec<CallPath>,
     /// The credential of all calls.
     pub(super) authorization: Option<HeaderValue>,
 }
@@ -48,7 +48,7 @@ impl Nodes {
     /// Starts the nodes that these routes need, and checks the routes.
     pub(super) async fn start(
         builder: Builder,
-        ways: &[Way],
+        ways: &[CallPath],
         webhook: SocketAddr,
         options: &NodeOptions,
     ) -> anyhow::Result<Self> {
@@ -60,12 +60,12 @@ impl Nodes {
     /// Starts the nodes with the webhook only; [`Self::warm_up`] adds the function.
     pub(super) async fn start_cold(
         builder: Builder,
-        ways: &[Way],
+        ways: &[CallPath],
         webhook: SocketAddr,
         options: &NodeOptions,
     ) -> Self {
         let sandbox = builder.start().await;
-        for at in 0..=usize::from(ways.contains(&Way::Forward)) {
+        for at in 0..=usize::from(ways.contains(&CallPath::Forward)) {
             let node = sandbox.add_node(NodeOptions {
                 is_process_denied: at > 0,
                 ..options.clone()
@@ -89,7 +89,7 @@ impl Nodes {
     /// Registers and starts the function, and checks all routes.
     pub(super) async fn warm_up(&self) -> anyhow::Result<()> {
         self.sandbox.register(&record()?).await;
-        if self.ways.contains(&Way::Raw) {
+        if self.ways.contains(&CallPath::Raw) {
             self.sandbox
                 .register(&process(RAW_FUNCTION)?.event_format("raw"))
                 .await;
@@ -104,7 +104,7 @@ impl Nodes {
     }
 
     /// Makes one call, checks that the response confirms the route, and returns its headers.
-    pub(super) async fn check(&self, way: Way) -> anyhow::Result<HeaderMap> {
+    pub(super) async fn check(&self, way: CallPath) -> anyhow::Result<HeaderMap> {
         let label = way.label();
         let (head, body) = load::once(&self.subject(way, Payload::Small))
             .await
@@ -116,7 +116,7 @@ impl Nodes {
         );
         let header = |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok());
         let expected = match way {
-            Way::Forward => (Some("forwarded"), Some("warm")),
+            CallPath::Forward => (Some("forwarded"), Some("warm")),
             _ => (Some("local"), Some("warm")),
         };
         let actual = (header("x-hearth-route"), header("x-hearth-start"));
@@ -127,16 +127,16 @@ impl Nodes {
         Ok(head.headers)
     }
 
-    pub(super) fn side(&self, way: Way, payload: Payload) -> Side {
+    pub(super) fn side(&self, way: CallPath, payload: Payload) -> Side {
         Side::of_nodes(self.subject(way, payload), &self.sandbox.nodes())
     }
 
     /// The request for one of its routes.
-    pub(super) fn subject(&self, way: Way, payload: Payload) -> Subject {
-        let node = self.sandbox.node(usize::from(way == Way::Forward));
+    pub(super) fn subject(&self, way: CallPath, payload: Payload) -> Subject {
+        let node = self.sandbox.node(usize::from(way == CallPath::Forward));
         let mut subject = match way {
-            Way::Event => Subject::new(node.events_address(), PATH, payload.bytes()),
-            Way::Raw => Subject::new(node.events_address(), RAW_PATH, payload.bytes()),
+            CallPath::Event => Subject::new(node.events_address(), PATH, payload.bytes()),
+            CallPath::Raw => Subject::new(node.events_address(), RAW_PATH, payload.bytes()),
             _ => invocation(&node, payload),
         };
         subject.authorization.clone_from(&self.authorization);
@@ -145,9 +145,9 @@ impl Nodes {
 }
 
 /// A sandbox that has an etcd only if the routes need two nodes. It leaves `node.processors` unset, which old builds would refuse.
-pub(super) fn builder(ways: &[Way]) -> Builder {
+pub(super) fn builder(ways: &[CallPath]) -> Builder {
     let builder = Sandbox::builder().detect_processors();
-    if ways.contains(&Way::Forward) {
+    if ways.contains(&CallPath::Forward) {
         // All callers make the peers connect at once, which is slow on a busy machine.
         builder.env("HEARTH_CLUSTER__CONNECT_TIMEOUT", "10s")
     } else {

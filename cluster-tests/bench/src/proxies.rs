@@ -8,7 +8,7 @@ use cluster_tests::ports::Ports;
 use cluster_tests::process::Process;
 use cluster_tests::proxy::{daemon, start_haproxy, wait_listening};
 
-use super::cell::Way;
+use super::cell::CallPath;
 use super::nginx;
 
 /// Where `scripts/bench.sh` builds it.
@@ -75,7 +75,7 @@ listen bench
 
     /// nginx as the reference for `way`, with its files in `dir`.
     pub(super) async fn nginx(
-        way: Way,
+        way: CallPath,
         dir: &Path,
         ports: &Ports,
         function: SocketAddr,

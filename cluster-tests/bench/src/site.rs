@@ -16,7 +16,7 @@ use reqwest::Method;
 use serde_json::json;
 
 use super::caller::Transport;
-use super::cell::{Payload, Way};
+use super::cell::{CallPath, Payload};
 use super::cores::Cores;
 use super::function::{self, ANSWER};
 use super::load::{self, Subject};
@@ -46,9 +46,9 @@ pub(super) struct Site {
 }
 
 impl Site {
-    /// Starts the node for one of [`Way::DOMAINS`], and its instance. [`Way::Https`] needs [`import_image`] first.
+    /// Starts the node for one of [`CallPath::DOMAINS`], and its instance. [`CallPath::Https`] needs [`import_image`] first.
     pub(super) async fn start(
-        way: Way,
+        way: CallPath,
         binary: Option<&Path>,
         cores: &Cores,
     ) -> anyhow::Result<Self> {
@@ -78,7 +78,7 @@ impl Site {
             builder = builder.env("HEARTH_LISTEN__HTTP", &address.to_string());
         }
         let mut record = nodes::record()?;
-        if way == Way::Https {
+        if way == CallPath::Https {
             builder = builder.containers();
             // The node would prepare spares during the first turns.
             for (name, value) in [
@@ -132,20 +132,20 @@ pub(super) async fn import_image() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The request for one of [`Way::DOMAINS`], to a node or its reference.
-pub(super) fn subject(way: Way, address: SocketAddr) -> anyhow::Result<Subject> {
+/// The request for one of [`CallPath::DOMAINS`], to a node or its reference.
+pub(super) fn subject(way: CallPath, address: SocketAddr) -> anyhow::Result<Subject> {
     let (path, answer_len) = match way {
-        Way::Page => (function::PAGE_PATH, function::PAGE_LEN),
-        Way::Download => (function::DOWNLOAD_PATH, function::DOWNLOAD_LEN),
+        CallPath::Page => (function::PAGE_PATH, function::PAGE_LEN),
+        CallPath::Download => (function::DOWNLOAD_PATH, function::DOWNLOAD_LEN),
         _ => ("/", ANSWER.len()),
     };
     let transport = match way {
-        Way::Https => Transport::Http2,
-        Way::Handshake => Transport::Reconnect,
+        CallPath::Https => Transport::Http2,
+        CallPath::Handshake => Transport::Reconnect,
         _ => Transport::Http1,
     };
     let (method, body) = match way {
-        Way::Domain => (Method::POST, Payload::Small.bytes()),
+        CallPath::Domain => (Method::POST, Payload::Small.bytes()),
         _ => (Method::GET, Bytes::new()),
     };
     Ok(Subject {

@@ -10,7 +10,7 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use super::caller::Transport;
-use super::cell::Way;
+use super::cell::CallPath;
 use super::cores::Cores;
 use super::function::Upstream;
 use super::load::{self, Sample, Shape, Subject};
@@ -107,7 +107,8 @@ async fn start() -> anyhow::Result<(Servers, [Side; 4])> {
     let ports = Ports::reserve();
     let function = Upstream::start(plain.dir(), &ports).await?;
     let nginx = Nginx::start(plain.dir(), &ports, function.address()).await?;
-    let plain_nginx = Proxy::nginx(Way::Local, plain.dir(), &ports, function.address()).await?;
+    let plain_nginx =
+        Proxy::nginx(CallPath::Local, plain.dir(), &ports, function.address()).await?;
     let tls = Tls::new("localhost", Transport::Http1)?;
     let payload = Bytes::from(json!({"text": "x".repeat(89)}).to_string());
     let sides = [

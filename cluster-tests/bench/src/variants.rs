@@ -11,7 +11,7 @@ use cluster_tests::wait::eventually;
 use reqwest::Method;
 use serde_json::json;
 
-use super::cell::{COMPARISONS, Comparison, Load, Payload, Way};
+use super::cell::{COMPARISONS, CallPath, Comparison, Load, Payload};
 use super::cores::Cores;
 use super::function::Upstream;
 use super::load::{self, Shape, Subject};
@@ -163,7 +163,7 @@ impl Variant {
     async fn start(
         self,
         builder: Builder,
-        ways: &[Way],
+        ways: &[CallPath],
         webhook: SocketAddr,
     ) -> anyhow::Result<Box<Nodes>> {
         let builder = match self {

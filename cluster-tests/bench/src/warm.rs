@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 
-use super::cell::{Cell, Comparison, Load, Way};
+use super::cell::{CallPath, Cell, Comparison, Load};
 use super::cores::Cores;
 use super::load::{self, Shape};
 use super::report::{Report, Row, Target};
@@ -54,7 +54,7 @@ pub(super) async fn measure(
     let prefix = comparison.prefix;
     let against = selection.against.as_deref();
     progress(&format!("{prefix}: {} rounds", selection.short_rounds));
-    if comparison.ours == Way::Https {
+    if comparison.ours == CallPath::Https {
         site::import_image().await?;
     }
     // Everything that this thread starts from now on runs on the servers' core.

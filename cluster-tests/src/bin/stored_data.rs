@@ -8,7 +8,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cluster_tests::api::send;
 use cluster_tests::stored_data::{Backend, Credentials, Expected, Fixture, collect_command};
-use cluster_tests::{Answer, Does, Node, Sandbox, Webhook, until};
+use cluster_tests::{Answer, Node, Reaction, Sandbox, Webhook, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -30,7 +30,7 @@ const LISTS: [&str; 7] = [
 ];
 
 /// The node that stores the records, and the responses expected from later versions.
-struct Filled {
+struct FixtureWriter {
     node: Node,
     expected: Expected,
 }
@@ -58,7 +58,7 @@ async fn main() -> anyhow::Result<()> {
 
 /// Starts a node, stores all records and stops it.
 async fn fill(fixture: Fixture<'_>, cluster: &Sandbox, code: &Path) -> Expected {
-    let mut filled = Filled {
+    let mut filled = FixtureWriter {
         node: fixture.start_node(cluster).await,
         expected: Expected::default(),
     };
@@ -80,7 +80,7 @@ async fn fill(fixture: Fixture<'_>, cluster: &Sandbox, code: &Path) -> Expected 
     filled.expected
 }
 
-impl Filled {
+impl FixtureWriter {
     /// Sends a request to the config API, which has to succeed.
     async fn config(&self, method: Method, path: &str, body: Value) -> Answer {
         let answer = self.node.config(method, path, Some(&body)).await;
@@ -406,7 +406,7 @@ impl Filled {
 
     /// Emits events to `collect`, which still fails, and to a webhook that refuses them permanently.
     async fn emit_events(&mut self) {
-        let refuses = Webhook::start(Does::AnswerWith("404 Not Found", "no such order")).await;
+        let refuses = Webhook::start(Reaction::AnswerWith("404 Not Found", "no such order")).await;
         let orders =
             json!({"functionId": "orders", "type": "http", "provider": {"url": refuses.url()}});
         self.make("functions", [orders]).await;

@@ -57,7 +57,7 @@ const COLD_FUNCTIONS: usize = 9;
 
 /// The system into which faults are injected.
 #[derive(Debug)]
-pub(super) struct Scene {
+pub(super) struct FaultInjector {
     pub(super) sandbox: Sandbox,
     /// The backend of the queue.
     pub(super) backend: Backend,
@@ -70,7 +70,7 @@ pub(super) struct Scene {
     pub(super) callers: Option<Callers>,
 }
 
-impl Scene {
+impl FaultInjector {
     /// Injects a fault in several rounds, each in the middle of its share of the events, so that there is traffic.
     ///
     /// # Panics

@@ -12,10 +12,10 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::callers::{Callers, FUNCTIONS};
-use super::faults::{SESSION, Scene};
+use super::faults::{FaultInjector, SESSION};
 use super::jobs::SLOTS;
 use super::scenario::{Backend, Fault, Scenario};
-use super::subscriber::{DEADLINE, Mood, Subscriber};
+use super::subscriber::{Behaviour, DEADLINE, Subscriber};
 use super::writers::Writers;
 use super::{Broken, Findings, Ledger, Line, Size, lost, senders};
 use crate::chaos::Rng;
@@ -96,7 +96,7 @@ pub async fn run(scenario: &Scenario, size: Size, seed: u64) -> Outcome {
 
 /// A running scenario.
 struct Run {
-    scene: Scene,
+    scene: FaultInjector,
     fault: Fault,
     /// The timeout of sessions and leases.
     timeout: Duration,
@@ -177,19 +177,20 @@ impl Run {
         let sandbox = builder.start().await;
         let ledger = Arc::new(Ledger::open(&sandbox.dir().join("history")));
         let mut subscribers = Vec::new();
-        let mut moods = vec![Mood::Steady, scenario.mood];
-        moods.extend(has_jobs.then_some(Mood::Once));
-        moods.extend((size.grouped_jobs > 0).then_some(Mood::Ordered));
-        for mood in moods {
-            let subscriber = Subscriber::start(host.into(), mood, seed, Arc::clone(&ledger)).await;
-            subscribe(&sandbox, &subscriber, mood).await;
+        let mut behaviours = vec![Behaviour::Steady, scenario.behaviour];
+        behaviours.extend(has_jobs.then_some(Behaviour::Once));
+        behaviours.extend((size.grouped_jobs > 0).then_some(Behaviour::Ordered));
+        for behaviour in behaviours {
+            let subscriber =
+                Subscriber::start(host.into(), behaviour, seed, Arc::clone(&ledger)).await;
+            subscribe(&sandbox, &subscriber, behaviour).await;
             subscribers.push(subscriber);
         }
         let mut callers = None;
         if size.has_calls || scenario.fault.is_lasting() {
             callers = Some(Box::pin(start_callers(&sandbox, scenario.fault, &ledger)).await);
         }
-        let scene = Scene {
+        let scene = FaultInjector {
             sandbox,
             backend: scenario.backend,
             network,
@@ -313,27 +314,33 @@ async fn start_callers(sandbox: &Sandbox, fault: Fault, ledger: &Arc<Ledger>) ->
 }
 
 /// Registers the webhook as a function, and subscribes it to its events, if it has some.
-pub(super) async fn subscribe(sandbox: &Sandbox, subscriber: &Subscriber, mood: Mood) {
+pub(super) async fn subscribe(sandbox: &Sandbox, subscriber: &Subscriber, behaviour: Behaviour) {
     let url = format!("http://{}/", subscriber.address);
-    let record = Record::http(mood.name(), &url);
-    let record = match mood {
-        Mood::Moody => record.timeout_ms(DEADLINE.as_millis().try_into().expect("a few seconds")),
-        Mood::Steady | Mood::Picky => record,
+    let record = Record::http(behaviour.name(), &url);
+    let record = match behaviour {
+        Behaviour::Moody => {
+            record.timeout_ms(DEADLINE.as_millis().try_into().expect("a few seconds"))
+        }
+        Behaviour::Steady | Behaviour::Picky => record,
         // The timeout is longer than any pause of a node.
-        Mood::Once => record
+        Behaviour::Once => record
             .concurrency(u32::from(SLOTS))
             .timeout_ms(30_000)
             .delivery("attempts", json!(1)),
-        Mood::Ordered => record
+        Behaviour::Ordered => record
             .timeout_ms(30_000)
             .delivery("concurrentPerGroup", json!(1)),
     };
     sandbox.register(&record).await;
-    if mood == Mood::Ordered {
+    if behaviour == Behaviour::Ordered {
         return;
     }
-    let event = if mood == Mood::Once { "job" } else { "tick" };
-    let subscription = json!({ "event": event, "functionId": mood.name() });
+    let event = if behaviour == Behaviour::Once {
+        "job"
+    } else {
+        "tick"
+    };
+    let subscription = json!({ "event": event, "functionId": behaviour.name() });
     sandbox.subscribe(&subscription).await;
 }
 
@@ -347,7 +354,7 @@ async fn dead_letters(nodes: &[Node], backend: Backend) -> Vec<Line> {
     let lines = letters.iter().flatten().map(|letter| {
         let subscriber = text(letter, "functionId");
         let id = text(letter, "eventId");
-        if subscriber == Mood::Once.name() {
+        if subscriber == Behaviour::Once.name() {
             let code = text(letter, "code");
             return Line::Failed { id, code };
         }
@@ -375,7 +382,7 @@ async fn failed_executions(node: &Node) -> Vec<Line> {
         })
         .await;
         for execution in page["executions"].as_array().expect("a page has a list") {
-            if execution["functionId"] == Mood::Once.name()
+            if execution["functionId"] == Behaviour::Once.name()
                 && let Some(status @ ("failed" | "expired")) = execution["status"].as_str()
             {
                 let code = execution["error"]["code"].as_str().unwrap_or(status);

@@ -1,6 +1,6 @@
 //! The scenarios: the backend of the queue, the injected fault, and the behaviour of the functions.
 
-use super::subscriber::Mood;
+use super::subscriber::Behaviour;
 
 /// One scenario.
 #[derive(Debug, Clone, Copy)]
@@ -12,7 +12,7 @@ pub struct Scenario {
     /// The fault, which is injected repeatedly.
     pub fault: Fault,
     /// The behaviour of the second subscriber; the first one accepts all events.
-    pub mood: Mood,
+    pub behaviour: Behaviour,
 }
 
 /// The backends of the event queue.
@@ -63,121 +63,161 @@ pub const ALL: &[Scenario] = &[
         "embedded-functions",
         Backend::Embedded,
         Fault::Nothing,
-        Mood::Moody,
+        Behaviour::Moody,
     ),
     scenario(
         "embedded-kill-one",
         Backend::Embedded,
         Fault::KillOne,
-        Mood::Moody,
+        Behaviour::Moody,
     ),
     scenario(
         "embedded-kill-all",
         Backend::Embedded,
         Fault::KillAll,
-        Mood::Picky,
+        Behaviour::Picky,
     ),
-    scenario("embedded-stop", Backend::Embedded, Fault::Stop, Mood::Picky),
+    scenario(
+        "embedded-stop",
+        Backend::Embedded,
+        Fault::Stop,
+        Behaviour::Picky,
+    ),
     scenario(
         "embedded-drain",
         Backend::Embedded,
         Fault::Drain,
-        Mood::Picky,
+        Behaviour::Picky,
     ),
-    scenario("embedded-cut", Backend::Embedded, Fault::Cut, Mood::Picky),
+    scenario(
+        "embedded-cut",
+        Backend::Embedded,
+        Fault::Cut,
+        Behaviour::Picky,
+    ),
     scenario(
         "embedded-kill-store",
         Backend::Embedded,
         Fault::KillStore,
-        Mood::Picky,
+        Behaviour::Picky,
     ),
     scenario(
         "embedded-full-disk",
         Backend::Embedded,
         Fault::FullDisk,
-        Mood::Picky,
+        Behaviour::Picky,
     ),
     scenario(
         "embedded-one-way",
         Backend::Embedded,
         Fault::OneWay,
-        Mood::Picky,
+        Behaviour::Picky,
     ),
-    scenario("embedded-slow", Backend::Embedded, Fault::Slow, Mood::Picky),
-    scenario("etcd-functions", Backend::Etcd, Fault::Nothing, Mood::Moody),
-    scenario("etcd-kill-one", Backend::Etcd, Fault::KillOne, Mood::Moody),
-    scenario("etcd-kill-all", Backend::Etcd, Fault::KillAll, Mood::Picky),
-    scenario("etcd-stop", Backend::Etcd, Fault::Stop, Mood::Picky),
-    scenario("etcd-drain", Backend::Etcd, Fault::Drain, Mood::Picky),
-    scenario("etcd-cut", Backend::Etcd, Fault::Cut, Mood::Picky),
+    scenario(
+        "embedded-slow",
+        Backend::Embedded,
+        Fault::Slow,
+        Behaviour::Picky,
+    ),
+    scenario(
+        "etcd-functions",
+        Backend::Etcd,
+        Fault::Nothing,
+        Behaviour::Moody,
+    ),
+    scenario(
+        "etcd-kill-one",
+        Backend::Etcd,
+        Fault::KillOne,
+        Behaviour::Moody,
+    ),
+    scenario(
+        "etcd-kill-all",
+        Backend::Etcd,
+        Fault::KillAll,
+        Behaviour::Picky,
+    ),
+    scenario("etcd-stop", Backend::Etcd, Fault::Stop, Behaviour::Picky),
+    scenario("etcd-drain", Backend::Etcd, Fault::Drain, Behaviour::Picky),
+    scenario("etcd-cut", Backend::Etcd, Fault::Cut, Behaviour::Picky),
     scenario(
         "etcd-kill-store",
         Backend::Etcd,
         Fault::KillStore,
-        Mood::Picky,
+        Behaviour::Picky,
     ),
     scenario(
         "etcd-full-disk",
         Backend::Etcd,
         Fault::OneFullDisk,
-        Mood::Picky,
+        Behaviour::Picky,
     ),
-    scenario("etcd-one-way", Backend::Etcd, Fault::OneWay, Mood::Picky),
-    scenario("etcd-slow", Backend::Etcd, Fault::Slow, Mood::Picky),
+    scenario(
+        "etcd-one-way",
+        Backend::Etcd,
+        Fault::OneWay,
+        Behaviour::Picky,
+    ),
+    scenario("etcd-slow", Backend::Etcd, Fault::Slow, Behaviour::Picky),
     scenario(
         "etcd-lost-machine",
         Backend::Etcd,
         Fault::LostMachine,
-        Mood::Picky,
+        Behaviour::Picky,
     ),
     scenario(
         "jetstream-functions",
         Backend::JetStream,
         Fault::Nothing,
-        Mood::Moody,
+        Behaviour::Moody,
     ),
     scenario(
         "jetstream-kill-one",
         Backend::JetStream,
         Fault::KillOne,
-        Mood::Moody,
+        Behaviour::Moody,
     ),
     scenario(
         "jetstream-kill-all",
         Backend::JetStream,
         Fault::KillAll,
-        Mood::Picky,
+        Behaviour::Picky,
     ),
     scenario(
         "jetstream-stop",
         Backend::JetStream,
         Fault::Stop,
-        Mood::Picky,
+        Behaviour::Picky,
     ),
     scenario(
         "jetstream-drain",
         Backend::JetStream,
         Fault::Drain,
-        Mood::Picky,
+        Behaviour::Picky,
     ),
-    scenario("jetstream-cut", Backend::JetStream, Fault::Cut, Mood::Picky),
+    scenario(
+        "jetstream-cut",
+        Backend::JetStream,
+        Fault::Cut,
+        Behaviour::Picky,
+    ),
     scenario(
         "jetstream-kill-store",
         Backend::JetStream,
         Fault::KillStore,
-        Mood::Picky,
+        Behaviour::Picky,
     ),
     scenario(
         "jetstream-replicas",
         Backend::JetStream,
         Fault::Replicas,
-        Mood::Picky,
+        Behaviour::Picky,
     ),
     scenario(
         "jetstream-lost-machine",
         Backend::JetStream,
         Fault::LostMachine,
-        Mood::Picky,
+        Behaviour::Picky,
     ),
 ];
 
@@ -186,12 +226,17 @@ pub fn named(name: &str) -> Option<Scenario> {
     ALL.iter().find(|scenario| scenario.name == name).copied()
 }
 
-const fn scenario(name: &'static str, backend: Backend, fault: Fault, mood: Mood) -> Scenario {
+const fn scenario(
+    name: &'static str,
+    backend: Backend,
+    fault: Fault,
+    behaviour: Behaviour,
+) -> Scenario {
     Scenario {
         name,
         backend,
         fault,
-        mood,
+        behaviour,
     }
 }
 

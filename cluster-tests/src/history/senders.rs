@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use reqwest::Method;
 
 use super::Line;
-use super::subscriber::Mood;
+use super::subscriber::Behaviour;
 use super::writers::{RESPONSE_TIMEOUT, Writers};
 use crate::api::send;
 use crate::node::Node;
@@ -60,7 +60,7 @@ async fn send_once(node: &Node, job: Job) -> Result<(), String> {
         .request(Method::POST, &node.functions_url("/invoke"))
         .header("idempotency-key", job.name())
         .timeout(RESPONSE_TIMEOUT)
-        .json(&job.request(Mood::Ordered.name()));
+        .json(&job.request(Behaviour::Ordered.name()));
     let answer = send(request).await.map_err(|lost| format!("{lost:?}"))?;
     match answer.status {
         202 => Ok(()),

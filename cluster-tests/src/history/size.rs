@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::scenario::Scenario;
-use super::subscriber::Mood;
+use super::subscriber::Behaviour;
 
 /// The shortest time over which a full run emits its events.
 const PACE_MIN: Duration = Duration::from_secs(20);
@@ -76,9 +76,9 @@ impl Size {
 
 /// The events per second that a scenario emits at most. The calls of a moody function that hang occupy its permits.
 fn rate_max(scenario: &Scenario) -> usize {
-    match scenario.mood {
-        Mood::Moody => 500,
-        Mood::Steady | Mood::Picky | Mood::Once | Mood::Ordered => 1_500,
+    match scenario.behaviour {
+        Behaviour::Moody => 500,
+        Behaviour::Steady | Behaviour::Picky | Behaviour::Once | Behaviour::Ordered => 1_500,
     }
 }
 

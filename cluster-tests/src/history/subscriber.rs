@@ -40,7 +40,7 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 
 /// The behaviour of a function.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Mood {
+pub enum Behaviour {
     /// It accepts all events.
     Steady,
     /// It permanently refuses one of ten events.
@@ -62,15 +62,15 @@ pub(super) struct Subscriber {
 
 /// The state that all connections share.
 #[derive(Debug)]
-struct Served {
-    mood: Mood,
+struct SubscriberState {
+    behaviour: Behaviour,
     seed: u64,
     ledger: Arc<Ledger>,
     /// The number of calls by event, if the reaction depends on it.
     calls: Mutex<HashMap<String, u64>>,
 }
 
-impl Mood {
+impl Behaviour {
     /// The function's id.
     pub(super) fn name(self) -> &'static str {
         match self {
@@ -83,7 +83,7 @@ impl Mood {
     }
 
     /// The reaction to an event after this many earlier calls, determined by the seed.
-    fn does(self, seed: u64, id: &str, calls: u64) -> CallResult {
+    fn reaction(self, seed: u64, id: &str, calls: u64) -> CallResult {
         let draw = |hash: &dyn Fn(&mut DefaultHasher)| {
             let mut hasher = DefaultHasher::new();
             hash(&mut hasher);
@@ -111,15 +111,20 @@ impl Subscriber {
     ///
     /// # Panics
     /// When there is no free port.
-    pub(super) async fn start(host: IpAddr, mood: Mood, seed: u64, ledger: Arc<Ledger>) -> Self {
+    pub(super) async fn start(
+        host: IpAddr,
+        behaviour: Behaviour,
+        seed: u64,
+        ledger: Arc<Ledger>,
+    ) -> Self {
         let listener = TcpListener::bind(SocketAddr::new(host, 0)).await;
         let listener = listener.expect("the test's address has a free port");
         let address = listener.local_addr().expect("a listener has an address");
-        if !matches!(mood, Mood::Once | Mood::Ordered) {
-            ledger.note(&Line::Subscriber(mood.name().into()));
+        if !matches!(behaviour, Behaviour::Once | Behaviour::Ordered) {
+            ledger.note(&Line::Subscriber(behaviour.name().into()));
         }
-        let served = Arc::new(Served {
-            mood,
+        let served = Arc::new(SubscriberState {
+            behaviour,
             seed,
             ledger,
             calls: Mutex::default(),
@@ -132,7 +137,7 @@ impl Subscriber {
     }
 }
 
-async fn serve(listener: TcpListener, served: Arc<Served>) {
+async fn serve(listener: TcpListener, served: Arc<SubscriberState>) {
     let tasks = TaskTracker::new();
     loop {
         let Ok((stream, _)) = listener.accept().await else {
@@ -149,7 +154,7 @@ async fn serve(listener: TcpListener, served: Arc<Served>) {
     }
 }
 
-impl Served {
+impl SubscriberState {
     async fn answer(&self, request: Request<Incoming>) -> Response<Empty<Bytes>> {
         let invocation = request.headers().get("x-hearth-invocation").cloned();
         let body = Limited::new(request.into_body(), BODY_BYTES_MAX);
@@ -160,10 +165,10 @@ impl Served {
         };
         let envelope: Value =
             serde_json::from_slice(&body.to_bytes()).expect("an envelope is JSON");
-        if self.mood == Mood::Ordered {
+        if self.behaviour == Behaviour::Ordered {
             return answered(self.run_grouped_job(&envelope).await);
         }
-        if self.mood == Mood::Once {
+        if self.behaviour == Behaviour::Once {
             // The payload of an execution has no id; its invocation has that of the execution.
             let invocation = invocation.as_ref().and_then(|id| id.to_str().ok());
             let id = envelope["id"].as_str().or(invocation);
@@ -173,10 +178,10 @@ impl Served {
             return answered(StatusCode::OK);
         }
         let id = envelope["id"].as_str().expect("an envelope has an id");
-        let did = self.mood.does(self.seed, id, self.count(id));
+        let did = self.behaviour.reaction(self.seed, id, self.count(id));
         let note = |did| {
             self.ledger.note(&Line::Call {
-                subscriber: self.mood.name().into(),
+                subscriber: self.behaviour.name().into(),
                 id: id.into(),
                 did,
                 at_ms: now_ms(),
@@ -224,7 +229,7 @@ impl Served {
 
     /// Returns how often the function received the event or job before, if its reaction depends on that.
     fn count(&self, id: &str) -> u64 {
-        if !matches!(self.mood, Mood::Moody | Mood::Ordered) {
+        if !matches!(self.behaviour, Behaviour::Moody | Behaviour::Ordered) {
             return 0;
         }
         let mut calls = self.calls.lock();
@@ -246,21 +251,26 @@ mod tests {
 
     #[test]
     fn subscriber_behavior_depends_only_on_seed() {
-        let drawn = |mood: Mood, seed| -> Vec<_> {
+        let drawn = |behaviour: Behaviour, seed| -> Vec<_> {
             let ids = (0..1000).map(|n| format!("e-{n}"));
-            ids.map(|id| mood.does(seed, &id, 0)).collect()
+            ids.map(|id| behaviour.reaction(seed, &id, 0)).collect()
         };
-        assert_eq!(drawn(Mood::Moody, 7), drawn(Mood::Moody, 7));
-        assert_ne!(drawn(Mood::Moody, 7), drawn(Mood::Moody, 8));
-        let share = |mood, did| drawn(mood, 7).iter().filter(|call| **call == did).count();
-        assert!((250..350).contains(&share(Mood::Moody, CallResult::Failed)));
-        assert!((5..40).contains(&share(Mood::Moody, CallResult::Hung)));
-        assert!((5..40).contains(&share(Mood::Moody, CallResult::Late)));
-        assert!((60..140).contains(&share(Mood::Picky, CallResult::Refused)));
-        assert_eq!(share(Mood::Steady, CallResult::Took), 1000);
+        assert_eq!(drawn(Behaviour::Moody, 7), drawn(Behaviour::Moody, 7));
+        assert_ne!(drawn(Behaviour::Moody, 7), drawn(Behaviour::Moody, 8));
+        let share = |behaviour, did| {
+            drawn(behaviour, 7)
+                .iter()
+                .filter(|call| **call == did)
+                .count()
+        };
+        assert!((250..350).contains(&share(Behaviour::Moody, CallResult::Failed)));
+        assert!((5..40).contains(&share(Behaviour::Moody, CallResult::Hung)));
+        assert!((5..40).contains(&share(Behaviour::Moody, CallResult::Late)));
+        assert!((60..140).contains(&share(Behaviour::Picky, CallResult::Refused)));
+        assert_eq!(share(Behaviour::Steady, CallResult::Took), 1000);
         assert_eq!(
-            Mood::Picky.does(7, "e-1", 0),
-            Mood::Picky.does(7, "e-1", 5),
+            Behaviour::Picky.reaction(7, "e-1", 0),
+            Behaviour::Picky.reaction(7, "e-1", 5),
             "a refusal is permanent"
         );
     }

@@ -15,7 +15,7 @@ use tokio::time::{Instant, interval};
 use tokio_util::sync::CancellationToken;
 
 use super::run::subscribe;
-use super::subscriber::{Mood, Subscriber};
+use super::subscriber::{Behaviour, Subscriber};
 use super::writers::emit;
 use super::{Broken, EmitResult, Findings, Ledger, Line, now_ms};
 use crate::load::{self, Call, Load, Targets};
@@ -24,7 +24,7 @@ use crate::proxy::LoadBalancer;
 use crate::record::Record;
 use crate::sandbox::Sandbox;
 use crate::wait::outage;
-use waiting::{Ends, Waiting};
+use waiting::{ExecutionResults, Waiting};
 
 const NODES: usize = 3;
 
@@ -54,7 +54,7 @@ pub struct Outcome {
     /// The results of the emits that did not get 202.
     failed_emits: Vec<String>,
     findings: Findings,
-    ends: Ends,
+    ends: ExecutionResults,
     /// The directory with all logs and data, if the upgrade failed.
     kept: Option<PathBuf>,
 }
@@ -124,8 +124,8 @@ pub async fn run(old: &Path, workflow: &Path, progress: fn(&str)) -> anyhow::Res
 
     let ledger = Arc::new(Ledger::open(&sandbox.dir().join("history")));
     let host = Ipv4Addr::LOCALHOST.into();
-    let subscriber = Subscriber::start(host, Mood::Steady, 0, Arc::clone(&ledger)).await;
-    Box::pin(subscribe(&sandbox, &subscriber, Mood::Steady)).await;
+    let subscriber = Subscriber::start(host, Behaviour::Steady, 0, Arc::clone(&ledger)).await;
+    Box::pin(subscribe(&sandbox, &subscriber, Behaviour::Steady)).await;
     let balancer = LoadBalancer::start(&sandbox).await?;
     let entry = &balancer.entry;
     let waiting = Box::pin(Waiting::start(&sandbox, workflow)).await?;
@@ -247,7 +247,7 @@ async fn wait_delivered(nodes: &[Node], ledger: &Ledger) -> Findings {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::Lost;
+    use crate::api::NoResponse;
 
     fn with_finding(broken: Broken) -> Outcome {
         let mut outcome = Outcome::default();
@@ -277,7 +277,7 @@ mod tests {
             target: "haproxy".to_owned(),
             begun: Instant::now(),
             ended: Instant::now(),
-            outcome: Err(Lost {
+            outcome: Err(NoResponse {
                 is_refused: false,
                 what: "connection reset".to_owned(),
                 elapsed: Duration::ZERO,

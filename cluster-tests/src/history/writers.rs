@@ -9,9 +9,9 @@ use reqwest::Method;
 use serde_json::json;
 use tokio::time::{Instant, timeout};
 
-use super::subscriber::Mood;
+use super::subscriber::Behaviour;
 use super::{EmitResult, Ledger, Line, Size, now_ms};
-use crate::api::{Answer, Lost, send};
+use crate::api::{Answer, NoResponse, send};
 use crate::node::Node;
 use crate::wait::until;
 
@@ -163,7 +163,7 @@ async fn submit_job(node: &Node, number: usize) -> Option<String> {
         let answer = emit(node, "job", &id).await;
         return (emit_result(&answer) == EmitResult::Accepted).then_some(id);
     }
-    let body = json!({ "function_name": Mood::Once.name(), "payload": {}, "async": true });
+    let body = json!({ "function_name": Behaviour::Once.name(), "payload": {}, "async": true });
     let request = node.request(Method::POST, &node.functions_url("/invoke"));
     let answer = send(request.json(&body)).await.ok()?;
     match answer.status {
@@ -174,7 +174,7 @@ async fn submit_job(node: &Node, number: usize) -> Option<String> {
 }
 
 /// Emits a CloudEvent.
-pub(super) async fn emit(node: &Node, event_type: &str, id: &str) -> Result<Answer, Lost> {
+pub(super) async fn emit(node: &Node, event_type: &str, id: &str) -> Result<Answer, NoResponse> {
     let request = node.request(Method::POST, &node.events_url("/"));
     let attributes = [
         ("ce-specversion", "1.0"),
@@ -192,7 +192,7 @@ pub(super) async fn emit(node: &Node, event_type: &str, id: &str) -> Result<Answ
 }
 
 /// Classifies the response to a writer.
-fn emit_result(answer: &Result<Answer, Lost>) -> EmitResult {
+fn emit_result(answer: &Result<Answer, NoResponse>) -> EmitResult {
     let answer = match answer {
         Ok(answer) => answer,
         Err(lost) if lost.is_refused => return EmitResult::Refused,

@@ -16,7 +16,7 @@ use super::{Machine, Site, WAIT_MAX};
 use crate::node::Node;
 use crate::record::Record;
 use crate::wait::{eventually, until};
-use crate::webhook::{Does, Webhook};
+use crate::webhook::{Reaction, Webhook};
 
 /// The shell script of the function that [`deploy`] expects.
 pub const PRINT_SECRET: &str = "printf %s \"$PASSWORD\"";
@@ -34,7 +34,7 @@ const PACE: Duration = Duration::from_millis(100);
 /// When a request fails.
 pub async fn deploy(site: &Site, machine: &Machine, record: &Record) -> Webhook {
     let node = machine.node();
-    let hook = Webhook::start_on(site.test_address(), Does::Answer("")).await;
+    let hook = Webhook::start_on(site.test_address(), Reaction::Answer("")).await;
     let mut function = record.json().clone();
     function["functionId"] = json!(FUNCTION);
     function["provider"]["secrets"] = json!([{"name": "password", "env": "PASSWORD"}]);

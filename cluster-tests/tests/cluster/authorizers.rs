@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cluster_tests::{Answer, Builder, Does, Node, Record, Sandbox, Webhook, api, until};
+use cluster_tests::{Answer, Builder, Node, Reaction, Record, Sandbox, Webhook, api, until};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use reqwest::Method;
@@ -66,7 +66,7 @@ async fn lets_through(sandbox: &Sandbox, node: &Node, hook: &Webhook, name: &str
 
 async fn start(builder: Builder) -> (Sandbox, Webhook) {
     let sandbox = builder.nodes(3).start().await;
-    let hook = Webhook::start(Does::Answer(r#"{"body": "ran"}"#)).await;
+    let hook = Webhook::start(Reaction::Answer(r#"{"body": "ran"}"#)).await;
     sandbox.register(&Record::http("hook", hook.url())).await;
     (sandbox, hook)
 }

@@ -82,7 +82,7 @@ impl Cost {
 
 /// The reaction of a function to a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Does {
+enum Reaction {
     /// Does not respond until its reaction changes.
     Hang,
     Fail,
@@ -97,17 +97,17 @@ struct Function {
 }
 
 struct Served {
-    does: watch::Sender<Does>,
+    reaction: watch::Sender<Reaction>,
     /// The number of successful calls by event.
     took: Mutex<BTreeMap<String, usize>>,
 }
 
 impl Function {
-    async fn start(sandbox: &Sandbox, name: &'static str, does: Does) -> Self {
+    async fn start(sandbox: &Sandbox, name: &'static str, reaction: Reaction) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/", listener.local_addr().unwrap());
         let served = Arc::new(Served {
-            does: watch::Sender::new(does),
+            reaction: watch::Sender::new(reaction),
             took: Mutex::default(),
         });
         let serving = TaskTracker::new().spawn(serve(listener, Arc::clone(&served)));
@@ -122,8 +122,8 @@ impl Function {
         }
     }
 
-    fn now(&self, does: Does) {
-        self.served.does.send_replace(does);
+    fn now(&self, reaction: Reaction) {
+        self.served.reaction.send_replace(reaction);
     }
 
     /// The number of delivered events.
@@ -182,9 +182,12 @@ impl Served {
         let Ok(body) = request.into_body().collect().await else {
             return answer;
         };
-        let mut does = self.does.subscribe();
-        let does = *does.wait_for(|does| *does != Does::Hang).await.unwrap();
-        if does == Does::Fail {
+        let mut reaction = self.reaction.subscribe();
+        let reaction = *reaction
+            .wait_for(|reaction| *reaction != Reaction::Hang)
+            .await
+            .unwrap();
+        if reaction == Reaction::Fail {
             *answer.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
             return answer;
         }
@@ -212,12 +215,12 @@ async fn check(backend: &str, builder: Builder, size: Size, cost: Cost) {
         .env("HEARTH_QUEUE__ATTEMPTS_MAX", "1000")
         .start()
         .await;
-    let flood = Function::start(&sandbox, "flood", Does::Hang).await;
+    let flood = Function::start(&sandbox, "flood", Reaction::Hang).await;
     let few = [
-        Function::start(&sandbox, "few", Does::Hang).await,
-        Function::start(&sandbox, "fewer", Does::Hang).await,
+        Function::start(&sandbox, "few", Reaction::Hang).await,
+        Function::start(&sandbox, "fewer", Reaction::Hang).await,
     ];
-    let fails = Function::start(&sandbox, "fails", Does::Fail).await;
+    let fails = Function::start(&sandbox, "fails", Reaction::Fail).await;
     let many = events / 100 * 90;
     let some = events / 100 * 4;
     let node = sandbox.node(0);
@@ -254,15 +257,15 @@ async fn check(backend: &str, builder: Builder, size: Size, cost: Cost) {
     let recovered = began.elapsed();
 
     let began = Instant::now();
-    flood.now(Does::Take);
-    few.iter().for_each(|function| function.now(Does::Take));
+    flood.now(Reaction::Take);
+    few.iter().for_each(|function| function.now(Reaction::Take));
     until("the few events came", drained_within, || async {
         few.iter().all(|function| function.took() == some)
     })
     .await;
     let few_came = began.elapsed();
     let of_flood = flood.took();
-    fails.now(Does::Take);
+    fails.now(Reaction::Take);
     let sum = || flood.took() + fails.took() + few.iter().map(Function::took).sum::<usize>();
     eventually("all of them came", drained_within, || async {
         match sum() {

@@ -5,7 +5,7 @@ use std::process::Output;
 use std::time::Duration;
 
 use cluster_tests::node::{NodeOptions, hearth};
-use cluster_tests::{Does, Node, Sandbox, Webhook, until};
+use cluster_tests::{Node, Reaction, Sandbox, Webhook, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -54,7 +54,7 @@ async fn call(
 async fn configuration_is_exported_and_imported_into_empty_cluster() {
     let from = Sandbox::builder().nodes(1).auth_required().start().await;
     let node = from.node(0);
-    let hook = Webhook::start(Does::Answer("answered")).await;
+    let hook = Webhook::start(Reaction::Answer("answered")).await;
     let record = json!({"functionId": "hook", "type": "http", "provider": {"url": hook.url()}});
     let made = node
         .config(Method::POST, "/v1/spaces/default/functions", Some(&record))

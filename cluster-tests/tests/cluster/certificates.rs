@@ -8,7 +8,7 @@ use std::time::Duration;
 use cluster_tests::api::https_client;
 use cluster_tests::node::hearth;
 use cluster_tests::ports::Ports;
-use cluster_tests::{Does, Node, NodeOptions, Record, Sandbox, Webhook, eventually, until};
+use cluster_tests::{Node, NodeOptions, Reaction, Record, Sandbox, Webhook, eventually, until};
 use nix::sys::signal::Signal;
 use reqwest::tls::TlsInfo;
 use reqwest::{Certificate, Client, Method};
@@ -97,7 +97,7 @@ impl Cluster {
         })
         .await;
 
-        let site = Webhook::start(Does::Answer("shop")).await;
+        let site = Webhook::start(Reaction::Answer("shop")).await;
         sandbox.register(&Record::http("web", site.url())).await;
         let node = sandbox.node(0);
         let domain = json!({"name": HOST, "functionId": "web"});

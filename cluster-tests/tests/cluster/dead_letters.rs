@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use cluster_tests::node::hearth;
 use cluster_tests::process::Process;
-use cluster_tests::{Does, Node, Record, Sandbox, Webhook, until};
+use cluster_tests::{Node, Reaction, Record, Sandbox, Webhook, until};
 use futures_util::{StreamExt, stream};
 use nix::sys::signal::Signal;
 use serde_json::json;
@@ -22,7 +22,7 @@ const COUNT: usize = 1_200;
 /// A node with dead letters, and the webhook that refused them.
 async fn node_with_dead_letters() -> (Sandbox, Webhook) {
     let sandbox = Sandbox::builder().nodes(1).embedded().start().await;
-    let hook = Webhook::start(Does::AnswerWith("404 Not Found", "")).await;
+    let hook = Webhook::start(Reaction::AnswerWith("404 Not Found", "")).await;
     sandbox.register(&Record::http("orders", hook.url())).await;
     let subscription = json!({ "event": "tick", "functionId": "orders" });
     sandbox.subscribe(&subscription).await;

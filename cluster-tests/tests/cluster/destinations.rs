@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster_tests::api::send;
-use cluster_tests::{Does, Node, Record, Sandbox, Webhook, eventually, until};
+use cluster_tests::{Node, Reaction, Record, Sandbox, Webhook, eventually, until};
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use reqwest::Method;
@@ -82,7 +82,11 @@ async fn long_executions_in_nats_call_back_while_nodes_are_killed() {
     reason = "the result belongs in the output of the test"
 )]
 async fn kill_nodes_during_callbacks(sandbox: Sandbox) {
-    let [work, back, inbox] = [Does::Answer("{}"), Does::Answer(""), Does::FailFirst(1)];
+    let [work, back, inbox] = [
+        Reaction::Answer("{}"),
+        Reaction::Answer(""),
+        Reaction::FailFirst(1),
+    ];
     let (work, back, inbox) = tokio::join!(
         Webhook::start(work),
         Webhook::start(back),
@@ -156,8 +160,11 @@ async fn kill_nodes_during_callbacks(sandbox: Sandbox) {
 async fn every_dead_letter_reaches_destination_while_nodes_are_killed() {
     let sandbox = Sandbox::builder().nodes(1).embedded().start().await;
     let node = sandbox.node(0);
-    let refuses = Does::AnswerWith("404 Not Found", "no such order");
-    let (refuses, inbox) = tokio::join!(Webhook::start(refuses), Webhook::start(Does::Answer("")));
+    let refuses = Reaction::AnswerWith("404 Not Found", "no such order");
+    let (refuses, inbox) = tokio::join!(
+        Webhook::start(refuses),
+        Webhook::start(Reaction::Answer(""))
+    );
     let to_url = json!({ "url": inbox.url() });
     let record = Record::http("refuses", refuses.url()).delivery("onFailure", to_url);
     sandbox.register(&record).await;
@@ -232,8 +239,8 @@ async fn undeliverable_callback_becomes_dead_letter_with_reason() {
         .await;
     let node = sandbox.node(0);
     let (work, back) = tokio::join!(
-        Webhook::start(Does::Answer("{}")),
-        Webhook::start(Does::AnswerWith("410 Gone", "moved out"))
+        Webhook::start(Reaction::Answer("{}")),
+        Webhook::start(Reaction::AnswerWith("410 Gone", "moved out"))
     );
     // The URL refuses the callback: the execution stays successful, and its record names the delivery of the notification.
     sandbox.register(&Record::http("plain", work.url())).await;
@@ -250,7 +257,7 @@ async fn undeliverable_callback_becomes_dead_letter_with_reason() {
     assert_eq!(execution["status"], "succeeded", "{execution}");
     assert_eq!(execution["told"][0]["delivery"], dead["id"], "{execution}");
     // Redriving the dead letter sends the callback once the URL accepts it.
-    back.now(Does::Answer(""));
+    back.now(Reaction::Answer(""));
     let path = format!("/v1/dead-letters/{}/redrive", dead["id"].as_str().unwrap());
     let redriven = node.config(Method::POST, &path, None).await;
     assert_eq!(redriven.status, 204, "{redriven:?}");
@@ -290,7 +297,7 @@ async fn undeliverable_callback_becomes_dead_letter_with_reason() {
 /// With authentication, callbacks to the node's own machine are refused unless the settings allow them.
 #[tokio::test(flavor = "multi_thread")]
 async fn with_auth_callbacks_to_unlisted_internal_addresses_are_refused() {
-    let back = Webhook::start(Does::Answer("")).await;
+    let back = Webhook::start(Reaction::Answer("")).await;
     for allow in ["[]", r#"["127.0.0.1"]"#] {
         let sandbox = Sandbox::builder()
             .nodes(1)

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cluster_tests::load::assert_all_ok;
 use cluster_tests::node::hearth;
-use cluster_tests::{Does, Load, Node, Record, Sandbox, Targets, Webhook, until};
+use cluster_tests::{Load, Node, Reaction, Record, Sandbox, Targets, Webhook, until};
 use futures_util::future::{self, join};
 use parking_lot::Mutex;
 use serde_json::json;
@@ -194,7 +194,7 @@ impl Emitted {
     }
 
     /// Waits until all accepted events were delivered and none is queued, and checks that no refused one was delivered.
-    async fn came(&self, hook: &Webhook, nodes: &[Node]) {
+    async fn received_messages(&self, hook: &Webhook, nodes: &[Node]) {
         let accepted = self.accepted();
         let came = || -> BTreeSet<u64> {
             let envelopes = hook.envelopes();
@@ -203,7 +203,7 @@ impl Emitted {
         };
         let what = format!("all {} accepted events came", accepted.len());
         until(&what, DRAINED * 2, || async {
-            came().is_superset(&accepted)
+            received_messages().is_superset(&accepted)
         })
         .await;
         until("nothing waits", DRAINED * 2, || async {
@@ -214,13 +214,13 @@ impl Emitted {
         })
         .await;
         let refused = self.refused.lock();
-        assert!(came().is_disjoint(&refused), "{refused:?}");
+        assert!(received_messages().is_disjoint(&refused), "{refused:?}");
     }
 }
 
 /// Registers a function for the event `tick` that fails until the test changes that, so that accepted events stay queued.
 async fn subscribed(sandbox: &Sandbox) -> Webhook {
-    let hook = Webhook::start(Does::Fail).await;
+    let hook = Webhook::start(Reaction::Fail).await;
     sandbox.register(&Record::http("takes", hook.url())).await;
     let subscription = json!({ "event": "tick", "functionId": "takes" });
     sandbox.subscribe(&subscription).await;
@@ -237,10 +237,10 @@ async fn event_accepted_while_draining_is_kept_on_disk() {
     let first = emitted.emit_while_draining(&node).await;
     let late = emitted.accepted().range(first..).count();
     assert!(late > 0, "it accepts until node.drain_delay is over");
-    hook.now(Does::Answer(""));
+    hook.now(Reaction::Answer(""));
     node.restart();
     node.wait_ready(DRAINED).await;
-    emitted.came(&hook, &[node]).await;
+    emitted.received_messages(&hook, &[node]).await;
 }
 
 /// The same with a queue in etcd, from which the other nodes deliver the event.
@@ -253,6 +253,6 @@ async fn event_accepted_while_draining_is_delivered_by_others() {
     let first = emitted.emit_while_draining(&nodes[0]).await;
     let late = emitted.accepted().range(first..).count();
     assert!(late > 0, "it accepts until node.drain_delay is over");
-    hook.now(Does::Answer(""));
-    emitted.came(&hook, &nodes[1..]).await;
+    hook.now(Reaction::Answer(""));
+    emitted.received_messages(&hook, &nodes[1..]).await;
 }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use cluster_tests::sandbox::Builder;
-use cluster_tests::{Does, Node, Record, Sandbox, Webhook, until};
+use cluster_tests::{Node, Reaction, Record, Sandbox, Webhook, until};
 use futures_util::{StreamExt, stream};
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -50,8 +50,8 @@ async fn all_came(hook: &Webhook, ids: &BTreeSet<String>) {
 #[tokio::test(flavor = "multi_thread")]
 async fn accepted_events_survive_kill_9() {
     let sandbox = single().start().await;
-    let held = Webhook::start(Does::Hang).await;
-    let well = Webhook::start(Does::Answer("")).await;
+    let held = Webhook::start(Reaction::Hang).await;
+    let well = Webhook::start(Reaction::Answer("")).await;
     subscribe(&sandbox, "held", &held).await;
     subscribe(&sandbox, "well", &well).await;
     let node = sandbox.node(0);
@@ -64,7 +64,7 @@ async fn accepted_events_survive_kill_9() {
     })
     .await;
     node.kill9();
-    held.now(Does::Answer(""));
+    held.now(Reaction::Answer(""));
     let before = held.envelopes().len();
     node.restart();
     node.wait_ready(WAIT_MAX).await;
@@ -93,7 +93,7 @@ async fn queued_events_are_delivered_after_drain_and_restart() {
         .env("HEARTH_QUEUE__PERMITS", "8")
         .start()
         .await;
-    let held = Webhook::start(Does::Hang).await;
+    let held = Webhook::start(Reaction::Hang).await;
     subscribe(&sandbox, "held", &held).await;
     let node = sandbox.node(0);
     let ids = emit(&node, 50).await;
@@ -103,7 +103,7 @@ async fn queued_events_are_delivered_after_drain_and_restart() {
     assert!(log.contains("are kept: "), "{log}");
     assert!(!log.contains("were lost"), "{log}");
     assert!(held.ids().len() < 50);
-    held.now(Does::Answer(""));
+    held.now(Reaction::Answer(""));
     node.restart();
     all_came(&held, &ids).await;
 }
@@ -112,7 +112,7 @@ async fn queued_events_are_delivered_after_drain_and_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn backlog_metric_is_restored_after_restart() {
     let sandbox = single().env("HEARTH_QUEUE__PERMITS", "4").start().await;
-    let held = Webhook::start(Does::Hang).await;
+    let held = Webhook::start(Reaction::Hang).await;
     subscribe(&sandbox, "held", &held).await;
     let node = sandbox.node(0);
     emit(&node, 20).await;
@@ -127,8 +127,8 @@ async fn backlog_metric_is_restored_after_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn failing_webhook_is_retried_and_refusing_one_is_not() {
     let sandbox = single().start().await;
-    let fails = Webhook::start(Does::FailFirst(2)).await;
-    let refuses = Webhook::start(Does::AnswerWith("400 Bad Request", "no such field")).await;
+    let fails = Webhook::start(Reaction::FailFirst(2)).await;
+    let refuses = Webhook::start(Reaction::AnswerWith("400 Bad Request", "no such field")).await;
     subscribe(&sandbox, "fails", &fails).await;
     subscribe(&sandbox, "refuses", &refuses).await;
     let node = sandbox.node(0);
@@ -161,7 +161,7 @@ async fn subscription_settings_limit_delivery_attempts_and_age() {
         .env("HEARTH_QUEUE__RETRY_BACKOFF", "100ms")
         .start()
         .await;
-    let hook = Webhook::start(Does::AnswerWith("503 Service Unavailable", "closed")).await;
+    let hook = Webhook::start(Reaction::AnswerWith("503 Service Unavailable", "closed")).await;
     let mut record = Record::http("orders", hook.url()).json().clone();
     record["delivery"] = json!({ "attempts": 4 });
     let node = sandbox.node(0);
@@ -284,7 +284,7 @@ async fn timed_out_lambda_delivery_is_not_repeated() {
         .env("HEARTH_QUEUE__RETRY_BACKOFF", "100ms")
         .start()
         .await;
-    let aws = Webhook::start(Does::Hang).await;
+    let aws = Webhook::start(Reaction::Hang).await;
     let provider = json!({
         "arn": "arn:aws:lambda:eu-west-1:123456789012:function:slow",
         "region": "eu-west-1",
@@ -337,7 +337,7 @@ async fn timed_out_lambda_delivery_is_not_repeated() {
 #[tokio::test(flavor = "multi_thread")]
 async fn dead_letter_can_be_read_redriven_and_purged() {
     let sandbox = single().start().await;
-    let hook = Webhook::start(Does::AnswerWith("404 Not Found", "no such order")).await;
+    let hook = Webhook::start(Reaction::AnswerWith("404 Not Found", "no such order")).await;
     subscribe(&sandbox, "orders", &hook).await;
     let node = sandbox.node(0);
     emit(&node, 2).await;
@@ -367,7 +367,7 @@ async fn dead_letter_can_be_read_redriven_and_purged() {
     assert_eq!(shown.json()["event"]["event"], "tick");
     assert_eq!(shown.json()["event"]["id"], first["eventId"]);
 
-    hook.now(Does::Answer(""));
+    hook.now(Reaction::Answer(""));
     let redrive = path(first, "/redrive");
     let redriven = node.config(Method::POST, &redrive, None).await;
     assert_eq!(redriven.status, 204, "{redriven:?}");
@@ -400,7 +400,7 @@ async fn memory_queue_delivers_at_most_once() {
         .env("HEARTH_QUEUE__BACKEND", "memory")
         .start()
         .await;
-    let fails = Webhook::start(Does::Fail).await;
+    let fails = Webhook::start(Reaction::Fail).await;
     subscribe(&sandbox, "fails", &fails).await;
     let node = sandbox.node(0);
     emit(&node, 3).await;
@@ -418,7 +418,7 @@ async fn memory_queue_delivers_at_most_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_with_damaged_queue_exits_naming_file() {
     let sandbox = single().start().await;
-    let held = Webhook::start(Does::Hang).await;
+    let held = Webhook::start(Reaction::Hang).await;
     subscribe(&sandbox, "held", &held).await;
     let node = sandbox.node(0);
     emit(&node, 50).await;
@@ -451,7 +451,7 @@ async fn embedded_queue_survives_restart_and_is_locked() {
         .start()
         .await;
     let node = sandbox.node(0);
-    let held = Webhook::start(Does::Hang).await;
+    let held = Webhook::start(Reaction::Hang).await;
     subscribe(&sandbox, "held", &held).await;
     let ids = emit(&node, 10).await;
     node.kill9();
@@ -466,7 +466,7 @@ async fn embedded_queue_survives_restart_and_is_locked() {
     );
     assert!(node.log().contains(&named), "{}", node.log());
     drop(lock);
-    held.now(Does::Answer(""));
+    held.now(Reaction::Answer(""));
     node.restart();
     all_came(&held, &ids).await;
 }

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_tests::{Answer, Does, Record, Sandbox, Webhook, api, until};
+use cluster_tests::{Answer, Reaction, Record, Sandbox, Webhook, api, until};
 use reqwest::Method;
 use serde_json::json;
 
@@ -32,7 +32,7 @@ fn accepted(answer: &Answer) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn event_emitted_on_any_node_reaches_every_subscriber() {
     let sandbox = Sandbox::processes(3).await;
-    let hook = Webhook::start(Does::Answer("")).await;
+    let hook = Webhook::start(Reaction::Answer("")).await;
     sandbox.register(&Record::http("hook", hook.url())).await;
     let seen = sandbox.dir().join("seen");
     // In one write, as several nodes may run it concurrently.
@@ -90,9 +90,9 @@ async fn slow_subscriber_does_not_delay_others() {
         .env("HEARTH_QUEUE__PERMITS", "8")
         .start()
         .await;
-    let healthy = Webhook::start(Does::Answer("")).await;
-    let hanging = Webhook::start(Does::Hang).await;
-    let failing = Webhook::start(Does::Fail).await;
+    let healthy = Webhook::start(Reaction::Answer("")).await;
+    let hanging = Webhook::start(Reaction::Hang).await;
+    let failing = Webhook::start(Reaction::Fail).await;
     for (id, hook) in [
         ("healthy", &healthy),
         ("hanging", &hanging),
@@ -153,7 +153,7 @@ const COMPRESSED: [u8; 32] = [
 #[tokio::test(flavor = "multi_thread")]
 async fn a_compressed_event_is_delivered_after_a_restart() {
     let sandbox = Sandbox::builder().nodes(1).embedded().start().await;
-    let hook = Webhook::start(Does::Hang).await;
+    let hook = Webhook::start(Reaction::Hang).await;
     sandbox.register(&Record::http("hook", hook.url())).await;
     subscribe(&sandbox, "hook", "tick").await;
     let node = sandbox.node(0);
@@ -166,7 +166,7 @@ async fn a_compressed_event_is_delivered_after_a_restart() {
     accepted(&answer);
     hook.wait_for_events(1).await;
     node.kill9();
-    hook.now(Does::Answer(""));
+    hook.now(Reaction::Answer(""));
     node.restart();
     node.wait_ready(DELIVERED).await;
     until("it came again", DELIVERED, || async {

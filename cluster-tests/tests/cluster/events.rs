@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cluster_tests::{Answer, Does, Node, Record, Sandbox, Webhook, api, until};
+use cluster_tests::{Answer, Node, Reaction, Record, Sandbox, Webhook, api, until};
 use futures_util::future::join_all;
 use reqwest::{Method, RequestBuilder};
 use serde_json::json;
@@ -169,8 +169,8 @@ async fn subscriptions_created_on_any_node_are_served_everywhere() {
 async fn hanging_webhook_does_not_delay_others() {
     let sandbox = Sandbox::processes(2).await;
     let [healthy, hanging] = [
-        Webhook::start(Does::Answer(r#"{"body": "ran"}"#)).await,
-        Webhook::start(Does::Hang).await,
+        Webhook::start(Reaction::Answer(r#"{"body": "ran"}"#)).await,
+        Webhook::start(Reaction::Hang).await,
     ];
     for (id, hook) in [("healthy", &healthy), ("hanging", &hanging)] {
         let record = Record::http(id, hook.url()).timeout_ms(60_000);
@@ -207,11 +207,11 @@ async fn only_status_500_of_webhook_is_failure() {
     let made = r#"{"statusCode": 201, "body": "made"}"#;
     let failed = "{\"errors\":[{\"message\":\"Function call failed. Please check logs.\"}]}\n";
     for (number, (does, expected)) in [
-        (Does::Answer(made), (201, "made")),
-        (Does::AnswerWith("202 Accepted", made), (201, "made")),
-        (Does::AnswerWith("404 Not Found", made), (201, "made")),
-        (Does::AnswerWith("503 Busy", made), (201, "made")),
-        (Does::AnswerWith("500 Broken", made), (500, failed)),
+        (Reaction::Answer(made), (201, "made")),
+        (Reaction::AnswerWith("202 Accepted", made), (201, "made")),
+        (Reaction::AnswerWith("404 Not Found", made), (201, "made")),
+        (Reaction::AnswerWith("503 Busy", made), (201, "made")),
+        (Reaction::AnswerWith("500 Broken", made), (500, failed)),
     ]
     .into_iter()
     .enumerate()
@@ -238,7 +238,7 @@ async fn only_status_500_of_webhook_is_failure() {
 #[tokio::test(flavor = "multi_thread")]
 async fn webhook_times_out_after_five_seconds() {
     let sandbox = Sandbox::processes(1).await;
-    let hook = Webhook::start(Does::Hang).await;
+    let hook = Webhook::start(Reaction::Hang).await;
     sandbox.register(&Record::http("hook", hook.url())).await;
     let subscription =
         json!({"event": "http", "method": "GET", "path": "/a", "functionId": "hook"});

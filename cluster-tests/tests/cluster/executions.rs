@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cluster_tests::api::send;
-use cluster_tests::{Answer, Lost, Node, Record, Sandbox, eventually, until};
+use cluster_tests::{Answer, NoResponse, Node, Record, Sandbox, eventually, until};
 use futures_util::future::join_all;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -29,7 +29,7 @@ pub(crate) fn runs(path: &Path) -> Vec<String> {
     text.lines().map(str::to_owned).collect()
 }
 
-async fn try_submit(node: &Node, key: Option<&str>, body: &Value) -> Result<Answer, Lost> {
+async fn try_submit(node: &Node, key: Option<&str>, body: &Value) -> Result<Answer, NoResponse> {
     let mut request = node.request(Method::POST, &node.functions_url("/invoke"));
     if let Some(key) = key {
         request = request.header("idempotency-key", key);

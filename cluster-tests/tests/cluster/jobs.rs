@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use cluster_tests::scene::taken_over;
-use cluster_tests::{Does, Node, NodeOptions, Record, Sandbox, Webhook, outage, until};
+use cluster_tests::{Node, NodeOptions, Reaction, Record, Sandbox, Webhook, outage, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -231,7 +231,7 @@ async fn drain_waits_for_a_forwarded_job_and_starts_no_other() {
 async fn peer_runs_the_jobs_that_a_stopping_node_accepts(sandbox: Sandbox) {
     let worker = Worker::register(&sandbox).await;
     let stopping = sandbox.node(0);
-    let webhook = Webhook::start(Does::Answer("")).await;
+    let webhook = Webhook::start(Reaction::Answer("")).await;
     for name in ["a", "b"] {
         sandbox.register(&Record::http(name, webhook.url())).await;
         sandbox
@@ -330,7 +330,7 @@ async fn backlogs_of_three_nodes_share_the_limits_of_their_functions() {
         ("concurrent", json!(1)),
         ("rate", json!({ "perSecond": 40, "burst": 1 })),
     ] {
-        let webhook = Webhook::start(Does::Answer("")).await;
+        let webhook = Webhook::start(Reaction::Answer("")).await;
         let record = Record::http(limit, webhook.url()).limit(limit, value);
         sandbox
             .register(&record.delivery("attempts", json!(1)))

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use cluster_tests::{Answer, Does, Node, Record, Sandbox, Webhook, eventually, until};
+use cluster_tests::{Answer, Node, Reaction, Record, Sandbox, Webhook, eventually, until};
 use futures_util::future::join_all;
 use reqwest::{Client, Method};
 use serde_json::{Value, json};
@@ -40,12 +40,12 @@ fn webhook(url: &str, limit: &str, value: Value) -> Record {
 async fn with_rate() -> (Sandbox, Webhook) {
     let sandbox = Sandbox::processes(3).await;
     // The first call of a webhook is slow, and the full bucket would overflow meanwhile.
-    let other = Webhook::start(Does::Answer("{}")).await;
+    let other = Webhook::start(Reaction::Answer("{}")).await;
     sandbox.register(&Record::http("other", other.url())).await;
     for node in sandbox.nodes() {
         assert_eq!(node.invoke("other", json!({})).await.status, 200);
     }
-    let hook = Webhook::start(Does::Answer("{}")).await;
+    let hook = Webhook::start(Reaction::Answer("{}")).await;
     let rate = json!({ "perSecond": PER_SECOND, "burst": BURST });
     sandbox.register(&webhook(hook.url(), "rate", rate)).await;
     (sandbox, hook)
@@ -405,7 +405,7 @@ async fn queue_quota_of_space_holds_across_nodes() {
         .start()
         .await;
     let all = sandbox.nodes();
-    let hook = Webhook::start(Does::Hang).await;
+    let hook = Webhook::start(Reaction::Hang).await;
     let later = Record::http("later", hook.url()).timeout_ms(300_000);
     sandbox.register(&later).await;
     // A function gets one of two permits, and a job hangs on that, so all further ones wait. The free one prevents a handover.
@@ -525,7 +525,7 @@ async fn each_item_of_a_batch_counts_against_the_rate_of_its_user() {
     let sandbox = Sandbox::builder().nodes(1).auth_required().start().await;
     let node = sandbox.node(0);
     let client = sandbox.client();
-    let hook = Webhook::start(Does::Answer("{}")).await;
+    let hook = Webhook::start(Reaction::Answer("{}")).await;
     sandbox.register(&Record::http("job", hook.url())).await;
     let (token, id) = user(client, &node, "ada@example.com").await;
     let body = json!({ "function_name": "job", "items": vec![json!({}); 100] });

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cluster_tests::{Does, Node, NodeOptions, Record, Sandbox, Webhook, many, until};
+use cluster_tests::{Node, NodeOptions, Reaction, Record, Sandbox, Webhook, many, until};
 use futures_util::future::join_all;
 use reqwest::Method;
 use serde_json::json;
@@ -58,7 +58,7 @@ async fn long_node_starts_with_large_total_of_records() {
 /// `served_within` is how soon after a change every node must apply it.
 async fn behaves_with(count: usize, served_within: Duration) {
     let sandbox = Sandbox::processes(2).await;
-    let hook = Webhook::start(Does::Answer(r#"{"body": "ran"}"#)).await;
+    let hook = Webhook::start(Reaction::Answer(r#"{"body": "ran"}"#)).await;
     let nodes = sandbox.nodes();
     many::create(&sandbox, count, hook.url()).await;
     wait_applied(&sandbox, &hook).await;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cluster_tests::load::assert_all_ok;
 use cluster_tests::process::resident_bytes;
-use cluster_tests::{Answer, Does, Load, Record, Sandbox, Targets, Webhook, until};
+use cluster_tests::{Answer, Load, Reaction, Record, Sandbox, Targets, Webhook, until};
 use reqwest::Method;
 use serde_json::json;
 
@@ -213,7 +213,7 @@ async fn abandoned_call_keeps_its_slot_and_its_instance() {
 #[tokio::test(flavor = "multi_thread")]
 async fn redirected_event_delivery_becomes_dead_letter() {
     let sandbox = Sandbox::builder().nodes(1).embedded().start().await;
-    let hook = Webhook::start(Does::AnswerWith("302 Found\r\nlocation: /page", "")).await;
+    let hook = Webhook::start(Reaction::AnswerWith("302 Found\r\nlocation: /page", "")).await;
     sandbox.register(&Record::http("orders", hook.url())).await;
     let subscription = json!({ "event": "paid", "functionId": "orders" });
     sandbox.subscribe(&subscription).await;

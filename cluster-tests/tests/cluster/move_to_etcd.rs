@@ -6,7 +6,7 @@ use std::time::Duration;
 use cluster_tests::account::Person;
 use cluster_tests::api::send;
 use cluster_tests::{
-    Builder, Does, Link, Node, NodeOptions, Record, Sandbox, Webhook, client, until,
+    Builder, Link, Node, NodeOptions, Reaction, Record, Sandbox, Webhook, client, until,
 };
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -46,8 +46,8 @@ impl Single {
     async fn fill_and_stop() -> Self {
         let sandbox = builder().nodes(1).embedded().start().await;
         let node = sandbox.node(0);
-        let hook = Webhook::start(Does::Fail).await;
-        let refuses = Webhook::start(Does::AnswerWith("404 Not Found", "no such order")).await;
+        let hook = Webhook::start(Reaction::Fail).await;
+        let refuses = Webhook::start(Reaction::AnswerWith("404 Not Found", "no such order")).await;
         let waits = Record::http("waits", hook.url()).idempotent();
         let waits = waits.delivery("attempts", json!(1000));
         for record in [waits, Record::http("refuses", refuses.url())] {
@@ -71,7 +71,7 @@ impl Single {
         node.term();
         assert!(node.exited(WAIT_MAX).await.success());
         std::fs::write(node.data_dir().join("move-to-etcd"), "").expect("write the marker");
-        hook.now(Does::Answer("{}"));
+        hook.now(Reaction::Answer("{}"));
         Self {
             attempts: hook.ids()[&event],
             sandbox,

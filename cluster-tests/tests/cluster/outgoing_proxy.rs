@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use cluster_tests::node::hearth;
 use cluster_tests::ports::Ports;
-use cluster_tests::{Does, Record, Sandbox, Webhook, until};
+use cluster_tests::{Reaction, Record, Sandbox, Webhook, until};
 use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::json;
@@ -65,7 +65,7 @@ async fn acme_and_traces_pass_the_proxy_and_webhooks_do_not() {
     }
     let sandbox = builder.start().await;
     let node = sandbox.node(0);
-    let site = Webhook::start(Does::Answer("1")).await;
+    let site = Webhook::start(Reaction::Answer("1")).await;
     // A URL with a password is called by the same client as one with TLS.
     let url = site.url().replace("127.0.0.1", "a:b@0.0.0.0");
     sandbox.register(&Record::http("web", &url)).await;

@@ -4,7 +4,7 @@
 //! Webhooks in the test process record the deliveries, as it outlives all nodes.
 
 use cluster_tests::scene::{PATIENCE, Scene};
-use cluster_tests::{Does, Node, Record, Sandbox, Webhook, until};
+use cluster_tests::{Node, Reaction, Record, Sandbox, Webhook, until};
 use serde_json::json;
 
 use crate::queue_faults;
@@ -31,17 +31,17 @@ async fn accepted_events_survive_kill_of_every_node() {
     };
     let kill = async {
         for (n, node) in nodes.iter().enumerate() {
-            scene.accepts(step * (n + 1)).await;
+            scene.wait_accepted(step * (n + 1)).await;
             node.kill9();
             node.restart();
             node.wait_ready(PATIENCE).await;
         }
-        scene.accepts(step * 4).await;
+        scene.wait_accepted(step * 4).await;
         nodes.iter().for_each(Node::kill9);
         nodes.iter().for_each(Node::restart);
     };
     tokio::join!(scene.emit(&nodes, step * 5), kill);
-    scene.checks(&nodes).await;
+    scene.assert_all_delivered(&nodes).await;
 }
 
 /// Other nodes deliver what a dead node had leased, before it is back.
@@ -58,7 +58,7 @@ async fn accepted_events_survive_node_stopped_beyond_session_timeout() {
     let nodes = scene.sandbox.nodes();
     let silent = nodes[1].clone();
     let stop = async {
-        scene.accepts(100).await;
+        scene.wait_accepted(100).await;
         silent.stop();
     };
     let rest = [nodes[0].clone(), nodes[2].clone()];
@@ -88,7 +88,7 @@ async fn accepted_events_survive_node_stopped_beyond_session_timeout() {
     })
     .await;
     scene.emit(std::slice::from_ref(&silent), 50).await;
-    scene.checks(&nodes).await;
+    scene.assert_all_delivered(&nodes).await;
     let log = silent.log();
     assert!(log.contains("lost its session"), "{log}");
 }
@@ -145,7 +145,7 @@ async fn queue_audit_reports_deliveries_deleted_from_etcd() {
         .env("HEARTH_QUEUE__AUDIT_INTERVAL", "500ms")
         .start()
         .await;
-    let hangs = Webhook::start(Does::Hang).await;
+    let hangs = Webhook::start(Reaction::Hang).await;
     let record = Record::http("hangs", hangs.url()).timeout_ms(120_000);
     sandbox.register(&record).await;
     let subscription = json!({ "event": "tick", "functionId": "hangs" });

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cluster_tests::scene::{PATIENCE, Scene};
-use cluster_tests::{Does, Sandbox, until};
+use cluster_tests::{Reaction, Sandbox, until};
 use serde_json::json;
 
 /// Kills a node while events are emitted, and checks the deliveries before and after its restart.
@@ -11,27 +11,27 @@ pub(super) async fn kill_one_node(scene: &Scene) {
     let nodes = scene.sandbox.nodes();
     let killed = nodes[0].clone();
     let kill = async {
-        scene.accepts(200).await;
+        scene.wait_accepted(200).await;
         killed.kill9();
     };
     tokio::join!(scene.emit(&nodes, 600), kill);
-    scene.checks(&nodes[1..]).await;
+    scene.assert_all_delivered(&nodes[1..]).await;
     killed.restart();
     killed.wait_ready(PATIENCE).await;
-    scene.checks(&nodes).await;
+    scene.assert_all_delivered(&nodes).await;
 }
 
 /// Kills a node that holds leases, and checks that its peers take over the deliveries in time.
 pub(super) async fn kill_node_with_leases(scene: &Scene) {
-    scene.takes.now(Does::Hang);
+    scene.takes.now(Reaction::Hang);
     let nodes = scene.sandbox.nodes();
     let killed = &nodes[2];
     scene.emit(std::slice::from_ref(killed), 100).await;
     killed.kill9();
-    scene.takes.now(Does::Answer(""));
+    scene.takes.now(Reaction::Answer(""));
     let took = scene.taken_over(killed, &nodes[..2], 100.0).await;
     assert!(took < Duration::from_secs(8), "{took:?}");
-    scene.checks(&nodes[..2]).await;
+    scene.assert_all_delivered(&nodes[..2]).await;
 }
 
 /// Drains a node with queued deliveries, and checks that its peers deliver them. Returns the drained node's log.
@@ -39,16 +39,16 @@ pub(super) async fn drain_node(scene: &Scene) -> String {
     let nodes = scene.sandbox.nodes();
     let drained = &nodes[0];
     // The deliveries are retried only a second later, so they are queued when the node drains.
-    scene.takes.now(Does::Fail);
+    scene.takes.now(Reaction::Fail);
     scene.emit(std::slice::from_ref(drained), 20).await;
     until("each was tried", PATIENCE, || async {
         scene.takes.ids().len() >= 20
     })
     .await;
     drained.term();
-    scene.takes.now(Does::Answer(""));
+    scene.takes.now(Reaction::Answer(""));
     assert!(drained.exited(PATIENCE).await.success());
-    scene.checks(&nodes[1..]).await;
+    scene.assert_all_delivered(&nodes[1..]).await;
     drained.log()
 }
 
@@ -70,5 +70,5 @@ pub(super) async fn kill_backend(
     }
     restart(&mut scene.sandbox).await;
     scene.emit(&nodes, 100).await;
-    scene.checks(&nodes).await;
+    scene.assert_all_delivered(&nodes).await;
 }

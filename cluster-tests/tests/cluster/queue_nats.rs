@@ -2,7 +2,7 @@
 //! are killed. Webhooks in the test process record the deliveries, as it outlives all nodes.
 
 use cluster_tests::scene::{PATIENCE, Scene, taken_over};
-use cluster_tests::{Does, Sandbox, until};
+use cluster_tests::{Reaction, Sandbox, until};
 use serde_json::json;
 
 use crate::queue_faults;
@@ -31,10 +31,10 @@ async fn accepted_events_survive_node_stopped_beyond_session_timeout() {
     let silent = nodes[1].clone();
     let rest = [nodes[0].clone(), nodes[2].clone()];
     // Its deliveries still run when it is stopped.
-    scene.takes.now(Does::Hang);
+    scene.takes.now(Reaction::Hang);
     scene.emit(std::slice::from_ref(&silent), 50).await;
     silent.stop();
-    scene.takes.now(Does::Answer(""));
+    scene.takes.now(Reaction::Answer(""));
     scene.emit(&rest, 200).await;
     until("others have delivered its events", PATIENCE, || async {
         let done = scene.takes.ids();
@@ -47,7 +47,7 @@ async fn accepted_events_survive_node_stopped_beyond_session_timeout() {
     })
     .await;
     scene.emit(std::slice::from_ref(&silent), 50).await;
-    scene.checks(&nodes).await;
+    scene.assert_all_delivered(&nodes).await;
     let log = silent.log();
     // The node learns of the takeover while its calls still run, or when it settles those that timed out during the stop.
     let warnings = [

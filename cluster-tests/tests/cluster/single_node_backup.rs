@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use cluster_tests::api::send;
 use cluster_tests::node::hearth;
-use cluster_tests::{Builder, Does, Node, NodeOptions, Record, Sandbox, Webhook, archive, until};
+use cluster_tests::{
+    Builder, Node, NodeOptions, Reaction, Record, Sandbox, Webhook, archive, until,
+};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -67,7 +69,7 @@ async fn start(sandbox: &Sandbox, dir: &Path) -> Node {
 async fn running_single_node_is_restored_with_secrets_code_and_waiting_events() {
     let original = builder().nodes(1).start().await;
     let node = original.node(0);
-    let hook = Webhook::start(Does::Fail).await;
+    let hook = Webhook::start(Reaction::Fail).await;
     archive::deploy(&node).await;
     let waits = Record::http("waits", hook.url()).idempotent();
     original
@@ -94,7 +96,7 @@ async fn running_single_node_is_restored_with_secrets_code_and_waiting_events() 
         .await
         .invocation
         .unwrap();
-    let jobs_hook = Webhook::start(Does::Fail).await;
+    let jobs_hook = Webhook::start(Reaction::Fail).await;
     let ordered = Record::http("ordered", jobs_hook.url())
         .delivery("attempts", json!(1000))
         .delivery("concurrentPerGroup", json!(1));
@@ -113,8 +115,8 @@ async fn running_single_node_is_restored_with_secrets_code_and_waiting_events() 
         !is_ok && printed.contains("a drill would replace"),
         "{printed}"
     );
-    hook.now(Does::Answer("{}"));
-    jobs_hook.now(Does::Answer("{}"));
+    hook.now(Reaction::Answer("{}"));
+    jobs_hook.now(Reaction::Answer("{}"));
     let attempts = || hook.ids().get(&event).copied().unwrap_or_default();
     let before = attempts();
 

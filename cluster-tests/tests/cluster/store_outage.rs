@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cluster_tests::load::assert_all_ok;
 use cluster_tests::{
-    Does, Link, Load, Node, NodeOptions, Record, Sandbox, Targets, Webhook, eventually,
+    Link, Load, Node, NodeOptions, Reaction, Record, Sandbox, Targets, Webhook, eventually,
     full_length, outage, until,
 };
 use reqwest::Method;
@@ -89,7 +89,7 @@ async fn events_are_delivered_while_store_is_down() {
         .nodes(3)
         .env("HEARTH_QUEUE__BACKEND", "memory");
     let mut sandbox = builder.start().await;
-    let hook = Webhook::start(Does::Answer(r#"{"body": "ran"}"#)).await;
+    let hook = Webhook::start(Reaction::Answer(r#"{"body": "ran"}"#)).await;
     sandbox.register(&Record::http("hook", hook.url())).await;
     let hello = Record::process("hello", "hello").concurrency(8);
     let (_, home) = sandbox.register_warm(&hello, json!({})).await;
@@ -235,7 +235,7 @@ async fn reads_and_limits_do_not_wait_for_silent_store() {
         .env("HEARTH_STORE__ETCD__OPERATION_TIMEOUT", "10s")
         .start()
         .await;
-    let hook = Webhook::start(Does::Answer("{}")).await;
+    let hook = Webhook::start(Reaction::Answer("{}")).await;
     let rate = json!({ "perSecond": 10, "burst": 10 });
     let record = |id| Record::http(id, hook.url());
     sandbox.register(&record("rate").limit("rate", rate)).await;

@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cluster_tests::{Answer, Does, Node, Record, Sandbox, Webhook, until};
+use cluster_tests::{Answer, Node, Reaction, Record, Sandbox, Webhook, until};
 use futures_util::future::join_all;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -120,7 +120,7 @@ async fn one_of_two_concurrent_creates_succeeds() {
 #[tokio::test(flavor = "multi_thread")]
 async fn subscription_is_served_everywhere_within_half_a_second() {
     let sandbox = Sandbox::processes(3).await;
-    let hook = Webhook::start(Does::Answer(r#"{"body": "ran"}"#)).await;
+    let hook = Webhook::start(Reaction::Answer(r#"{"body": "ran"}"#)).await;
     sandbox.register(&Record::http("hook", hook.url())).await;
     let nodes = sandbox.nodes();
     for (round, entry) in nodes.iter().cycle().enumerate().take(6) {
@@ -152,8 +152,8 @@ async fn subscription_is_served_everywhere_within_half_a_second() {
 #[tokio::test(flavor = "multi_thread")]
 async fn subscription_can_be_recreated_under_traffic() {
     let sandbox = Sandbox::processes(3).await;
-    let one = Webhook::start(Does::Answer(r#"{"body": "one"}"#)).await;
-    let two = Webhook::start(Does::Answer(r#"{"body": "two"}"#)).await;
+    let one = Webhook::start(Reaction::Answer(r#"{"body": "one"}"#)).await;
+    let two = Webhook::start(Reaction::Answer(r#"{"body": "two"}"#)).await;
     sandbox.register(&Record::http("one", one.url())).await;
     sandbox.register(&Record::http("two", two.url())).await;
     let nodes = sandbox.nodes();
@@ -175,7 +175,7 @@ async fn subscription_can_be_recreated_under_traffic() {
 #[tokio::test(flavor = "multi_thread")]
 async fn function_and_subscription_can_be_recreated_under_traffic() {
     let sandbox = Sandbox::processes(3).await;
-    let hook = Webhook::start(Does::Answer(r#"{"body": "ran"}"#)).await;
+    let hook = Webhook::start(Reaction::Answer(r#"{"body": "ran"}"#)).await;
     let record = Record::http("hook", hook.url());
     let functions = "/v1/spaces/default/functions";
     let nodes = sandbox.nodes();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster_tests::load::assert_all_ok;
-use cluster_tests::webhook::{Does, Webhook};
+use cluster_tests::webhook::{Reaction, Webhook};
 use cluster_tests::{Answer, Load, Node, Record, Sandbox, Targets, eventually, until};
 use futures_util::future::join;
 use futures_util::{StreamExt, stream};
@@ -65,8 +65,8 @@ async fn wait_for(nodes: &[Node], function: &str, version: &str) {
 
 /// Starts two webhooks that return their version, and publishes each as a version of one function.
 async fn two_hooks(sandbox: &Sandbox) -> (Webhook, Webhook) {
-    let one = Webhook::start(Does::Answer("1")).await;
-    let two = Webhook::start(Does::Answer("2")).await;
+    let one = Webhook::start(Reaction::Answer("1")).await;
+    let two = Webhook::start(Reaction::Answer("2")).await;
     let nodes = sandbox.nodes();
     sandbox.register(&Record::http("hook", one.url())).await;
     assert_eq!(publish(&nodes[1], "hook").await, 1);

@@ -7,7 +7,7 @@ mod workflows;
 
 use std::time::Duration;
 
-use cluster_tests::{Answer, Lost, Node, Sandbox, api, eventually};
+use cluster_tests::{Answer, NoResponse, Node, Sandbox, api, eventually};
 use reqwest::Method;
 use serde_json::Value;
 
@@ -93,7 +93,7 @@ async fn json_of(user: &User, dir: &str, line: &str) -> Value {
 }
 
 /// Requests `/` of a domain from the events listener, without a credential.
-async fn visit(node: &Node, host: &str) -> Result<Answer, Lost> {
+async fn visit(node: &Node, host: &str) -> Result<Answer, NoResponse> {
     let request = node.client().get(node.events_url("/"));
     api::send(request.header("host", host)).await
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use cluster_tests::api::send;
 use cluster_tests::clock::Clock;
 use cluster_tests::machines::{Site, wait_healthy};
-use cluster_tests::{Does, Node, NodeOptions, Record, Sandbox, Webhook, until};
+use cluster_tests::{Node, NodeOptions, Reaction, Record, Sandbox, Webhook, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -61,7 +61,7 @@ async fn start(builder: cluster_tests::Builder, clock: &Clock, hook: &Webhook) -
 #[tokio::test(flavor = "multi_thread")]
 async fn one_wrong_clock_of_three_ends_starts_and_deletes_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    let hook = Webhook::start(Does::Answer("")).await;
+    let hook = Webhook::start(Reaction::Answer("")).await;
     let clock = Clock::new(dir.path().join("clock"));
     let sandbox = start(Sandbox::builder().nodes(2), &clock, &hook).await;
     let wrong = sandbox.node(2);
@@ -97,11 +97,11 @@ async fn one_wrong_clock_of_three_ends_starts_and_deletes_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn single_node_deletes_nothing_after_a_jump_and_goes_on_after_the_correction() {
     let dir = tempfile::tempdir().unwrap();
-    let hook = Webhook::start(Does::Answer("")).await;
+    let hook = Webhook::start(Reaction::Answer("")).await;
     let clock = Clock::new(dir.path().join("clock"));
     let sandbox = start(Sandbox::builder().embedded(), &clock, &hook).await;
     let node = sandbox.node(0);
-    let ticks = Webhook::start(Does::Answer("")).await;
+    let ticks = Webhook::start(Reaction::Answer("")).await;
     sandbox.register(&Record::http("tick", ticks.url())).await;
     let schedule = json!({"scheduleId": "tick", "every": "1s", "functionId": "tick"});
     let path = "/v1/spaces/default/schedules";

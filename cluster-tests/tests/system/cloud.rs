@@ -86,14 +86,14 @@ async fn messages_sent_to_aws_arrive_with_reported_id() {
     assert_eq!(emitted.status, 202);
 
     let came = eventually("the event came to the stream", DELIVERED, || async {
-        let came = moto.came().await;
+        let came = moto.received_messages().await;
         match came["kinesis"].as_array().expect("a list").len() {
             3 => Ok(came),
             _ => Err(came.to_string()),
         }
     });
     // Reading removes the messages from the queues.
-    let before = moto.came().await;
+    let before = moto.received_messages().await;
     let after = came.await;
     for (service, id, text) in &sent {
         match *service {
@@ -416,7 +416,7 @@ async fn long_events_reach_sqs_after_aws_outage() {
     // Reading removes messages from the queue, so they are collected here.
     let orders = Mutex::new(BTreeSet::new());
     eventually("every event came", 6 * DELIVERED, || async {
-        let came = moto.came().await;
+        let came = moto.received_messages().await;
         let messages = came["queue"].as_array().expect("a list");
         let read = messages
             .iter()

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cluster_tests::disk::Disk;
-use cluster_tests::{Answer, Does, Node, NodeOptions, Record, Sandbox, Webhook, until};
+use cluster_tests::{Answer, Node, NodeOptions, Reaction, Record, Sandbox, Webhook, until};
 use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -32,7 +32,7 @@ async fn node_recovers_from_full_disk_without_restart() {
     };
     let sandbox = Sandbox::builder().embedded().node(options).start().await;
     let node = sandbox.node(0);
-    let hook = Webhook::start(Does::Answer("")).await;
+    let hook = Webhook::start(Reaction::Answer("")).await;
     sandbox.register(&Record::http("hook", hook.url())).await;
     let subscription = json!({ "event": "tick", "functionId": "hook" });
     sandbox.subscribe(&subscription).await;

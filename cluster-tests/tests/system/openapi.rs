@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cluster_tests::program::{self, library, stdout_of};
-use cluster_tests::{Does, Sandbox, Webhook, until};
+use cluster_tests::{Reaction, Sandbox, Webhook, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::process::Command;
@@ -19,7 +19,7 @@ fn description() -> PathBuf {
 
 /// A webhook with the response that the programs expect.
 async fn webhook() -> Webhook {
-    Webhook::start(Does::Answer(r#"{"answered":true}"#)).await
+    Webhook::start(Reaction::Answer(r#"{"answered":true}"#)).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

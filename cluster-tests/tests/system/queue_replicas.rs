@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cluster_tests::{Does, Node, Record, Sandbox, Webhook, eventually, until};
+use cluster_tests::{Node, Reaction, Record, Sandbox, Webhook, eventually, until};
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -25,7 +25,7 @@ struct Scene {
 impl Scene {
     async fn new() -> Self {
         let sandbox = Sandbox::builder().nodes(3).nats_trio().start().await;
-        let takes = Webhook::start(Does::Answer("")).await;
+        let takes = Webhook::start(Reaction::Answer("")).await;
         sandbox.register(&Record::http("takes", takes.url())).await;
         let subscription = json!({ "event": "tick", "functionId": "takes" });
         sandbox.subscribe(&subscription).await;
@@ -95,7 +95,7 @@ async fn events_are_accepted_soon_after_stream_leader_died() {
 #[tokio::test(flavor = "multi_thread")]
 async fn replicated_events_survive_loss_of_nats_servers() {
     let mut scene = Scene::new().await;
-    scene.takes.now(Does::Fail);
+    scene.takes.now(Reaction::Fail);
     scene.accepts().await;
     let trio = scene.sandbox.trio_mut();
     trio.wait_current(3).await;
@@ -115,6 +115,6 @@ async fn replicated_events_survive_loss_of_nats_servers() {
         server.restart().await;
     }
     scene.accepts().await;
-    scene.takes.now(Does::Answer(""));
+    scene.takes.now(Reaction::Answer(""));
     scene.delivers().await;
 }

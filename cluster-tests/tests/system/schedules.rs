@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use cluster_tests::{
-    Does, Node, NodeOptions, Record, Sandbox, Webhook, clock, eventually, outage, until,
+    Node, NodeOptions, Reaction, Record, Sandbox, Webhook, clock, eventually, outage, until,
 };
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -95,7 +95,7 @@ async fn is_settled(node: &Node) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_slot_is_fired_once_while_nodes_are_killed() {
     let sandbox = Sandbox::processes(3).await;
-    let hook = Webhook::start(Does::Answer("")).await;
+    let hook = Webhook::start(Reaction::Answer("")).await;
     schedule(&sandbox, &hook, &[("tick", 1, "skip")]).await;
     let mut alive = sandbox.nodes();
     // The slots that came between the last one that was settled and a kill. Only a busy machine has any, and may deliver them twice.
@@ -131,7 +131,7 @@ async fn each_slot_is_fired_once_while_nodes_are_killed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_slot_is_lost_whenever_a_node_is_killed() {
     let sandbox = Sandbox::processes(3).await;
-    let hook = Webhook::start(Does::Answer("")).await;
+    let hook = Webhook::start(Reaction::Answer("")).await;
     let ids: Vec<String> = (0..6).map(|number| format!("tick{number}")).collect();
     let schedules: Vec<_> = ids.iter().map(|id| (id.as_str(), 1, "skip")).collect();
     schedule(&sandbox, &hook, &schedules).await;
@@ -177,7 +177,7 @@ async fn missed_slots_follow_schedule_after_store_outage() {
         .env("HEARTH_SCHEDULES__LATE_MAX", "2s")
         .start()
         .await;
-    let hook = Webhook::start(Does::Answer("")).await;
+    let hook = Webhook::start(Reaction::Answer("")).await;
     schedule(
         &sandbox,
         &hook,
@@ -229,7 +229,7 @@ async fn missed_slots_follow_schedule_after_node_outage() {
         .env("HEARTH_SCHEDULES__LATE_MAX", "2s")
         .start()
         .await;
-    let hook = Webhook::start(Does::Answer("")).await;
+    let hook = Webhook::start(Reaction::Answer("")).await;
     schedule(
         &sandbox,
         &hook,
@@ -301,7 +301,7 @@ async fn node_clock_skew_fires_nothing_early_or_twice() {
             .nodes(2)
             .start()
             .await;
-        let hook = Webhook::start(Does::Answer("")).await;
+        let hook = Webhook::start(Reaction::Answer("")).await;
         // With so many schedules each node is the first to fire some: about a third of them, by hashes of its random id. With 8
         // it would be the first for none in 4 runs of 100, with 32 in 2 runs of a million.
         let ids: Vec<String> = (0..32).map(|number| format!("tick{number}")).collect();
@@ -336,7 +336,7 @@ async fn node_clock_skew_fires_nothing_early_or_twice() {
 #[tokio::test(flavor = "multi_thread")]
 async fn schedule_created_on_one_node_is_visible_on_another() {
     let sandbox = Sandbox::processes(2).await;
-    let hook = Webhook::start(Does::Answer("")).await;
+    let hook = Webhook::start(Reaction::Answer("")).await;
     schedule(&sandbox, &hook, &[("tick", 1, "skip")]).await;
     wait_slots(&hook, "tick", 2).await;
     let path = "/v1/spaces/default/schedules/tick";

@@ -14,7 +14,7 @@ use cluster_tests::machines::{Site, wait_healthy, wait_survived};
 use cluster_tests::stored_data::{
     Backend, Credentials, Expected, FIRST_RELEASE, Fixture, RECEIVED, data_dir, received_dir,
 };
-use cluster_tests::{Answer, Does, Etcd, Node, Sandbox, Webhook, native, until};
+use cluster_tests::{Answer, Etcd, Node, Reaction, Sandbox, Webhook, native, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -341,7 +341,7 @@ async fn dead_letter_is_delivered_again(node: &Node, id: &str, test_address: Ipv
     let event = letter["eventId"]
         .as_str()
         .expect("a dead letter has an event");
-    let hook = Webhook::start_on(test_address, Does::Answer("")).await;
+    let hook = Webhook::start_on(test_address, Reaction::Answer("")).await;
     node.update(&json!({"functionId": "orders", "type": "http", "provider": {"url": hook.url()}}))
         .await;
     let redriven = node

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::servers::Servers;
 use super::{ALLOCATIONS, CALLS, INSTRUCTIONS, TIMERS, Totals};
-use crate::cell::Way;
+use crate::cell::CallPath;
 use crate::cores::Cores;
 
 const COMMAND: [&str; 6] = [
@@ -38,7 +38,7 @@ const ALLOCATORS: [&str; 7] = [
 /// Figures by column. A column is absent if the profile names none of its functions, which may have been inlined.
 type Counts = HashMap<&'static str, f64>;
 
-pub(super) async fn count(ways: &[Way], cores: &Cores) -> anyhow::Result<Totals> {
+pub(super) async fn count(ways: &[CallPath], cores: &Cores) -> anyhow::Result<Totals> {
     let servers = Servers::start(&COMMAND, cores).await?;
     let mut totals = Totals::new();
     for &way in ways {
@@ -62,7 +62,7 @@ pub(super) async fn count(ways: &[Way], cores: &Cores) -> anyhow::Result<Totals>
 }
 
 /// Reads and resets the counters of the processes of a route.
-async fn take_counts(servers: &Servers, way: Way) -> anyhow::Result<Counts> {
+async fn take_counts(servers: &Servers, way: CallPath) -> anyhow::Result<Counts> {
     let mut profiles = String::new();
     for id in servers.process_ids(way) {
         let mut command = Command::new("vgdb");

@@ -9,7 +9,7 @@ use nix::unistd::Pid;
 
 use super::servers::Servers;
 use super::{BYTES_COPIED, CALLS, Totals};
-use crate::cell::{COMPARISONS, Way};
+use crate::cell::{COMPARISONS, CallPath};
 use crate::cores::Cores;
 
 const COMMAND: [&str; 7] = [
@@ -27,7 +27,7 @@ const REPEATS: u32 = 3;
 
 /// DHAT reports only when a process ends, so a figure is a run with requests minus a run without. There are no figures for a
 /// static binary, whose `memcpy` DHAT cannot replace.
-pub(super) async fn count(ways: &[Way], cores: &Cores) -> anyhow::Result<Totals> {
+pub(super) async fn count(ways: &[CallPath], cores: &Cores) -> anyhow::Result<Totals> {
     let without = run(ways, 0, cores).await?;
     let mut totals = Totals::new();
     if without.values().any(|bytes| *bytes == 0.0) {
@@ -54,7 +54,11 @@ pub(super) async fn count(ways: &[Way], cores: &Cores) -> anyhow::Result<Totals>
 }
 
 /// The bytes that the processes of each route copy from their start to their end.
-async fn run(ways: &[Way], calls: u32, cores: &Cores) -> anyhow::Result<HashMap<Way, f64>> {
+async fn run(
+    ways: &[CallPath],
+    calls: u32,
+    cores: &Cores,
+) -> anyhow::Result<HashMap<CallPath, f64>> {
     let servers = Servers::start(&COMMAND, cores).await?;
     let mut bytes = HashMap::new();
     for &way in ways {

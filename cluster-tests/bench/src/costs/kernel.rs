@@ -11,13 +11,13 @@ use nix::sys::signal::Signal;
 
 use super::servers::Servers;
 use super::{CALLS, SYSTEM_CALLS, Totals, WAKE_UPS};
-use crate::cell::Way;
+use crate::cell::CallPath;
 use crate::cores::Cores;
 
 /// How long strace may take to attach, and to end.
 const STRACE_WITHIN: Duration = Duration::from_secs(20);
 
-pub(super) async fn count(ways: &[Way], cores: &Cores) -> anyhow::Result<Totals> {
+pub(super) async fn count(ways: &[CallPath], cores: &Cores) -> anyhow::Result<Totals> {
     let servers = Servers::start(&[], cores).await?;
     let mut totals = Totals::new();
     for &way in ways {
@@ -45,7 +45,7 @@ fn wake_ups(ids: &[i32]) -> anyhow::Result<f64> {
     Ok(sum)
 }
 
-async fn system_calls(servers: &Servers, way: Way) -> anyhow::Result<f64> {
+async fn system_calls(servers: &Servers, way: CallPath) -> anyhow::Result<f64> {
     let ids = servers.process_ids(way);
     let mut command = Command::new("strace");
     command.args([

@@ -7,7 +7,7 @@ use cluster_tests::ports::Ports;
 use cluster_tests::sandbox::Sandbox;
 use tempfile::TempDir;
 
-use crate::cell::{Payload, Way};
+use crate::cell::{CallPath, Payload};
 use crate::cores::Cores;
 use crate::function::Upstream;
 use crate::http::Client;
@@ -50,7 +50,7 @@ impl Servers {
             ..NodeOptions::default()
         };
         let servers = Self {
-            nodes: Nodes::start(builder, &Way::HEARTH, function.address(), &options).await?,
+            nodes: Nodes::start(builder, &CallPath::HEARTH, function.address(), &options).await?,
             nginx: Nginx::start_under(&wrapper, dir.path(), &ports, function.address()).await?,
             _function: function,
             _ports: ports,
@@ -64,10 +64,10 @@ impl Servers {
     }
 
     /// Sends requests on one connection, one after the other.
-    pub(super) async fn call(&self, way: Way, count: u32) -> anyhow::Result<()> {
+    pub(super) async fn call(&self, way: CallPath, count: u32) -> anyhow::Result<()> {
         let subject = match way {
-            Way::Nginx => Subject::new(self.nginx.single, "/", Payload::Small.bytes()),
-            Way::Chain => Subject::new(self.nginx.chain, "/", Payload::Small.bytes()),
+            CallPath::Nginx => Subject::new(self.nginx.single, "/", Payload::Small.bytes()),
+            CallPath::Chain => Subject::new(self.nginx.chain, "/", Payload::Small.bytes()),
             _ => self.nodes.subject(way, Payload::Small),
         };
         let mut client = Client::connect(subject.address, None).await?;
@@ -75,13 +75,13 @@ impl Servers {
     }
 
     /// The processes that a request passes, without the function.
-    pub(super) fn process_ids(&self, way: Way) -> Vec<i32> {
+    pub(super) fn process_ids(&self, way: CallPath) -> Vec<i32> {
         let node = |at| self.nodes.sandbox.node(at).process_id();
         let [back, front] = self.nginx.process_ids();
         match way {
-            Way::Nginx => vec![back],
-            Way::Chain => vec![front, back],
-            Way::Forward => vec![node(1), node(0)],
+            CallPath::Nginx => vec![back],
+            CallPath::Chain => vec![front, back],
+            CallPath::Forward => vec![node(1), node(0)],
             _ => vec![node(0)],
         }
     }

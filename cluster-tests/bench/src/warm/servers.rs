@@ -7,7 +7,7 @@ use anyhow::bail;
 use cluster_tests::node::{Node, NodeOptions};
 use cluster_tests::ports::Ports;
 
-use crate::cell::{Cell, Comparison, Load, Payload, Way};
+use crate::cell::{CallPath, Cell, Comparison, Load, Payload};
 use crate::cores::Cores;
 use crate::function::Upstream;
 use crate::load::Subject;
@@ -19,7 +19,7 @@ use crate::turns::{Side, start_pair};
 
 /// The servers, which stop when this is dropped.
 pub(super) struct Servers {
-    way: Way,
+    way: CallPath,
     /// Ours, and the reference.
     pair: [Server; 2],
     function: Upstream,
@@ -62,7 +62,7 @@ impl Servers {
             let ours = hearth(0).await?;
             let upstream = match &ours {
                 // Both sides cross the same bridge to the same container.
-                Server::Site(site) if way == Way::Https => site.function,
+                Server::Site(site) if way == CallPath::Https => site.function,
                 _ => function.address(),
             };
             [
@@ -108,12 +108,12 @@ impl Servers {
 
 impl Server {
     async fn hearth(
-        way: Way,
+        way: CallPath,
         binary: Option<&Path>,
         webhook: SocketAddr,
         cores: &Cores,
     ) -> anyhow::Result<Self> {
-        if Way::DOMAINS.contains(&way) {
+        if CallPath::DOMAINS.contains(&way) {
             return Ok(Self::Site(Box::new(
                 Box::pin(Site::start(way, binary, cores)).await?,
             )));
@@ -139,23 +139,23 @@ impl Server {
         function: SocketAddr,
     ) -> anyhow::Result<Self> {
         let proxy = match comparison.reference {
-            Way::Chain => {
+            CallPath::Chain => {
                 return Ok(Self::Chain(Box::new(
                     Nginx::start(dir, ports, function).await?,
                 )));
             }
-            Way::Nginx => Proxy::nginx(comparison.ours, dir, ports, function).await?,
-            Way::Haproxy => Proxy::haproxy(dir, ports, function).await?,
-            Way::Caddy => Proxy::caddy(dir, ports, function).await?,
-            Way::Pingora => Proxy::pingora(dir, ports, function).await,
+            CallPath::Nginx => Proxy::nginx(comparison.ours, dir, ports, function).await?,
+            CallPath::Haproxy => Proxy::haproxy(dir, ports, function).await?,
+            CallPath::Caddy => Proxy::caddy(dir, ports, function).await?,
+            CallPath::Pingora => Proxy::pingora(dir, ports, function).await,
             other => bail!("{} is no reference", other.label()),
         };
         Ok(Self::Proxy(Box::new(proxy)))
     }
 
-    fn side(&self, way: Way, payload: Payload) -> anyhow::Result<Side> {
+    fn side(&self, way: CallPath, payload: Payload) -> anyhow::Result<Side> {
         let subject = |address| {
-            if Way::DOMAINS.contains(&way) {
+            if CallPath::DOMAINS.contains(&way) {
                 site::subject(way, address)
             } else {
                 Ok(Subject::new(address, "/", payload.bytes()))

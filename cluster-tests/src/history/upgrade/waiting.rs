@@ -19,7 +19,7 @@ use crate::node::Node;
 use crate::record::Record;
 use crate::sandbox::Sandbox;
 use crate::wait::{eventually, outage};
-use crate::webhook::{Does, Webhook};
+use crate::webhook::{Reaction, Webhook};
 use crate::workflows::lines;
 
 const EXECUTIONS: &str = "/v1/spaces/default/executions";
@@ -55,7 +55,7 @@ pub(super) struct Waiting {
 
 /// How the executions ended.
 #[derive(Debug, Default)]
-pub(super) struct Ends {
+pub(super) struct ExecutionResults {
     /// The kind of each execution that passed all checks.
     correct: Vec<Kind>,
     /// One line for each other execution.
@@ -89,7 +89,7 @@ struct Execution {
 impl Waiting {
     /// Starts the executions through the nodes in turn, and returns when all wait. `program` is that of `src/bin/workflow`.
     pub(super) async fn start(sandbox: &Sandbox, program: &Path) -> anyhow::Result<Self> {
-        let webhook = Webhook::start(Does::Answer(RESULT)).await;
+        let webhook = Webhook::start(Reaction::Answer(RESULT)).await;
         let function = Record::http(JOB_FUNCTION, webhook.url());
         sandbox.register(&function).await;
         let has_workflows = has_workflows(&sandbox.node(0)).await?;
@@ -121,8 +121,8 @@ impl Waiting {
     /// Completes the callbacks, resumes the failed workflow, and checks the end of each execution. Call it after the upgrade.
     ///
     /// `upgraded_ms` is when the last node got ready.
-    pub(super) async fn finish(&self, upgraded_ms: u64) -> Ends {
-        let mut ends = Ends::default();
+    pub(super) async fn finish(&self, upgraded_ms: u64) -> ExecutionResults {
+        let mut ends = ExecutionResults::default();
         if self
             .executions
             .iter()
@@ -282,14 +282,14 @@ impl Waiting {
     }
 }
 
-impl Ends {
+impl ExecutionResults {
     fn note_wrong(&mut self, execution: &Execution, error: &anyhow::Error) {
         let Execution { key, id, .. } = execution;
         self.wrong.push(format!("{key} ({id}): {error:#}"));
     }
 }
 
-impl fmt::Display for Ends {
+impl fmt::Display for ExecutionResults {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (kind, name, _) in KINDS {
             let count = self

@@ -19,7 +19,7 @@ pub struct Person {
 /// An access key for AWS's clients.
 #[derive(Debug, Clone)]
 pub struct AccessKey {
-    /// The key's id, which revokes it.
+    /// The ID used to revoke the key.
     pub id: String,
     /// The id that clients send.
     pub access_key_id: String,

@@ -19,7 +19,7 @@ const LISTED_WITHIN: Duration = Duration::from_secs(60);
 pub struct Answer {
     /// The HTTP status.
     pub status: u16,
-    /// `x-hearth-node`: the node that ran it.
+    /// `x-hearth-node`: the node that ran the function.
     pub node: Option<String>,
     /// `x-hearth-start`: `warm` or `cold`.
     pub start: Option<String>,
@@ -39,7 +39,7 @@ pub struct Answer {
     pub retry_after: Option<u64>,
     /// The body.
     pub body: String,
-    /// From the first byte sent to the last one received.
+    /// Time from the first byte sent to the last byte received.
     pub elapsed: Duration,
 }
 
@@ -50,7 +50,7 @@ pub struct NoResponse {
     pub is_refused: bool,
     /// The client's error.
     pub what: String,
-    /// How long it took to fail.
+    /// Time until the call failed.
     pub elapsed: Duration,
 }
 
@@ -60,10 +60,10 @@ impl Answer {
         self.status == 200
     }
 
-    /// Checks that the call failed because its instance ended, and that the error says `how`.
+    /// Asserts that the call failed because its instance exited, and that the error contains `how`.
     ///
     /// # Panics
-    /// When it did not, or the error was late.
+    /// If the call had another result, or the error arrived late.
     #[track_caller]
     pub fn assert_died(&self, how: &str) {
         assert_eq!(self.summary(), "502 function_failed;function", "{self:?}");
@@ -144,10 +144,10 @@ pub fn client() -> Client {
     client_trusting(None)
 }
 
-/// Like [`client`], but trusts an authority, given in PEM format.
+/// Like [`client`], but trusts the given PEM-encoded CA certificate.
 ///
 /// # Panics
-/// When that is no certificate.
+/// If `authority` is not a certificate.
 pub fn https_client(authority: &str) -> Client {
     let authority = Certificate::from_pem(authority.as_bytes());
     client_trusting(Some(authority.expect("an authority is a certificate")))
@@ -231,10 +231,10 @@ impl Node {
         called.unwrap_or_else(|lost| panic!("{} did not answer {path}: {lost:?}", self.name()))
     }
 
-    /// Lists all dead letters. Retries while the queue is not available.
+    /// Lists all dead letters, retrying while the queue is unavailable.
     ///
     /// # Panics
-    /// When it does not list them within a minute.
+    /// If no attempt succeeds within a minute.
     pub async fn dead_letters(&self) -> Vec<Value> {
         let mut letters = Vec::new();
         let mut after = 0;
@@ -314,10 +314,10 @@ impl Node {
         answer.unwrap_or_else(|lost| panic!("{} did not answer: {lost:?}", self.name()))
     }
 
-    /// Emits a custom event to a node that may not answer.
+    /// Emits a custom event to a node that may be down.
     ///
     /// # Errors
-    /// When the connection is refused or lost.
+    /// If the connection is refused or lost.
     pub async fn try_emit(&self, event: &str, data: &Value) -> Result<Answer, NoResponse> {
         let request = self.request(Method::POST, &self.events_url("/"));
         send(request.header("event", event).json(data)).await
@@ -344,7 +344,8 @@ impl Node {
         assert_eq!(answer.status, 204, "delete {id}: {answer:?}");
     }
 
-    /// Whether the node's registry has the function. A node can answer requests for its record before that, from the store.
+    /// Whether the function is in the node's registry. Fetching its record does not prove this, because the node can
+    /// serve that from the store.
     pub async fn knows(&self, id: &str) -> bool {
         self.route(id).await.is_ok()
     }

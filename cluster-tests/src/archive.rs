@@ -17,7 +17,7 @@ pub fn content() -> Vec<u8> {
     STANDARD.decode(BASE64).expect("the constant is Base64")
 }
 
-/// Where a node accepts and serves the archive.
+/// The URL for uploading and downloading the archive.
 pub fn url(node: &Node) -> String {
     node.config_url(&format!("/v1/spaces/default/archives/{SHA256}"))
 }

@@ -1,7 +1,8 @@
 //! Runs programs that start Chromium.
 //!
-//! Chromium aborts its requests when any interface gets or loses an address, and other tests create containers and networks all
-//! the time. It has no option against that, but takes the network for stable if it cannot open a netlink socket.
+//! Chromium aborts its requests whenever a network interface gains or loses an address, and other tests constantly
+//! create containers and networks. No option disables this, but Chromium assumes a stable network if it cannot open a
+//! netlink socket.
 
 use std::time::Duration;
 
@@ -30,10 +31,10 @@ pub async fn run(name: &str, sandbox: &Sandbox) -> String {
     printed_by(name, command).await
 }
 
-/// Runs a command to its end, and returns all that it printed.
+/// Runs a command to completion and returns all its output.
 ///
 /// # Panics
-/// When it fails, or takes too long.
+/// If the command fails or times out.
 pub async fn printed_by(name: &str, mut command: Command) -> String {
     // Otherwise a thread of Chromium adds this variable. That moves the environment, and crashes a thread that is reading it.
     command.env("FC_FONTATIONS", "1");

@@ -52,9 +52,9 @@ impl Rng {
 pub struct Outage {
     /// The node.
     pub node: String,
-    /// When it was killed or got SIGTERM.
+    /// When the node was killed or received SIGTERM.
     pub begun: Instant,
-    /// When it was ready again; `None` while it is not.
+    /// When the node became ready again, or `None` if it is still down.
     pub ended: Option<Instant>,
 }
 
@@ -73,9 +73,9 @@ impl Outage {
 /// A period in which every node knew of a free warm slot of every function.
 #[derive(Debug, Clone, Copy)]
 pub struct WarmWindow {
-    /// Its beginning.
+    /// The start of the window.
     pub begun: Instant,
-    /// Its end: the next kill.
+    /// The end of the window, which is the time of the next kill.
     pub ended: Instant,
 }
 
@@ -86,7 +86,7 @@ pub enum Verdict {
     Kept,
     /// The called node itself was killed or stopping.
     CalledNodeWasDown,
-    /// It was in flight on a killed node, and its caller got the error `interrupted`.
+    /// The call was in flight on a killed node, and failed with `interrupted`.
     Interrupted,
     /// The guarantee with this number was broken.
     Broken(u8),
@@ -136,7 +136,7 @@ pub fn classify_call(
 /// The report of a chaos run.
 #[derive(Debug, Default)]
 pub struct Report {
-    /// The seed, which repeats the run's decisions.
+    /// The seed that reproduces the run's random decisions.
     pub seed: u64,
     /// The number of faults by kind.
     pub actions: BTreeMap<String, usize>,

@@ -1,4 +1,4 @@
-//! A wrong wall clock for a program, by libfaketime.
+//! Skews a program's wall clock with libfaketime.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ const LIBRARIES: [&str; 2] = [
 pub struct Clock(PathBuf);
 
 impl Clock {
-    /// Starts with the true time, and keeps its offset in this file.
+    /// Creates a clock that starts at the real time and stores its offset in `file`.
     pub fn new(file: PathBuf) -> Self {
         let clock = Self(file);
         clock.set(0);

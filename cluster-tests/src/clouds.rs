@@ -1,4 +1,4 @@
-//! Other clouds on this machine: AWS, simulated by moto, and the platforms of `clients/clouds.py`.
+//! Local cloud simulators: moto for AWS, and `clients/clouds.py` for the other platforms.
 
 use std::path::Path;
 use std::process::Command as Spawned;
@@ -34,10 +34,10 @@ pub struct Platforms {
 }
 
 impl Moto {
-    /// Starts the server and creates its resources; also returns these.
+    /// Starts the server, creates the test resources, and returns both.
     ///
     /// # Panics
-    /// When it does not start.
+    /// If the server does not start.
     pub async fn start(dir: &Path) -> (Self, Value) {
         let moto = Self::start_empty(dir).await;
         let resources = moto.step("make").await;
@@ -67,27 +67,28 @@ impl Moto {
         moto
     }
 
-    /// Its URL, for all services.
+    /// The endpoint URL for all services.
     pub fn url(&self) -> &str {
         &self.url
     }
 
-    /// The received messages by service: for queues those since the last call, for streams all.
+    /// The received messages by service. Queues return the messages since the last call, and streams return all
+    /// messages.
     pub async fn received_messages(&self) -> Value {
         self.step("read").await
     }
 
-    /// Kills it, so that connections are refused.
+    /// Kills the server, so that connections are refused.
     pub fn kill9(&self) {
         self.process.kill9();
     }
 
-    /// Stops it with SIGSTOP: connections succeed, but get no response.
+    /// Suspends the server with SIGSTOP. Connections succeed but receive no response.
     pub fn stop(&self) {
         self.process.signal(Signal::SIGSTOP);
     }
 
-    /// Resumes it after [`Moto::stop`].
+    /// Resumes the server after [`Moto::stop`].
     pub fn cont(&self) {
         self.process.signal(Signal::SIGCONT);
     }
@@ -101,10 +102,10 @@ impl Moto {
 }
 
 impl Platforms {
-    /// Starts them.
+    /// Starts the simulated platforms.
     ///
     /// # Panics
-    /// When they do not start.
+    /// If they do not start.
     pub async fn start(dir: &Path) -> Self {
         let ports = Ports::reserve();
         let port = ports.take();
@@ -126,7 +127,7 @@ impl Platforms {
         }
     }
 
-    /// The URL of all of them.
+    /// The URL that all platforms share.
     pub fn url(&self) -> &str {
         &self.url
     }

@@ -1,4 +1,4 @@
-//! What `hearth run` must do with every runtime.
+//! Checks of `hearth run` that every runtime must pass.
 
 use std::io::Write;
 use std::process::{Output, Stdio};
@@ -27,7 +27,8 @@ pub fn run_with_input(node: &Node, words: &[&str], input: &[u8]) -> Output {
     })
 }
 
-/// Checks input, output, exit code and terminal of commands of a function that has a shell, and the variable `RELEASE=one`.
+/// Checks the input, output, exit code and terminal handling of `hearth run`. The function must have a shell and the
+/// variable `RELEASE=one`.
 pub async fn check(node: &Node, id: &str) {
     let shell = |script: &str, input: &[u8]| {
         run_with_input(node, &["run", id, "--", "sh", "-c", script], input)

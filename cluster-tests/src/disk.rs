@@ -35,7 +35,7 @@ impl Disk {
         Self { dir }
     }
 
-    /// Where it is mounted.
+    /// The mount point.
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
@@ -58,7 +58,7 @@ impl Disk {
         }
     }
 
-    /// Frees that space again.
+    /// Frees the space used by [`Disk::fill`].
     pub fn free(&self) {
         let _ = std::fs::remove_file(self.filler());
     }

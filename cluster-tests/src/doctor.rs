@@ -1,4 +1,4 @@
-//! What the tests of `hearth doctor` print.
+//! Formats `hearth doctor` findings for test output.
 
 use protocol::api::Findings;
 

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::wait::until;
 
-/// A container engine: that of the test suite, or a private one.
+/// A container engine, either shared by the test suite or private to one test.
 #[derive(Debug, Clone)]
 pub struct Engine {
     host: String,
@@ -20,11 +20,11 @@ pub struct Engine {
 /// One container as the engine lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Container {
-    /// Its full id.
+    /// The full container ID.
     pub id: String,
     /// `running`, `exited`, `created`, `paused`, …
     pub state: String,
-    /// Its image, as the engine shows it.
+    /// The image name that the engine reports.
     pub image: String,
     /// The label `hearth.node`.
     pub node: String,
@@ -69,7 +69,7 @@ impl Engine {
         lines.lines().map(Container::parse).collect()
     }
 
-    /// An environment variable of a container, as its configuration has it; `None` when the container is gone.
+    /// Reads an environment variable from a container's configuration. Returns `None` if the container is gone.
     pub async fn variable(&self, id: &str, name: &str) -> Option<String> {
         let output = self
             .try_docker(&["inspect", "--format", "{{json .Config.Env}}", id])
@@ -134,11 +134,11 @@ impl Engine {
         NAME
     }
 
-    /// Builds an image from a program of this machine and its shared libraries, with the program on the image's `PATH`. Includes
-    /// those of the other paths that exist.
+    /// Builds an image from a host program and its shared libraries, with the program on the image's `PATH`. The
+    /// additional paths are included if they exist.
     ///
     /// # Panics
-    /// When the program is not installed.
+    /// If the program is not installed.
     pub async fn program_image(&self, dir: &Path, program: &str, others: &[&str], image: &str) {
         let file = find_program(program).unwrap_or_else(|| panic!("make deps installs {program}"));
         let others = others
@@ -289,7 +289,7 @@ impl PrivateEngine {
         self.engine.clone()
     }
 
-    /// The ids of all its containers. They are read from its disk, so the engine may be stopped.
+    /// The IDs of all containers. They are read from disk, so this works while the engine is stopped.
     pub fn container_ids(&self) -> Vec<String> {
         crate::native::containers(&self.work.join("data/docker"))
     }
@@ -310,7 +310,7 @@ impl PrivateEngine {
         self.signal(Signal::SIGSTOP);
     }
 
-    /// Resumes it after [`PrivateEngine::stop`].
+    /// Resumes the engine after [`PrivateEngine::stop`].
     pub fn cont(&self) {
         self.signal(Signal::SIGCONT);
     }

@@ -1,7 +1,7 @@
-//! The history of events as clients and functions see it, and whether it fulfils the guarantee of a 202.
+//! Records events as clients and functions observe them, and checks the delivery guarantee that a 202 response gives.
 //!
-//! [`Ledger`] is the record on disk, [`History::evaluate`] checks it without I/O, [`scenario::ALL`] lists the faults during which
-//! records are written, and [`run()`] runs one scenario.
+//! [`Ledger`] stores the history on disk, and [`History::evaluate`] checks it without I/O. [`scenario::ALL`] lists the
+//! fault scenarios, and [`run()`] runs one of them.
 
 mod availability;
 mod callers;
@@ -71,25 +71,26 @@ struct EventOutcome {
 /// A violated guarantee.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Broken {
-    /// The event was accepted, but neither delivered nor is it a dead letter.
+    /// The event was accepted, but was neither delivered nor dead-lettered.
     Lost,
-    /// It has two final states: two dead letters, or one and a success that no fault could have undone.
+    /// The event has two final states: two dead letters, or a dead letter and a success that no fault could have
+    /// undone.
     EndedTwice,
-    /// It was delivered or is a dead letter, but was not accepted.
+    /// The event was delivered or dead-lettered without having been accepted.
     NeverAccepted,
-    /// It was delivered again after a success, and no fault explains that.
+    /// The event was redelivered after a success, with no fault to explain it.
     Repeated,
-    /// At the end the books of a node's queue do not balance.
+    /// A node's queue counters do not add up at the end of the run.
     Drift,
     /// A job with one attempt ran more than once.
     RanTwice,
     /// An accepted job with one attempt failed without having run, and not as `interrupted`.
     FailedWithoutRun,
-    /// More jobs ended as `interrupted` without having run than could hold a slot at the faults.
+    /// More jobs were marked `interrupted` without running than there were slots affected by faults.
     TooManyInterrupted,
     /// The next job of a group overtook or overlapped this one.
     OutOfOrder,
-    /// A ready node did not answer a synchronous call.
+    /// A ready node did not respond to a synchronous call.
     CallHung,
     /// A synchronous call failed, and no fault explains that.
     CallFailed,
@@ -104,7 +105,7 @@ pub struct Findings {
     pub accepted: usize,
     /// Events with an unknown result: they may be delivered or not.
     pub indeterminate: usize,
-    /// Events that were certainly refused.
+    /// Events that were definitely rejected.
     pub refused: usize,
     /// All calls of functions.
     pub calls: usize,
@@ -120,7 +121,7 @@ pub struct Findings {
     pub jobs: usize,
     /// Jobs that ended as `interrupted` without having run.
     pub interrupted_without_run: usize,
-    /// The slots that jobs could hold at the faults.
+    /// The number of job slots affected by faults.
     pub slots_at_faults: usize,
     /// The jobs in groups.
     pub order: order::Counts,

@@ -18,7 +18,7 @@ pub enum Image {
 }
 
 impl Image {
-    /// Its name in the archive, such as `hearth-test-postgres:latest`.
+    /// The image name in the archive, such as `hearth-test-postgres:latest`.
     pub fn name(self) -> String {
         format!("hearth-test-{}:latest", self.stem())
     }
@@ -40,7 +40,7 @@ impl Image {
         path
     }
 
-    /// Loads it into an engine, unless the engine has it.
+    /// Loads the image into an engine, unless it is already there.
     pub async fn load(self, engine: &Engine) {
         if engine
             .try_docker(&["image", "inspect", &self.name()])

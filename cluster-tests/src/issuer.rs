@@ -16,7 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
-/// The audience of all its tokens.
+/// The audience of every issued token.
 pub const AUDIENCE: &str = "shop";
 
 /// A running provider.
@@ -30,10 +30,10 @@ pub struct Issuer {
 }
 
 impl Issuer {
-    /// Listens on a free port.
+    /// Starts the provider on a free port.
     ///
     /// # Errors
-    /// When there is none, or the certificate cannot be written.
+    /// If no port is free, or the certificate cannot be written.
     pub async fn start(host: Ipv4Addr) -> anyhow::Result<Self> {
         let listener = TcpListener::bind((host, 0)).await?;
         let url = format!("https://{}", listener.local_addr()?);
@@ -64,7 +64,7 @@ impl Issuer {
         })
     }
 
-    /// The value of `SSL_CERT_FILE` with which a node trusts it.
+    /// The `SSL_CERT_FILE` value that makes a node trust this provider.
     pub fn certificate_file(&self) -> String {
         self.certificate.path().display().to_string()
     }

@@ -1,7 +1,13 @@
-//! Starts real clusters (`hearth` processes, an etcd and functions), and injects faults into them.
+//! A test harness that starts real clusters (`hearth` processes, etcd and functions) and injects faults into them.
 //!
-//! [`Sandbox`] is the entry point: it owns a directory, the ports, the cluster secret, etcd and the nodes, and removes them when
-//! it is dropped. All functions are for tests, and panic with the details when a test cannot continue.
+//! [`Sandbox`] is the entry point.
+//!
+//! # Invariants
+//!
+//! - A sandbox owns its directory, ports, cluster secret, etcd and nodes, and cleans them up on drop, so that tests can
+//!   run in parallel.
+//! - Deliveries are recorded outside the nodes, because the evidence must survive when a node is killed.
+//! - Functions panic with details when a test cannot continue, because their only callers are tests.
 
 pub mod account;
 pub mod api;

@@ -1,7 +1,9 @@
-//! The scenario `life`: an application on three managed machines with auth, while users, operators and faults act at once.
+//! The `life` scenario: an application runs on three managed machines with authentication, under concurrent user
+//! actions, maintenance and faults.
 //!
-//! `plan` draws the actions from a seed, `actions` and `repairs` do them, and `clients` keeps the application busy. They write a
-//! `History`, which `checks` compares with the promises. In containers, `databases` does the same for a second application.
+//! `plan` generates actions from a seed, `actions` and `repairs` perform them, and `clients` generates load. All record
+//! into a `History`, which `checks` verifies against the guarantees. In runs with containers, `databases` does the same
+//! for a second application.
 
 mod actions;
 mod application;
@@ -48,7 +50,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The violations of each check that the report shows.
 const DETAILS_MAX: usize = 5;
 
-/// What the functions of a run are.
+/// How the scenario runs its functions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Instances {
     /// Local commands.

@@ -34,9 +34,9 @@ pub enum Targets {
 pub struct Call {
     /// The node that was called.
     pub target: String,
-    /// When it began.
+    /// When the call started.
     pub begun: Instant,
-    /// When it ended.
+    /// When the call finished.
     pub ended: Instant,
     /// The response, or the error of the client.
     pub outcome: Result<Answer, NoResponse>,
@@ -58,7 +58,7 @@ impl Call {
         self.outcome.as_ref().ok()?.error.as_deref()
     }
 
-    /// `status code;component`, or that there was no response.
+    /// Formats the outcome as `status code;component`, or notes that there was no response.
     pub fn summary(&self) -> String {
         match &self.outcome {
             Ok(answer) => answer.summary(),
@@ -146,7 +146,7 @@ impl Load {
         self
     }
 
-    /// How many calls have ended.
+    /// The number of finished calls.
     pub fn ended(&self) -> usize {
         self.shared.ended.load(Ordering::Relaxed)
     }
@@ -161,10 +161,10 @@ impl Load {
         self.shared.calls.lock().clone()
     }
 
-    /// Waits until `count` more calls have ended, with any outcome.
+    /// Waits until `count` more calls have finished, with any outcome.
     ///
     /// # Panics
-    /// When they have not within `bound`.
+    /// If that takes longer than `bound`.
     pub async fn more(&self, count: usize, bound: Duration) {
         let goal = self.ended() + count;
         eventually(&format!("{count} more calls end"), bound, || async {
@@ -178,10 +178,10 @@ impl Load {
         .await;
     }
 
-    /// Waits until `count` calls that started after now have succeeded.
+    /// Waits until `count` calls started from now on have succeeded.
     ///
     /// # Panics
-    /// When they have not within `bound`.
+    /// If that takes longer than `bound`.
     pub async fn more_successes(&self, count: usize, bound: Duration) {
         let from = Instant::now();
         eventually(&format!("{count} more calls succeed"), bound, || async {

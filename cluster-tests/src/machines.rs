@@ -30,10 +30,10 @@ pub use command::Outcome;
 pub use machine::Machine;
 pub use workload::{PRINT_SECRET, Report, Traffic, assert_answers, deploy};
 
-/// The timeout of every wait and command, for a busy machine.
+/// The timeout for every wait and command, long enough for a busy machine.
 pub const WAIT_MAX: Duration = Duration::from_secs(90);
 
-/// The place of one cluster's machines. Removed when this is dropped.
+/// Owns the machines of one cluster, and removes them on drop.
 #[derive(Debug)]
 pub struct Site {
     machines: Mutex<Vec<Machine>>,
@@ -75,7 +75,7 @@ impl Site {
         }
     }
 
-    /// Gives a setting, as `KEY=VALUE`, to all machines that are added from now on.
+    /// Applies a `KEY=VALUE` setting to all machines added from now on.
     #[must_use]
     pub fn set(mut self, setting: &str) -> Self {
         self.settings.push(setting.to_owned());
@@ -144,11 +144,11 @@ impl Drop for Site {
     }
 }
 
-/// Waits until each machine lists exactly these as healthy, up to three vote in the cluster's own etcd, and no credentials are being
-/// replaced.
+/// Waits until each machine lists exactly `machines` as healthy, up to three are voters in the managed etcd, and no
+/// credential rotation is in progress.
 ///
 /// # Panics
-/// When that takes too long.
+/// If the wait times out.
 pub async fn wait_healthy(machines: &[&Machine]) {
     let names = sorted_names(machines);
     for machine in machines {

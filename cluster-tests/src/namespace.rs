@@ -81,7 +81,7 @@ impl Network {
         }
     }
 
-    /// Cuts a node off from its peers and the store.
+    /// Partitions a node from its peers and the store.
     pub fn cut(&self, node: u8) {
         ip(&[
             "-n",
@@ -138,7 +138,7 @@ impl Network {
         self.filter_inbound("-I", node, port);
     }
 
-    /// Ends [`Network::cut_inbound`].
+    /// Undoes [`Network::cut_inbound`].
     pub fn heal_inbound(&self, node: u8, port: u16) {
         self.filter_inbound("-D", node, port);
     }

@@ -1,4 +1,4 @@
-//! What the native runtime of a node has on this machine.
+//! Lists and removes the containers and bridges of a node's native runtime.
 
 use std::path::Path;
 use std::process::Command;

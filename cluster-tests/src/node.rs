@@ -14,26 +14,26 @@ use crate::ports::Ports;
 use crate::process::{Process, disable_aws_metadata};
 use crate::wait::eventually;
 
-/// Options of one node, where it differs from the others of its sandbox.
+/// Per-node overrides of the sandbox's options.
 #[derive(Debug, Clone, Default)]
 pub struct NodeOptions {
-    /// Settings by their environment names, which override those of the sandbox.
+    /// Settings as environment variables, which override the sandbox's settings.
     pub env: Vec<(String, String)>,
-    /// The cluster secret's file; by default that of the sandbox.
+    /// Overrides the sandbox's cluster secret file.
     pub secret_file: Option<PathBuf>,
-    /// The store's URL; by default that of the sandbox.
+    /// Overrides the sandbox's store URL.
     pub store_url: Option<String>,
-    /// The container engine; by default that of the sandbox.
+    /// Overrides the sandbox's container engine.
     pub docker_host: Option<String>,
     /// Omits `--allow-process`, so that functions of type `process` run on other nodes.
     pub is_process_denied: bool,
-    /// The network namespace it runs in, with its addresses there.
+    /// The node's network namespace and addresses.
     pub place: Option<Place>,
-    /// The data directory; by default one in that of the sandbox.
+    /// The data directory. Defaults to a subdirectory of the sandbox.
     pub data_dir: Option<PathBuf>,
     /// A command that runs the node, such as a profiler with its arguments.
     pub wrapper: Vec<String>,
-    /// The `hearth` to run; by default that under test.
+    /// The `hearth` binary to run. Defaults to the binary under test.
     pub binary: Option<PathBuf>,
 }
 
@@ -44,7 +44,7 @@ pub struct Place {
     pub namespace: String,
     /// The address for peers.
     pub peer_address: IpAddr,
-    /// The address for the test, which stays reachable when the other is cut.
+    /// The address that the test connects to, which stays reachable during a partition.
     pub client_address: IpAddr,
 }
 
@@ -158,7 +158,7 @@ impl Node {
         &self.0.client
     }
 
-    /// The certificate of the cluster's authority, if the node is that of a [`crate::machines::Machine`].
+    /// The cluster's CA certificate, if the node belongs to a [`crate::machines::Machine`].
     pub fn ca_file(&self) -> Option<PathBuf> {
         Some(self.0.launch.machine_dir.as_ref()?.join("ca.pem"))
     }
@@ -182,7 +182,7 @@ impl Node {
         self.process().status().is_none()
     }
 
-    /// Kills it with SIGKILL, and waits until it has ended.
+    /// Kills the node with SIGKILL and waits for it to exit.
     pub fn kill9(&self) {
         self.process().kill9();
     }
@@ -202,10 +202,10 @@ impl Node {
         self.process().signal(Signal::SIGTERM);
     }
 
-    /// Waits until the process has ended.
+    /// Waits for the process to exit.
     ///
     /// # Panics
-    /// When it has not within `bound`.
+    /// If that takes longer than `bound`.
     pub async fn exited(&self, bound: Duration) -> ExitStatus {
         self.process().exited(bound).await
     }
@@ -239,7 +239,7 @@ impl Node {
         .await;
     }
 
-    /// The log of all its processes.
+    /// The node's log across all restarts.
     pub fn log(&self) -> String {
         self.process().log()
     }

@@ -1,7 +1,8 @@
-//! Checks the order within groups (`delivery.concurrentPerGroup = 1`), for `life` and the fault scenarios.
+//! Checks job order within groups (`delivery.concurrentPerGroup = 1`), for `life` and the fault scenarios.
 //!
-//! The sender of a group numbers its jobs, and repeats each with its idempotency key until it gets 202, before it sends the next.
-//! So the numbers are the order of acceptance, also if a response is lost. Times are milliseconds since 1970.
+//! A group's sender numbers its jobs, and retries each with its idempotency key until it receives 202 before sending
+//! the next. The numbers therefore match the order of acceptance, even if a response is lost. Times are milliseconds
+//! since the Unix epoch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -15,7 +16,7 @@ use anyhow::bail;
 pub struct Job {
     /// The group.
     pub group: usize,
-    /// Its place in the group.
+    /// The job's position in the group.
     pub number: usize,
 }
 
@@ -44,11 +45,11 @@ pub(crate) enum Violation {
     OutOfOrder,
     /// An accepted job never succeeded.
     Lost,
-    /// A job ran beside or after its success without a fault.
+    /// A job ran again during or after its successful run, with no fault to explain it.
     Repeated,
 }
 
-/// The figures of a report.
+/// Job counts for a report.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Accepted jobs.

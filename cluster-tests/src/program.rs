@@ -73,10 +73,10 @@ pub fn node(program: &Path) -> Command {
     command
 }
 
-/// Runs a command to its end, and returns its output.
+/// Runs a command to completion and returns its output.
 ///
 /// # Panics
-/// When it fails, or takes too long.
+/// If the command fails or times out.
 #[expect(clippy::print_stdout, reason = "shown with --no-capture")]
 pub async fn stdout_of(name: &str, command: Command) -> String {
     let output = output(name, command, ENDS).await;
@@ -91,10 +91,10 @@ pub async fn stdout_of(name: &str, command: Command) -> String {
     text
 }
 
-/// Runs a command to its end.
+/// Runs a command to completion.
 ///
 /// # Panics
-/// When it cannot be run, or takes too long.
+/// If the command cannot be started or times out.
 pub async fn output(name: &str, mut command: Command, bound: Duration) -> Output {
     disable_aws_metadata(command.as_std_mut());
     command.stdin(Stdio::null()).kill_on_drop(true);

@@ -1,4 +1,4 @@
-//! Starts proxies, above all haproxy with the configuration that the docs recommend.
+//! Starts proxies, mainly haproxy with the configuration that the docs recommend.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -82,7 +82,7 @@ pub async fn wait_listening(process: &Process, address: SocketAddr) {
     .await;
 }
 
-/// The program of a daemon. On Debian it is in a directory that only root has in its PATH.
+/// Locates a daemon's executable. Debian installs daemons in a directory that is only on root's `PATH`.
 pub fn daemon(name: &str) -> String {
     let debian = format!("/usr/sbin/{name}");
     if Path::new(&debian).exists() {

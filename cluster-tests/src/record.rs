@@ -74,7 +74,7 @@ impl Record {
         self
     }
 
-    /// Has no network access except to its node.
+    /// Disables network access, except to the function's node.
     #[must_use]
     pub fn no_network(self) -> Self {
         self.set("sandbox", "network", json!(false))
@@ -130,7 +130,7 @@ impl Record {
         self.set("scaling", "idleSeconds", json!(seconds))
     }
 
-    /// Has its idle instances frozen.
+    /// Enables freezing of idle instances.
     #[must_use]
     pub fn freeze(self) -> Self {
         self.set("scaling", "freeze", json!(true))
@@ -172,7 +172,7 @@ impl Record {
         &self.0
     }
 
-    /// Keeps the function to nodes with a label.
+    /// Restricts the function to nodes with a label.
     pub fn on_nodes_with(self, label: &str, value: &str) -> Self {
         self.set("placement", label, json!(value))
     }

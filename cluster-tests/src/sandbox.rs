@@ -42,10 +42,10 @@ pub fn full_length() -> bool {
     std::env::var_os("HEARTH_TEST_FULL").is_some_and(|value| value == "1")
 }
 
-/// The seed of a test's random decisions. It is fixed, unless `HEARTH_TEST_SEED` names another.
+/// The seed for a test's random decisions, which is fixed unless `HEARTH_TEST_SEED` overrides it.
 ///
 /// # Panics
-/// When that variable is no number.
+/// If the variable is not a number.
 #[expect(clippy::print_stdout, reason = "shown when the test fails")]
 pub fn seed() -> u64 {
     let given = std::env::var("HEARTH_TEST_SEED");

@@ -1,7 +1,7 @@
-//! Three nodes and two subscribers of one event, for tests that check the delivery of events while processes are killed or
-//! stopped.
+//! A fixture with three nodes and two subscribers of one event, for testing delivery while processes are killed or
+//! suspended.
 //!
-//! Webhooks in the test process record the deliveries, as it outlives all nodes.
+//! The subscribers are webhooks in the test process, so their records outlive every node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -35,16 +35,16 @@ pub const RECEIVED: &str = "received";
 /// The data of one node.
 #[derive(Debug, Clone, Copy)]
 pub struct Fixture<'a> {
-    /// The commit of its release.
+    /// The commit of the release that wrote the data.
     pub release: &'a str,
-    /// Where it kept its records and its queue.
+    /// Where the node stored its records and queue.
     pub backend: Backend,
 }
 
 /// The backend of a node's records and queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Backend {
-    /// In its data directory.
+    /// The node's data directory.
     Embedded,
     /// In etcd.
     Etcd,
@@ -102,7 +102,7 @@ enum EtcdValue {
 }
 
 impl Fixture<'_> {
-    /// Whether it has zip packages and an imported image.
+    /// Whether the fixture includes zip packages and an imported image.
     pub fn has_code(self) -> bool {
         self.release != FIRST_RELEASE
     }
@@ -147,10 +147,10 @@ impl Fixture<'_> {
         self.start_node_with(cluster, None).await
     }
 
-    /// Like [`Fixture::start_node`], with the URL of another store than that of the sandbox.
+    /// Like [`Fixture::start_node`], but overrides the sandbox's store URL.
     ///
     /// # Panics
-    /// When it does not get ready.
+    /// If the node does not become ready.
     pub async fn start_node_with(self, cluster: &Sandbox, store_url: Option<String>) -> Node {
         let text = |path: &Path| path.to_str().expect("a path of text").to_owned();
         let node = cluster.add_node(NodeOptions {
@@ -185,11 +185,11 @@ impl Fixture<'_> {
         settings
     }
 
-    /// Waits until no other test uses this data, and keeps others waiting until the result is dropped. Two nodes with it would share
-    /// the names of their bridges and containers.
+    /// Locks the fixture against other tests until the returned file is dropped. Two nodes using the same fixture would
+    /// have conflicting bridge and container names.
     ///
     /// # Panics
-    /// When it cannot be read.
+    /// If the fixture cannot be read.
     pub fn lock(self) -> std::fs::File {
         let file = std::fs::File::open(self.dir().join("expected.json"));
         let file = file.expect("open the stored responses");

@@ -87,12 +87,12 @@ impl Webhook {
         }
     }
 
-    /// Its URL.
+    /// The webhook's URL.
     pub fn url(&self) -> &str {
         &self.url
     }
 
-    /// Changes the response to further requests.
+    /// Changes the response to subsequent requests.
     pub fn now(&self, reaction: Reaction) {
         *self.reaction.lock() = reaction;
     }

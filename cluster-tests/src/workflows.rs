@@ -81,9 +81,9 @@ struct Operation<'a> {
 /// A violated guarantee.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Broken {
-    /// The workflow did not end in time.
+    /// The workflow did not finish in time.
     NotEnded,
-    /// It failed, or its result is not built from the acknowledged runs of its steps and from its callback.
+    /// The workflow failed, or its result does not match its acknowledged step runs and its callback.
     WrongResult,
     /// Two runs of one step were acknowledged.
     AcknowledgedTwice,
@@ -104,9 +104,10 @@ pub struct Findings {
     pub acknowledged: usize,
     /// Steps of a result whose checkpoint was stored, but whose acknowledgement was lost.
     pub acknowledgements_lost: usize,
-    /// Repeated bodies of steps that were not acknowledged yet.
+    /// Reruns of steps that had not been acknowledged yet.
     pub repeated: usize,
-    /// Bodies that a superseded invocation started after another one's acknowledgement. It cannot know that before its checkpoint.
+    /// Steps that a superseded invocation started after another invocation's run was acknowledged. The superseded
+    /// invocation cannot detect this until its next checkpoint.
     pub superseded_starts: usize,
     /// Failed requests of the function, by HTTP status.
     pub statuses: BTreeMap<String, usize>,

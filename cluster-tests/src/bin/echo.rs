@@ -1,5 +1,5 @@
-//! A function for tests of unchanged requests and responses: it echoes the request, with status 200 for POST and 418 for other
-//! methods.
+//! A function for testing that requests and responses pass through unchanged. Echoes the request, with status 200 for
+//! POST and 418 for other methods.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};

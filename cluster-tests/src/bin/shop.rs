@@ -1,11 +1,16 @@
-//! The web server, the jobs and the worker of the scenario `life`.
+//! The web server, jobs and worker of the `life` scenario.
 //!
-//! `GET` answers with `RELEASE` and `PASSWORD`; it does not start if one of them is `broken`. `POST` is a job or the slot of a
-//! schedule, and sends `TIME job NAME` or `TIME slot TIME` to the address `LIFE_RECORD`. Each instance sends `TIME start RUNTIME`,
-//! and `TIME serve RUNTIME` at its first visit, job or slot. Without that address it sends nothing.
-//! A job of a group sends `TIME run GROUP NUMBER BEGUN ENDED succeeded|failed` at its end; it fails before its `failsUntilMs`.
-//! A notification sends `TIME notice EXECUTION`.
-//! With the argument `consume` it only runs, without a port.
+//! `GET` responds with `RELEASE` and `PASSWORD`. The program fails to start if either is `broken`. `POST` runs a job or
+//! a schedule slot. With the argument `consume`, the program runs as a worker without a port.
+//!
+//! If `LIFE_RECORD` is set, the program reports these lines to that address:
+//!
+//! - `TIME start RUNTIME` when an instance starts.
+//! - `TIME serve RUNTIME` on the instance's first web request, job or slot.
+//! - `TIME job NAME` or `TIME slot TIME` for a job or a slot.
+//! - `TIME run GROUP NUMBER BEGUN ENDED succeeded|failed` when a grouped job finishes. The job fails until its
+//!   `failsUntilMs`.
+//! - `TIME notice EXECUTION` for a notification.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};

@@ -1,8 +1,8 @@
-//! The programs of an application under test. Tests steer them with files in the directory `STATE`, and read their notes there.
+//! The programs of a test application. Tests control and observe them through files in the directory `STATE`.
 //!
-//! - With the argument `work` it is a worker, which fails if `RELEASE` is `broken`, and exits when the file `exit-PID` exists.
-//! - With `migrate` it is a release command, which ends when the file `go` exists.
-//! - Otherwise it is a web server, whose pages name its release and its process. See [`Site::respond`].
+//! - The argument `work` runs a worker, which fails if `RELEASE` is `broken` and exits once the file `exit-PID` exists.
+//! - The argument `migrate` runs a release command, which exits once the file `go` exists.
+//! - The default is a web server whose pages identify its release and process. See [`Site::respond`].
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read, Write};

@@ -1,5 +1,6 @@
-//! Lets a node store records of every kind, queued events and dead letters, and saves its data and its responses in
-//! `tests/stored_data/`. `scripts/stored-data.sh` runs it with the `hearth` of an earlier release.
+//! Generates the fixtures in `tests/stored_data/`: fills a node with every kind of record, queued events and dead
+//! letters, then saves its data and responses. `scripts/stored-data.sh` runs this program against an earlier release of
+//! `hearth`.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,6 +1,7 @@
-//! A function for tests of streamed responses. It responds to GET with server-sent events: the first one at once, the second one
-//! and the end when the file `go` exists in the directory `$SIGNS`. If the caller disconnects before, it writes the file `left`
-//! there. It responds to POST with `{}`.
+//! A function for testing streamed responses.
+//!
+//! GET returns two server-sent events: the first immediately, and the last once the file `$SIGNS/go` exists. If the
+//! caller disconnects earlier, the function creates `$SIGNS/left`. POST returns `{}`.
 
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};

@@ -1,4 +1,5 @@
-//! The rules for synchronous calls during a scenario: none hangs, one fails only at a fault, and a slow node gets fewer.
+//! Checks synchronous calls during a scenario: calls never hang, fail only during a fault, and shift away from a slow
+//! node.
 
 use std::fmt;
 
@@ -27,26 +28,26 @@ pub struct Availability {
 /// A synchronous call, as its client saw it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Invocation {
-    /// When it began.
+    /// When the call started.
     pub begun_ms: u64,
-    /// When it ended.
+    /// When the call finished.
     pub ended_ms: u64,
     /// The node that was called.
     pub entry: String,
-    /// The node that ran it, or the code of its error.
+    /// The node that ran the call, or the error code.
     pub result: Result<String, String>,
 }
 
 /// One injection of a fault.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Injection {
-    /// When it began.
+    /// When the fault was injected.
     pub from_ms: u64,
-    /// When it was repaired; `u64::MAX` for never.
+    /// When the fault was repaired, or `u64::MAX` if it is permanent.
     pub until_ms: u64,
     /// Calls may fail if they were in flight between `from_ms` and this time. With 0, none may.
     pub excused_until_ms: u64,
-    /// The node that it made slow.
+    /// The node that the fault slowed down.
     pub slow_node: Option<String>,
 }
 

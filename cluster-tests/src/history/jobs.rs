@@ -1,5 +1,5 @@
-//! The rules for jobs of a function with `attempts = 1`: none runs twice, and one fails without having run only if it held a slot
-//! at a fault.
+//! Checks jobs with `attempts = 1`: a job never runs twice, and may fail without running only if it held a slot during
+//! a fault.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -42,7 +42,7 @@ pub enum Line {
         /// The id of the delivery.
         delivery: String,
     },
-    /// A fault that may have kept successes from the queue.
+    /// A fault that may have prevented the queue from recording successful deliveries.
     Trouble {
         /// When it began.
         from_ms: u64,
@@ -51,22 +51,22 @@ pub enum Line {
         /// Its cause.
         cause: Cause,
     },
-    /// A job for the function with one attempt was accepted: an event or an execution, by its id.
+    /// The ID of an accepted job (an event or an execution) for the single-attempt function.
     Job(String),
-    /// That function was called for a job.
+    /// The single-attempt function was called for a job.
     Ran(String),
-    /// A job of that function was listed as a dead letter, or as an execution that failed or expired.
+    /// A single-attempt job was listed as a dead letter, or as a failed or expired execution.
     Failed {
         /// The job.
         id: String,
         /// The code of its error.
         code: String,
     },
-    /// A fault affected nodes on which that function has this many slots.
+    /// A fault affected nodes on which the single-attempt function has this many slots.
     Slots(usize),
     /// A job of a group was accepted.
     Grouped(Job),
-    /// The function of the groups has run a job.
+    /// A grouped job ran.
     Run(Run),
     /// A client has made a synchronous call.
     Invoke(Invocation),
@@ -74,7 +74,7 @@ pub enum Line {
     Fault(Injection),
 }
 
-/// The causes of unrecorded successes, which are repeated.
+/// Why a successful delivery may go unrecorded and therefore be repeated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cause {
     /// A node was killed.
@@ -95,28 +95,29 @@ pub enum Cause {
 /// The result of emitting an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EmitResult {
-    /// 202.
+    /// The node responded with 202.
     Accepted,
     /// No response, or one after which the event may be delivered or not.
     Unknown,
-    /// It was not accepted.
+    /// The event was rejected.
     Refused,
 }
 
 /// A function's reaction to an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CallResult {
-    /// It returned 200.
+    /// The function returned 200.
     Took,
-    /// It returns 200 after its deadline.
+    /// The function returns 200 after its deadline.
     Late,
-    /// The caller of a late call was still connected at its response. A node that stalled past the deadline may count it.
+    /// The caller was still connected when a late response was sent. A node that stalled past the deadline may count it
+    /// as a success.
     Awaited,
-    /// It returned 404, a permanent error.
+    /// The function returned 404, a permanent error.
     Refused,
-    /// It returned 500.
+    /// The function returned 500.
     Failed,
-    /// It never responds.
+    /// The function never responds.
     Hung,
 }
 

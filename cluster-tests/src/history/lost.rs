@@ -1,4 +1,5 @@
-//! Finds sessions and leases that nodes lost without an injected fault, because the machine was too busy, in their logs.
+//! Searches node logs for sessions and leases that were lost because the machine was overloaded, without an injected
+//! fault.
 
 use std::time::{Duration, UNIX_EPOCH};
 

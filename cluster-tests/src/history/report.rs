@@ -72,7 +72,7 @@ impl Outcome {
         self.findings.broken.is_empty()
     }
 
-    /// The word for that in reports.
+    /// The verdict as shown in reports.
     pub fn verdict(&self) -> &'static str {
         if self.all_promises_held() {
             "kept"

@@ -49,11 +49,11 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Outcome {
     /// The scenario.
     pub name: &'static str,
-    /// The seed, which repeats the run's decisions.
+    /// The seed that reproduces the run's random decisions.
     pub seed: u64,
     /// The results of checking the record.
     pub findings: Findings,
-    /// How long it took.
+    /// The duration of the run.
     pub took: Duration,
     /// The directory with the record, all logs and data, if a guarantee was violated.
     pub kept: Option<PathBuf>,

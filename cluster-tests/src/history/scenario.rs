@@ -5,7 +5,7 @@ use super::subscriber::Behaviour;
 /// One scenario.
 #[derive(Debug, Clone, Copy)]
 pub struct Scenario {
-    /// Its name, for people and flags.
+    /// The name used in reports and on the command line.
     pub name: &'static str,
     /// The backend of the queue.
     pub backend: Backend,
@@ -37,23 +37,23 @@ pub enum Fault {
     KillAll,
     /// A node is stopped for longer than the timeout of its session and leases, and resumed.
     Stop,
-    /// One node after the other gets SIGTERM, and is restarted when it has ended.
+    /// Each node in turn receives SIGTERM, and is restarted once it has exited.
     Drain,
     /// The store, which may contain the queue, is killed and restarted.
     KillStore,
     /// The NATS server that leads the queue's stream is killed or stopped, or another one is killed, or all three are.
     Replicas,
-    /// The link between two nodes is cut, or those of one node to all others and to the store.
+    /// Two nodes are partitioned from each other, or one node is partitioned from all peers and the store.
     Cut,
     /// The disks of the nodes are full; sometimes a node is killed meanwhile.
     FullDisk,
     /// The disk of one node is full, while functions have their first calls.
     OneFullDisk,
-    /// Packets of peers to a node are dropped, while its own still arrive.
+    /// A node's inbound packets from peers are dropped, while its outbound packets still arrive.
     OneWay,
     /// A node runs for a quarter of the time only.
     Slow,
-    /// The link of a node is cut and the node is killed, for good.
+    /// A node is disconnected and killed, and never comes back.
     LostMachine,
 }
 

@@ -18,24 +18,24 @@ pub struct Size {
     pub events: usize,
     /// The number of concurrent clients.
     pub writers: usize,
-    /// How long emitting them takes without faults.
+    /// The time needed to emit all events without faults.
     pub pace: Duration,
-    /// How many times the fault is injected meanwhile, at most.
+    /// The maximum number of fault injections while events are emitted.
     pub rounds: usize,
-    /// How long after that all deliveries may take to end.
+    /// The timeout for deliveries to finish after the last event is emitted.
     pub settled: Duration,
-    /// Whether a function with one attempt gets jobs meanwhile.
+    /// Whether the run also sends jobs to a single-attempt function.
     pub has_jobs: bool,
-    /// The number of jobs that are sent in groups meanwhile.
+    /// The number of grouped jobs to send.
     pub grouped_jobs: usize,
-    /// Whether clients call functions meanwhile. They always do at faults that the cluster must route around.
+    /// Whether clients also call functions. Faults that the cluster must route around always include calls.
     pub has_calls: bool,
     /// Whether one event gets a type without subscribers, so that a node accepts and drops it. This tests the checker.
     pub drops_event: bool,
 }
 
 impl Size {
-    /// For `make test-system`.
+    /// The size used by `make test-system`.
     pub const SHORT: Self = Self {
         events: 300,
         writers: 12,

@@ -41,15 +41,15 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 /// The behaviour of a function.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Behaviour {
-    /// It accepts all events.
+    /// Accepts all events.
     Steady,
-    /// It permanently refuses one of ten events.
+    /// Permanently rejects one in ten events.
     Picky,
-    /// It fails 30% of its calls, hangs in 2%, and responds after its deadline in 2%.
+    /// Fails 30% of calls, hangs in 2%, and responds after the deadline in 2%.
     Moody,
-    /// It has one attempt, and gets jobs instead of the events of the others. Each succeeds after a pause.
+    /// Receives single-attempt jobs instead of the other subscribers' events. Each job succeeds after a delay.
     Once,
-    /// It gets the jobs of groups, and no events. A few fail in their first attempt.
+    /// Receives grouped jobs and no events. A few jobs fail on their first attempt.
     Ordered,
 }
 

@@ -1,4 +1,5 @@
-//! What users, operators and faults do. Actions of different kinds overlap; a command may fail during a fault.
+//! Performs user actions, maintenance and fault injection. Different kinds of action overlap, so a command may fail
+//! during a fault.
 
 use std::time::Duration;
 

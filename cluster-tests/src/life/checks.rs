@@ -1,4 +1,4 @@
-//! Compares what clients and functions recorded with the promises. Times are milliseconds since 1970.
+//! Checks the recorded history against the guarantees. Times are milliseconds since the Unix epoch.
 
 pub(super) mod databases;
 
@@ -166,9 +166,9 @@ pub(super) struct Window {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Disturbance {
-    /// A machine is killed, cut off, or paused for long.
+    /// A machine is killed, partitioned, or paused for a long time.
     Fault,
-    /// From the begin of the backup. What changed meanwhile is lost.
+    /// A restore, counted from the start of its backup. Changes in this window are lost.
     Restore,
     /// Only new writes may fail.
     ShortPause,

@@ -1,4 +1,4 @@
-//! The load: visitors, jobs, delayed jobs, groups and workflows through all machines in turn.
+//! Generates load on all machines in turn: web requests, jobs, delayed jobs, groups and workflows.
 
 use std::sync::Arc;
 use std::time::Duration;

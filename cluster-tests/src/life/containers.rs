@@ -1,4 +1,4 @@
-//! What a run in containers adds: n1 and n2 have the native runtime, and n3 has an engine.
+//! Sets up runs with containers: n1 and n2 use the native runtime, and n3 uses a Docker engine.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! What a run in containers does with PostgreSQL and SQLite: writes, releases, backups and moves.
+//! Exercises PostgreSQL and SQLite in runs with containers: writes, releases, backups and volume moves.
 
 use std::time::Duration;
 

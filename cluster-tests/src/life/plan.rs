@@ -1,4 +1,4 @@
-//! The actions of a run: drawn from a seed, or read from the text that a failed run has printed.
+//! The actions of a run, generated from a seed or parsed from the output of a failed run.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,7 +13,7 @@ use crate::chaos::Rng;
 pub(super) enum Action {
     Deploy,
     DeployBroken,
-    /// Deploys with a function more or less.
+    /// Deploys a release that adds or removes a function.
     DeployReshaped,
     Rollback,
     Secret,
@@ -42,7 +42,7 @@ pub(super) enum Action {
     Crash,
     /// A release that changes both databases.
     DatabasesChanged,
-    /// A release of their application that leaves them as they are.
+    /// A release of the databases' application that changes neither database.
     DatabasesUnchanged,
     DatabasesBroken,
     VolumeBackup,
@@ -102,7 +102,7 @@ pub(super) struct Step {
 pub struct Plan(Vec<Step>);
 
 impl Plan {
-    /// Draws actions for this time.
+    /// Generates random actions for a run of the given length.
     pub fn draw(seed: u64, length: Duration) -> Self {
         let weighted = ACTIONS
             .iter()

@@ -1,4 +1,4 @@
-//! What a team does about a bug or an outage: it pauses functions, and resumes a workflow that has failed.
+//! Simulates incident response: pausing functions and resuming a failed workflow.
 
 use std::time::Duration;
 

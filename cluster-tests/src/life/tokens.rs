@@ -1,4 +1,4 @@
-//! Visitors and a CI job use the tokens of a provider that is down from the first visit on.
+//! Web clients and a CI job that use tokens from an identity provider, which goes down after the first request.
 
 use std::time::Duration;
 

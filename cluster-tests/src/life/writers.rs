@@ -1,7 +1,8 @@
-//! Detects two instances of a function with a volume, on any machines and on any copies of the data.
+//! Detects concurrent instances of a function with a volume, across all machines and copies of the data.
 //!
-//! Before it touches its volume, each instance connects to this process, and waits while that counts the function's containers.
-//! If two instances overlap, however briefly, the earlier one is alive when the later one starts. So none is missed.
+//! Before touching its volume, each instance connects to the test process and waits while the test counts the
+//! function's containers. If two instances overlap, however briefly, the earlier one is alive when the later one
+//! starts, so no overlap is missed.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};

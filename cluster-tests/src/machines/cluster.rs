@@ -11,7 +11,7 @@ use crate::images::Image;
 pub struct Cluster {
     /// The machines. Their `hearth up` builds with the suite's engine.
     pub machines: [Machine; 3],
-    /// Has a namespace for a fourth machine.
+    /// The site, which has a spare namespace for a fourth machine.
     pub site: Site,
 }
 

@@ -1,4 +1,4 @@
-//! Runs a command to its end, and keeps what it printed.
+//! Runs a command to completion and captures its output.
 
 use std::process::{Command, Stdio};
 
@@ -7,7 +7,7 @@ use tokio::time::timeout;
 
 use super::WAIT_MAX;
 
-/// A command that has ended.
+/// The result of a finished command.
 #[derive(Debug)]
 pub struct Outcome {
     line: String,
@@ -43,37 +43,37 @@ impl Outcome {
         }
     }
 
-    /// Its standard output, whatever its exit code.
+    /// The standard output, regardless of the exit code.
     pub fn output(&self) -> &str {
         &self.output
     }
 
-    /// Its exit code, and the end of its standard error in one line.
+    /// The exit code and the tail of standard error, on one line.
     pub fn summary(&self) -> String {
         let mut last: Vec<_> = self.errors.lines().rev().take(3).collect();
         last.reverse();
         format!("exit code {:?}: {}", self.code, last.join(" | "))
     }
 
-    /// Whether it exited with 0.
+    /// Whether the command exited with 0.
     pub fn is_ok(&self) -> bool {
         self.code == Some(0)
     }
 
-    /// Checks that it exited with 0, and returns its trimmed standard output.
+    /// Asserts that the command succeeded, and returns its trimmed standard output.
     ///
     /// # Panics
-    /// When it did not.
+    /// If the exit code is not 0.
     #[track_caller]
     pub fn assert_ok(&self) -> String {
         assert!(self.is_ok(), "{self}");
         self.output.trim().to_owned()
     }
 
-    /// Checks its exit code, and that its standard error contains a text.
+    /// Asserts the exit code, and that standard error contains the given text.
     ///
     /// # Panics
-    /// When either differs.
+    /// If either does not match.
     #[track_caller]
     pub fn assert_fails(&self, code: i32, text: &str) {
         let is_expected = self.code == Some(code) && self.errors.contains(text);

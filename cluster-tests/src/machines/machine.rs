@@ -109,12 +109,12 @@ impl Machine {
         self.0.address
     }
 
-    /// The address of its member of etcd, for clients.
+    /// The client address of the machine's etcd member.
     pub fn etcd_address(&self) -> SocketAddr {
         self.0.etcd_address
     }
 
-    /// A path below its `--dir`.
+    /// A path inside the machine's `--dir`.
     pub fn file(&self, name: &str) -> PathBuf {
         self.0.dir.join(name)
     }
@@ -132,12 +132,12 @@ impl Machine {
         self.0.launch.data_dir.clone()
     }
 
-    /// Sets further variables for the commands and nodes that start from now on, in place of those of an earlier call.
+    /// Sets extra environment variables for commands and nodes started from now on, replacing any set earlier.
     pub fn set_env(&self, env: Vec<(String, String)>) {
         *self.0.env.lock() = env;
     }
 
-    /// Runs `hearth cluster VERB` with the options of this machine, and further words that override them.
+    /// Runs `hearth cluster VERB` with this machine's options. Arguments in `words` override them.
     pub async fn set_up(&self, verb: &str, words: &[&str]) -> Outcome {
         Outcome::of(self.setup_command(verb, words), Stdio::null()).await
     }
@@ -259,7 +259,8 @@ impl Machine {
         }
     }
 
-    /// Kills the node, and removes all its files. In a namespace the machine first falls silent, so that no peer sees a connection close.
+    /// Kills the node and removes its files. A machine in a namespace is disconnected first, so that no peer sees a
+    /// connection close.
     pub async fn destroy(&self) {
         if let Some((network, index)) = &self.0.link {
             network.cut(*index);

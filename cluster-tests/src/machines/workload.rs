@@ -1,4 +1,4 @@
-//! What a cluster of machines runs: a function with a secret, a subscriber of events, and clients of both.
+//! The test workload for managed machines: a function with a secret, an event subscriber, and clients for both.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -82,7 +82,7 @@ pub struct Traffic {
     stop: CancellationToken,
 }
 
-/// What the clients have seen.
+/// The results that the clients observed.
 #[derive(Debug, Clone)]
 pub struct Report {
     /// The responses to calls that did not return the secret.

@@ -90,7 +90,7 @@ impl Builder {
         self
     }
 
-    /// Starts the first nodes without seeds. Those that are added later get some.
+    /// Starts the initial nodes without seeds. Nodes added later still use seeds.
     #[must_use]
     pub fn without_seeds(mut self) -> Self {
         self.omits_seeds = true;

@@ -1,4 +1,4 @@
-//! Starts workflows, completes their callbacks and reads their ends, through the nodes in turn.
+//! Starts workflows, completes their callbacks and reads their results, using the nodes in turn.
 
 use std::collections::HashMap;
 use std::fs::File;

@@ -1,4 +1,5 @@
-//! Runs workflows on three nodes and three members of etcd, while nodes and etcd's leader are killed, paused and cut off.
+//! Runs workflows on three nodes and three etcd members, while nodes and the etcd leader are killed, paused and
+//! partitioned.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -59,7 +60,7 @@ pub struct Outcome {
     pub faults: BTreeMap<&'static str, usize>,
     /// The results of checking the record.
     pub findings: Findings,
-    /// How long it took.
+    /// The duration of the run.
     pub took: Duration,
     /// The directory with the record and the nodes' logs, if a guarantee was violated.
     pub kept: Option<PathBuf>,
@@ -74,10 +75,11 @@ struct Cluster {
     _ports: Ports,
 }
 
-/// Runs `count` workflows of the function `program`. The seed determines the nodes and lengths of the faults. Needs root.
+/// Runs `count` workflows of the function `program`. The seed determines the targets and durations of faults. Requires
+/// root.
 ///
 /// # Panics
-/// When the cluster does not start or recover, or refuses a client's request for good.
+/// If the cluster does not start or recover, or permanently rejects a client's request.
 pub async fn run(program: &str, count: usize, seed: u64) -> Outcome {
     let begun = Instant::now();
     let mut cluster = Box::pin(Cluster::start()).await;

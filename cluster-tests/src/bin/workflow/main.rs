@@ -1,5 +1,5 @@
-//! A durable function for tests and benchmarks. It speaks the Runtime API and the checkpoint protocol itself, because AWS's SDKs
-//! need more processor time than the node. [`run::Shape`] describes its payload.
+//! A durable function for tests and benchmarks. It implements the Runtime API and the checkpoint protocol directly,
+//! because AWS's SDKs use more CPU time than the node. [`run::Shape`] describes the payload.
 
 mod connection;
 mod run;

@@ -69,7 +69,7 @@ enum Exit {
     Pending,
     /// A step has failed with this error.
     StepFailed(Value),
-    /// The node refused a request for good.
+    /// The node rejected a request with a permanent error.
     Failed(String),
     Thrown(anyhow::Error),
 }

@@ -1,4 +1,4 @@
-//! Jobs and workflows that the old nodes accept, that wait during the upgrade, and that must end afterwards.
+//! Jobs and workflows that are accepted before the upgrade, wait during it, and must finish afterwards.
 
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -70,7 +70,7 @@ enum Kind {
     Job,
     Timer,
     Callback,
-    /// Its second step has failed.
+    /// A workflow whose second step has failed.
     Failed,
 }
 

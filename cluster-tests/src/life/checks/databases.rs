@@ -1,4 +1,4 @@
-//! The promises about volumes. No fault excuses a lost row or a second writer.
+//! Checks the volume guarantees. A lost row or a second writer is a violation even during a fault.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -22,7 +22,7 @@ pub(crate) struct DatabaseHistory {
 /// Why a database is stopped on purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cause {
-    /// A release that changes it.
+    /// A release that changes the database.
     Release,
     /// A drain or a move.
     Operator,

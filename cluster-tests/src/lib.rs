@@ -8,6 +8,16 @@
 //!   run in parallel.
 //! - Deliveries are recorded outside the nodes, because the evidence must survive when a node is killed.
 //! - Functions panic with details when a test cannot continue, because their only callers are tests.
+//! - Tests wait for a condition with a stated timeout, because fixed sleeps fail on a busy machine. Only an outage that
+//!   must last a given time is timed ([`outage`]).
+//! - A test whose container engine is missing fails and says so, because skipping it would look like a pass.
+//!
+//! # Layout
+//!
+//! The harness runs the `hearth` binary and does not link it. [`history`] and [`workflows`] contain fault checkers.
+//! `tests/cluster` runs as an ordinary user, while `tests/system` needs root, an engine, a browser or installed
+//! clients. `clients/` contains programs that use pinned third-party libraries. `scripts/clients.sh` installs these
+//! libraries, and `scripts/workflow-clients.sh` installs the ones for the long workflow tests.
 
 pub mod account;
 pub mod api;

@@ -1,7 +1,23 @@
-//! Starts real clusters (`hearth` processes, an etcd and functions), and injects faults into them.
+//! A test harness that starts real clusters (`hearth` processes, etcd and functions) and injects faults into them.
 //!
-//! [`Sandbox`] is the entry point: it owns a directory, the ports, the cluster secret, etcd and the nodes, and removes them when
-//! it is dropped. All functions are for tests, and panic with the details when a test cannot continue.
+//! [`Sandbox`] is the entry point.
+//!
+//! # Invariants
+//!
+//! - A sandbox owns its directory, ports, cluster secret, etcd and nodes, and cleans them up on drop, so that tests can
+//!   run in parallel.
+//! - Deliveries are recorded outside the nodes, because the evidence must survive when a node is killed.
+//! - Functions panic with details when a test cannot continue, because their only callers are tests.
+//! - Tests wait for a condition with a stated timeout, because fixed sleeps fail on a busy machine. Only an outage that
+//!   must last a given time is timed ([`outage`]).
+//! - A test whose container engine is missing fails and says so, because skipping it would look like a pass.
+//!
+//! # Layout
+//!
+//! The harness runs the `hearth` binary and does not link it. [`history`] and [`workflows`] contain fault checkers.
+//! `tests/cluster` runs as an ordinary user, while `tests/system` needs root, an engine, a browser or installed
+//! clients. `clients/` contains programs that use pinned third-party libraries. `scripts/clients.sh` installs these
+//! libraries, and `scripts/workflow-clients.sh` installs the ones for the long workflow tests.
 
 pub mod account;
 pub mod api;
@@ -37,7 +53,7 @@ pub mod tap;
 pub mod webhook;
 pub mod workflows;
 
-pub use api::{Answer, Lost, client};
+pub use api::{Answer, NoResponse, client};
 pub use clouds::{Moto, Platforms};
 pub use engine::{Container, Engine};
 pub use etcd::Etcd;
@@ -50,4 +66,4 @@ pub use sandbox::{Builder, Sandbox, full_length, seed};
 pub use tap::Tap;
 pub use test_servers::{etcd, link, nats, ports, wait};
 pub use wait::{eventually, outage, until};
-pub use webhook::{Does, Webhook};
+pub use webhook::{Reaction, Webhook};

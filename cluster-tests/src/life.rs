@@ -1,7 +1,9 @@
-//! The scenario `life`: an application on three managed machines with auth, while users, operators and faults act at once.
+//! The `life` scenario: an application runs on three managed machines with authentication, under concurrent user
+//! actions, maintenance and faults.
 //!
-//! `plan` draws the actions from a seed, `actions` and `repairs` do them, and `clients` keeps the application busy. They write a
-//! `History`, which `checks` compares with the promises. In containers, `databases` does the same for a second application.
+//! `plan` generates actions from a seed, `actions` and `repairs` perform them, and `clients` generates load. All record
+//! into a `History`, which `checks` verifies against the guarantees. In runs with containers, `databases` does the same
+//! for a second application.
 
 mod actions;
 mod application;
@@ -48,7 +50,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The violations of each check that the report shows.
 const DETAILS_MAX: usize = 5;
 
-/// What the functions of a run are.
+/// How the scenario runs its functions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Instances {
     /// Local commands.
@@ -123,7 +125,7 @@ pub async fn run(plan: Plan, instances: Instances, programs: &Path) -> Outcome {
 
     let mut life = Arc::into_inner(life).expect("all tasks have ended");
     let history = life.history.get_mut();
-    for detector in life.ledger.iter().flat_map(|it| &it.detectors) {
+    for detector in life.ledger.iter().flat_map(|ledger| &ledger.detectors) {
         history.databases.starts.extend(detector.take_starts());
     }
     let record = life.application.read_record();
@@ -254,7 +256,7 @@ impl Life {
                 .application
                 .releases()
                 .into_iter()
-                .filter(|it| !live.starts_with(&format!("{it} ")));
+                .filter(|release| !live.starts_with(&format!("{release} ")));
             old.find(|release| self.application.is_running(release))
         })
         .await;
@@ -313,7 +315,11 @@ impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{} actions; {}", self.plan.steps().len(), self.summary)?;
         for (check, promise) in checks::PROMISES {
-            let violations: Vec<_> = self.broken.iter().filter(|it| it.0 == check).collect();
+            let violations: Vec<_> = self
+                .broken
+                .iter()
+                .filter(|violation| violation.0 == check)
+                .collect();
             let verdict = match (violations.len(), KNOWN_FAILURES.contains(&check)) {
                 (0, _) if self.skipped.contains(&check) => {
                     "skipped, since it needs containers or a later version of hearth".to_owned()

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::api::{Answer, Lost};
+use crate::api::{Answer, NoResponse};
 use crate::node::Node;
 use crate::wait::eventually;
 
@@ -34,12 +34,12 @@ pub enum Targets {
 pub struct Call {
     /// The node that was called.
     pub target: String,
-    /// When it began.
+    /// When the call started.
     pub begun: Instant,
-    /// When it ended.
+    /// When the call finished.
     pub ended: Instant,
     /// The response, or the error of the client.
-    pub outcome: Result<Answer, Lost>,
+    pub outcome: Result<Answer, NoResponse>,
 }
 
 impl Call {
@@ -58,7 +58,7 @@ impl Call {
         self.outcome.as_ref().ok()?.error.as_deref()
     }
 
-    /// `status code;component`, or that there was no response.
+    /// Formats the outcome as `status code;component`, or notes that there was no response.
     pub fn summary(&self) -> String {
         match &self.outcome {
             Ok(answer) => answer.summary(),
@@ -146,7 +146,7 @@ impl Load {
         self
     }
 
-    /// How many calls have ended.
+    /// The number of finished calls.
     pub fn ended(&self) -> usize {
         self.shared.ended.load(Ordering::Relaxed)
     }
@@ -161,10 +161,10 @@ impl Load {
         self.shared.calls.lock().clone()
     }
 
-    /// Waits until `count` more calls have ended, with any outcome.
+    /// Waits until `count` more calls have finished, with any outcome.
     ///
     /// # Panics
-    /// When they have not within `bound`.
+    /// If that takes longer than `bound`.
     pub async fn more(&self, count: usize, bound: Duration) {
         let goal = self.ended() + count;
         eventually(&format!("{count} more calls end"), bound, || async {
@@ -178,10 +178,10 @@ impl Load {
         .await;
     }
 
-    /// Waits until `count` calls that started after now have succeeded.
+    /// Waits until `count` calls started from now on have succeeded.
     ///
     /// # Panics
-    /// When they have not within `bound`.
+    /// If that takes longer than `bound`.
     pub async fn more_successes(&self, count: usize, bound: Duration) {
         let from = Instant::now();
         eventually(&format!("{count} more calls succeed"), bound, || async {
@@ -232,7 +232,7 @@ impl Shared {
         }
     }
 
-    async fn call(&self, client: usize, number: u64) -> (String, Result<Answer, Lost>) {
+    async fn call(&self, client: usize, number: u64) -> (String, Result<Answer, NoResponse>) {
         let count = self.nodes.len();
         let payload = (self.payload)(number);
         if !self.is_balanced {
@@ -290,9 +290,10 @@ pub fn counts(calls: &[Call]) -> String {
 /// Checks that all calls succeeded, and reports the first failures otherwise.
 ///
 /// # Panics
-/// When a call did not succeed.
+/// If a call failed, or if `calls` is empty, which would prove nothing.
 #[track_caller]
 pub fn assert_all_ok(calls: &[Call]) {
+    assert!(!calls.is_empty(), "expected at least one call");
     let failures = failures(calls);
     let first: Vec<_> = failures.iter().take(5).collect();
     assert!(

@@ -30,10 +30,10 @@ pub use command::Outcome;
 pub use machine::Machine;
 pub use workload::{PRINT_SECRET, Report, Traffic, assert_answers, deploy};
 
-/// The timeout of every wait and command, for a busy machine.
+/// The timeout for every wait and command, long enough for a busy machine.
 pub const WAIT_MAX: Duration = Duration::from_secs(90);
 
-/// The place of one cluster's machines. Removed when this is dropped.
+/// Owns the machines of one cluster, and removes them on drop.
 #[derive(Debug)]
 pub struct Site {
     machines: Mutex<Vec<Machine>>,
@@ -75,7 +75,7 @@ impl Site {
         }
     }
 
-    /// Gives a setting, as `KEY=VALUE`, to all machines that are added from now on.
+    /// Applies a `KEY=VALUE` setting to all machines added from now on.
     #[must_use]
     pub fn set(mut self, setting: &str) -> Self {
         self.settings.push(setting.to_owned());
@@ -144,23 +144,27 @@ impl Drop for Site {
     }
 }
 
-/// Waits until each machine lists exactly these as healthy, up to three vote in the cluster's own etcd, and no credentials are being
-/// replaced.
+/// Waits until each machine lists exactly `machines` as healthy, up to three are voters in the managed etcd, and no
+/// credential rotation is in progress.
 ///
 /// # Panics
-/// When that takes too long.
+/// If the wait times out.
 pub async fn wait_healthy(machines: &[&Machine]) {
     let names = sorted_names(machines);
     for machine in machines {
         let what = format!("{} lists {names:?} as healthy", machine.name());
         eventually(&what, WAIT_MAX, || async {
             let list = machine.list().await?;
-            let mut listed: Vec<_> = list.machines.iter().map(|it| it.name.as_str()).collect();
+            let mut listed: Vec<_> = list
+                .machines
+                .iter()
+                .map(|member| member.name.as_str())
+                .collect();
             listed.sort_unstable();
-            let is_voter = |it: &&MachineState| it.role == EtcdRole::Voter;
+            let is_voter = |member: &&MachineState| member.role == EtcdRole::Voter;
             let voters = list.machines.iter().filter(is_voter).count();
             let has_voters = list.is_etcd_shared || voters == names.len().min(3);
-            let are_healthy = list.machines.iter().all(|it| it.is_healthy);
+            let are_healthy = list.machines.iter().all(|member| member.is_healthy);
             if listed == names && has_voters && are_healthy && !list.is_rotating {
                 Ok(())
             } else {
@@ -196,7 +200,10 @@ pub async fn wait_survived(machines: &[&Machine]) {
 }
 
 fn sorted_names(machines: &[&Machine]) -> Vec<String> {
-    let mut names: Vec<_> = machines.iter().map(|it| it.name().to_owned()).collect();
+    let mut names: Vec<_> = machines
+        .iter()
+        .map(|machine| machine.name().to_owned())
+        .collect();
     names.sort();
     names
 }

@@ -1,7 +1,8 @@
-//! Checks the order within groups (`delivery.concurrentPerGroup = 1`), for `life` and the fault scenarios.
+//! Checks job order within groups (`delivery.concurrentPerGroup = 1`), for `life` and the fault scenarios.
 //!
-//! The sender of a group numbers its jobs, and repeats each with its idempotency key until it gets 202, before it sends the next.
-//! So the numbers are the order of acceptance, also if a response is lost. Times are milliseconds since 1970.
+//! A group's sender numbers its jobs, and retries each with its idempotency key until it receives 202 before sending
+//! the next. The numbers therefore match the order of acceptance, even if a response is lost. Times are milliseconds
+//! since the Unix epoch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -15,7 +16,7 @@ use anyhow::bail;
 pub struct Job {
     /// The group.
     pub group: usize,
-    /// Its place in the group.
+    /// The job's position in the group.
     pub number: usize,
 }
 
@@ -44,11 +45,11 @@ pub(crate) enum Violation {
     OutOfOrder,
     /// An accepted job never succeeded.
     Lost,
-    /// A job ran beside or after its success without a fault.
+    /// A job ran again during or after its successful run, with no fault to explain it.
     Repeated,
 }
 
-/// The figures of a report.
+/// Job counts for a report.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Accepted jobs.
@@ -83,10 +84,15 @@ impl Groups {
             let runs = self.runs_of(job);
             let next = self.first_run_after(job);
             let violation = find_violation(runs, next, &has_fault);
-            let violation = violation.filter(|it| *it != Violation::Lost || !may_be_lost(job));
-            violations.extend(violation.map(|it| (it, describe(job, runs, next))));
+            let violation = violation.filter(|kind| *kind != Violation::Lost || !may_be_lost(job));
+            violations.extend(violation.map(|kind| (kind, describe(job, runs, next))));
         }
-        let count = |kind: Violation| violations.iter().filter(|it| it.0 == kind).count();
+        let count = |kind: Violation| {
+            violations
+                .iter()
+                .filter(|violation| violation.0 == kind)
+                .count()
+        };
         let counts = Counts {
             jobs: self.accepted.len(),
             out_of_order: count(Violation::OutOfOrder),
@@ -237,7 +243,7 @@ mod tests {
     fn check(runs: &str, without_fault: &[Violation], with_fault: &[Violation]) {
         for (has_fault, expected) in [(false, without_fault), (true, with_fault)] {
             let (_, found) = groups(runs).evaluate(|_| has_fault, |_| false);
-            let kinds: Vec<_> = found.iter().map(|it| it.0).collect();
+            let kinds: Vec<_> = found.iter().map(|violation| violation.0).collect();
             assert_eq!(kinds, expected, "fault: {has_fault}; {found:?}");
         }
     }

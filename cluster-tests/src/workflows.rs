@@ -81,9 +81,9 @@ struct Operation<'a> {
 /// A violated guarantee.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Broken {
-    /// The workflow did not end in time.
+    /// The workflow did not finish in time.
     NotEnded,
-    /// It failed, or its result is not built from the acknowledged runs of its steps and from its callback.
+    /// The workflow failed, or its result does not match its acknowledged step runs and its callback.
     WrongResult,
     /// Two runs of one step were acknowledged.
     AcknowledgedTwice,
@@ -104,9 +104,10 @@ pub struct Findings {
     pub acknowledged: usize,
     /// Steps of a result whose checkpoint was stored, but whose acknowledgement was lost.
     pub acknowledgements_lost: usize,
-    /// Repeated bodies of steps that were not acknowledged yet.
+    /// Reruns of steps that had not been acknowledged yet.
     pub repeated: usize,
-    /// Bodies that a superseded invocation started after another one's acknowledgement. It cannot know that before its checkpoint.
+    /// Steps that a superseded invocation started after another invocation's run was acknowledged. The superseded
+    /// invocation cannot detect this until its next checkpoint.
     pub superseded_starts: usize,
     /// Failed requests of the function, by HTTP status.
     pub statuses: BTreeMap<String, usize>,
@@ -120,18 +121,20 @@ pub struct Findings {
 /// When one has too few words.
 pub fn lines(record: &str) -> impl Iterator<Item = Line<'_>> {
     let lines = record.split_inclusive('\n');
-    lines.filter_map(|it| it.strip_suffix('\n')).map(|line| {
-        let words: Vec<_> = line.trim_start().splitn(4, ' ').collect();
-        let [what, workflow, run, subject] = words[..] else {
-            panic!("invalid line {line:?}");
-        };
-        Line {
-            what,
-            workflow,
-            run,
-            subject,
-        }
-    })
+    lines
+        .filter_map(|line| line.strip_suffix('\n'))
+        .map(|line| {
+            let words: Vec<_> = line.trim_start().splitn(4, ' ').collect();
+            let [what, workflow, run, subject] = words[..] else {
+                panic!("invalid line {line:?}");
+            };
+            Line {
+                what,
+                workflow,
+                run,
+                subject,
+            }
+        })
 }
 
 /// The result that a client gives the callback of a workflow.
@@ -205,11 +208,11 @@ impl<'a> Workflow<'a> {
     fn check_steps(&self, name: &str, isolations: &[Range<usize>], findings: &mut Findings) {
         // A node that returns still delivers the invocations that it began before. None of their checkpoints is accepted.
         let may_be_late = |run: &Run, acknowledged: usize| {
-            let held = |it: &Range<usize>| self.submitted < it.end && it.start < acknowledged;
+            let held = |span: &Range<usize>| self.submitted < span.end && span.start < acknowledged;
             run.acknowledged_sent.is_none() && isolations.iter().any(held)
         };
         let operations = self.operations.iter();
-        for (id, step) in operations.filter(|(_, it)| !it.starts.is_empty()) {
+        for (id, step) in operations.filter(|(_, step)| !step.starts.is_empty()) {
             let acknowledged = step.acknowledgements.first().map(|(_, time)| *time);
             findings.acknowledged += usize::from(acknowledged.is_some());
             if let [(one, _), (other, _), ..] = step.acknowledgements[..] {
@@ -255,9 +258,9 @@ impl<'a> Workflow<'a> {
         let mut runs = Vec::new();
         for number in 0..steps {
             let step = self.operations.get(format!("step-{number}").as_str());
-            let acknowledged = step.and_then(|it| it.acknowledgements.first());
+            let acknowledged = step.and_then(|step| step.acknowledgements.first());
             // Without an acknowledgement, the checkpoint of any run may have been stored.
-            let mut senders = step.into_iter().flat_map(|it| &it.senders);
+            let mut senders = step.into_iter().flat_map(|step| &step.senders);
             let sender = senders.find(|run| result["steps"][number] == **run);
             findings.acknowledgements_lost +=
                 usize::from(acknowledged.is_none() && sender.is_some());
@@ -274,7 +277,10 @@ impl<'a> Workflow<'a> {
 impl Findings {
     /// The number of violations of this kind.
     pub fn count(&self, broken: Broken) -> usize {
-        self.broken.iter().filter(|it| it.0 == broken).count()
+        self.broken
+            .iter()
+            .filter(|violation| violation.0 == broken)
+            .count()
     }
 }
 

@@ -1,5 +1,6 @@
-//! Lets a node store records of every kind, queued events and dead letters, and saves its data and its responses in
-//! `tests/stored_data/`. `scripts/stored-data.sh` runs it with the `hearth` of an earlier release.
+//! Generates the fixtures in `tests/stored_data/`: fills a node with every kind of record, queued events and dead
+//! letters, then saves its data and responses. `scripts/stored-data.sh` runs this program against an earlier release of
+//! `hearth`.
 
 use std::path::Path;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cluster_tests::api::send;
 use cluster_tests::stored_data::{Backend, Credentials, Expected, Fixture, collect_command};
-use cluster_tests::{Answer, Does, Node, Sandbox, Webhook, until};
+use cluster_tests::{Answer, Node, Reaction, Sandbox, Webhook, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -30,7 +31,7 @@ const LISTS: [&str; 7] = [
 ];
 
 /// The node that stores the records, and the responses expected from later versions.
-struct Filled {
+struct FixtureWriter {
     node: Node,
     expected: Expected,
 }
@@ -58,7 +59,7 @@ async fn main() -> anyhow::Result<()> {
 
 /// Starts a node, stores all records and stops it.
 async fn fill(fixture: Fixture<'_>, cluster: &Sandbox, code: &Path) -> Expected {
-    let mut filled = Filled {
+    let mut filled = FixtureWriter {
         node: fixture.start_node(cluster).await,
         expected: Expected::default(),
     };
@@ -80,7 +81,7 @@ async fn fill(fixture: Fixture<'_>, cluster: &Sandbox, code: &Path) -> Expected 
     filled.expected
 }
 
-impl Filled {
+impl FixtureWriter {
     /// Sends a request to the config API, which has to succeed.
     async fn config(&self, method: Method, path: &str, body: Value) -> Answer {
         let answer = self.node.config(method, path, Some(&body)).await;
@@ -406,7 +407,7 @@ impl Filled {
 
     /// Emits events to `collect`, which still fails, and to a webhook that refuses them permanently.
     async fn emit_events(&mut self) {
-        let refuses = Webhook::start(Does::AnswerWith("404 Not Found", "no such order")).await;
+        let refuses = Webhook::start(Reaction::AnswerWith("404 Not Found", "no such order")).await;
         let orders =
             json!({"functionId": "orders", "type": "http", "provider": {"url": refuses.url()}});
         self.make("functions", [orders]).await;

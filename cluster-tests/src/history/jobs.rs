@@ -1,5 +1,5 @@
-//! The rules for jobs of a function with `attempts = 1`: none runs twice, and one fails without having run only if it held a slot
-//! at a fault.
+//! Checks jobs with `attempts = 1`: a job never runs twice, and may fail without running only if it held a slot during
+//! a fault.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -67,7 +67,9 @@ fn unprovoked_losses(troubles: &[(u64, u64, Cause)]) -> usize {
         })
     };
     // An injected fault overlaps with itself.
-    let losses = troubles.iter().filter(|it| !is_provoked(it.0, it.1));
+    let losses = troubles
+        .iter()
+        .filter(|trouble| !is_provoked(trouble.0, trouble.1));
     losses.count()
 }
 

@@ -48,7 +48,10 @@ impl Report {
 
     /// Adds up a figure of the scenarios that completed.
     pub(super) fn sum(&self, count: impl Fn(&Findings) -> usize) -> usize {
-        let outcomes = self.0.iter().filter_map(|(_, _, it)| it.as_ref().ok());
+        let outcomes = self
+            .0
+            .iter()
+            .filter_map(|(_, _, outcome)| outcome.as_ref().ok());
         outcomes.map(|outcome| count(&outcome.findings)).sum()
     }
 
@@ -69,7 +72,7 @@ impl Outcome {
         self.findings.broken.is_empty()
     }
 
-    /// The word for that in reports.
+    /// The verdict as shown in reports.
     pub fn verdict(&self) -> &'static str {
         if self.all_promises_held() {
             "kept"

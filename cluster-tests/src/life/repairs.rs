@@ -1,4 +1,4 @@
-//! What a team does about a bug or an outage: it pauses functions, and resumes a workflow that has failed.
+//! Simulates incident response: pausing functions and resuming a failed workflow.
 
 use std::time::Duration;
 
@@ -63,7 +63,9 @@ impl Life {
                 self.try_command(machine, &words).await;
             }
             let after = read_execution(machine, &path).await;
-            let is_resumed = after["status"].as_str().is_some_and(|it| it != "failed");
+            let is_resumed = after["status"]
+                .as_str()
+                .is_some_and(|status| status != "failed");
             (!is_resumed).then(|| format!("{name} is not resumed: {after}"))
         })
         .await;

@@ -1,4 +1,4 @@
-//! Visitors and a CI job use the tokens of a provider that is down from the first visit on.
+//! Web clients and a CI job that use tokens from an identity provider, which goes down after the first request.
 
 use std::time::Duration;
 
@@ -94,7 +94,7 @@ impl Life {
             .timeout(REQUEST_TIMEOUT)
             .send()
             .await
-            .is_ok_and(|it| it.status().is_success())
+            .is_ok_and(|response| response.status().is_success())
         {
             self.history.lock().broken.push((
                 Check::TokenIsRequired,

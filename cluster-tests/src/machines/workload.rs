@@ -1,4 +1,4 @@
-//! What a cluster of machines runs: a function with a secret, a subscriber of events, and clients of both.
+//! The test workload for managed machines: a function with a secret, an event subscriber, and clients for both.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -16,7 +16,7 @@ use super::{Machine, Site, WAIT_MAX};
 use crate::node::Node;
 use crate::record::Record;
 use crate::wait::{eventually, until};
-use crate::webhook::{Does, Webhook};
+use crate::webhook::{Reaction, Webhook};
 
 /// The shell script of the function that [`deploy`] expects.
 pub const PRINT_SECRET: &str = "printf %s \"$PASSWORD\"";
@@ -34,7 +34,7 @@ const PACE: Duration = Duration::from_millis(100);
 /// When a request fails.
 pub async fn deploy(site: &Site, machine: &Machine, record: &Record) -> Webhook {
     let node = machine.node();
-    let hook = Webhook::start_on(site.test_address(), Does::Answer("")).await;
+    let hook = Webhook::start_on(site.test_address(), Reaction::Answer("")).await;
     let mut function = record.json().clone();
     function["functionId"] = json!(FUNCTION);
     function["provider"]["secrets"] = json!([{"name": "password", "env": "PASSWORD"}]);
@@ -82,7 +82,7 @@ pub struct Traffic {
     stop: CancellationToken,
 }
 
-/// What the clients have seen.
+/// The results that the clients observed.
 #[derive(Debug, Clone)]
 pub struct Report {
     /// The responses to calls that did not return the secret.
@@ -187,7 +187,7 @@ async fn run_client(node: Node, report: Arc<Mutex<Report>>) {
     let emit = async {
         while node.is_running() {
             let answer = node.try_emit(EVENT, &payload).await.ok();
-            match answer.filter(|it| it.status == 202) {
+            match answer.filter(|answer| answer.status == 202) {
                 // An event without an id counts as lost.
                 Some(answer) => report.lock().accept(answer.invocation.unwrap_or_default()),
                 None => report.lock().refused += 1,

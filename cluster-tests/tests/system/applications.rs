@@ -7,7 +7,7 @@ mod workflows;
 
 use std::time::Duration;
 
-use cluster_tests::{Answer, Lost, Node, Sandbox, api, eventually};
+use cluster_tests::{Answer, NoResponse, Node, Sandbox, api, eventually};
 use reqwest::Method;
 use serde_json::Value;
 
@@ -93,7 +93,7 @@ async fn json_of(user: &User, dir: &str, line: &str) -> Value {
 }
 
 /// Requests `/` of a domain from the events listener, without a credential.
-async fn visit(node: &Node, host: &str) -> Result<Answer, Lost> {
+async fn visit(node: &Node, host: &str) -> Result<Answer, NoResponse> {
     let request = node.client().get(node.events_url("/"));
     api::send(request.header("host", host)).await
 }
@@ -249,7 +249,7 @@ async fn application_is_deployed_whole_or_not_at_all_and_rolled_back() {
 
     let listed = json_of(&bob, "site", "releases").await;
     let releases = listed["releases"].as_array().unwrap();
-    let states: Vec<_> = releases.iter().map(|it| &it["status"]).collect();
+    let states: Vec<_> = releases.iter().map(|release| &release["status"]).collect();
     assert_eq!(states, ["live", "superseded", "failed", "superseded"]);
     assert_eq!(releases[0]["restores"], 1, "{listed}");
     assert_eq!(releases[3]["output"], "one\n", "{listed}");

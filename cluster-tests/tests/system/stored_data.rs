@@ -14,7 +14,7 @@ use cluster_tests::machines::{Site, wait_healthy, wait_survived};
 use cluster_tests::stored_data::{
     Backend, Credentials, Expected, FIRST_RELEASE, Fixture, RECEIVED, data_dir, received_dir,
 };
-use cluster_tests::{Answer, Does, Etcd, Node, Sandbox, Webhook, native, until};
+use cluster_tests::{Answer, Etcd, Node, Reaction, Sandbox, Webhook, native, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -71,7 +71,7 @@ async fn long_single_node_grows_to_three_machines_whole() {
     let settings = fixture.settings(site.dir());
     let words: Vec<_> = settings
         .iter()
-        .flat_map(|it| ["--set", it.as_str()])
+        .flat_map(|setting| ["--set", setting.as_str()])
         .collect();
     let token = first.init(&words).await;
     first.start().await;
@@ -93,7 +93,7 @@ async fn long_single_node_grows_to_three_machines_whole() {
 
     // Every node copies the two zip archives, but only one more the configuration and the layer of the image.
     until("other machines have the code", WAIT_MAX, || async {
-        let copies = |kind: &str| [&second, &third].map(|it| count_code(&it.data_dir(), kind));
+        let copies = |kind: &str| [&second, &third].map(|node| count_code(&node.data_dir(), kind));
         copies("archives") == [2, 2] && copies("blobs").iter().any(|count| *count >= 2)
     })
     .await;
@@ -341,7 +341,7 @@ async fn dead_letter_is_delivered_again(node: &Node, id: &str, test_address: Ipv
     let event = letter["eventId"]
         .as_str()
         .expect("a dead letter has an event");
-    let hook = Webhook::start_on(test_address, Does::Answer("")).await;
+    let hook = Webhook::start_on(test_address, Reaction::Answer("")).await;
     node.update(&json!({"functionId": "orders", "type": "http", "provider": {"url": hook.url()}}))
         .await;
     let redriven = node

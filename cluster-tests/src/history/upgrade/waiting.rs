@@ -1,4 +1,4 @@
-//! Jobs and workflows that the old nodes accept, that wait during the upgrade, and that must end afterwards.
+//! Jobs and workflows that are accepted before the upgrade, wait during it, and must finish afterwards.
 
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -19,7 +19,7 @@ use crate::node::Node;
 use crate::record::Record;
 use crate::sandbox::Sandbox;
 use crate::wait::{eventually, outage};
-use crate::webhook::{Does, Webhook};
+use crate::webhook::{Reaction, Webhook};
 use crate::workflows::lines;
 
 const EXECUTIONS: &str = "/v1/spaces/default/executions";
@@ -55,7 +55,7 @@ pub(super) struct Waiting {
 
 /// How the executions ended.
 #[derive(Debug, Default)]
-pub(super) struct Ends {
+pub(super) struct ExecutionResults {
     /// The kind of each execution that passed all checks.
     correct: Vec<Kind>,
     /// One line for each other execution.
@@ -70,7 +70,7 @@ enum Kind {
     Job,
     Timer,
     Callback,
-    /// Its second step has failed.
+    /// A workflow whose second step has failed.
     Failed,
 }
 
@@ -89,7 +89,7 @@ struct Execution {
 impl Waiting {
     /// Starts the executions through the nodes in turn, and returns when all wait. `program` is that of `src/bin/workflow`.
     pub(super) async fn start(sandbox: &Sandbox, program: &Path) -> anyhow::Result<Self> {
-        let webhook = Webhook::start(Does::Answer(RESULT)).await;
+        let webhook = Webhook::start(Reaction::Answer(RESULT)).await;
         let function = Record::http(JOB_FUNCTION, webhook.url());
         sandbox.register(&function).await;
         let has_workflows = has_workflows(&sandbox.node(0)).await?;
@@ -121,15 +121,19 @@ impl Waiting {
     /// Completes the callbacks, resumes the failed workflow, and checks the end of each execution. Call it after the upgrade.
     ///
     /// `upgraded_ms` is when the last node got ready.
-    pub(super) async fn finish(&self, upgraded_ms: u64) -> Ends {
-        let mut ends = Ends::default();
-        if self.executions.iter().all(|it| it.kind == Kind::Job) {
+    pub(super) async fn finish(&self, upgraded_ms: u64) -> ExecutionResults {
+        let mut ends = ExecutionResults::default();
+        if self
+            .executions
+            .iter()
+            .all(|execution| execution.kind == Kind::Job)
+        {
             ends.notes
                 .push("no workflows were tested: the old version has none");
         }
-        let has_delay = |it: &&Execution| matches!(it.kind, Kind::Job | Kind::Timer);
+        let has_delay = |execution: &&Execution| matches!(execution.kind, Kind::Job | Kind::Timer);
         let mut delayed = self.executions.iter().filter(has_delay);
-        if delayed.any(|it| it.due_ms < upgraded_ms) {
+        if delayed.any(|execution| execution.due_ms < upgraded_ms) {
             ends.notes
                 .push("the upgrade was slow: some delays ended before it did");
         }
@@ -143,7 +147,11 @@ impl Waiting {
                 Err(error) => ends.note_wrong(execution, &error),
             }
         }
-        let last_due_ms = self.executions.iter().map(|it| it.due_ms).max();
+        let last_due_ms = self
+            .executions
+            .iter()
+            .map(|execution| execution.due_ms)
+            .max();
         let give_up = Duration::from_millis(last_due_ms.unwrap_or(0).max(now_ms())) + WAIT_MAX;
         for (node, execution) in continued {
             match Box::pin(self.check_end(node, execution, give_up)).await {
@@ -264,8 +272,8 @@ impl Waiting {
     /// The run and the subject of each such line of a workflow.
     fn recorded(&self, workflow: &str, what: &str) -> anyhow::Result<Vec<(String, String)>> {
         let record = std::fs::read_to_string(&self.record)?;
-        let found = lines(&record).filter(|it| it.workflow == workflow && it.what == what);
-        let found = found.map(|it| (it.run.to_owned(), it.subject.to_owned()));
+        let found = lines(&record).filter(|line| line.workflow == workflow && line.what == what);
+        let found = found.map(|line| (line.run.to_owned(), line.subject.to_owned()));
         Ok(found.collect())
     }
 
@@ -274,17 +282,21 @@ impl Waiting {
     }
 }
 
-impl Ends {
+impl ExecutionResults {
     fn note_wrong(&mut self, execution: &Execution, error: &anyhow::Error) {
         let Execution { key, id, .. } = execution;
         self.wrong.push(format!("{key} ({id}): {error:#}"));
     }
 }
 
-impl fmt::Display for Ends {
+impl fmt::Display for ExecutionResults {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (kind, name, _) in KINDS {
-            let count = self.correct.iter().filter(|it| **it == kind).count();
+            let count = self
+                .correct
+                .iter()
+                .filter(|correct| **correct == kind)
+                .count();
             writeln!(f, "{name:<18}{count:>7}")?;
         }
         writeln!(f, "{:<18}{:>7}", "wrong executions", self.wrong.len())?;

@@ -125,7 +125,7 @@ impl Volumes {
         Ok(volumes
             .iter()
             .filter(is_there)
-            .map(|it| format!("{}/{}", it.space, it.name))
+            .map(|volume| format!("{}/{}", volume.space, volume.name))
             .collect())
     }
 
@@ -137,8 +137,8 @@ impl Volumes {
         let members = self.args.members.borrow();
         members
             .values()
-            .find(|it| it.is_alive && it.state.name == name)
-            .map(|it| it.id.clone())
+            .find(|member| member.is_alive && member.state.name == name)
+            .map(|member| member.id.clone())
     }
 
     async fn require_owner(&self, space: &Space, name: &VolumeName) -> Result<NodeId, Error> {

@@ -11,7 +11,7 @@ use support::clock::now_ms;
 
 use crate::operations::Operation;
 use crate::peers::Request;
-use crate::records::{Records, Status};
+use crate::records::{BackupState, Records};
 use crate::repository::{Marker, ROOT, Repository, find_markers};
 use crate::restic::Restic;
 use crate::service::{disk_of, sized_for_content};
@@ -63,19 +63,19 @@ impl Volumes {
         if is_manual {
             self.limit_repositories(&records, volume).await?;
         }
-        let mut group = self.used_with(&records, volume).await?;
-        group.retain(|it| disk_of(&disks, it).is_some());
+        let mut group = self.mounted_group(&records, volume).await?;
+        group.retain(|volume| disk_of(&disks, volume).is_some());
         let began_at_ms = now_ms();
         let outcome = Box::pin(self.take_backup(operation, &group, schedule.keep, is_manual)).await;
         for volume in &group {
-            let record_attempt = |status: &mut Status| {
+            let record_attempt = |status: &mut BackupState| {
                 status.error = outcome.as_ref().err().map(ToString::to_string);
                 if !is_manual {
                     status.destination.clone_from(&schedule.destination);
                     (status.attempted_at_ms, status.served) = (began_at_ms, schedule.requested);
                 }
             };
-            Status::update(store, volume, record_attempt).await?;
+            BackupState::update(store, volume, record_attempt).await?;
         }
         outcome
     }
@@ -97,7 +97,7 @@ impl Volumes {
             repositories.push((repository.open(&password).await?, repository));
         }
         operation.step("taking a snapshot", 0);
-        let ids: Vec<_> = group.iter().map(|it| it.disk.clone()).collect();
+        let ids: Vec<_> = group.iter().map(|volume| volume.disk.clone()).collect();
         let mut snapshot = self.disks()?.snapshot(&ids).await?;
         let taken_at = now_ms();
         let pause_ms = duration_ms(snapshot.pause);
@@ -106,7 +106,7 @@ impl Volumes {
         for (volume, (restic, repository)) in group.iter().zip(&repositories) {
             operation.step(
                 format!("saving {}", volume.name),
-                disk_of(&disks, volume).map_or(0, |it| it.used_bytes),
+                disk_of(&disks, volume).map_or(0, |disk| disk.used_bytes),
             );
             let archive = operation.count(snapshot.archives.remove(0));
             let (snapshot, bytes) = restic.save(archive, self.node_name()).await?;
@@ -121,7 +121,7 @@ impl Volumes {
                     snapshot,
                 },
                 volume: sized_for_content(volume, &disks),
-                group: group.iter().map(|it| it.name.clone()).collect(),
+                group: group.iter().map(|volume| volume.name.clone()).collect(),
             });
         }
         for (marker, (_, repository)) in markers.iter().zip(&repositories) {
@@ -170,11 +170,11 @@ impl Volumes {
             ByteSize(backup.bytes),
             backup.pause_ms
         ));
-        let record = |status: &mut Status| {
+        let record = |status: &mut BackupState| {
             (status.last, status.is_unshared, status.prune_error) =
                 (Some(backup.clone()), is_unshared, prune_error);
         };
-        Status::update(&*self.args.store, volume, record).await
+        BackupState::update(&*self.args.store, volume, record).await
     }
 
     /// Backups outlive their volume, so a member could otherwise fill the destination.
@@ -218,7 +218,7 @@ async fn next_number(series: &[Location], group: &[Volume]) -> Result<u64, Error
 
 /// Whether the schedule asks for a backup of a volume. A new volume waits a little, since its function may still be filling it.
 pub(crate) fn is_due(
-    status: &Status,
+    status: &BackupState,
     created_at_ms: u64,
     schedule: &BackupStatus,
     now_ms: u64,
@@ -260,13 +260,13 @@ mod tests {
             last_attempt_at: Some(MINUTE),
             ..BackupStatus::default()
         };
-        let taken = || Status {
+        let taken = || BackupState {
             destination: "/b".into(),
             attempted_at_ms: 100 * MINUTE,
             served: 2,
-            ..Status::default()
+            ..BackupState::default()
         };
-        let failed = || Status {
+        let failed = || BackupState {
             error: Some("full".into()),
             ..taken()
         };
@@ -277,7 +277,7 @@ mod tests {
             (failed(), 0, 104, false),
             (failed(), 0, 105, true),
             (
-                Status {
+                BackupState {
                     served: 1,
                     ..taken()
                 },
@@ -286,7 +286,7 @@ mod tests {
                 true,
             ),
             (
-                Status {
+                BackupState {
                     destination: "/a".into(),
                     ..taken()
                 },
@@ -294,9 +294,9 @@ mod tests {
                 101,
                 true,
             ),
-            (Status::default(), 0, 1, true),
-            (Status::default(), 2, 6, false),
-            (Status::default(), 2, 7, true),
+            (BackupState::default(), 0, 1, true),
+            (BackupState::default(), 2, 6, false),
+            (BackupState::default(), 2, 7, true),
         ] {
             assert_eq!(
                 is_due(&status, created * MINUTE, &schedule, now * MINUTE),

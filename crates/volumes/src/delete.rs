@@ -1,4 +1,4 @@
-//! Deletes a volume: a note in the store replaces its record, and tells its node to delete the disk.
+//! Deletes a volume: a tombstone in the store replaces its record, and tells its node to delete the disk.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ impl Volumes {
             if outcome.is_ok()
                 || !Records::read(&*self.args.store)
                     .await?
-                    .notes
+                    .tombstones
                     .contains_key(&volume.disk)
             {
                 return Ok(());
@@ -71,7 +71,7 @@ impl Volumes {
                 )));
             }
             records.delete(&volume);
-            records.put_note(&volume, true);
+            records.put_tombstone(&volume, true);
             if records.commit(store).await? {
                 tracing::info!(%space, volume = %name, "volume deleted");
                 return Ok(is_reachable.then_some(volume));

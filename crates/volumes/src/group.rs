@@ -9,14 +9,16 @@ use crate::{Error, Volumes};
 
 impl Volumes {
     /// A volume, followed by the others that its function uses.
-    pub(crate) async fn used_with(
+    pub(crate) async fn mounted_group(
         &self,
         records: &Records,
         volume: &Volume,
     ) -> Result<Vec<Volume>, Error> {
         let mut group = records.group(volume);
         let unused = self.unused(&group).await?;
-        group.retain(|it| it == volume || !(unused.contains(volume) || unused.contains(it)));
+        group.retain(|other| {
+            other == volume || !(unused.contains(volume) || unused.contains(other))
+        });
         Ok(group)
     }
 
@@ -27,7 +29,11 @@ impl Volumes {
             let mut records = Records::read(store).await?;
             let volume = records.find(&operation.space, &operation.name);
             let unused = self
-                .unused(&volume.map(|it| records.group(it)).unwrap_or_default())
+                .unused(
+                    &volume
+                        .map(|volume| records.group(volume))
+                        .unwrap_or_default(),
+                )
                 .await?;
             if unused.is_empty() {
                 return Ok(records);

@@ -10,7 +10,7 @@ use protocol::api::VolumeOperation;
 use protocol::stored::encode;
 use protocol::{Space, VolumeName};
 
-use crate::peers::{FAILED, PREFIX, Report, Request, SUCCEEDED, Task};
+use crate::peers::{FAILED, NodeReport, PREFIX, Request, SUCCEEDED, Task};
 use crate::{Error, Volumes};
 
 #[boxed_async]
@@ -34,7 +34,12 @@ impl Volumes {
             Request::Operation { space, id } => encode(&self.operations.find(&space, &id)),
             Request::Backups { space, name } => {
                 let markers = self.markers(&space, &name, usize::MAX).await?;
-                encode(&markers.iter().map(|(_, it)| &it.backup).collect::<Vec<_>>())
+                encode(
+                    &markers
+                        .iter()
+                        .map(|(_, marker)| &marker.backup)
+                        .collect::<Vec<_>>(),
+                )
             }
             Request::FindsBackup {
                 space,
@@ -43,20 +48,24 @@ impl Volumes {
             } => {
                 self.password().await?;
                 let newest = self.markers(&space, &name, 1).await.unwrap_or_default();
-                encode(&newest.iter().any(|(_, it)| it.backup.snapshot == snapshot))
+                encode(
+                    &newest
+                        .iter()
+                        .any(|(_, marker)| marker.backup.snapshot == snapshot),
+                )
             }
             Request::Password { fingerprint } => encode(&self.local_password(&fingerprint).await?),
             Request::FetchImage { volume, operation } => {
                 encode(&self.fetch_image(&volume, operation).await?)
             }
             Request::Import { label, operation } => encode(&self.import(&label, operation).await?),
-            Request::Read { disk, offset } => self.read_piece(&disk, offset).await?,
+            Request::Read { disk, offset } => self.read_chunk(&disk, offset).await?,
             Request::Reconcile => encode(&self.reconcile().await?),
         })
     }
 
-    async fn report(&self) -> Result<Report, Error> {
-        Ok(Report {
+    async fn report(&self) -> Result<NodeReport, Error> {
+        Ok(NodeReport {
             id: self.args.node_id.clone(),
             name: self.node_name().to_owned(),
             labels: self.args.settings.node.labels.clone(),

@@ -25,7 +25,7 @@ impl Volumes {
             return Ok(());
         }
         let report = self.report_of(volume).await?;
-        if report.is_some_and(|it| !it.fetches_images) {
+        if report.is_some_and(|report| !report.fetches_images) {
             return Ok(());
         }
         operation.step(

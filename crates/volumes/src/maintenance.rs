@@ -9,8 +9,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::backup::is_due;
 use crate::meters::Meters;
-use crate::reconcile::is_settled;
-use crate::records::Status;
+use crate::reconcile::is_reconciled;
+use crate::records::BackupState;
 use crate::service::disk_of;
 use crate::{Error, Volumes};
 
@@ -35,7 +35,7 @@ impl Volumes {
     async fn reconcile_if_needed(&self) -> Result<(), Error> {
         let disks = self.local_disks().await?;
         let registered = self.registered();
-        if disks.iter().all(|disk| is_settled(disk, &registered)) {
+        if disks.iter().all(|disk| is_reconciled(disk, &registered)) {
             return Ok(());
         }
         self.reconcile().await
@@ -43,7 +43,7 @@ impl Volumes {
 
     async fn take_due_backups(&self) -> Result<(), Error> {
         let mut own = self.registered();
-        own.retain(|it| it.node_id == self.args.node_id);
+        own.retain(|volume| volume.node_id == self.args.node_id);
         if own.is_empty() {
             return Ok(());
         }
@@ -51,10 +51,12 @@ impl Volumes {
             return Ok(());
         };
         let disks = self.local_disks().await?;
-        let mut statuses = Status::read_all(&*self.args.store).await?;
-        own.sort_by_key(|it| self.function_of(it).is_none());
+        let mut statuses = BackupState::read_all(&*self.args.store).await?;
+        own.sort_by_key(|volume| self.function_of(volume).is_none());
         for volume in own {
-            let status = statuses.remove(&Status::key(&volume)).unwrap_or_default();
+            let status = statuses
+                .remove(&BackupState::key(&volume))
+                .unwrap_or_default();
             // The backups of other spaces must not wait for a long move.
             let is_busy = self
                 .operations
@@ -71,7 +73,7 @@ impl Volumes {
                 operation
                     .run(Box::pin(self.run_backup(&operation, false)))
                     .await;
-                statuses = Status::read_all(&*self.args.store).await?;
+                statuses = BackupState::read_all(&*self.args.store).await?;
             }
         }
         Ok(())
@@ -84,7 +86,7 @@ impl Volumes {
             // A node that has joined gets its copy. Backups report a password that is lost.
             let _ = self.password().await;
         }
-        volumes.retain(|it| !peers.contains(&it.node_id));
+        volumes.retain(|volume| !peers.contains(&volume.node_id));
         meters.set(&self.views(volumes).await?);
         Ok(())
     }

@@ -16,7 +16,7 @@ impl Meters {
         for &check in CHECKS {
             let count = views
                 .iter()
-                .filter(|view| view.problems.iter().any(|it| it.check == check))
+                .filter(|view| view.problems.iter().any(|finding| finding.check == check))
                 .count();
             metrics::gauge!("hearth_volume_problems", "check" => check).set(count as f64);
         }
@@ -27,7 +27,10 @@ impl Meters {
             let Some(used_bytes) = view.used_bytes else {
                 continue;
             };
-            let taken_at = view.last_backup.as_ref().map_or(0, |it| it.taken_at / 1000);
+            let taken_at = view
+                .last_backup
+                .as_ref()
+                .map_or(0, |backup| backup.taken_at / 1000);
             values.insert(
                 (view.space.to_string(), view.name.to_string()),
                 [used_bytes, u64::from(view.size_mb) << 20, taken_at],

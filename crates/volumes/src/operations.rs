@@ -18,7 +18,7 @@ pub(crate) const TIME_MAX: Duration = Duration::from_secs(24 * 3600);
 /// How many operations of a space may run or wait.
 const PENDING_MAX: usize = 4;
 /// How many ended operations of a space stay readable.
-const ENDED_MAX: usize = 32;
+const FINISHED_MAX: usize = 32;
 
 /// Oldest first.
 #[derive(Default)]
@@ -40,15 +40,19 @@ impl Operations {
         name: &VolumeName,
     ) -> Result<Arc<Operation>, Error> {
         let mut all = self.0.lock();
-        let of_space = all.iter().filter(|it| it.space == *space).cloned();
-        let (ended, pending): (Vec<_>, Vec<_>) = of_space.partition(|it| it.state.lock().has_ended);
+        let of_space = all
+            .iter()
+            .filter(|operation| operation.space == *space)
+            .cloned();
+        let (ended, pending): (Vec<_>, Vec<_>) =
+            of_space.partition(|operation| operation.state.lock().has_ended);
         if pending.len() >= PENDING_MAX {
             return Err(Error::Conflict(format!(
                 "{PENDING_MAX} operations on volumes of space {space} are pending on this node: try again when one has ended"
             )));
         }
-        if ended.len() >= ENDED_MAX {
-            all.retain(|it| !Arc::ptr_eq(it, &ended[0]));
+        if ended.len() >= FINISHED_MAX {
+            all.retain(|operation| !Arc::ptr_eq(operation, &ended[0]));
         }
         let operation = Arc::new(Operation {
             space: space.clone(),
@@ -65,7 +69,7 @@ impl Operations {
             }),
             exclusive: pending.first().map_or_else(
                 || Arc::new(Semaphore::new(1)),
-                |it| Arc::clone(&it.exclusive),
+                |operation| Arc::clone(&operation.exclusive),
             ),
         });
         all.push(Arc::clone(&operation));
@@ -75,16 +79,24 @@ impl Operations {
     pub(crate) fn find(&self, space: &Space, id: &str) -> Option<VolumeOperation> {
         let all = self.0.lock();
         all.iter()
-            .filter(|it| it.space == *space)
-            .map(|it| it.view())
-            .find(|it| it.id == id)
+            .filter(|operation| operation.space == *space)
+            .map(|operation| operation.view())
+            .find(|operation| operation.id == id)
     }
 
     pub(crate) fn pending(&self) -> Vec<(Space, VolumeName, VolumeOperation)> {
         let all = self.0.lock();
-        let pending = all.iter().filter(|it| !it.state.lock().has_ended);
+        let pending = all
+            .iter()
+            .filter(|operation| !operation.state.lock().has_ended);
         pending
-            .map(|it| (it.space.clone(), it.name.clone(), it.view()))
+            .map(|operation| {
+                (
+                    operation.space.clone(),
+                    operation.name.clone(),
+                    operation.view(),
+                )
+            })
             .collect()
     }
 }
@@ -131,7 +143,7 @@ impl Operation {
     pub(crate) fn count(self: &Arc<Self>, archive: DiskArchive) -> DiskArchive {
         let operation = Arc::clone(self);
         archive
-            .inspect_ok(move |piece| operation.state.lock().done_bytes += piece.len() as u64)
+            .inspect_ok(move |chunk| operation.state.lock().done_bytes += chunk.len() as u64)
             .boxed()
     }
 }

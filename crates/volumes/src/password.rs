@@ -61,7 +61,9 @@ impl Volumes {
             {
                 return Err(Error::Conflict("this is not the password of the cluster's backups; --force (?force=true) uses it from now on, but changes no existing repository".to_owned()));
             }
-            let unchanged = entry.map_or(Precondition::Absent, |it| Precondition::At(it.revision));
+            let unchanged = entry.map_or(Precondition::Absent, |entry| {
+                Precondition::At(entry.revision)
+            });
             if self.store_password(password, true, unchanged).await? {
                 return Ok(());
             }
@@ -105,7 +107,7 @@ impl Volumes {
         let password = answers
             .into_iter()
             .flatten()
-            .find(|it| fingerprint(it) == wanted)
+            .find(|password| fingerprint(password) == wanted)
             .ok_or_else(lost)?;
         self.save_password(&password).await?;
         Ok(Secret::new(password))

@@ -59,7 +59,7 @@ pub(crate) enum Request {
         label: Volume,
         operation: String,
     },
-    /// The answer is the next piece of an archive, and empty at its end.
+    /// The answer is the next chunk of an archive, and empty at its end.
     Read {
         disk: DiskId,
         offset: u64,
@@ -81,7 +81,7 @@ pub(crate) enum Task {
 
 /// What a node says about itself.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Report {
+pub(crate) struct NodeReport {
     pub(crate) id: NodeId,
     pub(crate) name: String,
     pub(crate) labels: BTreeMap<String, String>,
@@ -160,8 +160,8 @@ impl Volumes {
         let members = self.args.members.borrow();
         members
             .values()
-            .filter(|it| it.is_alive)
-            .map(|it| it.id.clone())
+            .filter(|member| member.is_alive)
+            .map(|member| member.id.clone())
             .collect()
     }
 
@@ -170,7 +170,7 @@ impl Volumes {
     }
 
     /// The report of a volume's node; `None` if that is away.
-    pub(crate) async fn report_of(&self, volume: &Volume) -> Result<Option<Report>, Error> {
+    pub(crate) async fn report_of(&self, volume: &Volume) -> Result<Option<NodeReport>, Error> {
         match self.ask(&volume.node_id, &Request::Report).await {
             Err(Error::Unreachable(_)) => Ok(None),
             answer => answer.map(Some),

@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use protocol::api::Severity::{self, Error, Warning};
 use protocol::api::{Finding, VolumeState, VolumeView};
 
-use crate::records::Status;
+use crate::records::BackupState;
 
 const BACKUPS: &str = "volume_backups";
 const NODES: &str = "volume_nodes";
@@ -22,7 +22,7 @@ const TIME_MS_MAX: u64 = 253_402_300_799_000;
 /// `every_ms` is the interval of the schedule, if there is one.
 pub(crate) fn find(
     view: &VolumeView,
-    status: &Status,
+    status: &BackupState,
     every_ms: Option<u64>,
     created_at_ms: u64,
     now_ms: u64,

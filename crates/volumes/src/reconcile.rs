@@ -1,4 +1,4 @@
-//! Compares the disks of this node with the store. Only a note deletes a disk; any other one without a record gets one.
+//! Compares the disks of this node with the store. Only a tombstone deletes a disk; any other one without a record gets one.
 
 use std::collections::BTreeSet;
 
@@ -15,31 +15,37 @@ impl Volumes {
         // The disks first: a record is older than its disk.
         let mut disks = self.local_disks().await?;
         let records = Records::read(&*self.args.store).await?;
-        let noted = records
-            .notes
+        let tombstones = records
+            .tombstones
             .iter()
-            .filter(|(_, note)| note.node_id == self.args.node_id);
-        let mut absent: BTreeSet<&DiskId> = noted.map(|(disk, _)| disk).collect();
+            .filter(|(_, tombstone)| tombstone.node_id == self.args.node_id);
+        let mut absent: BTreeSet<&DiskId> = tombstones.map(|(disk, _)| disk).collect();
         absent.retain(|id| disks.iter().all(|disk| disk.volume.disk != **id));
-        disks.retain(|disk| !is_settled(disk, &records.volumes));
+        disks.retain(|disk| !is_reconciled(disk, &records.volumes));
         disks.sort_by_key(|disk| std::cmp::Reverse(disk.volume.generation));
         let mut outcome = Ok(());
         for disk in &disks {
-            outcome = outcome.and(self.settle(&disk.volume.disk, Some(&disk.volume)).await);
+            outcome = outcome.and(
+                self.reconcile_disk(&disk.volume.disk, Some(&disk.volume))
+                    .await,
+            );
         }
         for disk in absent {
-            outcome = outcome.and(self.settle(disk, None).await);
+            outcome = outcome.and(self.reconcile_disk(disk, None).await);
         }
         outcome
     }
 
-    /// `label` is the record that the disk has; `None` if there is only a note.
-    async fn settle(&self, disk: &DiskId, label: Option<&Volume>) -> Result<(), Error> {
+    /// `label` is the record that the disk has; `None` if there is only a tombstone.
+    async fn reconcile_disk(&self, disk: &DiskId, label: Option<&Volume>) -> Result<(), Error> {
         let store = &*self.args.store;
         retry_on_conflict!("the volumes", {
             let mut records = Records::read(store).await?;
             let mut adopted = None;
-            let is_deleted = records.notes.get(disk).map(|note| note.is_deleted);
+            let is_deleted = records
+                .tombstones
+                .get(disk)
+                .map(|tombstone| tombstone.is_deleted);
             match (records.with_disk(disk), label) {
                 (Some(record), Some(label)) if record.generation > label.generation => {
                     self.incoming.lock().remove(disk);
@@ -65,10 +71,10 @@ impl Volumes {
                     records.put(&record);
                     adopted = Some(record);
                 }
-                // The note stays for a disk that turns up later.
+                // The tombstone stays for a disk that turns up later.
                 (None, None) => return Ok(()),
             }
-            records.delete_note(disk);
+            records.delete_tombstone(disk);
             if records.commit(store).await? {
                 self.incoming.lock().remove(disk);
                 if let Some(record) = adopted {
@@ -95,10 +101,10 @@ impl Volumes {
     }
 }
 
-pub(crate) fn is_settled(disk: &DiskStatus, volumes: &[Volume]) -> bool {
-    volumes
-        .iter()
-        .any(|it| it.disk == disk.volume.disk && it.generation <= disk.volume.generation)
+pub(crate) fn is_reconciled(disk: &DiskStatus, volumes: &[Volume]) -> bool {
+    volumes.iter().any(|volume| {
+        volume.disk == disk.volume.disk && volume.generation <= disk.volume.generation
+    })
 }
 
 /// The record for a disk that has none. It takes its name back unless other data has a better right to it.
@@ -106,7 +112,7 @@ fn record_for(label: Volume, volumes: &[Volume], is_outdated: bool) -> Volume {
     let holder = |wanted: &Volume| {
         volumes
             .iter()
-            .find(|it| it.space == wanted.space && it.name == wanted.name)
+            .find(|volume| volume.space == wanted.space && volume.name == wanted.name)
     };
     let is_successor = |other: &Volume| {
         other.created_at_ms == label.created_at_ms && other.generation < label.generation
@@ -190,8 +196,8 @@ mod tests {
                 (keeps_name, &label.disk),
                 "{case}"
             );
-            let is_apart =
-                record.function_id.is_none() && stored.iter().all(|it| it.name != record.name);
+            let is_apart = record.function_id.is_none()
+                && stored.iter().all(|volume| volume.name != record.name);
             assert!(keeps_name || is_apart, "{case}");
         }
     }

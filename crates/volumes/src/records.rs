@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::Error;
 
 const DISKS_PREFIX: &str = "volume-disks/";
-const NOTES_PREFIX: &str = "volume-disks/notes/";
+const TOMBSTONES_PREFIX: &str = "volume-disks/notes/";
 /// Written by each change, so that no disk gets two records, and a delayed commit fails after any later one.
 const GUARD: &str = "volume-disks/guard";
 const STATUS_PREFIX: &str = "volume-backups/status/";
@@ -21,12 +21,12 @@ const STATUS_PREFIX: &str = "volume-backups/status/";
 /// The volumes of all spaces, and a change that requires them to be as they were read.
 pub(crate) struct Records {
     pub(crate) volumes: Vec<Volume>,
-    pub(crate) notes: BTreeMap<DiskId, DiskTombstone>,
+    pub(crate) tombstones: BTreeMap<DiskId, DiskTombstone>,
     entries: Vec<Entry>,
     change: Transaction,
 }
 
-/// Why a disk has no record. Its node removes the note when it has acted on it.
+/// Why a disk has no record. Its node removes the tombstone when it has acted on it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct DiskTombstone {
@@ -38,7 +38,7 @@ pub(crate) struct DiskTombstone {
 /// How the backups of a volume went.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(crate) struct Status {
+pub(crate) struct BackupState {
     /// Destination, time and request of the last scheduled attempt.
     pub(crate) destination: String,
     pub(crate) attempted_at_ms: u64,
@@ -52,19 +52,20 @@ pub(crate) struct Status {
 
 impl Records {
     pub(crate) async fn read(store: &dyn Store) -> Result<Self, Error> {
-        let mut notes = BTreeMap::new();
+        let mut tombstones = BTreeMap::new();
         let mut guard = Precondition::Absent;
         for entry in store.list(DISKS_PREFIX).await?.entries {
             if entry.key == GUARD {
                 guard = Precondition::At(entry.revision);
-            } else if let Some(Ok(disk)) = entry.key.strip_prefix(NOTES_PREFIX).map(str::parse) {
-                notes.insert(disk, decode(&entry)?);
+            } else if let Some(Ok(disk)) = entry.key.strip_prefix(TOMBSTONES_PREFIX).map(str::parse)
+            {
+                tombstones.insert(disk, decode(&entry)?);
             }
         }
         let entries = store.list(Volume::PREFIX).await?.entries;
         Ok(Self {
             volumes: entries.iter().map(decode).collect::<Result<_, _>>()?,
-            notes,
+            tombstones,
             entries,
             change: Transaction {
                 preconditions: vec![(GUARD.to_owned(), guard)],
@@ -76,7 +77,7 @@ impl Records {
     pub(crate) fn find(&self, space: &Space, name: &VolumeName) -> Option<&Volume> {
         self.volumes
             .iter()
-            .find(|it| it.space == *space && it.name == *name)
+            .find(|volume| volume.space == *space && volume.name == *name)
     }
 
     pub(crate) fn require(&self, space: &Space, name: &VolumeName) -> Result<&Volume, Error> {
@@ -84,8 +85,8 @@ impl Records {
             let names: Vec<_> = self
                 .volumes
                 .iter()
-                .filter(|it| it.space == *space)
-                .map(|it| it.name.as_str())
+                .filter(|volume| volume.space == *space)
+                .map(|volume| volume.name.as_str())
                 .collect();
             let known = if names.is_empty() {
                 "nor any other".to_owned()
@@ -97,15 +98,15 @@ impl Records {
     }
 
     pub(crate) fn with_disk(&self, disk: &DiskId) -> Option<&Volume> {
-        self.volumes.iter().find(|it| it.disk == *disk)
+        self.volumes.iter().find(|volume| volume.disk == *disk)
     }
 
     /// A volume, followed by the others of its function on its node.
     pub(crate) fn group(&self, volume: &Volume) -> Vec<Volume> {
-        let others = self.volumes.iter().filter(|it| {
-            it.function_id.is_some()
-                && it.name != volume.name
-                && (&it.space, &it.function_id, &it.node_id)
+        let others = self.volumes.iter().filter(|other| {
+            other.function_id.is_some()
+                && other.name != volume.name
+                && (&other.space, &other.function_id, &other.node_id)
                     == (&volume.space, &volume.function_id, &volume.node_id)
         });
         std::iter::once(volume).chain(others).cloned().collect()
@@ -122,25 +123,25 @@ impl Records {
         self.require_unchanged(volume);
         self.change
             .writes
-            .extend([volume.key(), Status::key(volume)].map(Write::Delete));
+            .extend([volume.key(), BackupState::key(volume)].map(Write::Delete));
     }
 
     /// Notes that the disk of this record has none any more.
-    pub(crate) fn put_note(&mut self, volume: &Volume, is_deleted: bool) {
-        let note = DiskTombstone {
+    pub(crate) fn put_tombstone(&mut self, volume: &Volume, is_deleted: bool) {
+        let tombstone = DiskTombstone {
             node_id: volume.node_id.clone(),
             is_deleted,
         };
         self.change.writes.push(Write::Put(
-            format!("{NOTES_PREFIX}{}", volume.disk),
-            encode(&note).into(),
+            format!("{TOMBSTONES_PREFIX}{}", volume.disk),
+            encode(&tombstone).into(),
         ));
     }
 
-    pub(crate) fn delete_note(&mut self, disk: &DiskId) {
+    pub(crate) fn delete_tombstone(&mut self, disk: &DiskId) {
         self.change
             .writes
-            .push(Write::Delete(format!("{NOTES_PREFIX}{disk}")));
+            .push(Write::Delete(format!("{TOMBSTONES_PREFIX}{disk}")));
     }
 
     /// Adds the guards of the catalog.
@@ -164,13 +165,15 @@ impl Records {
         let entry = self.entries.iter().find(|entry| entry.key == key);
         self.change.preconditions.push((
             key,
-            entry.map_or(Precondition::Absent, |it| Precondition::At(it.revision)),
+            entry.map_or(Precondition::Absent, |entry| {
+                Precondition::At(entry.revision)
+            }),
         ));
-        entry.map(|it| it.value.clone()).unwrap_or_default()
+        entry.map(|entry| entry.value.clone()).unwrap_or_default()
     }
 }
 
-impl Status {
+impl BackupState {
     pub(crate) fn key(volume: &Volume) -> String {
         format!("{STATUS_PREFIX}{}/{}", volume.space, volume.name)
     }

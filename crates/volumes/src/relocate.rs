@@ -29,10 +29,13 @@ impl Volumes {
         let group = records.group(volume);
         let target = self.choose_node(Some(node), &group).await?;
         let mut switch = Switch {
-            after: group.iter().map(|it| with_new_disk(it, &target)).collect(),
+            after: group
+                .iter()
+                .map(|volume| with_new_disk(volume, &target))
+                .collect(),
             replaced: group
                 .iter()
-                .map(|it| (it.clone(), Disposal::Delete))
+                .map(|volume| (volume.clone(), Disposal::Delete))
                 .collect(),
             before: group,
             checks_quota: false,
@@ -67,7 +70,7 @@ impl Volumes {
         for (old, new) in switch.before.iter().zip(&mut switch.after) {
             new.size_mb = sized_for_content(old, &disks).size_mb;
             let Some(disk) = disk_of(&disks, old) else {
-                if old.is_initialized || disks.iter().any(|it| it.volume.disk == old.disk) {
+                if old.is_initialized || disks.iter().any(|disk| disk.volume.disk == old.disk) {
                     return Err(Error::Conflict(format!(
                         "node {} has no data of volume {}: restore it instead",
                         self.node_name(),

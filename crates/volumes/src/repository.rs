@@ -112,14 +112,14 @@ impl Repository {
             .iter()
             .filter_map(|(name, size)| Some((name.strip_suffix(".json")?.parse().ok()?, (*size)?)))
             .collect();
-        numbers.sort_by_key(|it| Reverse(*it));
+        numbers.sort_by_key(|marker| Reverse(*marker));
         Ok(numbers)
     }
 
     async fn read_marker(&self, number: u64, size: u64) -> Result<Marker, Error> {
         let file = self.marker_file(number);
-        let pieces: Result<Vec<_>, _> = file.read(size.min(MARKER_BYTES_MAX)).try_collect().await;
-        let json = pieces
+        let chunks: Result<Vec<_>, _> = file.read(size.min(MARKER_BYTES_MAX)).try_collect().await;
+        let json = chunks
             .map_err(|error| Error::Storage(format!("reading {file}: {error}")))?
             .concat();
         let mut marker: Marker = serde_json::from_slice(&json).map_err(|error| {

@@ -24,7 +24,7 @@ pub(crate) const STALL_MAX: Duration = Duration::from_secs(600);
 const COMMAND_TIME_MAX: Duration = Duration::from_secs(3600);
 /// The only file of a snapshot.
 const FILE: &str = "/volume.tar";
-const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 const MESSAGE_CHARS_MAX: usize = 600;
 
 pub(crate) struct Restic {
@@ -86,14 +86,14 @@ impl Restic {
             .spawn(&arguments, OwnedFd::from(stdin).into())?
             .wait_with_output();
         let mut bytes = 0;
-        let mut is_whole = false;
+        let mut is_complete = false;
         let write = async {
-            is_whole = loop {
-                let Some(piece) = within(STALL_MAX, archive.try_next()).await? else {
+            is_complete = loop {
+                let Some(chunk) = within(STALL_MAX, archive.try_next()).await? else {
                     break input.shutdown().await.is_ok();
                 };
-                match within(STALL_MAX, input.write_all(&piece)).await {
-                    Ok(()) => bytes += piece.len() as u64,
+                match within(STALL_MAX, input.write_all(&chunk)).await {
+                    Ok(()) => bytes += chunk.len() as u64,
                     Err(error) if error.kind() == ErrorKind::TimedOut => return Err(error),
                     // restic has ended, and says why.
                     Err(_) => break false,
@@ -110,7 +110,7 @@ impl Restic {
             .split(|byte| *byte == b'\n')
             .find_map(|line| serde_json::from_slice::<Summary>(line).ok());
         match summary {
-            Some(summary) if is_whole && summary.total_bytes_processed == bytes => {
+            Some(summary) if is_complete && summary.total_bytes_processed == bytes => {
                 Ok((summary.snapshot_id, bytes))
             }
             _ => Err(io::Error::other("restic did not confirm the whole archive")),
@@ -121,13 +121,13 @@ impl Restic {
     pub(crate) fn read(&self, snapshot: &str, bytes: u64) -> io::Result<DiskArchive> {
         let mut child = self.spawn(&["dump", "--no-lock", "--", snapshot, FILE], Stdio::null())?;
         let stdout = child.stdout.take().expect("it is piped");
-        let pieces = stream::try_unfold(
+        let chunks = stream::try_unfold(
             (child, stdout, 0),
             move |(child, mut stdout, offset)| async move {
-                let mut piece = BytesMut::with_capacity(PIECE_BYTES);
-                let len = within(STALL_MAX, stdout.read_buf(&mut piece)).await? as u64;
+                let mut chunk = BytesMut::with_capacity(CHUNK_BYTES);
+                let len = within(STALL_MAX, stdout.read_buf(&mut chunk)).await? as u64;
                 if len > 0 {
-                    return Ok(Some((piece.freeze(), (child, stdout, offset + len))));
+                    return Ok(Some((chunk.freeze(), (child, stdout, offset + len))));
                 }
                 check(within(STALL_MAX, child.wait_with_output()).await?)?;
                 if offset != bytes {
@@ -138,7 +138,7 @@ impl Restic {
                 Ok(None)
             },
         );
-        Ok(pieces.boxed())
+        Ok(chunks.boxed())
     }
 
     /// Removes all snapshots but these, and their data.
@@ -147,7 +147,7 @@ impl Restic {
             serde_json::from_slice(&self.run(&["snapshots", "--json", "--no-lock"]).await?)?;
         let others: Vec<&str> = all
             .iter()
-            .map(|it| it.id.as_str())
+            .map(|snapshot| snapshot.id.as_str())
             .filter(|id| !kept.iter().any(|kept| id.starts_with(kept)))
             .collect();
         if !others.is_empty() {

@@ -26,7 +26,7 @@ impl Volumes {
     pub(crate) async fn run_restore(
         &self,
         operation: &Arc<Operation>,
-        wanted: &VolumeRestore,
+        options: &VolumeRestore,
         is_admin: bool,
     ) -> Result<(), Error> {
         let records = self.detach_unused(operation).await?;
@@ -37,7 +37,7 @@ impl Volumes {
             let catalog = &self.args.control.catalog;
             Box::pin(catalog.authorize_volume(space, &operation.name)).await?;
         }
-        let group = match (&wanted.new_name, records.find(space, &operation.name)) {
+        let group = match (&options.new_name, records.find(space, &operation.name)) {
             (Some(name), _) if records.find(space, name).is_some() => {
                 return Err(Error::Conflict(format!(
                     "space {space} has a volume {name} already, expected a new name"
@@ -46,11 +46,11 @@ impl Volumes {
             (None, Some(volume)) => records.group(volume),
             _ => Vec::new(),
         };
-        let is_away = self
-            .check_owner(group.first(), wanted.node_is_off.as_deref())
+        let is_node_down = self
+            .check_owner(group.first(), options.node_is_off.as_deref())
             .await?;
         let (mut switch, sources) =
-            Box::pin(self.plan_restore(operation, wanted, group, is_away)).await?;
+            Box::pin(self.plan_restore(operation, options, group, is_node_down)).await?;
         switch.checks_quota = !is_admin;
         // A member's copy belongs to members, even if the backup is from a time when the volume was privileged.
         for volume in &mut switch.after {
@@ -59,7 +59,7 @@ impl Volumes {
         self.args
             .control
             .catalog
-            .volume_quota_guards(space, &switch.charged())
+            .volume_quota_guards(space, &switch.counted_for_quota())
             .await?;
         let password = self.password().await?;
         let mut hold = None;
@@ -76,9 +76,9 @@ impl Volumes {
                 self.transfer(operation, repository.read(marker, &password).await?, volume)
                     .await?;
             }
-            if is_away {
+            if is_node_down {
                 // It may have returned during the copy.
-                self.check_owner(switch.before.first(), wanted.node_is_off.as_deref())
+                self.check_owner(switch.before.first(), options.node_is_off.as_deref())
                     .await?;
                 Box::pin(self.remove_machine(operation, &switch.before[0])).await?;
             } else if !switch.before.is_empty() {
@@ -135,15 +135,15 @@ impl Volumes {
     async fn plan_restore(
         &self,
         operation: &Operation,
-        wanted: &VolumeRestore,
+        options: &VolumeRestore,
         group: Vec<Volume>,
-        is_away: bool,
+        is_node_down: bool,
     ) -> Result<(Switch, Vec<Option<Source>>), Error> {
-        let own_node = (!is_away && !group.is_empty()).then(|| self.node_name());
-        let node = wanted.node.as_deref().or(own_node);
+        let own_node = (!is_node_down && !group.is_empty()).then(|| self.node_name());
+        let node = options.node.as_deref().or(own_node);
         let stays = own_node.is_some() && node == own_node;
         let found = self
-            .choose_backups(operation, wanted.backup, &group)
+            .choose_backups(operation, options.backup, &group)
             .await?;
         let disks = self.local_disks().await?;
         let mut volumes = Vec::new();
@@ -158,7 +158,7 @@ impl Volumes {
                 },
                 (None, Some((_, marker))) => Volume {
                     space: operation.space.clone(),
-                    name: wanted.new_name.as_ref().unwrap_or(&operation.name).clone(),
+                    name: options.new_name.as_ref().unwrap_or(&operation.name).clone(),
                     function_id: None,
                     is_initialized: true,
                     created_at_ms: now_ms(),
@@ -190,7 +190,7 @@ impl Volumes {
         let original = self
             .registered()
             .into_iter()
-            .find(|it| it.space == operation.space && it.name == operation.name);
+            .find(|volume| volume.space == operation.space && volume.name == operation.name);
         let beside = original.as_ref().unwrap_or(&volumes[0]).node_name.as_str();
         let prefers_beside = node.is_none() && group.is_empty();
         let target = match self
@@ -202,7 +202,7 @@ impl Volumes {
         };
         if let Some(function) = self
             .function_of(&volumes[0])
-            .filter(|it| !it.may_run_on(&target.labels))
+            .filter(|function| !function.may_run_on(&target.labels))
         {
             operation.note(format!(
                 "node {} lacks the labels of function {}: change its placement, and deploy",
@@ -211,7 +211,7 @@ impl Volumes {
         }
         let after = volumes
             .iter()
-            .map(|it| with_new_disk(it, &target))
+            .map(|volume| with_new_disk(volume, &target))
             .collect();
         Ok((
             Switch {
@@ -243,16 +243,17 @@ impl Volumes {
         for source in self.markers(space, name, usize::MAX).await? {
             let Marker { backup, group, .. } = &source.1;
             let mut sources = vec![Some(source.clone())];
-            let mut is_whole = true;
+            let mut is_complete = true;
             for (name, markers) in &others {
-                let same = markers.iter().find(|(_, it)| {
-                    (it.backup.number, it.backup.taken_at) == (backup.number, backup.taken_at)
+                let same = markers.iter().find(|(_, marker)| {
+                    (marker.backup.number, marker.backup.taken_at)
+                        == (backup.number, backup.taken_at)
                 });
                 // A node may have died between two markers.
-                is_whole &= same.is_some() || !group.contains(name);
+                is_complete &= same.is_some() || !group.contains(name);
                 sources.push(same.cloned());
             }
-            if is_whole && number.is_none_or(|number| number == backup.number) {
+            if is_complete && number.is_none_or(|number| number == backup.number) {
                 return Ok(sources);
             }
         }
@@ -281,7 +282,7 @@ impl Volumes {
             .await
             .machines
             .iter()
-            .find(|it| it.name == *name)
+            .find(|machine| machine.name == *name)
         {
             Some(machine) if machine.is_up => {
                 return Err(Error::Conflict(format!(
@@ -328,7 +329,7 @@ fn describe(operation: &Operation, switch: &Switch, sources: &[Option<Source>]) 
         ));
     }
     for Volume { name, .. } in &switch.before {
-        if switch.after.iter().all(|it| it.name != *name) {
+        if switch.after.iter().all(|volume| volume.name != *name) {
             operation.note(format!(
                 "volume {name} is not in this backup, and stays as it is"
             ));

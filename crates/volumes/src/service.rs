@@ -146,7 +146,7 @@ pub(crate) fn disk_of<'a>(disks: &'a [DiskStatus], volume: &Volume) -> Option<&'
 
 /// The record with a size that an import of its disk accepts. With an engine, the content can exceed the size.
 pub(crate) fn sized_for_content(volume: &Volume, disks: &[DiskStatus]) -> Volume {
-    let used_mb = disk_of(disks, volume).map_or(0, |it| it.used_bytes.div_ceil(1 << 20));
+    let used_mb = disk_of(disks, volume).map_or(0, |disk| disk.used_bytes.div_ceil(1 << 20));
     Volume {
         size_mb: volume.size_mb.max(used_mb.try_into().unwrap_or(u32::MAX)),
         ..volume.clone()

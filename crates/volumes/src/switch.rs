@@ -10,7 +10,7 @@ use protocol::{DiskId, ErrorCode, Volume};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::operations::Operation;
-use crate::peers::{Report, Request};
+use crate::peers::{NodeReport, Request};
 use crate::records::{Records, next_generation, set_aside};
 use crate::{Error, Volumes};
 
@@ -44,7 +44,7 @@ pub(crate) enum Disposal {
 
 impl Switch {
     /// The records that must fit the quota of its space.
-    pub(crate) fn charged(&self) -> Vec<Volume> {
+    pub(crate) fn counted_for_quota(&self) -> Vec<Volume> {
         if !self.checks_quota {
             return Vec::new();
         }
@@ -58,10 +58,10 @@ impl Switch {
     }
 
     fn is_committed(&self, records: &Records) -> bool {
-        self.after.iter().any(|it| {
+        self.after.iter().any(|volume| {
             records
-                .with_disk(&it.disk)
-                .is_some_and(|stored| stored.name == it.name)
+                .with_disk(&volume.disk)
+                .is_some_and(|stored| stored.name == volume.name)
         })
     }
 
@@ -71,12 +71,13 @@ impl Switch {
             None => self
                 .after
                 .iter()
-                .all(|it| records.find(&it.space, &it.name).is_none()),
+                .all(|volume| records.find(&volume.space, &volume.name).is_none()),
         };
         // A node that restarts makes a volume of a copy that it finds.
         is_unchanged
-            && self.after.iter().all(|it| {
-                records.with_disk(&it.disk).is_none() && !records.notes.contains_key(&it.disk)
+            && self.after.iter().all(|volume| {
+                records.with_disk(&volume.disk).is_none()
+                    && !records.tombstones.contains_key(&volume.disk)
             })
     }
 }
@@ -87,28 +88,31 @@ impl Volumes {
         &self,
         name: Option<&str>,
         volumes: &[Volume],
-    ) -> Result<Report, Error> {
-        let mut reports: Vec<Report> = self.ask_each(&self.live_nodes(), &Request::Report).await;
+    ) -> Result<NodeReport, Error> {
+        let mut reports: Vec<NodeReport> =
+            self.ask_each(&self.live_nodes(), &Request::Report).await;
         // No deploy can change a placement while the volume's node is away, so it must not block the operator's choice.
-        let checks_labels = name.is_none() || reports.iter().any(|it| it.id == volumes[0].node_id);
+        let checks_labels =
+            name.is_none() || reports.iter().any(|report| report.id == volumes[0].node_id);
         if let Some(name) = name {
             let names = reports
                 .iter()
-                .map(|it| it.name.as_str())
+                .map(|report| report.name.as_str())
                 .collect::<Vec<_>>()
                 .join(", ");
-            reports.retain(|it| it.name == name);
+            reports.retain(|report| report.name == name);
             if reports.is_empty() {
                 return Err(Error::NotFound(format!(
                     "node is {name:?}, expected one of the running nodes: {names}"
                 )));
             }
         }
-        reports.sort_by_key(|it| std::cmp::Reverse(it.available_bytes.as_ref().ok().copied()));
+        reports
+            .sort_by_key(|report| std::cmp::Reverse(report.available_bytes.as_ref().ok().copied()));
         let drained = self.args.control.catalog.drains().marks().await?.names;
         let function = self.function_of(&volumes[0]);
         let needed = total_mb(volumes) << 20;
-        let mut refusals = Vec::new();
+        let mut rejections = Vec::new();
         for report in reports {
             let is_other = report.id != volumes[0].node_id;
             let why = match (&report.available_bytes, &function) {
@@ -129,12 +133,12 @@ impl Volumes {
                 _ if is_other && drained.contains(&report.name) => "is drained".to_owned(),
                 _ => return Ok(report),
             };
-            refusals.push(format!("node {} {why}", report.name));
+            rejections.push(format!("node {} {why}", report.name));
         }
         Err(Error::Conflict(format!(
             "cannot place volume {}: {}",
             volumes[0].name,
-            refusals.join("; ")
+            rejections.join("; ")
         )))
     }
 
@@ -151,18 +155,17 @@ impl Volumes {
             operation.step(format!("stopping function {function}"), 0);
             hold = Some(local.hold(&group[0].space, function, reason)?);
         }
-        let stopped =
-            async {
-                if let Some(hold) = &hold {
-                    hold.stopped().await;
-                }
-                while self.local_disks().await?.iter().any(|disk| {
-                    disk.is_in_use && group.iter().any(|it| it.disk == disk.volume.disk)
-                }) {
-                    sleep(RETRY_PAUSE).await;
-                }
-                Ok::<_, Error>(())
-            };
+        let stopped = async {
+            if let Some(hold) = &hold {
+                hold.stopped().await;
+            }
+            while self.local_disks().await?.iter().any(|disk| {
+                disk.is_in_use && group.iter().any(|volume| volume.disk == disk.volume.disk)
+            }) {
+                sleep(RETRY_PAUSE).await;
+            }
+            Ok::<_, Error>(())
+        };
         timeout(STOP_TIMEOUT, stopped).await.map_err(|_| {
             Error::Conflict(format!("a container still has volume {}", group[0].name))
         })??;
@@ -219,7 +222,7 @@ impl Volumes {
                 .args
                 .control
                 .catalog
-                .volume_quota_guards(&first.space, &switch.charged())
+                .volume_quota_guards(&first.space, &switch.counted_for_quota())
                 .await;
             let mut records = Records::read(store).await?;
             if switch.is_committed(&records) {
@@ -240,7 +243,7 @@ impl Volumes {
                 if *disposal == Disposal::Keep && records.find(&kept.space, &kept.name).is_none() {
                     records.put(&kept);
                 } else {
-                    records.put_note(volume, *disposal == Disposal::Delete);
+                    records.put_tombstone(volume, *disposal == Disposal::Delete);
                 }
             }
             if records.commit(store).await? {
@@ -259,7 +262,7 @@ impl Volumes {
             }
             for volume in &switch.after {
                 if records.with_disk(&volume.disk).is_none() {
-                    records.put_note(volume, true);
+                    records.put_tombstone(volume, true);
                 }
             }
             if records.commit(store).await? {
@@ -270,7 +273,7 @@ impl Volumes {
 }
 
 /// The record of a volume with a new disk on a node.
-pub(crate) fn with_new_disk(volume: &Volume, node: &Report) -> Volume {
+pub(crate) fn with_new_disk(volume: &Volume, node: &NodeReport) -> Volume {
     Volume {
         node_id: node.id.clone(),
         node_name: node.name.clone(),
@@ -281,5 +284,5 @@ pub(crate) fn with_new_disk(volume: &Volume, node: &Report) -> Volume {
 }
 
 fn total_mb(volumes: &[Volume]) -> u64 {
-    volumes.iter().map(|it| u64::from(it.size_mb)).sum()
+    volumes.iter().map(|volume| u64::from(volume.size_mb)).sum()
 }

@@ -1,4 +1,4 @@
-//! Makes a new disk of an archive, on any node. That node reads the archive piece by piece from the node of the operation.
+//! Makes a new disk of an archive, on any node. That node reads the archive chunk by chunk from the node of the operation.
 
 use std::io;
 use std::sync::Arc;
@@ -13,12 +13,12 @@ use crate::records::set_aside;
 use crate::service::Outgoing;
 use crate::{Error, Volumes};
 
-const PIECE_BYTES: usize = 4 << 20;
+const CHUNK_BYTES: usize = 4 << 20;
 
 /// Drops an archive at the end of its transfer.
-struct Offer<'a>(&'a Volumes, &'a DiskId);
+struct TransferGuard<'a>(&'a Volumes, &'a DiskId);
 
-impl Drop for Offer<'_> {
+impl Drop for TransferGuard<'_> {
     fn drop(&mut self) {
         self.0.outgoing.lock().remove(self.1);
     }
@@ -39,7 +39,7 @@ impl Volumes {
         self.outgoing
             .lock()
             .insert(volume.disk.clone(), Arc::new(outgoing.into()));
-        let _offer = Offer(self, &volume.disk);
+        let _guard = TransferGuard(self, &volume.disk);
         self.ask(
             &volume.node_id,
             &Request::Import {
@@ -65,18 +65,18 @@ impl Volumes {
             let source = source.clone();
             let disk = disk.clone();
             async move {
-                let piece = this
+                let chunk = this
                     .ask_bytes(&source, &Request::Read { disk, offset })
                     .await
                     .map_err(io::Error::other)?;
-                let end = offset + piece.len() as u64;
-                Ok((end > offset).then_some((piece, end)))
+                let end = offset + chunk.len() as u64;
+                Ok((end > offset).then_some((chunk, end)))
             }
         });
         Ok(self.disks()?.import(label, archive.boxed()).await?)
     }
 
-    pub(crate) async fn read_piece(&self, disk: &DiskId, offset: u64) -> Result<Vec<u8>, Error> {
+    pub(crate) async fn read_chunk(&self, disk: &DiskId, offset: u64) -> Result<Vec<u8>, Error> {
         let interrupted =
             || Error::Conflict("the transfer of the volume was interrupted".to_owned());
         let outgoing = self
@@ -90,14 +90,14 @@ impl Volumes {
         if std::mem::replace(&mut outgoing.offset, u64::MAX) != offset {
             return Err(interrupted());
         }
-        let mut piece = Vec::new();
-        while piece.len() < PIECE_BYTES
+        let mut chunk = Vec::new();
+        while chunk.len() < CHUNK_BYTES
             && let Some(bytes) = outgoing.archive.try_next().await?
         {
-            piece.extend_from_slice(&bytes);
+            chunk.extend_from_slice(&bytes);
         }
-        outgoing.offset = offset + piece.len() as u64;
-        Ok(piece)
+        outgoing.offset = offset + chunk.len() as u64;
+        Ok(chunk)
     }
 }
 

@@ -4,9 +4,9 @@ use protocol::api::{Findings, VolumeState, VolumeView};
 use protocol::{Space, Volume};
 use support::clock::now_ms;
 
-use crate::peers::{Report, Request};
+use crate::peers::{NodeReport, Request};
 use crate::problems::{self, CHECKS};
-use crate::records::{Records, Status};
+use crate::records::{BackupState, Records};
 use crate::service::disk_of;
 use crate::{Error, Volumes};
 
@@ -17,7 +17,7 @@ impl Volumes {
     /// When the store fails.
     pub async fn list(&self, space: Option<&Space>) -> Result<Vec<VolumeView>, Error> {
         let mut volumes = Records::read(&*self.args.store).await?.volumes;
-        volumes.retain(|it| space.is_none_or(|space| it.space == *space));
+        volumes.retain(|volume| space.is_none_or(|space| volume.space == *space));
         self.views(volumes).await
     }
 
@@ -46,24 +46,28 @@ impl Volumes {
         if volumes.is_empty() {
             return Ok(Vec::new());
         }
-        let mut statuses = Status::read_all(&*self.args.store).await?;
+        let mut statuses = BackupState::read_all(&*self.args.store).await?;
         let schedule = match &self.args.backups {
             Some(backups) => backups.status().await?,
             None => None,
         };
         let mut nodes = self.live_nodes();
-        nodes.retain(|node| volumes.iter().any(|it| it.node_id == *node));
-        let reports: Vec<Report> = self.ask_each(&nodes, &Request::Report).await;
+        nodes.retain(|node| volumes.iter().any(|volume| volume.node_id == *node));
+        let reports: Vec<NodeReport> = self.ask_each(&nodes, &Request::Report).await;
         let describe = |mut volume: Volume| {
-            volume.function_id = self.function_of(&volume).map(|it| it.function_id.clone());
+            volume.function_id = self
+                .function_of(&volume)
+                .map(|function| function.function_id.clone());
             let created_at_ms = volume.created_at_ms;
-            let status = statuses.remove(&Status::key(&volume)).unwrap_or_default();
+            let status = statuses
+                .remove(&BackupState::key(&volume))
+                .unwrap_or_default();
             let mut view = view(volume, &status, &reports);
             view.problems = if self.args.backups.is_some() {
                 problems::find(
                     &view,
                     &status,
-                    schedule.as_ref().map(|it| it.every_ms),
+                    schedule.as_ref().map(|schedule| schedule.every_ms),
                     created_at_ms,
                     now_ms(),
                 )
@@ -76,10 +80,10 @@ impl Volumes {
     }
 }
 
-fn view(volume: Volume, status: &Status, reports: &[Report]) -> VolumeView {
-    let report = reports.iter().find(|it| it.id == volume.node_id);
-    let disk = report.and_then(|it| disk_of(&it.disks, &volume));
-    let mut operations = reports.iter().flat_map(|it| &it.operations);
+fn view(volume: Volume, status: &BackupState, reports: &[NodeReport]) -> VolumeView {
+    let report = reports.iter().find(|report| report.id == volume.node_id);
+    let disk = report.and_then(|report| disk_of(&report.disks, &volume));
+    let mut operations = reports.iter().flat_map(|report| &report.operations);
     let operation =
         operations.find(|(space, name, _)| *space == volume.space && *name == volume.name);
     VolumeView {
@@ -93,13 +97,13 @@ fn view(volume: Volume, status: &Status, reports: &[Report]) -> VolumeView {
         space: volume.space,
         name: volume.name,
         function_id: volume.function_id,
-        node: report.map_or(volume.node_name, |it| it.name.clone()),
-        size_mb: disk.map_or(volume.size_mb, |it| it.volume.size_mb),
-        used_bytes: disk.map(|it| it.used_bytes),
+        node: report.map_or(volume.node_name, |report| report.name.clone()),
+        size_mb: disk.map_or(volume.size_mb, |disk| disk.volume.size_mb),
+        used_bytes: disk.map(|disk| disk.used_bytes),
         last_backup: status.last.clone(),
         backup_error: status.error.clone(),
         backups_served: status.served,
-        operation: operation.map(|(.., it)| it.clone()),
+        operation: operation.map(|(.., operation)| operation.clone()),
         problems: Vec::new(),
     }
 }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use support::clock::now_ms;
-use support::failure_log::{FailureLog, FailureSummary};
-use tokio::time::{Instant, sleep};
+use support::failure_log::FailureSummary;
+use support::{Pace, periodic};
 
 use crate::backup::is_due;
 use crate::meters::Meters;
@@ -97,15 +97,12 @@ async fn repeat<F: Future<Output = Result<(), Error>>>(
     interval: Duration,
     step: impl Fn() -> F,
 ) {
-    let mut failing = FailureLog::default();
-    loop {
-        if let Err(error) = step().await {
-            if let Some(FailureSummary { times, seconds }) = failing.record(Instant::now()) {
-                tracing::warn!(task, %error, times, seconds, "maintenance of volumes failed, retrying");
-            }
-        } else {
-            failing.reset(Instant::now());
-        }
-        sleep(interval).await;
-    }
+    periodic(
+        Pace::Pause(interval),
+        step,
+        |error, FailureSummary { times, seconds }| {
+            tracing::warn!(task, %error, times, seconds, "maintenance of volumes failed, retrying");
+        },
+    )
+    .await;
 }

@@ -6,13 +6,12 @@ use std::path::PathBuf;
 
 use config::retry_on_conflict;
 use config::settings::Secret;
-use config::store::{Error as StoreError, Precondition};
+use config::store::{Entry, Precondition, unless_conflict};
 use protocol::stored::encode;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::peers::Request;
-use crate::records::decode;
 use crate::{Error, Volumes};
 
 const KEY: &str = "volume-backups/password";
@@ -57,7 +56,7 @@ impl Volumes {
             let entry = self.args.store.get(KEY).await?;
             if let Some(entry) = &entry
                 && !replaces
-                && decode::<PasswordRecord>(entry)?.fingerprint != fingerprint(password)
+                && entry.decode::<PasswordRecord>()?.fingerprint != fingerprint(password)
             {
                 return Err(Error::Conflict("this is not the password of the cluster's backups; --force (?force=true) uses it from now on, but changes no existing repository".to_owned()));
             }
@@ -71,13 +70,8 @@ impl Volumes {
     }
 
     pub(crate) async fn password_record(&self) -> Result<Option<PasswordRecord>, Error> {
-        self.args
-            .store
-            .get(KEY)
-            .await?
-            .as_ref()
-            .map(decode)
-            .transpose()
+        let entry = self.args.store.get(KEY).await?;
+        Ok(entry.as_ref().map(Entry::decode).transpose()?)
     }
 
     /// The cluster's password, which this node has on its disk afterwards.
@@ -169,16 +163,11 @@ impl Volumes {
             fingerprint: fingerprint(password),
             is_shown,
         };
-        match self
+        let put = self
             .args
             .store
-            .put(KEY, encode(&record).into(), Some(unchanged))
-            .await
-        {
-            Ok(_) => Ok(true),
-            Err(StoreError::Precondition { .. }) => Ok(false),
-            Err(error) => Err(error.into()),
-        }
+            .put(KEY, encode(&record).into(), Some(unchanged));
+        Ok(unless_conflict(put.await)?.is_some())
     }
 
     async fn save_password(&self, password: &str) -> Result<(), Error> {

@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 
 use config::Store;
-use config::store::{Entry, Error as StoreError, Precondition, Transaction, Write};
+use config::store::{Entry, Precondition, Transaction, Write};
 use protocol::api::VolumeBackup;
 use protocol::stored::{encode, rewrite};
 use protocol::{DiskId, NodeId, Record, Space, Volume, VolumeName};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::Error;
@@ -59,12 +58,15 @@ impl Records {
                 guard = Precondition::At(entry.revision);
             } else if let Some(Ok(disk)) = entry.key.strip_prefix(TOMBSTONES_PREFIX).map(str::parse)
             {
-                tombstones.insert(disk, decode(&entry)?);
+                tombstones.insert(disk, entry.decode()?);
             }
         }
         let entries = store.list(Volume::PREFIX).await?.entries;
         Ok(Self {
-            volumes: entries.iter().map(decode).collect::<Result<_, _>>()?,
+            volumes: entries
+                .iter()
+                .map(Entry::decode)
+                .collect::<Result<_, _>>()?,
             tombstones,
             entries,
             change: Transaction {
@@ -152,11 +154,7 @@ impl Records {
 
     /// Returns false if another change came first.
     pub(crate) async fn commit(self, store: &dyn Store) -> Result<bool, Error> {
-        match store.commit(self.change).await {
-            Ok(_) => Ok(true),
-            Err(StoreError::Precondition { .. }) => Ok(false),
-            Err(error) => Err(error.into()),
-        }
+        Ok(store.try_commit(self.change).await?)
     }
 
     /// Returns the stored value, which is empty for a new record.
@@ -183,7 +181,7 @@ impl BackupState {
         let entries = store.list(STATUS_PREFIX).await?.entries;
         entries
             .iter()
-            .map(|entry| Ok((entry.key.clone(), decode(entry)?)))
+            .map(|entry| Ok((entry.key.clone(), entry.decode()?)))
             .collect()
     }
 
@@ -205,20 +203,9 @@ impl BackupState {
             preconditions: vec![(volume.key(), Precondition::Present)],
             writes: vec![Write::Put(key, rewrite(&stored, &status).into())],
         };
-        match store.commit(transaction).await {
-            Ok(_) | Err(StoreError::Precondition { .. }) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
+        store.try_commit(transaction).await?;
+        Ok(())
     }
-}
-
-pub(crate) fn decode<T: DeserializeOwned>(entry: &Entry) -> Result<T, Error> {
-    serde_json::from_slice(&entry.value).map_err(|error| {
-        StoreError::Damaged {
-            why: format!("record {}: {error}", entry.key),
-        }
-        .into()
-    })
 }
 
 /// At least the time, so that the later of two changes also wins if a restored store knew nothing of the earlier.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use backups::Location;
 use bytesize::ByteSize;
-use protocol::api::{BackupStatus, VolumeBackup};
+use protocol::api::VolumeBackup;
 use protocol::time::duration_ms;
 use protocol::{Space, Volume, VolumeName};
 use support::clock::now_ms;
@@ -14,11 +14,10 @@ use crate::peers::Request;
 use crate::records::{BackupState, Records};
 use crate::repository::{Marker, ROOT, Repository, find_markers};
 use crate::restic::Restic;
+use crate::schedule::Attempt;
 use crate::service::{disk_of, sized_for_content};
 use crate::{Error, Volumes};
 
-/// The time from a failed backup to the next, unless the schedule has less.
-const RETRY_AFTER_MS: u64 = 5 * 60_000;
 /// With the backups of this many deleted volumes, a space gets new repositories only by the schedule.
 const DELETED_MAX: usize = 16;
 /// How many peers look for a new backup.
@@ -67,15 +66,13 @@ impl Volumes {
         group.retain(|volume| disk_of(&disks, volume).is_some());
         let began_at_ms = now_ms();
         let outcome = Box::pin(self.take_backup(operation, &group, schedule.keep, is_manual)).await;
+        let attempt = Attempt {
+            is_manual,
+            began_at_ms,
+            error: outcome.as_ref().err().map(ToString::to_string),
+        };
         for volume in &group {
-            let record_attempt = |status: &mut BackupState| {
-                status.error = outcome.as_ref().err().map(ToString::to_string);
-                if !is_manual {
-                    status.destination.clone_from(&schedule.destination);
-                    (status.attempted_at_ms, status.served) = (began_at_ms, schedule.requested);
-                }
-            };
-            BackupState::update(store, volume, record_attempt).await?;
+            BackupState::update(store, volume, |status| attempt.record(status, &schedule)).await?;
         }
         outcome
     }
@@ -158,11 +155,7 @@ impl Volumes {
             .await
             .err()
             .map(|error| error.to_string());
-        operation
-            .state
-            .lock()
-            .backup
-            .get_or_insert_with(|| backup.clone());
+        operation.record_backup(backup);
         operation.note(format!(
             "backup {} of volume {} has {}; writes paused for {} ms",
             backup.number,
@@ -171,8 +164,9 @@ impl Volumes {
             backup.pause_ms
         ));
         let record = |status: &mut BackupState| {
-            (status.last, status.is_unshared, status.prune_error) =
-                (Some(backup.clone()), is_unshared, prune_error);
+            status.last = Some(backup.clone());
+            status.is_unshared = is_unshared;
+            status.prune_error = prune_error;
         };
         BackupState::update(&*self.args.store, volume, record).await
     }
@@ -216,38 +210,12 @@ async fn next_number(series: &[Location], group: &[Volume]) -> Result<u64, Error
     Ok(last.saturating_add(1))
 }
 
-/// Whether the schedule asks for a backup of a volume. A new volume waits a little, since its function may still be filling it.
-pub(crate) fn is_due(
-    status: &BackupState,
-    created_at_ms: u64,
-    schedule: &BackupStatus,
-    now_ms: u64,
-) -> bool {
-    let soon_ms = schedule.every_ms.min(RETRY_AFTER_MS);
-    // A time in the future is from a wrong clock, and must not stop the backups.
-    let has_passed = |since_ms: u64, interval_ms| since_ms.abs_diff(now_ms) >= interval_ms;
-    let is_unserved = status.served != schedule.requested;
-    if status.destination.is_empty() {
-        // Requests from before its creation do not concern it.
-        let is_requested =
-            schedule.requested > schedule.served || schedule.last_attempt_at >= Some(created_at_ms);
-        return is_requested || has_passed(created_at_ms, soon_ms);
-    }
-    is_unserved
-        || status.destination != schedule.destination
-        || has_passed(
-            status.attempted_at_ms,
-            if status.error.is_some() {
-                soon_ms
-            } else {
-                schedule.every_ms
-            },
-        )
-}
-
 #[cfg(test)]
 mod tests {
+    use protocol::api::BackupStatus;
+
     use super::*;
+    use crate::schedule::is_due;
 
     #[test]
     fn backups_follow_schedule_requests_and_failures() {

@@ -54,12 +54,14 @@ impl Volumes {
                         .any(|(_, marker)| marker.backup.snapshot == snapshot),
                 )
             }
-            Request::Password { fingerprint } => encode(&self.local_password(&fingerprint).await?),
+            Request::Password { fingerprint } => {
+                encode(&self.password_files.find(&fingerprint).await?)
+            }
             Request::FetchImage { volume, operation } => {
                 encode(&self.fetch_image(&volume, operation).await?)
             }
             Request::Import { label, operation } => encode(&self.import(&label, operation).await?),
-            Request::Read { disk, offset } => self.read_chunk(&disk, offset).await?,
+            Request::Read { disk, offset } => self.transfers.read_chunk(&disk, offset).await?,
             Request::Reconcile => encode(&self.reconcile().await?),
         })
     }

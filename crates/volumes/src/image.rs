@@ -53,7 +53,7 @@ impl Volumes {
             path: function.volumes[&volume.name].path.clone(),
         };
         let disks = self.disks()?;
-        self.incoming.lock().insert(volume.disk.clone(), operation);
+        self.transfers.begin_import(volume.disk.clone(), operation);
         disks.create(&mount, &function).await?;
         Ok(disks.delete(&volume.disk).await?)
     }

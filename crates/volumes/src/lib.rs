@@ -20,6 +20,7 @@ mod relocate;
 mod repository;
 mod restic;
 mod restore;
+mod schedule;
 mod service;
 mod switch;
 mod transfer;

@@ -7,10 +7,10 @@ use support::clock::now_ms;
 use support::failure_log::FailureSummary;
 use support::{Pace, periodic};
 
-use crate::backup::is_due;
 use crate::meters::Meters;
 use crate::reconcile::is_reconciled;
 use crate::records::BackupState;
+use crate::schedule::is_due;
 use crate::service::disk_of;
 use crate::{Error, Volumes};
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
-use protocol::api::VolumeOperation;
+use protocol::api::{VolumeBackup, VolumeOperation};
 use protocol::{NodeId, Space, VolumeName};
 use providers::DiskArchive;
 use tokio::sync::Semaphore;
@@ -27,7 +27,7 @@ pub(crate) struct Operations(Mutex<Vec<Arc<Operation>>>);
 pub(crate) struct Operation {
     pub(crate) space: Space,
     pub(crate) name: VolumeName,
-    pub(crate) state: Mutex<VolumeOperation>,
+    state: Mutex<VolumeOperation>,
     /// Shared by the operations of a space.
     exclusive: Arc<Semaphore>,
 }
@@ -132,7 +132,17 @@ impl Operation {
 
     pub(crate) fn step(&self, step: impl Into<String>, total_bytes: u64) {
         let mut state = self.state.lock();
-        (state.step, state.done_bytes, state.total_bytes) = (step.into(), 0, total_bytes);
+        state.step = step.into();
+        state.done_bytes = 0;
+        state.total_bytes = total_bytes;
+    }
+
+    /// Records the backup that was taken or restored. For a group, the first volume's backup is reported.
+    pub(crate) fn record_backup(&self, backup: &VolumeBackup) {
+        self.state
+            .lock()
+            .backup
+            .get_or_insert_with(|| backup.clone());
     }
 
     pub(crate) fn note(&self, note: String) {

@@ -2,7 +2,7 @@
 //! it in a file that no backup has, and gets it from a peer.
 
 use std::io::{self, ErrorKind};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use config::retry_on_conflict;
 use config::settings::Secret;
@@ -81,13 +81,13 @@ impl Volumes {
         };
         // The store may have been wiped, or restored to a time before the first backup.
         if self.password_record().await?.is_none()
-            && let Some(password) = self.newest_local_password().await
+            && let Some(password) = self.password_files.newest().await
         {
             self.store_password(&password, false, Precondition::Absent)
                 .await?;
         }
         let wanted = self.password_record().await?.ok_or_else(lost)?.fingerprint;
-        if let Some(password) = self.local_password(&wanted).await? {
+        if let Some(password) = self.password_files.find(&wanted).await? {
             return Ok(Secret::new(password));
         }
         let answers: Vec<Option<String>> = self
@@ -103,12 +103,12 @@ impl Volumes {
             .flatten()
             .find(|password| fingerprint(password) == wanted)
             .ok_or_else(lost)?;
-        self.save_password(&password).await?;
+        self.password_files.save(&password).await?;
         Ok(Secret::new(password))
     }
 
     pub(crate) async fn password_or_new(&self) -> Result<Secret, Error> {
-        if self.password_record().await?.is_none() && self.newest_local_password().await.is_none() {
+        if self.password_record().await?.is_none() && self.password_files.newest().await.is_none() {
             self.store_password(
                 &hex::encode(rand::random::<[u8; 32]>()),
                 false,
@@ -119,38 +119,6 @@ impl Volumes {
         self.password().await
     }
 
-    pub(crate) async fn local_password(&self, wanted: &str) -> Result<Option<String>, Error> {
-        if !wanted.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return Ok(None);
-        }
-        let file = self.password_directory().join(wanted);
-        match tokio::fs::read_to_string(&file).await {
-            Ok(password) => Ok((fingerprint(&password) == wanted).then_some(password)),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(Error::Storage(format!(
-                "reading {}: {error}",
-                file.display()
-            ))),
-        }
-    }
-
-    async fn newest_local_password(&self) -> Option<String> {
-        let mut files = tokio::fs::read_dir(self.password_directory()).await.ok()?;
-        let mut newest = None;
-        while let Some(file) = files.next_entry().await.ok()? {
-            if let Ok(Some(password)) = self
-                .local_password(&file.file_name().to_string_lossy())
-                .await
-            {
-                newest = newest.max(Some((
-                    file.metadata().await.ok()?.modified().ok()?,
-                    password,
-                )));
-            }
-        }
-        newest.map(|(_, password)| password)
-    }
-
     /// Returns false if another change came first.
     async fn store_password(
         &self,
@@ -158,7 +126,7 @@ impl Volumes {
         is_shown: bool,
         unchanged: Precondition,
     ) -> Result<bool, Error> {
-        self.save_password(password).await?;
+        self.password_files.save(password).await?;
         let record = PasswordRecord {
             fingerprint: fingerprint(password),
             is_shown,
@@ -169,9 +137,51 @@ impl Volumes {
             .put(KEY, encode(&record).into(), Some(unchanged));
         Ok(unless_conflict(put.await)?.is_some())
     }
+}
 
-    async fn save_password(&self, password: &str) -> Result<(), Error> {
-        let directory = self.password_directory();
+/// This node's copies of the current and earlier passwords.
+pub(crate) struct PasswordFiles {
+    directory: PathBuf,
+}
+
+impl PasswordFiles {
+    pub(crate) fn new(data_dir: &Path) -> Self {
+        Self {
+            directory: data_dir.join(DIRECTORY),
+        }
+    }
+
+    pub(crate) async fn find(&self, wanted: &str) -> Result<Option<String>, Error> {
+        if !wanted.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return Ok(None);
+        }
+        let file = self.directory.join(wanted);
+        match tokio::fs::read_to_string(&file).await {
+            Ok(password) => Ok((fingerprint(&password) == wanted).then_some(password)),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(Error::Storage(format!(
+                "reading {}: {error}",
+                file.display()
+            ))),
+        }
+    }
+
+    async fn newest(&self) -> Option<String> {
+        let mut files = tokio::fs::read_dir(&self.directory).await.ok()?;
+        let mut newest = None;
+        while let Some(file) = files.next_entry().await.ok()? {
+            if let Ok(Some(password)) = self.find(&file.file_name().to_string_lossy()).await {
+                newest = newest.max(Some((
+                    file.metadata().await.ok()?.modified().ok()?,
+                    password,
+                )));
+            }
+        }
+        newest.map(|(_, password)| password)
+    }
+
+    async fn save(&self, password: &str) -> Result<(), Error> {
+        let directory = self.directory.clone();
         let password = password.to_owned();
         let save = move || {
             std::fs::create_dir_all(&directory)?;
@@ -183,15 +193,8 @@ impl Volumes {
             .map_err(io::Error::other)
             .flatten();
         saved.map_err(|error| {
-            Error::Storage(format!(
-                "writing to {}: {error}",
-                self.password_directory().display()
-            ))
+            Error::Storage(format!("writing to {}: {error}", self.directory.display()))
         })
-    }
-
-    fn password_directory(&self) -> PathBuf {
-        self.args.settings.node.data_dir.join(DIRECTORY)
     }
 }
 

@@ -48,7 +48,7 @@ impl Volumes {
                 .map(|tombstone| tombstone.is_deleted);
             match (records.with_disk(disk), label) {
                 (Some(record), Some(label)) if record.generation > label.generation => {
-                    self.incoming.lock().remove(disk);
+                    self.transfers.finish_import(disk);
                     return Ok(self.disks()?.relabel(record).await?);
                 }
                 (Some(_), _) => return Ok(()),
@@ -76,7 +76,7 @@ impl Volumes {
             }
             records.delete_tombstone(disk);
             if records.commit(store).await? {
-                self.incoming.lock().remove(disk);
+                self.transfers.finish_import(disk);
                 if let Some(record) = adopted {
                     tracing::warn!(space = %record.space, volume = %record.name, %disk, "disk without a record registered as a volume");
                     self.disks()?.relabel(&record).await?;
@@ -88,7 +88,7 @@ impl Volumes {
 
     /// Whether the operation that imported a disk may still commit it.
     async fn is_incoming(&self, label: &Volume) -> bool {
-        let Some(id) = self.incoming.lock().get(&label.disk).cloned() else {
+        let Some(id) = self.transfers.importing_operation(&label.disk) else {
             return false;
         };
         let is_alive =

@@ -315,11 +315,7 @@ fn describe(operation: &Operation, switch: &Switch, sources: &[Option<Source>]) 
         let Some((_, Marker { backup, .. })) = source else {
             continue;
         };
-        operation
-            .state
-            .lock()
-            .backup
-            .get_or_insert_with(|| backup.clone());
+        operation.record_backup(backup);
         operation.note(format!(
             "restored volume {} on node {} from backup {} of {}",
             volume.name,

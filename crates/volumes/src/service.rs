@@ -1,6 +1,5 @@
 //! The state that all operations of a node share.
 
-use std::collections::HashMap;
 use std::fmt;
 use std::sync::{Arc, Weak};
 
@@ -8,25 +7,24 @@ use actors::Control;
 use backups::Backups;
 use cluster::Members;
 use config::{Settings, Store};
-use parking_lot::Mutex;
-use protocol::{DiskId, Function, NodeId, Volume};
-use providers::{DiskArchive, DiskStatus, Disks};
+use protocol::{Function, NodeId, Volume};
+use providers::{DiskStatus, Disks};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::Error;
 use crate::operations::Operations;
+use crate::password::PasswordFiles;
+use crate::transfer::Transfers;
 
 /// The volumes of a cluster, as one node reaches them.
 pub struct Volumes {
     pub(crate) args: Args,
     pub(crate) this: Weak<Self>,
     pub(crate) operations: Operations,
-    /// The archives that nodes read from this one, by the disk that each becomes.
-    pub(crate) outgoing: Mutex<HashMap<DiskId, Arc<tokio::sync::Mutex<Outgoing>>>>,
-    /// The disks that this node imports, each with the ID of its operation.
-    pub(crate) incoming: Mutex<HashMap<DiskId, String>>,
+    pub(crate) transfers: Transfers,
+    pub(crate) password_files: PasswordFiles,
     /// One backup at a time runs beside the scheduled one, since each may need room for a copy.
     pub(crate) manual_backups: Semaphore,
     pub(crate) reconciling: Semaphore,
@@ -55,21 +53,15 @@ pub struct Args {
     pub stop: CancellationToken,
 }
 
-pub(crate) struct Outgoing {
-    pub(crate) archive: DiskArchive,
-    /// How many bytes were taken from it.
-    pub(crate) offset: u64,
-}
-
 impl Volumes {
     /// Builds the service, which answers peers from now on. It takes no backup before [`Volumes::run`].
     pub fn new(args: Args) -> Arc<Self> {
         let volumes = Arc::new_cyclic(|this| Self {
+            password_files: PasswordFiles::new(&args.settings.node.data_dir),
             args,
             this: Weak::clone(this),
             operations: Operations::default(),
-            outgoing: Mutex::default(),
-            incoming: Mutex::default(),
+            transfers: Transfers::default(),
             manual_backups: Semaphore::new(1),
             reconciling: Semaphore::new(1),
         });

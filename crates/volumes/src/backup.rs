@@ -69,6 +69,7 @@ impl Volumes {
         let attempt = Attempt {
             is_manual,
             began_at_ms,
+            finished_at_ms: now_ms(),
             error: outcome.as_ref().err().map(ToString::to_string),
         };
         for volume in &group {

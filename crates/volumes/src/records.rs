@@ -43,10 +43,20 @@ pub(crate) struct BackupState {
     pub(crate) attempted_at_ms: u64,
     pub(crate) served: u64,
     pub(crate) error: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) failures: Option<FailureStreak>,
     pub(crate) last: Option<VolumeBackup>,
     /// Whether peers looked for the last backup, and none found it.
     pub(crate) is_unshared: bool,
     pub(crate) prune_error: Option<String>,
+}
+
+/// The backups that have failed since the last successful one.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct FailureStreak {
+    pub(crate) count: u32,
+    pub(crate) last_at_ms: u64,
 }
 
 impl Records {

@@ -12,7 +12,7 @@ use support::clock::now_ms;
 use crate::operations::Operation;
 use crate::peers::Request;
 use crate::records::{BackupState, Records};
-use crate::repository::{Marker, ROOT, Repository, find_markers};
+use crate::repository::{Marker, ROOT, Repository, find_markers, prune_after_failure};
 use crate::restic::Restic;
 use crate::schedule::Attempt;
 use crate::service::{disk_of, sized_for_content};
@@ -75,7 +75,17 @@ impl Volumes {
         for volume in &group {
             BackupState::update(store, volume, |status| attempt.record(status, &schedule)).await?;
         }
+        if outcome.is_err()
+            && let Err(error) = Box::pin(self.free_space(&group, schedule.keep)).await
+        {
+            tracing::warn!(space = %volume.space, volume = %volume.name, %error, "pruning after a failed volume backup failed");
+        }
         outcome
+    }
+
+    async fn free_space(&self, group: &[Volume], keep: u32) -> Result<(), Error> {
+        let series = self.backups()?.directories().await?;
+        prune_after_failure(&series[0], group, &self.password().await?, keep).await
     }
 
     async fn take_backup(

@@ -17,7 +17,7 @@ use providers::DiskArchive;
 use serde::{Deserialize, Serialize};
 
 use crate::Error;
-use crate::restic::Restic;
+use crate::restic::{Repack, Restic};
 
 /// The directory of the repositories, in that of a cluster.
 pub(crate) const ROOT: &str = "volumes";
@@ -84,25 +84,55 @@ impl Repository {
             .await?)
     }
 
-    /// Keeps the newest scheduled backups, and as many manual ones. A damaged marker ends that, since it may name any snapshot.
+    /// Applies the retention limit after a successful backup.
     pub(crate) async fn prune(&self, restic: &Restic, keep: u32) -> Result<(), Error> {
+        if let Some(kept) = self.remove_old_markers(keep, |_| true).await? {
+            restic.retain(&kept, Repack::Allowed).await?;
+        }
+        Ok(())
+    }
+
+    /// Keeps the newest `keep` scheduled backups, and as many manual ones. Only restorable backups count towards the limit.
+    /// Returns the snapshots to keep, or `None` if restic has nothing to remove.
+    ///
+    /// A damaged marker aborts pruning, because it could refer to any snapshot.
+    async fn remove_old_markers(
+        &self,
+        keep: u32,
+        is_restorable: impl Fn(&Marker) -> bool,
+    ) -> Result<Option<Vec<String>>, Error> {
         let mut counts = [0; 2];
         let mut kept = Vec::new();
         for (number, size) in self.numbers().await? {
-            let backup = self.read_marker(number, size).await?.backup;
-            let count = &mut counts[usize::from(backup.is_manual)];
-            *count += 1;
-            if *count <= keep.max(1) {
-                kept.push(backup.snapshot);
+            let marker = self.read_marker(number, size).await?;
+            let count = &mut counts[usize::from(marker.backup.is_manual)];
+            if *count < keep.max(1) {
+                *count += u32::from(is_restorable(&marker));
+                kept.push(marker.backup.snapshot);
             } else {
                 self.marker_file(number).remove().await?;
             }
         }
-        // An empty list is a fault of the destination: a backup was just taken.
-        if !kept.is_empty() && self.0.join("snapshots").list().await?.len() > kept.len() {
-            restic.retain(&kept).await?;
+        // A faulty destination may list no markers, which must not remove every snapshot.
+        let has_others =
+            counts != [0; 2] && self.0.join("snapshots").list().await?.len() > kept.len();
+        Ok(has_others.then_some(kept))
+    }
+
+    /// Returns the number and time of each backup that has both its marker and its snapshot.
+    async fn intact_backups(&self) -> Result<Vec<(u64, u64)>, Error> {
+        let snapshots = self.0.join("snapshots").list().await?;
+        let mut intact = Vec::new();
+        for (number, size) in self.numbers().await? {
+            let backup = self.read_marker(number, size).await?.backup;
+            if snapshots
+                .iter()
+                .any(|(id, _)| id.starts_with(&backup.snapshot))
+            {
+                intact.push((backup.number, backup.taken_at));
+            }
         }
-        Ok(())
+        Ok(intact)
     }
 
     /// The number and the size of each marker, newest first.
@@ -135,6 +165,41 @@ impl Repository {
     fn marker_file(&self, number: u64) -> Location {
         self.0.join(&format!("{MARKERS}/{number:06}.json"))
     }
+}
+
+/// Applies the retention limit after a failed backup, so that lowering `keep` frees space in a full destination.
+///
+/// A failed attempt may have written markers for only some volumes of the group. Such a backup cannot be restored, so it must
+/// not displace an older, complete one.
+pub(crate) async fn prune_after_failure(
+    series: &Location,
+    group: &[Volume],
+    password: &Secret,
+    keep: u32,
+) -> Result<(), Error> {
+    let mut members = Vec::new();
+    for volume in group {
+        let repository = Repository::new(series, &volume.space, &volume.name);
+        members.push((&volume.name, repository.intact_backups().await?, repository));
+    }
+    let is_restorable = |marker: &Marker| {
+        let backup = (marker.backup.number, marker.backup.taken_at);
+        members
+            .iter()
+            .all(|(name, intact, _)| !marker.group.contains(name) || intact.contains(&backup))
+    };
+    let mut outcome = Ok(());
+    for (.., repository) in &members {
+        let prune = async {
+            if let Some(kept) = repository.remove_old_markers(keep, is_restorable).await? {
+                let restic = repository.open(password).await?;
+                restic.retain(&kept, Repack::Never).await?;
+            }
+            Ok(())
+        };
+        outcome = outcome.and(prune.await);
+    }
+    outcome
 }
 
 /// Up to `max` backups of a volume, newest first. `series` are the directories of a cluster and of those that it was recovered from.

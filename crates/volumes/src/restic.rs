@@ -32,6 +32,13 @@ pub(crate) struct Restic {
     variables: Vec<(&'static str, String)>,
 }
 
+/// Whether pruning may rewrite partly used pack files, which needs free space in the destination.
+#[derive(Clone, Copy)]
+pub(crate) enum Repack {
+    Allowed,
+    Never,
+}
+
 #[derive(Deserialize)]
 struct Summary {
     snapshot_id: String,
@@ -142,7 +149,7 @@ impl Restic {
     }
 
     /// Removes all snapshots but these, and their data.
-    pub(crate) async fn retain(&self, kept: &[String]) -> io::Result<()> {
+    pub(crate) async fn retain(&self, kept: &[String], repack: Repack) -> io::Result<()> {
         let all: Vec<Snapshot> =
             serde_json::from_slice(&self.run(&["snapshots", "--json", "--no-lock"]).await?)?;
         let others: Vec<&str> = all
@@ -151,8 +158,11 @@ impl Restic {
             .filter(|id| !kept.iter().any(|kept| id.starts_with(kept)))
             .collect();
         if !others.is_empty() {
-            self.run(&[&["forget", "--prune"], &others[..]].concat())
-                .await?;
+            let command: &[&str] = match repack {
+                Repack::Allowed => &["forget", "--prune"],
+                Repack::Never => &["forget", "--prune", "--max-repack-size=0"],
+            };
+            self.run(&[command, &others[..]].concat()).await?;
         }
         Ok(())
     }

@@ -23,6 +23,8 @@ mod restore;
 mod schedule;
 mod service;
 mod switch;
+#[cfg(test)]
+mod tests;
 mod transfer;
 mod view;
 

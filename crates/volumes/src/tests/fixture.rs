@@ -1,0 +1,394 @@
+//! Starts a cluster, and runs operations on it.
+
+use std::collections::{BTreeSet, HashMap};
+use std::io;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use actors::executor::{Journal, Launchers};
+use actors::processors::{CpuMeter, CpuSample};
+use actors::queries::QueryHandler;
+use actors::router::announce::StateAnnouncer;
+use actors::supervisor::{self, SupervisorArgs};
+use backups::Backups;
+use boxed_async::boxed_async;
+use bytes::Bytes;
+use cluster::membership::scripted::{local_state, member, members};
+use cluster::{LocalState, Members, Peer, PeerClient, ScriptedPeer, peer};
+use config::settings::AuthMode;
+use config::{Settings, Store};
+use futures_util::stream::BoxStream;
+use parking_lot::Mutex;
+use protocol::api::{BackupSchedule, NodeScaling, VolumeOperation, VolumeRestore};
+use protocol::invocation::Body;
+use protocol::peer::{InvokeHead, ReplyHead};
+use protocol::stored::encode;
+use protocol::{Deadline, DiskId, Function, FunctionId, Generation, NodeId, Record, Space, Volume};
+use providers::Outputs;
+use providers::fake::FakeProvider;
+use serde_json::{Value, json};
+use support::testing::until;
+use tempfile::TempDir;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::destination::{FakeDestination, StubSource};
+use super::runtime::{DiskTable, FakeDisks, FakeRuntime};
+use super::store::ScriptedStore;
+use crate::records::Records;
+use crate::{Args, Volumes};
+
+/// The volumes that the function `db` mounts.
+pub(super) const GROUP: [&str; 2] = ["data", "wal"];
+
+/// The nodes `n1` and `n2`. The function `db` starts on `n1`, which also holds `dropped`, a volume that `db` no longer mounts.
+pub(super) struct Cluster {
+    pub(super) nodes: Vec<Arc<Volumes>>,
+    pub(super) store: Arc<ScriptedStore>,
+    pub(super) table: Arc<Mutex<DiskTable>>,
+    pub(super) destination: Arc<FakeDestination>,
+    network: Arc<Network>,
+    gossip: Vec<watch::Sender<Arc<Members>>>,
+    dir: TempDir,
+}
+
+impl Cluster {
+    pub(super) async fn start() -> Self {
+        let dir = TempDir::new().unwrap();
+        let mut cluster = Self {
+            nodes: Vec::new(),
+            store: Arc::default(),
+            table: Arc::default(),
+            destination: Arc::new(FakeDestination {
+                root: dir.path().to_owned(),
+                unwritable: Mutex::default(),
+            }),
+            network: Arc::default(),
+            gossip: Vec::new(),
+            dir,
+        };
+        for name in ["data", "wal", "dropped"] {
+            let volume = Volume {
+                space: Space::default_space(),
+                name: name.parse().unwrap(),
+                function_id: "db".parse().ok(),
+                size_mb: 16,
+                node_id: "n1".parse().unwrap(),
+                node_name: "n1".into(),
+                disk: DiskId::random(),
+                generation: 1,
+                is_initialized: true,
+                is_privileged: false,
+                created_at_ms: 0,
+            };
+            cluster.table.lock().insert(&volume, format!("{name}\n"));
+            cluster.put(&volume).await;
+        }
+        cluster.put_function(json!({})).await;
+        Box::pin(cluster.start_node("n1", "n2")).await;
+        Box::pin(cluster.start_node("n2", "n1")).await;
+        cluster.schedule(360, 7).await;
+        cluster.assert_in_service().await;
+        cluster
+    }
+
+    pub(super) async fn put(&self, record: &impl Record) {
+        self.store
+            .put(&record.key(), encode(record).into(), None)
+            .await
+            .unwrap();
+    }
+
+    pub(super) async fn put_function(&self, sandbox: Value) {
+        let record = json!({
+            "type": "container",
+            "provider": {"image": "db"},
+            "scaling": {"min": 1, "max": 1},
+            "sandbox": sandbox,
+            "volumes": {"data": {"path": "/data", "sizeMb": 16}, "wal": {"path": "/wal", "sizeMb": 16}},
+        });
+        self.put(&Function::parse("default", Some("db"), &encode(&record)).unwrap())
+            .await;
+    }
+
+    pub(super) async fn schedule(&self, every_minutes: u64, keep: u32) {
+        let schedule = BackupSchedule {
+            destination: "s3://bucket".into(),
+            every_ms: Some(every_minutes * 60_000),
+            keep: Some(keep),
+        };
+        self.nodes[0]
+            .backups()
+            .unwrap()
+            .schedule(&schedule)
+            .await
+            .unwrap();
+    }
+
+    pub(super) async fn records(&self) -> Records {
+        Records::read(&*self.store).await.unwrap()
+    }
+
+    pub(super) async fn volume(&self, name: &str) -> Volume {
+        self.records()
+            .await
+            .require(&Space::default_space(), &name.parse().unwrap())
+            .unwrap()
+            .clone()
+    }
+
+    pub(super) async fn content(&self, name: &str) -> String {
+        let volume = self.volume(name).await;
+        self.table.lock().disks[&volume.disk].content.clone()
+    }
+
+    /// Runs a scheduled backup, whether or not it is due.
+    pub(super) async fn back_up(&self, name: &str) -> Result<(), String> {
+        let node = &self.nodes[0];
+        let operation = node
+            .operations
+            .begin(
+                &node.args.node_id,
+                &Space::default_space(),
+                &name.parse().unwrap(),
+            )
+            .unwrap();
+        let run = operation.run(Box::pin(node.run_backup(&operation, false)));
+        tokio::join!(run, self.wait_for(operation.view())).1
+    }
+
+    pub(super) async fn begin_restore(
+        &self,
+        name: &str,
+        options: Value,
+        is_admin: bool,
+    ) -> VolumeOperation {
+        let options: VolumeRestore = serde_json::from_value(options).unwrap();
+        self.nodes[1]
+            .begin_restore(
+                Space::default_space(),
+                name.parse().unwrap(),
+                options,
+                is_admin,
+            )
+            .await
+            .unwrap()
+    }
+
+    pub(super) async fn restore(
+        &self,
+        name: &str,
+        options: Value,
+        is_admin: bool,
+    ) -> Result<(), String> {
+        self.wait_for(self.begin_restore(name, options, is_admin).await)
+            .await
+    }
+
+    pub(super) async fn wait_for(&self, mut operation: VolumeOperation) -> Result<(), String> {
+        let deadline = Instant::now() + Duration::from_secs(600);
+        while !operation.has_ended {
+            assert!(Instant::now() < deadline, "{operation:?}");
+            if !self.store.is_down() {
+                // The paused clock does not wait for child processes, so slow it down to keep restic from timing out.
+                spawn_blocking(|| std::thread::sleep(Duration::from_millis(5)))
+                    .await
+                    .unwrap();
+            }
+            sleep(Duration::from_millis(100)).await;
+            operation = self.nodes[0]
+                .operation(Space::default_space(), operation.id)
+                .await
+                .unwrap();
+        }
+        operation.error.map_or(Ok(()), Err)
+    }
+
+    /// Asserts that exactly one disk of each volume in [`GROUP`] is mounted, and that no two instances ever ran at once.
+    pub(super) async fn assert_in_service(&self) {
+        let expected = BTreeSet::from([
+            self.volume("data").await.disk,
+            self.volume("wal").await.disk,
+        ]);
+        until("exactly the recorded disks are mounted", || {
+            let table = self.table.lock();
+            table
+                .disks
+                .iter()
+                .filter(|(_, disk)| disk.writer.is_some())
+                .map(|(id, _)| id)
+                .eq(&expected)
+        })
+        .await;
+        assert!(!self.table.lock().had_two_writers);
+    }
+
+    async fn start_node(&mut self, name: &str, peer: &str) {
+        let node_id: NodeId = name.parse().unwrap();
+        let data_dir = self.dir.path().join(name);
+        std::fs::create_dir(&data_dir).unwrap();
+        let mut settings = Settings::default();
+        settings.node.name = name.into();
+        settings.node.data_dir.clone_from(&data_dir);
+        settings.auth.mode = AuthMode::Required;
+        let settings = Arc::new(settings);
+        let store = Arc::clone(&self.store) as Arc<dyn Store>;
+        let gossip = watch::Sender::new(members([member(peer, &[])]));
+        let runtime = FakeRuntime {
+            provider: FakeProvider::new(Generation(1)),
+            disks: FakeDisks {
+                node: node_id.clone(),
+                table: Arc::clone(&self.table),
+            },
+        };
+        let actors = supervisor::start(SupervisorArgs {
+            settings: Arc::clone(&settings),
+            node_id: node_id.clone(),
+            generation: Generation(1),
+            peer_address: ([127, 0, 0, 1], 1).into(),
+            base: local_state(name),
+            store: Arc::clone(&store),
+            vault: catalog::testing::vault(&store),
+            launchers: Launchers {
+                container: Some(Arc::new(runtime)),
+                process: None,
+            },
+            remotes: actors::RemoteProviders::default(),
+            outputs: Outputs::new(&settings.logs, name),
+            members: gossip.subscribe(),
+            announce: Arc::clone(&self.network) as _,
+            client: Arc::clone(&self.network) as _,
+            journal: Journal::open_file(&data_dir.join("busy")).unwrap(),
+            memory_max_mb: 10_000,
+            processors: Arc::new(IdleCpus),
+            snapshot_path: data_dir.join("functions"),
+            quotas: None,
+            packages: None,
+            propagate: None,
+            tracker: TaskTracker::new(),
+        });
+        let backups = Backups::new(backups::Args {
+            store: Arc::clone(&store),
+            source: Arc::new(StubSource),
+            s3: Arc::clone(&self.destination) as _,
+            cluster: "test".into(),
+            node_id: node_id.clone(),
+            node_name: name.into(),
+            machines: watch::channel(backups::Machines::default()).1,
+        });
+        let node = Volumes::new(Args {
+            settings,
+            node_id: node_id.clone(),
+            store,
+            control: Box::pin(actors).await.unwrap().control,
+            members: gossip.subscribe(),
+            backups: Some(backups),
+            agent: None,
+            tasks: TaskTracker::new(),
+            stop: CancellationToken::new(),
+        });
+        self.network.scripted.script(&node_id, []);
+        self.network
+            .nodes
+            .lock()
+            .insert(node_id, Arc::downgrade(&node));
+        self.nodes.push(node);
+        self.gossip.push(gossip);
+    }
+}
+
+/// Delivers volume requests directly to the other node.
+#[derive(Debug, Default)]
+struct Network {
+    nodes: Mutex<HashMap<NodeId, Weak<Volumes>>>,
+    /// Handles all other requests.
+    scripted: ScriptedPeer,
+}
+
+#[boxed_async]
+impl PeerClient for Network {
+    async fn query(
+        &self,
+        peer: &Peer,
+        query: Bytes,
+        deadline: Deadline,
+    ) -> Result<Bytes, peer::Error> {
+        let node = self.nodes.lock().get(&peer.id).and_then(Weak::upgrade);
+        if let Some(node) = node
+            && let Some(response) = node.answer(query.clone()).await
+        {
+            return Ok(response);
+        }
+        self.scripted.query(peer, query, deadline).await
+    }
+
+    async fn probe(&self, _: &Peer, _: Duration) -> Result<(), peer::Error> {
+        Ok(())
+    }
+
+    async fn invoke(
+        &self,
+        peer: &Peer,
+        head: InvokeHead,
+        payload: Bytes,
+        deadline: Deadline,
+    ) -> Result<(ReplyHead, Body), peer::Error> {
+        self.scripted.invoke(peer, head, payload, deadline).await
+    }
+
+    async fn resolve_image(
+        &self,
+        _: &Peer,
+        _: &str,
+        _: Deadline,
+    ) -> Result<Option<String>, peer::Error> {
+        Ok(None)
+    }
+
+    async fn scaling(
+        &self,
+        peer: &Peer,
+        space: &Space,
+        id: &FunctionId,
+        deadline: Deadline,
+    ) -> Result<NodeScaling, peer::Error> {
+        self.scripted.scaling(peer, space, id, deadline).await
+    }
+
+    async fn logs(
+        &self,
+        _: &Peer,
+        _: &Space,
+        _: &FunctionId,
+        _: bool,
+    ) -> Result<BoxStream<'static, io::Result<Bytes>>, peer::Error> {
+        unimplemented!()
+    }
+}
+
+impl StateAnnouncer for Network {
+    fn publish(&self, _: LocalState) {}
+
+    fn secrets(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn delivery_problem(&self) -> Option<String> {
+        None
+    }
+}
+
+#[derive(Debug)]
+struct IdleCpus;
+
+impl CpuMeter for IdleCpus {
+    fn sample(&self) -> CpuSample {
+        CpuSample {
+            processors: 64.0,
+            utilization: 0.0,
+        }
+    }
+}

@@ -1,4 +1,4 @@
-//! Copies content piece by piece, and computes or verifies its digest on the way.
+//! Copies a stream while computing or verifying its digest.
 
 use std::io;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::location::{ChunkStream, Location};
 /// Which side of a copy failed.
 #[derive(Debug)]
 pub(crate) enum CopyError {
-    /// Of the kind [`io::ErrorKind::InvalidData`] if the content is not the expected one.
+    /// The error kind is [`io::ErrorKind::InvalidData`] if the digest or size does not match.
     Read(io::Error),
     Write(Error),
 }

@@ -1,4 +1,4 @@
-//! The file system as a storage. It creates files with mode 0600 and directories with 0700.
+//! The file system implementation of [`Storage`]. Files are created with mode 0600, and directories with 0700.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
@@ -64,7 +64,7 @@ impl Storage for FileSystem {
     }
 }
 
-/// The name that a file gets when it is complete. It differs for what a killed node left of a [`NewFile`].
+/// Returns the final name of a temporary [`NewFile`] left by a killed node. Other names are returned unchanged.
 pub(crate) fn final_name(name: &str) -> &str {
     let temporary = name.strip_prefix('.');
     let temporary = temporary.and_then(|rest| rest.split_once(".new-"));
@@ -89,7 +89,7 @@ pub(crate) fn explain(error: &Error, destination: &str) -> String {
     let Error::Denied { why, is_read_only } = error else {
         return error.to_string();
     };
-    // systemd sets it to the user of the service.
+    // systemd sets `USER` to the service's user.
     let user = std::env::var("USER").unwrap_or_else(|_| "hearth".to_owned());
     let is_in_home = ["/home", "/root"]
         .iter()
@@ -116,7 +116,7 @@ pub(crate) fn explain(error: &Error, destination: &str) -> String {
     )
 }
 
-/// Leaves out links, so that none is followed or removed.
+/// Lists a directory without its symlinks, so that they are never followed or removed.
 fn list(path: &Path) -> io::Result<Vec<(String, Option<u64>)>> {
     let entries = match fs::read_dir(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),

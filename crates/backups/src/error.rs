@@ -1,20 +1,20 @@
-//! Why a backup was not scheduled, taken or read.
+//! The error type of this crate.
 
 use config::store::retry::ContentionError;
 use protocol::{Component, Effect, ErrorCode, Failure};
 
 use crate::manifest::FORMAT;
 
-/// Why a backup was not scheduled, taken or read.
+/// An error from scheduling, taking or reading a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A schedule or a location is refused.
+    /// A schedule or location is invalid.
     #[error("{0}")]
     Invalid(String),
     /// The cluster has no schedule.
     #[error("no backups are scheduled: run `hearth cluster backup schedule DESTINATION` first")]
     NotScheduled,
-    /// This node may not go on with a backup.
+    /// This node lost its claim and must abandon the backup.
     #[error("the schedule has changed, or another node took over the backup")]
     ClaimLost,
     /// A disk or S3 failed, or the backup was interrupted.
@@ -39,7 +39,7 @@ pub enum Error {
         /// The newest backup of each cluster.
         found: Vec<String>,
     },
-    /// A file of a backup is missing, or has other content than was written.
+    /// A backup file is missing or corrupt.
     #[error("{location} is damaged: {why}")]
     Damaged {
         /// The file.
@@ -55,7 +55,7 @@ pub enum Error {
     NewerFormat {
         /// The manifest.
         location: String,
-        /// Its format.
+        /// The manifest's format version.
         format: u32,
     },
     /// The config store failed.
@@ -64,7 +64,6 @@ pub enum Error {
 }
 
 impl Error {
-    /// The error's code.
     pub fn code(&self) -> ErrorCode {
         match self {
             Self::Invalid(_) | Self::SeveralClusters { .. } | Self::NewerFormat { .. } => {

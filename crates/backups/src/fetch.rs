@@ -16,19 +16,19 @@ use crate::{Error, Storage, single_node};
 pub struct FetchedBackup {
     /// The snapshot of etcd, or the directory with the files of a single node.
     pub snapshot: PathBuf,
-    /// Where the backup has that file.
+    /// The snapshot's location in the backup.
     pub snapshot_origin: String,
     /// The content of `cluster/state.json`; `None` for a cluster that was set up by hand.
     pub state: Option<Vec<u8>>,
     /// When the backup began, in milliseconds since 1970.
     pub taken_at_ms: u64,
-    /// Its `cluster.id`.
+    /// The backed-up cluster's `cluster.id`.
     pub cluster: String,
-    /// The number of its archives and blobs.
+    /// The number of code archives and blobs in the backup.
     pub code_count: usize,
 }
 
-/// Leaves out the state, which has the cluster's keys.
+/// Omits the state, which contains the cluster's keys.
 impl fmt::Debug for FetchedBackup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Fetched")
@@ -38,12 +38,15 @@ impl fmt::Debug for FetchedBackup {
     }
 }
 
-/// Writes the snapshot of a backup into the directory `into`, and its code to `packages_dir`, which is a node's
-/// [`blob_store::Args::dir`]. `location` is one backup, or a destination or a cluster's directory in it for the newest complete one.
-/// In a destination, a restored cluster counts as the successor of its original, unless that went on taking backups.
+/// Downloads a backup's snapshot to the directory `into`, and its code to `packages_dir`, a node's
+/// [`blob_store::Args::dir`].
+///
+/// `location` is a single backup, a cluster's directory or a destination. The last two select the newest complete
+/// backup. Within a destination, a restored cluster supersedes its original, unless the original kept taking backups.
 ///
 /// # Errors
-/// When there is no backup or those of several clusters, a file is damaged, or a later version wrote it. No damaged file is written.
+/// Fails if there is no backup, the cluster is ambiguous, a file is damaged, or the format is too new. Damaged files
+/// are never written.
 pub async fn fetch(
     location: &str,
     s3: &Arc<dyn Storage>,
@@ -81,19 +84,19 @@ pub async fn fetch(
     })
 }
 
-/// Whether the backup that [`fetch`] would read is of a node with the embedded store.
+/// Returns whether the backup that [`fetch`] would read comes from a node with the embedded store.
 ///
 /// # Errors
-/// When there is no backup or those of several clusters, or a later version wrote it.
+/// Fails if there is no backup, the cluster is ambiguous, or the format is too new.
 pub async fn is_single_node_backup(location: &str, s3: &Arc<dyn Storage>) -> Result<bool, Error> {
     let (.., manifest) = open(location, s3).await?;
     Ok(manifest.is_single_node)
 }
 
-/// The directories of the cluster whose backup [`fetch`] would read, and of those that it was recovered from.
+/// Returns the directories of the cluster whose backup [`fetch`] would read, and of its ancestors.
 ///
 /// # Errors
-/// As [`is_single_node_backup`].
+/// See [`is_single_node_backup`].
 pub async fn directories_of(location: &str, s3: &Arc<dyn Storage>) -> Result<Vec<Location>, Error> {
     let (series, _, manifest) = open(location, s3).await?;
     Ok(series.with_ancestors(&manifest.lineage))
@@ -142,7 +145,8 @@ async fn find(location: &Location) -> Result<(Series, Location), Error> {
     found.pop().ok_or_else(no_backup)
 }
 
-/// The index of the last series, if each descends from the one before, and began after the newest backup of that one.
+/// Returns the index of the last series, provided that each series descends from the previous one and began after its
+/// newest backup.
 async fn find_last_descendant(found: &[(Series, Location)]) -> Option<usize> {
     let mut line = Vec::new();
     for (index, (series, backup)) in found.iter().enumerate() {

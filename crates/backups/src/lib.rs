@@ -1,4 +1,16 @@
-//! Scheduled backups: a snapshot of the store and all code, written to a directory or to S3, and read back.
+//! Takes scheduled backups of the config store and all function code, to a directory or S3, and reads them back.
+//!
+//! `service/runner.rs` decides which node takes a backup and when, `series.rs` writes and prunes the files, and
+//! `fetch.rs` downloads a backup for recovery. The crate knows nothing about HTTP or gossip, and reaches S3 only
+//! through [`Storage`].
+//!
+//! # Invariants
+//!
+//! - Only the node that holds the claim in the store changes a cluster's backups. Otherwise one node could prune files
+//!   that another is still writing.
+//! - The manifest is written last and removed first, so a backup with a manifest is always complete.
+//! - Code is removed only if every manifest could be read, because backups share their code files.
+//! - Snapshots and blobs are streamed, because they can be larger than the node's memory.
 
 mod copy;
 mod directory;

@@ -13,7 +13,7 @@ use crate::Error;
 use crate::directory::FileSystem;
 
 const S3_SCHEME: &str = "s3://";
-/// Leaves room for the names below a destination in a key of S3, which has up to 1,024 bytes.
+/// The longest destination. S3 keys are limited to 1,024 bytes, including the file names below the destination.
 const TEXT_LEN_MAX: usize = 700;
 const PIECE_BYTES: u64 = 8 << 20;
 
@@ -23,10 +23,10 @@ pub type ChunkStream = BoxStream<'static, io::Result<Bytes>>;
 /// A file system, or S3, where a path is `BUCKET/KEY`.
 #[boxed_async]
 pub trait Storage: fmt::Debug + Send + Sync {
-    /// The names in a directory: files with their size, directories with `None`. Empty if there is no such directory.
+    /// Lists a directory: files with their size, and subdirectories with `None`. A missing directory is empty.
     ///
     /// # Errors
-    /// When the list may be incomplete.
+    /// Fails if the list may be incomplete.
     async fn list(&self, path: &str) -> io::Result<Vec<(String, Option<u64>)>>;
 
     /// Reads `len` bytes of a file; fewer or none at its end.
@@ -35,25 +35,26 @@ pub trait Storage: fmt::Debug + Send + Sync {
     /// [`io::ErrorKind::NotFound`] if there is no such file.
     async fn read(&self, path: &str, offset: u64, len: u64) -> io::Result<Bytes>;
 
-    /// Creates or replaces a file, with its directories. It appears only if the content ends without an error.
+    /// Creates or replaces a file, creating its parent directories. The file appears only if the stream finishes
+    /// without an error.
     ///
     /// # Errors
-    /// That of the content, or when the file may not be stored durably.
+    /// Fails if the stream fails, or the file may not have been stored durably.
     async fn write(&self, path: &str, content: ChunkStream) -> io::Result<()>;
 
-    /// Removes a file, if there is one.
+    /// Removes a file if it exists.
     ///
     /// # Errors
-    /// When it may still exist.
+    /// Fails if the file may still exist.
     async fn remove(&self, path: &str) -> io::Result<()>;
 
     /// Removes a directory if it is empty.
     async fn remove_empty(&self, _path: &str) {}
 
-    /// The environment with which restic reaches a repository in this directory.
+    /// Returns the environment variables that restic needs for a repository in this directory.
     ///
     /// # Errors
-    /// When there are no credentials.
+    /// Fails if there are no credentials.
     async fn restic_variables(&self, path: &str) -> io::Result<Vec<(&'static str, String)>> {
         Ok(vec![("RESTIC_REPOSITORY", format!("local:{path}"))])
     }
@@ -63,7 +64,7 @@ pub trait Storage: fmt::Debug + Send + Sync {
 #[derive(Debug, Clone)]
 pub struct Location {
     storage: Arc<dyn Storage>,
-    /// Without a slash at its end.
+    /// The path, without a trailing slash.
     path: String,
 }
 
@@ -105,7 +106,7 @@ impl Location {
         Ok(Self { storage, path })
     }
 
-    /// A path of this machine.
+    /// Creates a location in the local file system.
     pub(crate) fn local(path: &Path) -> Result<Self, Error> {
         let absolute = std::path::absolute(path).ok();
         let text = absolute.and_then(|path| path.into_os_string().into_string().ok());
@@ -116,12 +117,12 @@ impl Location {
         })
     }
 
-    /// Its path, unless it is in S3.
+    /// Returns the file system path, or `None` for S3.
     pub(crate) fn local_path(&self) -> Option<&Path> {
         self.path.starts_with('/').then(|| Path::new(&self.path))
     }
 
-    /// A path below it.
+    /// Appends a relative path.
     pub fn join(&self, name: &str) -> Self {
         Self {
             storage: Arc::clone(&self.storage),
@@ -129,7 +130,7 @@ impl Location {
         }
     }
 
-    /// Its directory and its name; `None` for a bucket.
+    /// Splits the location into its parent and name. Returns `None` for a bucket.
     pub(crate) fn split(&self) -> Option<(Self, &str)> {
         let (parent, name) = self.path.rsplit_once('/')?;
         let parent = Self {
@@ -139,19 +140,19 @@ impl Location {
         Some((parent, name))
     }
 
-    /// The names in it: files with their size, directories with `None`.
+    /// Lists this directory: files with their size, and subdirectories with `None`.
     ///
     /// # Errors
-    /// When the storage fails.
+    /// Fails if the storage is unavailable.
     pub async fn list(&self) -> Result<Vec<(String, Option<u64>)>, Error> {
         let listed = self.storage.list(&self.path).await;
         listed.map_err(|error| self.failed("listing", &error))
     }
 
-    /// The names of the directories in it.
+    /// Lists the names of the subdirectories.
     ///
     /// # Errors
-    /// When the storage fails.
+    /// Fails if the storage is unavailable.
     pub async fn directories(&self) -> Result<Vec<String>, Error> {
         let listed = self.list().await?.into_iter();
         let directories = listed.filter(|(_, size)| size.is_none());
@@ -166,28 +167,28 @@ impl Location {
         pieces.boxed()
     }
 
-    /// Creates or replaces it, as [`Storage::write`].
+    /// Creates or replaces this file.
     ///
     /// # Errors
-    /// When the storage fails.
+    /// See [`Storage::write`].
     pub async fn write(&self, content: ChunkStream) -> Result<(), Error> {
         let written = self.storage.write(&self.path, content).await;
         written.map_err(|error| self.failed("writing", &error))
     }
 
-    /// Removes it, if it exists.
+    /// Removes this file if it exists.
     ///
     /// # Errors
-    /// When the storage fails.
+    /// Fails if the storage is unavailable.
     pub async fn remove(&self) -> Result<(), Error> {
         let removed = self.storage.remove(&self.path).await;
         removed.map_err(|error| self.failed("removing", &error))
     }
 
-    /// The environment with which restic reaches a repository in it.
+    /// Returns the environment variables that restic needs for a repository at this location.
     ///
     /// # Errors
-    /// When there are no credentials.
+    /// Fails if there are no credentials.
     pub async fn restic_variables(&self) -> Result<Vec<(&'static str, String)>, Error> {
         let variables = self.storage.restic_variables(&self.path).await;
         variables.map_err(|error| self.failed("opening", &error))
@@ -213,7 +214,7 @@ impl Location {
         Error::Damaged { location, why }
     }
 
-    /// The error of a failed read of a file that a backup must have.
+    /// Converts an error from reading a required backup file.
     pub(crate) fn unreadable(&self, error: &io::Error) -> Error {
         match error.kind() {
             io::ErrorKind::NotFound => self.damaged("the file is missing".to_owned()),
@@ -245,7 +246,7 @@ impl fmt::Display for Location {
     }
 }
 
-/// Content that is in memory.
+/// Wraps bytes in a stream of one chunk.
 pub(crate) fn whole(bytes: Vec<u8>) -> ChunkStream {
     stream::iter([Ok(Bytes::from(bytes))]).boxed()
 }

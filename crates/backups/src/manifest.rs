@@ -1,4 +1,4 @@
-//! The manifest of a backup: the list of its files. A backup is complete when it has one.
+//! The manifest lists a backup's files. A backup is complete once its manifest exists.
 
 use blob_store::Code;
 use protocol::image::Blob;
@@ -8,7 +8,7 @@ use crate::Error;
 use crate::copy::read_to_end;
 use crate::location::{Location, whole};
 
-/// A later format that this version cannot read has a higher number.
+/// The format version. Increase it for changes that older versions cannot read.
 pub(crate) const FORMAT: u32 = 1;
 
 /// The names of the files in the directory of a backup.
@@ -17,7 +17,7 @@ pub(crate) const SNAPSHOT: &str = "etcd.db";
 pub(crate) const NODE_SNAPSHOT: &str = "node.tar";
 pub(crate) const STATE: &str = "state.json";
 
-/// The most bytes of a file that is read into memory: a manifest with about a million files of code.
+/// The size limit for files that are read into memory. A manifest of this size lists about a million code files.
 pub(crate) const WHOLE_BYTES_MAX: u64 = 256 << 20;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -41,7 +41,7 @@ pub(crate) struct Manifest {
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Lineage {
     pub(crate) began_at_ms: u64,
-    /// The names of the series that it descends from, the parent first.
+    /// The names of the ancestor series, starting with the parent.
     pub(crate) ancestors: Vec<String>,
 }
 
@@ -88,7 +88,7 @@ impl Manifest {
         backup.join(MANIFEST).write(whole(json)).await
     }
 
-    /// The size of all its files.
+    /// The total size of the backup's files.
     pub(crate) fn bytes(&self) -> u64 {
         let files = self.code.iter().map(Code::content).chain(self.state);
         self.snapshot.size + files.map(|file| file.size).sum::<u64>()

@@ -25,10 +25,10 @@ use crate::manifest::{
 use crate::{ChunkStream, Error, Source};
 
 const CODE: &str = "code";
-/// The directory of the code that belongs to no space. The name of a space is longer.
+/// The directory for code that belongs to no space. Space names are longer, so they cannot collide with it.
 const NO_SPACE: &str = "_";
 const PROBE: &str = "probe";
-/// How many missing files are named one by one.
+/// How many missing files are listed individually in warnings.
 const MISSING_NAMED_MAX: usize = 10;
 
 /// The directory with the backups of a cluster. One node at a time changes it.
@@ -45,7 +45,7 @@ pub(crate) struct Draft {
 }
 
 impl Series {
-    /// A name for a cluster's directory. It has a random part, since clusters may have the same ID.
+    /// Generates a name for a cluster's directory. The random suffix separates clusters that share an ID.
     pub(crate) fn new_name(cluster: &str) -> String {
         format!("{cluster}-{:016x}", rand::random::<u64>())
     }
@@ -56,7 +56,7 @@ impl Series {
         })
     }
 
-    /// Its directory, followed by those of its ancestors.
+    /// Returns this series' directory, followed by its ancestors' directories.
     pub(crate) fn with_ancestors(&self, lineage: &Lineage) -> Vec<Location> {
         let mut directories = vec![self.0.clone()];
         if let Some((destination, _)) = self.0.split() {
@@ -79,7 +79,8 @@ impl Series {
         self.0.list().await.map(drop)
     }
 
-    /// All backups with their numbers, complete or not, newest first. Numbers order them, since clocks may go back.
+    /// Lists complete and incomplete backups, newest first. They are ordered by number, because clocks can go
+    /// backwards.
     pub(crate) async fn backups(&self) -> Result<Vec<(u64, Location)>, Error> {
         let mut backups = Vec::new();
         for name in self.0.directories().await? {
@@ -119,7 +120,8 @@ impl Series {
         let name = backup_name(last.saturating_add(1), taken_at_ms);
         let location = self.0.join(&name);
         let snapshot = source.snapshot().await?;
-        // After the snapshot, since code is stored before its first use, and stays for a while after its last.
+        // List the code after taking the snapshot. Code is stored before its first use and kept for a while after its
+        // last, so the list covers the snapshot.
         let code = source.list_code().await?;
         let mut state = None;
         if let Some(bytes) = source.state().await? {
@@ -146,8 +148,8 @@ impl Series {
         })
     }
 
-    /// Removes all but the newest `keep` backups, and then the code that none uses. An unreadable manifest ends that, since its
-    /// backup may use any code.
+    /// Removes all but the newest `keep` backups, then removes unreferenced code. If a manifest is unreadable, all code
+    /// is kept, because that backup could refer to any of it.
     pub(crate) async fn prune(&self, keep: u32) -> Result<(), Error> {
         let mut kept = 0;
         let mut used = HashSet::new();
@@ -179,7 +181,8 @@ impl Series {
         Ok(())
     }
 
-    /// Copies the code that the series lacks. Returns the code that it has then, and warnings about the rest.
+    /// Copies the code that the series does not have yet. Returns the code that is now stored, and warnings about the
+    /// rest.
     async fn write_code(
         &self,
         source: &dyn Source,
@@ -223,7 +226,7 @@ impl Series {
     }
 }
 
-/// The number of a backup; `None` if this is not the name of one.
+/// Parses the number from a backup's directory name.
 pub(crate) fn backup_number(name: &str) -> Option<u64> {
     let (number, time) = name.strip_prefix("backup-")?.split_once('-')?;
     let is_time = time.len() == "20260102T030405Z".len() && time.ends_with('Z');

@@ -40,10 +40,9 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone)]
 pub struct Backups(Arc<Args>);
 
-/// What [`Backups`] needs.
+/// The dependencies of [`Backups`].
 #[derive(Debug)]
 pub struct Args {
-    /// The config store.
     pub store: Arc<dyn Store>,
     /// The content of backups.
     pub source: Arc<dyn Source>,
@@ -51,20 +50,18 @@ pub struct Args {
     pub s3: Arc<dyn Storage>,
     /// `cluster.id`.
     pub cluster: String,
-    /// The ID of this node.
     pub node_id: NodeId,
-    /// Its name.
     pub node_name: String,
     /// The machines of the cluster, as this node knows them.
     pub machines: watch::Receiver<Machines>,
 }
 
-/// The machines of a cluster that `hearth cluster init` made. Other clusters have the default.
+/// The machines of a cluster created by `hearth cluster init`. Other clusters use the default value.
 #[derive(Debug, Clone, Default)]
 pub struct Machines {
-    /// The names of their nodes.
+    /// The machines' node names.
     pub names: Vec<String>,
-    /// Grows with each replacement of their secret and authority; `None` during one.
+    /// Increases with each rotation of the cluster's secret and CA; `None` during a rotation.
     pub generation: Option<u64>,
 }
 
@@ -78,9 +75,9 @@ impl Machines {
 struct Record {
     #[serde(flatten)]
     status: BackupStatus,
-    /// The node that took the last backup, or else the one that tried the destination.
+    /// The node that took the last backup or, before the first one, the node that probed the destination.
     preferred: Option<NodeId>,
-    /// The node that is taking a backup. It writes the record again while it does.
+    /// The node that is taking a backup. It renews the claim by rewriting this record.
     claim: Option<NodeId>,
     /// How many backups in a row lack code.
     #[serde(default, rename = "lackingCode")]
@@ -101,25 +98,25 @@ struct SeriesRecord {
 }
 
 impl Backups {
-    /// Takes no backup before [`Backups::run`].
+    /// Creates the service. Backups start with [`Backups::run`].
     pub fn new(args: Args) -> Self {
         Self(Arc::new(args))
     }
 
-    /// `None` if no backups are scheduled.
+    /// Returns the schedule and its status, or `None` if no backups are scheduled.
     ///
     /// # Errors
-    /// When the store fails.
+    /// Fails if the store is unavailable.
     pub async fn status(&self) -> Result<Option<BackupStatus>, Error> {
         let entry = self.0.store.get(STATUS_KEY).await?;
         let record = entry.as_ref().map(decode::<Record>).transpose()?;
         Ok(record.map(|record| record.status))
     }
 
-    /// Tries a destination from this node, and sets the schedule. A new destination gets its first backup at once.
+    /// Probes the destination from this node and sets the schedule. A new destination triggers a backup immediately.
     ///
     /// # Errors
-    /// When a field is invalid, the destination cannot be used, or the store fails.
+    /// Fails if a field is invalid, the destination is unusable, or the store is unavailable.
     pub async fn schedule(&self, schedule: &BackupSchedule) -> Result<BackupStatus, Error> {
         let every_ms = schedule.every_ms.unwrap_or(EVERY_MS_DEFAULT);
         if !EVERY_MS.contains(&every_ms) {
@@ -156,20 +153,21 @@ impl Backups {
         Ok(self.update(change).await?.status)
     }
 
-    /// Removes the schedule, if there is one. A running backup ends, and complete ones stay. Returns whether there was a schedule.
+    /// Removes the schedule and returns whether there was one. A running backup is cancelled, and completed backups are
+    /// kept.
     ///
     /// # Errors
-    /// When the store fails.
+    /// Fails if the store is unavailable.
     pub async fn unschedule(&self) -> Result<bool, Error> {
         let was_scheduled = self.0.store.get(STATUS_KEY).await?.is_some();
         self.0.store.delete(STATUS_KEY, None).await?;
         Ok(was_scheduled)
     }
 
-    /// Requests a backup. It has ended when `served` reaches the returned `requested`.
+    /// Requests a backup, which has finished once `served` reaches the returned `requested`.
     ///
     /// # Errors
-    /// When none are scheduled, or the store fails.
+    /// Fails if no backups are scheduled or the store is unavailable.
     pub async fn request(&self) -> Result<BackupStatus, Error> {
         let change = |known: Option<Record>| {
             let mut record = known.ok_or(Error::NotScheduled)?;
@@ -179,10 +177,11 @@ impl Backups {
         Ok(self.update(change).await?.status)
     }
 
-    /// The cluster's directory in the destination, followed by those of the clusters that it was recovered from, which it only reads.
+    /// Returns the cluster's directory in the destination, followed by the read-only directories of the clusters it was
+    /// recovered from.
     ///
     /// # Errors
-    /// When no backups are scheduled, or the store fails.
+    /// Fails if no backups are scheduled or the store is unavailable.
     pub async fn directories(&self) -> Result<Vec<Location>, Error> {
         let status = self.status().await?.ok_or(Error::NotScheduled)?;
         let destination = Location::parse("destination", &status.destination, &self.0.s3)?;
@@ -227,7 +226,8 @@ impl Backups {
         )))
     }
 
-    /// The cluster's directory in a destination. A restored cluster gets a new one, so that it removes no backup of the original.
+    /// Returns the cluster's series in a destination. A restored cluster starts a new series, so that it never prunes
+    /// the original's backups.
     async fn series(&self, destination: &Location) -> Result<(Series, Lineage), Error> {
         let store = &self.0.store;
         retry_on_conflict!("the series of backups", {

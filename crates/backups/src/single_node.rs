@@ -1,5 +1,5 @@
-//! The snapshot of a node with the embedded store: an archive of its store and its queue as a crash at one instant would leave them,
-//! with its settings and keys.
+//! Snapshots of a node with the embedded store: a crash-consistent archive of its store and queue, with its settings
+//! and keys.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
@@ -16,14 +16,15 @@ use crate::Error;
 
 const STORE_FILE: &str = "store.redb";
 const QUEUE_DIR: &str = "queue";
-/// A random number. A restore leaves it out, so that the restored node begins a new series of backups.
+/// Contains the store's random ID. A restore omits this file, so that the restored node starts a new backup series.
 const ID_FILE: &str = "store-id";
 
-/// How often the node looks for a moment without a commit, and how long it waits in between.
+/// How many times the node tries to capture the queue between two commits.
 const ATTEMPTS_MAX: usize = 2000;
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(5);
 
-/// A file of the queue: its name, and its length at the instant. The queue only appends, and an open file outlasts its removal.
+/// A queue file's name, handle and length at the time of the snapshot. The queue is append-only, and an open file stays
+/// readable after it is removed.
 type Segment = (String, File, u64);
 
 /// The ID of the store in this data directory.
@@ -40,7 +41,7 @@ pub(crate) async fn store_id(data_dir: &Path) -> io::Result<u64> {
     spawn_blocking(read_or_create).await?
 }
 
-/// Writes the archive to `to`. `files` are its further files, by their names in it.
+/// Writes the archive to `to`. `files` maps additional archive entries to their source paths.
 pub(crate) async fn save(
     store: &Arc<dyn Store>,
     data_dir: &Path,
@@ -73,7 +74,8 @@ pub(crate) async fn unpack(archive: PathBuf, into: PathBuf) -> io::Result<()> {
     spawn_blocking(unpack).await?
 }
 
-/// Measures the queue while the store stays at one revision. Otherwise an execution could have its record, but not its delivery.
+/// Captures the queue at a single store revision. Otherwise the snapshot could contain an execution's record without
+/// its delivery.
 async fn capture(store: &Arc<dyn Store>, queue: &Path) -> Result<(Listing, Vec<Segment>), Error> {
     let unreadable =
         |error: io::Error| Error::Unavailable(format!("reading {}: {error}", queue.display()));
@@ -142,7 +144,7 @@ fn write(
         let bytes = file.metadata()?.len();
         io::Result::Ok((name.to_owned(), file, bytes))
     };
-    // The store is written under the name of the archive, which then replaces it.
+    // The archive's path serves as a temporary file for the store.
     EmbeddedStore::write_file(to, records)?;
     parts.push(open(STORE_FILE, to)?);
     fs::remove_file(to)?;

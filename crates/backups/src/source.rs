@@ -12,7 +12,7 @@ use config::etcd::{Member, Members, save_snapshot};
 
 use crate::{ChunkStream, Error, single_node};
 
-/// The file in the data directory that has a snapshot until it is open.
+/// A temporary snapshot file in the data directory, which is unlinked once it is open.
 const SCRATCH_FILE: &str = "backup-snapshot.db";
 const STATE_FILE: &str = "cluster/state.json";
 
@@ -24,47 +24,46 @@ pub trait Source: Debug + Send + Sync {
         false
     }
 
-    /// The ID of the store, which the restore of a snapshot changes.
+    /// Returns the store's ID, which changes when a snapshot is restored.
     ///
     /// # Errors
-    /// When the store fails.
+    /// Fails if the store is unavailable.
     async fn store_id(&self) -> Result<u64, Error>;
 
     /// Takes a snapshot of the store.
     ///
     /// # Errors
-    /// When the store or the disk fails.
+    /// Fails on a store or disk error.
     async fn snapshot(&self) -> Result<ChunkStream, Error>;
 
-    /// The machines and keys of the cluster; `None` if it was set up by hand.
+    /// Returns the cluster's machines and keys, or `None` if it was set up manually.
     ///
     /// # Errors
-    /// When the disk fails.
+    /// Fails on a disk error.
     async fn state(&self) -> Result<Option<Vec<u8>>, Error>;
 
-    /// The archives and blobs of the cluster.
+    /// Lists the cluster's code archives and blobs.
     ///
     /// # Errors
-    /// When the config store fails.
+    /// Fails if the store is unavailable.
     async fn list_code(&self) -> Result<Vec<Code>, Error>;
 
-    /// Reads one of them.
+    /// Reads a code archive or blob.
     ///
     /// # Errors
-    /// When no live node has it.
+    /// Fails if no live node has a copy.
     async fn read_code(&self, code: &Code) -> io::Result<ChunkStream>;
 }
 
-/// A running cluster, as one node reaches it.
+/// The [`Source`] of a running cluster.
 #[derive(Debug)]
 pub struct ClusterSource {
-    /// The config store.
     pub store: Arc<dyn Store>,
     /// The archives and images.
     pub packages: Packages,
     /// `node.data_dir`.
     pub data_dir: PathBuf,
-    /// The settings and keys that a single node's snapshot has, by their names in it.
+    /// The settings and key files to include in a single node's snapshot, by entry name.
     pub node_files: Vec<(String, PathBuf)>,
 }
 
@@ -85,7 +84,7 @@ impl Source for ClusterSource {
             let id = single_node::store_id(&self.data_dir).await;
             return id.map_err(|error| unreadable(&self.data_dir, &error));
         }
-        // Every answer has the ID. A user who may take snapshots may read any key.
+        // Every response header contains the ID. A user who may take snapshots may read any key.
         let get = |member: Arc<Member>| async move { member.kv().await?.get("-", None).await };
         let answer = self.members()?.read(get).await.map_err(|error| {
             Error::Unavailable(format!(
@@ -97,17 +96,17 @@ impl Source for ClusterSource {
     }
 
     async fn snapshot(&self) -> Result<ChunkStream, Error> {
-        // Before the snapshot, which must have their records.
+        // Store the images first, because the snapshot must contain their records.
         if let Err(error) = Box::pin(self.packages.adopt_used_images()).await {
             tracing::warn!(%error, "storing the images of this node for a backup failed");
         }
-        // Through a file, so that a slow destination does not hold a transaction of etcd open.
+        // Buffer the snapshot in a file, so that a slow destination does not hold an etcd transaction open.
         let path = self.data_dir.join(SCRATCH_FILE);
         if self.is_single_node() {
             let files = self.node_files.clone();
             single_node::save(&self.store, &self.data_dir, files, path.clone()).await?;
         } else {
-            // The first attempt is at the member that answered last.
+            // The first attempt goes to the member that responded last.
             let mut attempts = self.members()?.attempts();
             let member = attempts.next().await.ok_or_else(no_member)?.member;
             save_snapshot(&member, &path).await?;

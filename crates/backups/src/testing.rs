@@ -1,4 +1,4 @@
-//! For tests: a cluster whose content they choose.
+//! A fake backup source for tests.
 
 use std::io;
 use std::sync::Arc;

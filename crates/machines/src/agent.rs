@@ -1,4 +1,5 @@
-//! Runs beside the node of a managed machine, and makes its files and its member of etcd agree with the roster.
+//! The agent runs alongside the node on a managed machine, and reconciles the machine's files and etcd member with the
+//! roster.
 
 use std::fs::File;
 use std::net::SocketAddr;
@@ -59,13 +60,13 @@ pub struct Agent {
     machine: Machine,
     client: link::Client,
     store: RosterStore,
-    /// As on disk. Only `change_state` writes it.
+    /// Mirrors the state on disk. Only `change_state` writes it.
     state: watch::Sender<Arc<State>>,
     /// Locked while the state is changed.
     changing: tokio::sync::Mutex<()>,
     progress: Mutex<Progress>,
     is_admitting: AtomicBool,
-    /// Tells this process from that of a copy of the machine.
+    /// A random ID that distinguishes this process from one on a cloned machine.
     process: u64,
     /// Cancelled when the node must stop at once.
     is_ousted: CancellationToken,
@@ -73,19 +74,20 @@ pub struct Agent {
     _lock: File,
 }
 
-/// What the tasks have achieved.
+/// The progress reported by the agent's tasks.
 #[derive(Debug, Default)]
 struct Progress {
-    /// The state that the files were last derived from, and since when they have its step.
+    /// The state that the files were last derived from, and when they reached its rotation step.
     files: Option<(Arc<State>, Instant)>,
-    /// The authority that the running member of etcd trusts.
+    /// The CA certificate that the running etcd member trusts.
     etcd_trusts: Option<String>,
     read_at: Option<Instant>,
-    /// When this machine's own member last answered.
+    /// When this machine's etcd member last responded.
     member_answered_at: Option<Instant>,
-    /// Whether the cluster has removed this machine and has new credentials, so that it needs no vote of its member.
+    /// Whether the cluster has removed this machine and rotated its credentials, so it no longer needs this member's
+    /// vote.
     is_locked_out: bool,
-    /// Whether too few voters run for a quorum, and the member has not answered since the node started.
+    /// Whether too few voters are running for a quorum, and the member has not responded since the node started.
     is_cold_start: bool,
 }
 
@@ -98,10 +100,11 @@ pub struct RunningAgent {
 }
 
 impl RunningAgent {
-    /// Renews the certificate, and starts the tasks. etcd is not ready yet when this returns. `file` has the settings.
+    /// Renews the certificate and starts the tasks, without waiting for etcd. `file` is the settings file.
     ///
     /// # Errors
-    /// When the machine is in no cluster, its settings differ from those it joined with, or a port or etcd is unavailable.
+    /// Fails if the machine is not in a cluster, its settings changed since it joined, or a port or etcd is
+    /// unavailable.
     pub async fn start(settings: &Settings, file: Option<&Path>) -> Result<Self, Error> {
         let layout = Layout::new(&settings.node.data_dir);
         crate::setup::refuse_commands_as_root(settings)?;
@@ -186,7 +189,7 @@ impl RunningAgent {
             .spawn(self.stop.clone().run_until_cancelled_owned(task));
     }
 
-    /// The agent, for the requests of admins.
+    /// Returns the agent, which handles admin requests.
     pub fn agent(&self) -> Arc<Agent> {
         Arc::clone(&self.agent)
     }
@@ -203,7 +206,7 @@ impl RunningAgent {
         }
     }
 
-    /// Resolves when another machine does this one's work, so that the node should not even finish its jobs.
+    /// Resolves when another machine has replaced this one. The node should then stop without finishing its jobs.
     pub async fn ousted(&self) {
         self.agent.is_ousted.cancelled().await;
     }
@@ -314,7 +317,7 @@ impl Agent {
         let state = self.state();
         let roster = state.roster();
         let progress = self.progress.lock();
-        // The node has read the files after this time. It reads those for etcd twice a second.
+        // The node has reloaded the files after this delay. It reloads the etcd files twice a second.
         let reload = self
             .settings
             .cluster
@@ -343,7 +346,7 @@ impl Agent {
         }
     }
 
-    /// Asks these machines at once. One that does not answer has no status.
+    /// Queries the machines concurrently. The status is `None` for a machine that does not respond.
     async fn statuses<'a>(
         &self,
         machines: impl IntoIterator<Item = &'a Machine>,

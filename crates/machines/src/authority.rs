@@ -19,10 +19,11 @@ mod tests;
 
 const LIFETIME_MAX: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);
 
-/// A node's certificate is valid from this long before it was made, so that a wrong clock does not lock a machine out of etcd.
+/// Node certificates are backdated by this much, so that a wrong clock does not lock a machine out of etcd.
 const BACKDATING: Duration = Duration::from_secs(90 * 24 * 60 * 60);
 
-/// For how many replacements a client's old authority keeps working. Verifiers limit the length of a chain; that of rustls to six.
+/// The number of rotations for which a client's old CA certificate keeps working. Verifiers limit the chain length;
+/// rustls allows six.
 const CROSS_SIGNED_MAX: usize = 4;
 
 /// A certificate authority with its key.
@@ -30,9 +31,10 @@ const CROSS_SIGNED_MAX: usize = 4;
 pub(crate) struct Authority {
     name: String,
     key: String,
-    /// In PEM format.
+    /// The CA certificate in PEM format.
     pub(crate) certificate: String,
-    /// This authority as signed by the one before, that one by its predecessor, and so on.
+    /// The chain of cross-signed certificates: this CA signed by its predecessor, the predecessor signed by its own,
+    /// and so on.
     cross_signed: Vec<String>,
 }
 
@@ -56,7 +58,7 @@ impl Authority {
         })
     }
 
-    /// Generates the next authority. Whoever trusts this one also accepts the certificates of the next, but not the reverse.
+    /// Generates the next CA. Clients that trust this CA also accept the next one's certificates, but not the reverse.
     pub(crate) fn successor(&self) -> Result<Self, Error> {
         let mut next = Self::generate()?;
         let mut parameters = authority_parameters(&next.name);
@@ -101,8 +103,8 @@ impl Authority {
         Ok(leaf.pem() + &self.cross_signed.concat())
     }
 
-    /// The chain for the port of machines: a certificate without names that is valid at any time, so that a wrong clock can be
-    /// reported as such, and the authority, which a joining machine knows only by its hash.
+    /// Returns the certificate chain for `machine.port`. The leaf has no names and is always valid, so that a wrong
+    /// clock can be reported as such. The CA is included because a joining machine knows only its hash.
     pub(crate) fn link_chain(&self, key: &KeyPair) -> Result<Vec<CertificateDer<'static>>, Error> {
         let mut parameters = CertificateParams::default();
         parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
@@ -124,7 +126,7 @@ impl Authority {
     }
 }
 
-/// An authority is valid from 1975 to 4096, whatever the clock showed when it was made.
+/// A CA is valid from 1975 to 4096, regardless of the clock when it was generated.
 fn authority_parameters(name: &str) -> CertificateParams {
     let mut parameters = CertificateParams::default();
     parameters.distinguished_name.push(DnType::CommonName, name);
@@ -134,14 +136,14 @@ fn authority_parameters(name: &str) -> CertificateParams {
     parameters
 }
 
-/// The default is derived from the key, which a renewal keeps. Browsers refuse a serial number that was used twice.
+/// The default serial number is derived from the key, which a renewal keeps, and browsers reject reused serial numbers.
 fn random_serial() -> SerialNumber {
     let mut serial: [u8; 16] = rand::random();
     serial[0] = serial[0] & 0x3f | 0x40;
     serial.to_vec().into()
 }
 
-/// What identifies a machine: the hash of its public key.
+/// Returns the hash of the public key, which identifies a machine.
 pub(crate) fn key_hash(key: &KeyPair) -> String {
     sha256_hex(&key.subject_public_key_info())
 }

@@ -1,4 +1,5 @@
-//! The keys that all machines have, and that are never in the store. They are replaced in steps, so that no call fails.
+//! The keys that all machines share, which are never written to the store. They are rotated in steps so that no call
+//! fails.
 
 use std::fmt;
 
@@ -7,24 +8,24 @@ use serde::{Deserialize, Serialize};
 use crate::Error;
 use crate::authority::{Authority, random_hex};
 
-/// How far the replacement of the credentials is. A step begins when all machines that answer have taken the one before.
+/// A step of a credential rotation. Each step begins once all reachable machines have completed the previous one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Step {
-    /// Machines fetch the new credentials. They show new certificates, and also decrypt with the new secret.
+    /// Machines fetch the new credentials, present new certificates, and accept the new secret for decryption.
     Distribute,
-    /// Machines trust only the new authority, for which etcd restarts. They encrypt with the new secret.
+    /// Machines trust only the new CA, which requires restarting etcd, and encrypt with the new secret.
     Switch,
     /// Machines no longer accept the old secret.
     Done,
 }
 
-/// The authority and the secret of the cluster.
+/// The cluster's CA and secret.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Credentials {
     pub(crate) authority: Authority,
     pub(crate) secret: String,
-    /// The certificate of the authority that these replace.
+    /// The previous CA's certificate.
     previous_authority: String,
     previous_secrets: Vec<String>,
 }
@@ -38,7 +39,7 @@ impl fmt::Debug for Credentials {
 }
 
 impl Credentials {
-    /// Generates those of a new cluster. A node that has sealed data keeps its secret.
+    /// Generates credentials for a new cluster. A node that already has encrypted data passes its existing secret.
     pub(crate) fn generate(secret: Option<String>) -> Result<Self, Error> {
         let authority = Authority::generate()?;
         Ok(Self {
@@ -49,7 +50,7 @@ impl Credentials {
         })
     }
 
-    /// Generates the credentials that replace these, which are at this step.
+    /// Generates the next credentials. `step` is the rotation step of the current ones.
     pub(crate) fn successor(&self, step: Step) -> Result<Self, Error> {
         Ok(Self {
             authority: self.authority.successor()?,
@@ -59,19 +60,20 @@ impl Credentials {
         })
     }
 
-    /// As many of the secrets as fit beside a new one.
+    /// Returns as many secrets as the limit allows in addition to a new one.
     fn secrets_to_keep(&self, step: Step) -> Vec<String> {
         let mut secrets = self.secrets(step);
-        // The last one is kept, since the data key may be wrapped for no other.
+        // Always keep the last secret, because it may be the only one that unwraps the data key.
         while secrets.len() >= config::settings::SECRETS_MAX {
             secrets.remove(1);
         }
         secrets
     }
 
-    /// Makes these credentials open restored data, which was saved with those.
+    /// Adds the secrets of `saved`, so that these credentials can decrypt restored data.
     pub(crate) fn open_data_of(&mut self, saved: &Self) {
-        // Whatever the saved step: a snapshot is older than its state, so its data key may be wrapped only for a previous secret.
+        // Ignore the saved step. A snapshot is older than its state, so its data key may be wrapped only with a
+        // previous secret.
         let secrets = saved.secrets_to_keep(Step::Switch);
         let others = self
             .previous_secrets
@@ -83,7 +85,7 @@ impl Credentials {
             .truncate(config::settings::SECRETS_MAX - 1);
     }
 
-    /// The certificate of the authority that etcd and its clients trust.
+    /// The CA certificate that etcd and its clients trust.
     pub(crate) fn trusted(&self, step: Step) -> &str {
         match step {
             Step::Distribute => &self.previous_authority,

@@ -1,4 +1,4 @@
-//! The one error of this crate: a cause, and what to do about it.
+//! The error type of this crate.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -7,7 +7,7 @@ use config::store::retry::ContentionError;
 use protocol::{Component, Effect, ErrorCode, Failure};
 use serde::{Deserialize, Serialize};
 
-/// Why a machine or the cluster was not changed. It also travels between machines.
+/// An error with a cause and a suggested fix. Errors are serialized and sent between machines.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{cause}; {remedy}")]
 pub struct Error {
@@ -17,7 +17,6 @@ pub struct Error {
 }
 
 impl Error {
-    /// Creates an error.
     pub fn new(code: ErrorCode, cause: impl Display, remedy: impl Display) -> Self {
         Self {
             code,
@@ -26,12 +25,12 @@ impl Error {
         }
     }
 
-    /// What the user gave is wrong.
+    /// Creates an error for invalid user input.
     pub fn invalid(cause: impl Display, remedy: impl Display) -> Self {
         Self::new(ErrorCode::InvalidRequest, cause, remedy)
     }
 
-    /// The state of the machine or the cluster does not allow it.
+    /// Creates an error for an operation that the state of the machine or cluster does not allow.
     pub fn conflict(cause: impl Display, remedy: impl Display) -> Self {
         Self::new(ErrorCode::Conflict, cause, remedy)
     }
@@ -50,7 +49,6 @@ impl Error {
         )
     }
 
-    /// The error's code.
     pub fn code(&self) -> ErrorCode {
         self.code
     }

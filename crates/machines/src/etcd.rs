@@ -1,4 +1,4 @@
-//! The cluster's etcd: the roster in it, its members, and the process of this machine's member.
+//! Manages the cluster's etcd: the stored roster, the member list, and this machine's etcd process.
 
 pub(crate) mod members;
 pub(crate) mod process;

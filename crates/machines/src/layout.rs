@@ -15,11 +15,11 @@ const VOTER_FILE: &str = "voter";
 #[derive(Debug, Clone)]
 pub(crate) struct Layout {
     pub(crate) data_dir: PathBuf,
-    /// Has all files below, up to `shared_files`.
+    /// The parent directory of the following paths, up to `shared_files`.
     pub(crate) directory: PathBuf,
-    /// The machine's key, for life.
+    /// The machine's private key, which is never rotated.
     pub(crate) key: PathBuf,
-    /// All that the machine knows of its cluster. The next four files are derived from it.
+    /// The machine's cluster state. The next four files are derived from it.
     pub(crate) state: PathBuf,
     pub(crate) certificate: PathBuf,
     pub(crate) trust: PathBuf,
@@ -29,7 +29,7 @@ pub(crate) struct Layout {
     pub(crate) local_token: PathBuf,
     /// The version of etcd that ran last.
     pub(crate) etcd_version: PathBuf,
-    /// The files that settings of the first machine name.
+    /// Copies of the files that the first machine's settings refer to.
     pub(crate) shared_files: PathBuf,
     pub(crate) etcd: PathBuf,
     pub(crate) snapshots: PathBuf,
@@ -85,7 +85,8 @@ impl Layout {
         write(&self.etcd.join(VOTER_FILE), "")
     }
 
-    /// Makes room for a new member of etcd. A voter's data may be the newest that there is, so it is only renamed.
+    /// Clears the data directory for a new etcd member. A voter's data may be the newest copy, so it is renamed instead
+    /// of deleted.
     pub(crate) fn discard_etcd(&self) -> Result<(), Error> {
         if !self.etcd.join(VOTER_FILE).exists() {
             return remove_directory(&self.etcd);
@@ -95,13 +96,13 @@ impl Layout {
         move_directory(&self.etcd, &kept)
     }
 
-    /// Whether a node has the data directory.
+    /// Returns whether a node has locked the data directory.
     pub(crate) fn is_node_running(&self) -> bool {
         File::open(self.data_dir.join("lock"))
             .is_ok_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock)))
     }
 
-    /// Keeps other commands and agents away, until the file is dropped.
+    /// Locks out other commands and agents until the returned file is dropped.
     pub(crate) fn lock(&self) -> Result<File, Error> {
         create_directory(&self.directory)?;
         let path = self.directory.join("lock");
@@ -127,7 +128,7 @@ pub(crate) fn state_of_snapshot(snapshot: &Path) -> PathBuf {
     snapshot.with_extension("json")
 }
 
-/// The time, for the name of a file.
+/// Formats the current time for use in a file name.
 pub(crate) fn file_time() -> String {
     humantime::format_rfc3339_seconds(std::time::SystemTime::now())
         .to_string()
@@ -143,7 +144,7 @@ pub(crate) fn read(path: &Path) -> Result<Option<String>, Error> {
     }
 }
 
-/// Replaces a file, which only its owner can read, unless it has this content.
+/// Replaces a file if its content differs. Only the owner can read the file.
 pub(crate) fn write(path: &Path, content: &str) -> Result<(), Error> {
     if fs::read(path).is_ok_and(|old| old == content.as_bytes()) {
         return Ok(());

@@ -1,7 +1,8 @@
-//! One request and its response between two machines: JSON behind its length, over TLS 1.3.
+//! The transport between machines: one length-prefixed JSON request and response per TLS 1.3 connection.
 //!
-//! The handshake only proves that each side has the key of its certificate. Who that is, each side decides afterwards, before it
-//! sends anything: by the key in the roster, or by the authority in a token. So machines still talk when their authorities differ.
+//! The handshake only proves that each side holds its certificate's key. Before sending anything, each side identifies
+//! the other by its key in the roster, or by the CA hash in a join token. This lets machines communicate even when
+//! their CAs differ.
 
 use std::io;
 use std::sync::Arc;
@@ -25,21 +26,21 @@ use crate::authority::{Authority, sha256_hex};
 use crate::messages::{Request, Response, Status};
 use crate::roster::Machine;
 
-/// A request comes from a stranger, and has one machine.
+/// Requests may come from unauthenticated clients, and describe at most one machine.
 const REQUEST_BYTES_MAX: u32 = 16 * 1024;
 const RESPONSE_BYTES_MAX: u32 = 4 * 1024 * 1024;
-/// For connecting and the handshake, and for a stranger to send its request.
+/// The timeout for connecting, for the handshake, and for an unauthenticated client to send its request.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// For a machine of the cluster, which answers from memory.
+/// The timeout for requests that a cluster member serves from memory.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Whom a client expects.
+/// The server identity that a client requires.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Expected<'a> {
     /// The machine with this hash of its key.
     Key(&'a str),
-    /// Any machine with a certificate of the authority with this hash.
+    /// Any machine with a certificate from the CA with this hash.
     Authority(&'a str),
 }
 
@@ -48,7 +49,7 @@ pub(crate) enum Expected<'a> {
 pub(crate) enum LinkError {
     #[error("{0}")]
     Connection(#[from] io::Error),
-    /// Nothing was sent.
+    /// The server has the wrong identity, so the request was not sent.
     #[error("another machine answers there")]
     Stranger,
 }
@@ -73,7 +74,7 @@ impl Client {
         Ok(Self(Arc::new(config)))
     }
 
-    /// Asks a machine of the cluster.
+    /// Sends a request to a cluster member.
     pub(crate) async fn call(
         &self,
         machine: &Machine,
@@ -104,7 +105,7 @@ impl Client {
         ))
     }
 
-    /// The status of a machine, if it answers.
+    /// Returns a machine's status, or `None` if it does not respond.
     pub(crate) async fn status(&self, machine: &Machine) -> Option<Status> {
         match self.call(machine, &Request::Status).await {
             Ok(Response::Status(status)) => Some(status),
@@ -144,7 +145,7 @@ impl Client {
     }
 }
 
-/// Answers requests with the certificate of one authority.
+/// Serves requests with a certificate from one CA.
 #[derive(Debug, Clone)]
 pub(crate) struct Server(Arc<ServerConfig>);
 
@@ -162,7 +163,7 @@ impl Server {
         Ok(Self(Arc::new(config)))
     }
 
-    /// Serves one connection. `answer` gets the hash of the client's key.
+    /// Serves one connection. `answer` receives the hash of the client's key.
     pub(crate) async fn serve<F>(
         &self,
         stream: TcpStream,
@@ -209,7 +210,7 @@ fn is_issued_by(chain: &[CertificateDer<'_>], hash: &str) -> bool {
     let algorithms = ring::default_provider()
         .signature_verification_algorithms
         .all;
-    // Any time will do, and this machine's clock may be wrong.
+    // Use a fixed time, because the certificate is always valid and the local clock may be wrong.
     let time = UnixTime::since_unix_epoch(Duration::from_secs(2_000_000_000));
     sha256_hex(authority) == hash
         && roots.add(authority.clone()).is_ok()

@@ -1,4 +1,4 @@
-//! What machines say to each other.
+//! The messages that machines exchange.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,15 +8,15 @@ use crate::notice::Notice;
 use crate::roster::Machine;
 use crate::state::Membership;
 
-/// A request. All but `Join` and `Replaced` need the key of a machine of the roster.
+/// A request from another machine. Except for `Join` and `Replaced`, the sender's key must be in the roster.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Request {
-    /// Answered with a [`Status`].
+    /// Returns a [`Status`].
     Status,
-    /// Answered with the [`Membership`].
+    /// Returns the [`Membership`].
     Membership,
-    /// Answered with the [`Membership`], or for a trial with a [`Trial`].
+    /// Returns the [`Membership`], or a [`Trial`] for a dry run.
     Join(Box<Join>),
     /// Adds names to the certificates of all nodes.
     AddTlsNames(Vec<String>),
@@ -32,11 +32,11 @@ pub(crate) enum Request {
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Join {
     pub(crate) token_secret: String,
-    /// Its key is that of the connection.
+    /// The joining machine. The server replaces its key with the connection's key.
     pub(crate) machine: Machine,
     pub(crate) is_name_chosen: bool,
     pub(crate) clock_ms: u64,
-    /// Makes this a trial, which changes nothing. The machine answers with this text at each of its ports.
+    /// If set, the request is a dry run, and the machine responds with this text on each of its ports.
     pub(crate) trial: Option<String>,
 }
 
@@ -48,7 +48,6 @@ impl std::fmt::Debug for Join {
     }
 }
 
-/// The answer to a request.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Response {
@@ -64,14 +63,14 @@ pub(crate) enum Response {
     Refused(Error),
 }
 
-/// How a machine is.
+/// A machine's health and rotation progress.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Status {
     /// The generation of its credentials.
     pub(crate) generation: u64,
-    /// The step of that generation which its node and its etcd have taken.
+    /// The rotation step that the machine's node and etcd have completed.
     pub(crate) step: Option<Step>,
-    /// Whether it reads from etcd, and its own member is part of the quorum if it has one.
+    /// Whether the machine can read from etcd, and its own member, if any, is part of the quorum.
     pub(crate) is_healthy: bool,
     /// Random for each process. Earlier versions send none.
     #[serde(default)]
@@ -81,7 +80,7 @@ pub(crate) struct Status {
     pub(crate) etcd_version: Option<(u32, u32)>,
 }
 
-/// The cluster would admit the machine, which should check that it reaches this one.
+/// The result of a successful dry run. The joining machine should now check that it can reach `contact`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Trial {
     pub(crate) contact: Machine,
@@ -90,6 +89,6 @@ pub(crate) struct Trial {
     pub(crate) etcd_version: Option<(u32, u32)>,
     #[serde(default)]
     pub(crate) etcd_patch: Option<u32>,
-    /// For the check that this machine's settings fit.
+    /// The shared settings, which the joining machine validates together with its own.
     pub(crate) settings: crate::state::SharedSettings,
 }

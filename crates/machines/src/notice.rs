@@ -13,9 +13,10 @@ use crate::state::Membership;
 pub(crate) struct Notice {
     /// The address of the machine on which the cluster was recovered.
     host: String,
-    /// When, in the format of RFC 3339.
+    /// The time of the recovery in RFC 3339 format.
     time: String,
-    /// Made with the key of the former authority. A removal replaces that, so the removed machine cannot make one.
+    /// An HMAC under the former CA's key. Removing a machine rotates that key, so a removed machine cannot forge a
+    /// notice.
     proof: String,
 }
 
@@ -39,13 +40,13 @@ impl Notice {
         notice
     }
 
-    /// Whether it was made with these credentials, and no removed machine has them.
+    /// Returns whether the notice was signed with these credentials, and no removed machine knows them.
     pub(crate) fn is_valid_for(&self, own: &Membership) -> bool {
         let proof = hex::decode(&self.proof).unwrap_or_default();
         !own.roster.needs_rotation && self.mac(own).verify_slice(&proof).is_ok()
     }
 
-    /// Why the machine does not run.
+    /// Returns the error that explains why this machine's node stops.
     pub(crate) fn error(&self) -> Error {
         Error::invalid(
             format!(

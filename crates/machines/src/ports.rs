@@ -58,11 +58,11 @@ impl Bound {
         Ok(Self { listeners, gossip })
     }
 
-    /// Answers everybody with a text, until the future is dropped.
+    /// Responds to every connection and datagram with `text` until the future is dropped.
     pub(crate) async fn answer(&self, text: &str) {
         let streams = self.listeners.iter().map(async |listener| {
             while let Ok((mut stream, _)) = listener.accept().await {
-                // The cluster reports an answer that it misses.
+                // The cluster reports a missing response.
                 let _ = stream.write_all(text.as_bytes()).await;
             }
         });
@@ -89,7 +89,7 @@ pub(crate) fn bind_error(key: &str, address: SocketAddr, error: &io::Error) -> E
     Error::conflict(format!("cannot listen at {address}: {error}"), remedy)
 }
 
-/// Checks from the cluster that a joining machine answers with the text at each port.
+/// Checks from the cluster that a joining machine responds with `text` on each port.
 pub(crate) async fn check_joining(
     machine: &Machine,
     runs_etcd: bool,
@@ -176,7 +176,7 @@ async fn read_datagram(host: &str, port: u16) -> io::Result<Vec<u8>> {
         .ok_or(ErrorKind::HostUnreachable)?;
     let socket = UdpSocket::bind((unspecified(address.ip()), 0)).await?;
     let mut answer = [0; ANSWER_BYTES_MAX];
-    // The caller's time limit ends this.
+    // The caller's timeout bounds this loop.
     loop {
         socket.send_to(b"hearth", address).await?;
         if let Ok(len) = within(CHECK_TIMEOUT / DATAGRAM_ATTEMPTS, socket.recv(&mut answer)).await {
@@ -185,7 +185,7 @@ async fn read_datagram(host: &str, port: u16) -> io::Result<Vec<u8>> {
     }
 }
 
-/// The address that means all of this family.
+/// Returns the wildcard address of the same IP family.
 pub(crate) fn unspecified(like: IpAddr) -> IpAddr {
     if like.is_ipv4() {
         Ipv4Addr::UNSPECIFIED.into()

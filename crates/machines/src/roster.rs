@@ -1,4 +1,4 @@
-//! The list of machines: one record in etcd, of which every machine keeps a copy. It has no secret.
+//! The roster lists the cluster's machines. It is a single etcd record without secrets, and every machine keeps a copy.
 
 use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
@@ -23,19 +23,20 @@ const MACHINES_MAX: usize = 500;
 const TOKENS_MAX: usize = 100;
 /// A joining machine tries this many addresses.
 const TOKEN_ADDRESSES_MAX: usize = 3;
-/// The generations that a recovery skips. The recovered data may name some that no surviving machine has seen.
+/// How many generations a recovery skips. The recovered data may refer to generations that no surviving machine has
+/// seen.
 const GENERATIONS_SKIPPED: u64 = 100;
 
 /// The machines of a cluster, and what they must agree on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Roster {
-    /// Random, since many clusters have the same `cluster.id`.
+    /// A random ID, because many clusters share the same `cluster.id`.
     pub(crate) uid: String,
-    /// Grows with each replacement of the credentials.
+    /// Increases with each credential rotation.
     pub(crate) generation: u64,
-    /// Grows with each change.
+    /// Increases with each change.
     pub(crate) version: u64,
-    /// The hash of the authority, which names the credentials.
+    /// The hash of the CA certificate, which identifies the credentials.
     pub(crate) authority: String,
     pub(crate) step: Step,
     /// Whether somebody who is no longer a member has the credentials.
@@ -43,13 +44,14 @@ pub(crate) struct Roster {
     pub(crate) is_etcd_shared: bool,
     pub(crate) machines: Vec<Machine>,
     pub(crate) tokens: Vec<TokenRecord>,
-    /// The session or key that made a token, by the token's ID. Earlier versions would drop such a field of the token itself.
+    /// The session or API key that created each token, by token ID. Older versions would drop this if it were a field
+    /// of the token.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) token_owners: BTreeMap<String, String>,
     pub(crate) admin_token: AdminTokenHash,
-    /// Further names in all certificates, such as that of a load balancer.
+    /// Additional names for all certificates, such as a load balancer's host name.
     pub(crate) tls_names: Vec<String>,
-    /// For the machines that recoveries left behind.
+    /// Undelivered notices for machines that a recovery left behind.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) notices: Vec<PendingNotice>,
     /// Fields of later versions.
@@ -57,12 +59,11 @@ pub(crate) struct Roster {
     pub(crate) unknown: serde_json::Map<String, serde_json::Value>,
 }
 
-/// One machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Machine {
     pub(crate) name: String,
     pub(crate) host: String,
-    /// The hash of its public key, by which the others recognize it.
+    /// The hash of the machine's public key, which identifies it to the others.
     pub(crate) key: String,
     pub(crate) role: EtcdRole,
     pub(crate) port: u16,
@@ -74,10 +75,9 @@ pub(crate) struct Machine {
     pub(crate) unknown: serde_json::Map<String, serde_json::Value>,
 }
 
-/// What nodes know of the admin token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AdminTokenHash {
-    /// Spares the calls of users a hash.
+    /// Comparing the length first avoids hashing the token of every user request.
     len: usize,
     sha256: String,
 }
@@ -96,7 +96,7 @@ impl AdminTokenHash {
 }
 
 impl Machine {
-    /// The machine of these settings, which has no part in etcd yet.
+    /// Describes the machine with these settings. It starts as an etcd client.
     pub(crate) fn new(settings: &config::Settings, key: String) -> Self {
         Self {
             name: settings.node.name.clone(),
@@ -111,7 +111,7 @@ impl Machine {
         }
     }
 
-    /// Where other machines exchange messages with it.
+    /// The address of the machine's agent.
     pub(crate) fn address(&self) -> String {
         host_and_port(&self.host, self.port)
     }
@@ -127,7 +127,7 @@ impl Machine {
         format!("https://{}", host_and_port(&self.host, self.etcd_peer_port))
     }
 
-    /// Whether it has the host and the ports of the other.
+    /// Returns whether both machines have the same host and ports.
     pub(crate) fn is_at(&self, other: &Self) -> bool {
         self.host == other.host && self.ports() == other.ports()
     }
@@ -190,7 +190,7 @@ impl Roster {
         }
     }
 
-    /// Makes a token that names this machine first, and forgets expired ones.
+    /// Creates a join token that lists this machine's address first, and removes expired tokens.
     pub(crate) fn add_token(
         &mut self,
         own_key: &str,
@@ -219,7 +219,7 @@ impl Roster {
         Ok(token)
     }
 
-    /// Replaces the admin token. The join tokens that no user has made end with it.
+    /// Replaces the admin token, and revokes the join tokens that no user owns.
     pub(crate) fn replace_admin_token(&mut self, token: &str) {
         self.admin_token = AdminTokenHash::of(token);
         self.tokens
@@ -243,7 +243,7 @@ impl Roster {
         ))
     }
 
-    /// Adds a machine, unless it is there from an interrupted attempt. A name that nobody chose gets a number if it is taken.
+    /// Adds a machine, unless an interrupted attempt already did. If a default name is taken, a number is appended.
     pub(crate) fn admit(
         &mut self,
         mut machine: Machine,
@@ -298,7 +298,7 @@ impl Roster {
         Ok(())
     }
 
-    /// Gives a machine its new address. As a client, it joins etcd anew; as a voter, it keeps its member.
+    /// Updates a machine's address. With the client role it rejoins etcd, and with the voter role it keeps its member.
     pub(crate) fn relocate(&mut self, moved: &Machine, role: EtcdRole) -> Result<(), Error> {
         self.check_address(moved)?;
         let mut machines = self.machines.iter_mut();
@@ -382,19 +382,19 @@ impl Roster {
         }
     }
 
-    /// Asks for new credentials. Join tokens end, since they name the authority.
+    /// Requests new credentials. Join tokens are revoked, because they contain the old CA's hash.
     pub(crate) fn request_rotation(&mut self) {
         self.tokens.clear();
         self.needs_rotation = true;
     }
 
-    /// Names new credentials.
+    /// Starts the rotation to the credentials with this CA hash.
     pub(crate) fn begin_rotation(&mut self, authority: String, step: Step) {
         self.generation += 1;
         (self.authority, self.step, self.needs_rotation) = (authority, step, false);
     }
 
-    /// Names the credentials of a recovery, in a roster that replaces the one in the recovered data.
+    /// Switches to a recovery's credentials, with a generation that supersedes the roster in the recovered data.
     pub(crate) fn begin_recovery(&mut self, authority: String) {
         self.generation += GENERATIONS_SKIPPED;
         self.request_rotation();

@@ -1,5 +1,7 @@
-//! The commands that make a machine part of a cluster. Each first checks all that it can, and then writes the state, the files that
-//! are derived from it, and the settings, in this order. A repeat continues from the state.
+//! The commands that add a machine to a cluster.
+//!
+//! Each command runs its checks first. It then writes the state, the derived files and the settings, in that order, so
+//! that running it again can resume from the state.
 
 use std::path::PathBuf;
 
@@ -21,10 +23,10 @@ pub(crate) use service::refuse_commands_as_root;
 pub(crate) use settings_file::read_shared;
 pub use single_node::{NodeRestore, is_single_node_drill, node_files};
 
-/// The options that all commands have.
+/// The options shared by all setup commands.
 #[derive(Debug, Clone, Default)]
 pub struct SetupOptions {
-    /// The directory for all files. Without it, they are those of the service.
+    /// The directory for all files. Defaults to the systemd service's directories.
     pub dir: Option<PathBuf>,
     /// The host at which other machines reach this one.
     pub advertise: Option<String>,
@@ -32,6 +34,6 @@ pub struct SetupOptions {
     pub listen: Option<std::net::IpAddr>,
     /// The name of the node.
     pub name: Option<String>,
-    /// Further settings: keys and values.
+    /// Additional settings, as keys and values.
     pub settings: Vec<(String, String)>,
 }

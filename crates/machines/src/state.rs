@@ -1,4 +1,4 @@
-//! What a machine knows of its cluster, and the files that the node and etcd read, which are derived from it.
+//! A machine's cluster state, and the files derived from it for the node and etcd.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,19 +19,20 @@ use crate::layout::{self, Layout};
 use crate::notice::Notice;
 use crate::roster::Roster;
 
-/// What all machines of a cluster have. A machine gets it when it joins, and from a peer when it has fallen behind.
+/// The state shared by all machines. A machine receives it when it joins, and fetches it from a peer after falling
+/// behind.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Membership {
     pub(crate) roster: Roster,
-    /// Those that the roster names.
+    /// The credentials that the roster refers to.
     pub(crate) credentials: Credentials,
     pub(crate) settings: SharedSettings,
 }
 
-/// The settings that a joining machine takes over: those with which this machine's node last started.
+/// The settings that a joining machine inherits, as of this node's last start.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct SharedSettings {
-    /// By their dotted key.
+    /// The values, by dotted key.
     pub(crate) values: BTreeMap<String, toml::Value>,
     /// The content of files, by the key of the setting that names them.
     pub(crate) files: BTreeMap<String, String>,
@@ -52,7 +53,7 @@ pub(crate) struct State {
     pub(crate) membership: Membership,
     /// How etcd must start, until it has the roster.
     pub(crate) bootstrap: Option<Bootstrap>,
-    /// Credentials that this machine made, and that the roster may name at any moment.
+    /// Credentials that this machine generated, which the roster may start referring to at any moment.
     pub(crate) proposed: Option<Credentials>,
     /// The join token that `init` printed, for a repeat of that command.
     pub(crate) first_token: Option<String>,
@@ -61,7 +62,7 @@ pub(crate) struct State {
     /// The recovery that has left this machine behind.
     #[serde(default)]
     pub(crate) replaced_by: Option<Notice>,
-    /// The one that the operator has undone here.
+    /// The recovery that the operator has undone on this machine.
     #[serde(default)]
     pub(crate) ignored_notice: Option<Notice>,
     /// Whether this is the copy of a backup, which only serves its records.
@@ -73,9 +74,9 @@ pub(crate) struct State {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Bootstrap {
-    /// Without data, or with that of a restored snapshot.
+    /// Start without data, or from a restored snapshot.
     New,
-    /// With its data, but without the other members.
+    /// Start with the existing data, but without the other members.
     ForceNew,
 }
 
@@ -109,7 +110,7 @@ impl State {
         &self.membership.credentials
     }
 
-    /// The certificate of the authority that etcd and its clients trust.
+    /// The CA certificate that etcd and its clients trust.
     pub(crate) fn trusted(&self) -> &str {
         self.credentials().trusted(self.roster().step)
     }
@@ -185,7 +186,7 @@ impl State {
         layout::write(&layout.endpoints, &lines.collect::<String>())
     }
 
-    /// Writes the trusted authority to a file that everybody may read.
+    /// Writes the trusted CA certificate to a world-readable file.
     pub(crate) fn write_client_authority(&self, path: &Path) -> Result<(), Error> {
         let certificate = self.trusted();
         if layout::read(path)?.as_deref() == Some(certificate) {

@@ -28,7 +28,7 @@ pub(crate) struct Token {
     pub(crate) addresses: Vec<String>,
 }
 
-/// What the cluster keeps of a token.
+/// The stored form of a token, without its secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TokenRecord {
     pub(crate) hash: String,
@@ -63,7 +63,7 @@ impl Token {
         }
     }
 
-    /// The text, which has the secret.
+    /// Encodes the token as text, including its secret.
     pub(crate) fn expose(&self) -> String {
         let fields = [&self.cluster_uid, &self.authority, &self.secret]
             .map(|field| ByteBuf::from(hex::decode(field).unwrap_or_default()));

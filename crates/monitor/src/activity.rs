@@ -1,4 +1,4 @@
-//! What each node is doing now, and the sum of all nodes.
+//! Reports each node's current activity, and merges the reports of all nodes.
 
 use std::collections::BTreeMap;
 

@@ -15,12 +15,12 @@ pub use activity::{
 };
 pub use dead_letters::{DeadLetterFilter, DeadLetterReason, DeadLetterSearch, DeadLettersChanged};
 
-/// A node whose part is missing from an answer.
+/// A node whose data is missing from the response.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct MissingNode {
-    /// Its name.
+    /// The node's name.
     pub node: String,
-    /// Why.
+    /// Why the node's data is missing.
     pub error: String,
 }
 
@@ -30,9 +30,9 @@ pub struct MissingNode {
 pub struct CallList {
     /// The calls, newest first.
     pub calls: Vec<FoundCall>,
-    /// Whether there are older ones: ask again with `untilMs`.
+    /// Whether older calls exist. Repeat the request with `untilMs` to list them.
     pub truncated: bool,
-    /// The number of calls around these that nodes could not record.
+    /// The number of calls in this period that nodes could not record.
     pub dropped: u64,
     /// The nodes whose calls are missing, in whole or in part.
     pub missing_nodes: Vec<String>,

@@ -1,4 +1,4 @@
-//! Shares a value among all who ask for it in the same tick.
+//! Caches values for one tick, so that concurrent readers share one computation.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
-/// The most values of one tick. Further ones are computed for each caller.
+/// The maximum number of cached values per tick. Additional values are computed for each caller.
 const ENTRIES_MAX: usize = 512;
 
 type Cells<K, V> = HashMap<K, Arc<OnceCell<V>>>;

@@ -22,15 +22,14 @@ pub use describe::{detail, summary};
 
 /// How long a node may search, and how long it may then change what it found.
 pub(crate) const TIME_MAX: Duration = Duration::from_secs(10);
-/// Dead letters that are read at once, each with its event.
+/// The page size for reading dead letters, each of which includes its event.
 const PAGE_LEN: usize = 100;
 
 /// The dead letters that a request concerns.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Selection {
-    /// Only those of this space.
+    /// Restricts the selection to one space.
     pub space: Option<Space>,
-    /// Further conditions.
     pub filter: DeadLetterFilter,
 }
 
@@ -44,7 +43,8 @@ pub enum Change {
 }
 
 impl Monitor {
-    /// Counts the selected dead letters, and returns the newest `limit`. One that is selected by its id alone has its event.
+    /// Counts the selected dead letters and returns the newest `limit`. The event is included only if the filter has
+    /// exactly one ID.
     pub async fn search_dead_letters(
         &self,
         selection: &Selection,
@@ -136,7 +136,7 @@ impl Monitor {
         selection: &Selection,
         change: Change,
     ) -> DeadLettersChanged {
-        // All are found first, so that one that fails again at once is not redriven twice.
+        // Collect all IDs first, so that a delivery that fails again immediately is not redriven twice.
         let mut ids = Vec::new();
         let error = self
             .scan(selection, |entry| ids.push(entry.delivery.id))

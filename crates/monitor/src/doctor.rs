@@ -1,4 +1,5 @@
-//! The checks of `hearth doctor`. Each node gathers facts, rules turn them into findings, and the node that is asked merges those.
+//! The checks of `hearth doctor`. Each node gathers facts and applies rules to them. The node that received the request
+//! merges the findings.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -28,33 +29,30 @@ pub use rules::CHECKS;
 const INTERVAL: Duration = Duration::from_secs(60);
 /// The time limit of a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The longest time that gathering takes: at most two probes follow each other.
+/// The time limit for gathering facts, which runs at most two probes in sequence.
 pub(crate) const TIME_MAX: Duration = PROBE_TIMEOUT.saturating_mul(2);
 
-/// The machines that belong to a cluster, whatever gossip remembers.
+/// Lists the cluster's machines, including those that gossip has forgotten.
 pub trait MachineList: std::fmt::Debug + Send + Sync {
-    /// Their names, and the addresses of their peer ports as `HOST:PORT`.
+    /// Returns each machine's name and peer address (`HOST:PORT`).
     fn peers(&self) -> Vec<(String, String)>;
 }
 
-/// What the checks need besides the services of the node.
+/// The dependencies of the checks, in addition to the node's services.
 #[derive(Debug)]
 pub struct DoctorArgs {
-    /// The node's settings.
     pub settings: Arc<Settings>,
-    /// The node's ID.
     pub node_id: NodeId,
     /// The node's version of Hearth.
     pub version: String,
     /// The address at which peers reach the node.
     pub address: SocketAddr,
-    /// The config store.
     pub store: Arc<dyn Store>,
-    /// Has the key that seals secrets.
+    /// Holds the key that encrypts secrets.
     pub vault: vault::Vault,
     /// The other nodes.
     pub members: watch::Receiver<Arc<Members>>,
-    /// The machines, in a cluster that `hearth cluster init` made.
+    /// The machine list, if `hearth cluster init` created the cluster.
     pub machines: Option<Arc<dyn MachineList>>,
     /// The bridges of containers whose firewall rules could not be set, each with the error.
     pub firewall_failures: watch::Receiver<BTreeMap<String, String>>,
@@ -62,7 +60,7 @@ pub struct DoctorArgs {
     pub user_namespaces: Option<Result<(), String>>,
     /// The certificates of domains.
     pub certificates: certificates::Service,
-    /// Whether the node is the copy of `hearth cluster recover --drill`.
+    /// Whether `hearth cluster recover --drill` created the node.
     pub is_drill: bool,
 }
 
@@ -96,7 +94,7 @@ impl Monitor {
     /// Keeps the gauge of this node's findings current, until the future is dropped.
     pub async fn run_checks(self: Arc<Self>) {
         loop {
-            // First, since a node that has just started knows neither its peers nor the store.
+            // Sleep first, because a node that has just started has not reached its peers or the store yet.
             tokio::time::sleep(INTERVAL).await;
             self.findings_here().await;
         }
@@ -130,7 +128,8 @@ fn export(findings: &[Finding]) {
     }
 }
 
-/// Lists identical findings once. One that each of several nodes has about itself becomes one about the cluster.
+/// Removes duplicate findings. A finding that applies to every node of a multi-node cluster is reported once for the
+/// cluster.
 fn merge(parts: Parts<Findings>) -> Findings {
     let mut reporters = BTreeSet::new();
     let mut checks: BTreeSet<String> = BTreeSet::new();

@@ -1,4 +1,4 @@
-//! What became of events, from the event logs of all nodes.
+//! Traces events by merging the event logs of all nodes.
 
 use background::event_log::{Step, StepKind};
 use protocol::Space;
@@ -7,7 +7,7 @@ use crate::Monitor;
 use crate::api::{EventStep, EventSteps};
 use crate::query::Query;
 
-/// The most steps of an answer.
+/// The maximum number of steps in a response.
 const STEPS_MAX: usize = 300;
 
 impl Monitor {

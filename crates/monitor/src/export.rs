@@ -25,7 +25,7 @@ struct Series {
     errors: Counter,
     cold_starts: Counter,
     forwards: Counter,
-    /// With their upper bounds in microseconds.
+    /// The duration buckets, each with its upper bound in microseconds.
     durations: Vec<(f64, Counter)>,
     histogram: Histogram,
     warm: Gauge,

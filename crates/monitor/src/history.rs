@@ -1,5 +1,5 @@
-//! The calls of the last hour, in two rings of 60 steps for each function. Steps are numbered from 1970, so that those of different
-//! nodes line up. A plain struct without a clock.
+//! The last hour of calls, kept in two rings of 60 steps per function. Steps are numbered from the Unix epoch, so they
+//! line up across nodes. Callers pass in the time.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -19,7 +19,7 @@ pub(crate) use counts::{Counts, round};
 pub(crate) use saved::Unsaved;
 
 const STEPS: u64 = 60;
-/// The short steps that count as now, besides the one that has not ended.
+/// The number of finished short steps that current rates cover, in addition to the step in progress.
 const STEPS_OF_NOW: u64 = 2;
 
 /// The calls that entered the cluster at this node.
@@ -51,7 +51,7 @@ pub(crate) struct HistoryPart {
     /// Calls per second, by step.
     steps: BTreeMap<u64, Counts>,
     failures: Vec<CallFailure>,
-    /// Why the steps on its disk are missing.
+    /// The error from reading the node's saved steps.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
 }
@@ -73,7 +73,7 @@ impl History {
         }
     }
 
-    /// Removes expired steps, and the functions that have no others or were deleted.
+    /// Removes expired steps, and functions that were deleted or have no steps left.
     pub(crate) fn sweep(&mut self, is_registered: impl Fn(&FunctionKey) -> bool) {
         self.total.expire(self.at_ms);
         self.functions.retain(|key, series| {
@@ -154,7 +154,7 @@ impl Series {
         }
     }
 
-    /// Also removes steps in the future, which a clock that was set back leaves.
+    /// Removes expired steps, and future steps left over after the clock was set back.
     fn expire(&mut self, at_ms: u64) {
         for (ring, last) in self.rings(at_ms) {
             ring.0
@@ -188,7 +188,7 @@ impl HistoryRange {
         }
     }
 
-    /// Whether it is read from the log store.
+    /// Returns whether this range is read from the log store.
     pub(crate) fn is_saved(self) -> bool {
         matches!(self, Self::Day | Self::Week)
     }
@@ -203,7 +203,7 @@ impl Monitor {
     }
 }
 
-/// Adds up the parts of the nodes; the first one is that of this node.
+/// Sums the nodes' histories. The first part must be this node's.
 pub(crate) fn merge(parts: Parts<HistoryPart>, range: HistoryRange) -> CallHistory {
     // Nodes sample at different moments. A step that only some have begun would look like a drop.
     let last_steps = || parts.answers.iter().map(|(_, part)| part.last_step);

@@ -1,8 +1,18 @@
-//! What the cluster is doing: calls, instances, queues, events and dead letters. Each node keeps its own part in bounded memory
-//! or in its log store, and the node that is asked merges the parts.
+//! Reports the cluster's activity, history, logs, calls and dead letters for the console, and runs the checks of
+//! `hearth doctor`.
 //!
-//! Invariants: while nobody asks, a node only probes a few peers each minute; readers of the same live data share one query; an
-//! answer names the nodes whose part it lacks.
+//! Each node keeps its own data (`monitor.rs`). The node that receives a request queries its peers and merges the
+//! results (`query.rs`). `live.rs` streams reports, and `doctor.rs` runs the checks. HTTP and authorization are left to
+//! the gateway.
+//!
+//! # Invariants
+//!
+//! - Memory use is bounded, so monitoring cannot exhaust a busy node. Older data goes to the log store.
+//! - Readers of the same live data share one query, so more open consoles do not add load on peers (ADR 0048).
+//! - Without readers, a node only probes a fixed number of peers each minute, so its idle traffic does not grow with
+//!   the cluster.
+//! - A response lists the nodes whose data is missing, so that partial results are not mistaken for complete ones.
+//! - `doctor/rules.rs` does no I/O, so every finding can be tested without a cluster.
 
 mod activity;
 pub mod api;

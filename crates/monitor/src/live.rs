@@ -15,7 +15,7 @@ use crate::cache::TickCache;
 use crate::query::{Parts, Query, encode};
 use crate::{Monitor, Scope, history};
 
-/// The most streams of a node.
+/// The maximum number of concurrent streams per node.
 pub const STREAMS_MAX: usize = 256;
 
 const TICK: Duration = Duration::from_secs(2);
@@ -91,7 +91,8 @@ impl Monitor {
             .await
     }
 
-    /// A stream of reports with their names: `activity` and, with a range, `history`. `None` if there are [`STREAMS_MAX`].
+    /// Streams named reports: `activity`, and `history` if a range is given. Returns `None` if [`STREAMS_MAX`] streams
+    /// are already open.
     pub fn follow(
         self: Arc<Self>,
         scope: Scope,

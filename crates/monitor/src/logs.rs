@@ -9,12 +9,12 @@ use crate::query::{Parts, Query};
 /// One node's result, or why it has none.
 type Part<T> = Result<SearchResults<T>, String>;
 
-/// The result of all nodes.
+/// The merged search results of all nodes.
 #[derive(Debug)]
 pub struct Merged<T> {
     /// The newest records that pass the filter, oldest first.
     pub records: Vec<T>,
-    /// Whether older ones pass it too.
+    /// Whether older records also match.
     pub is_truncated: bool,
     /// The number of records that were never stored, in the period that was read.
     pub dropped: u64,
@@ -71,7 +71,7 @@ fn merge<T>(
         missing_nodes: dead_nodes,
     };
     let mut failed = parts.missing;
-    // Before this time, some node has left out records.
+    // Results before this time are incomplete, because a node truncated its list.
     let mut whole_since_ms = 0;
     for (node, part) in parts.answers {
         match part {

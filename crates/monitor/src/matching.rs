@@ -1,4 +1,5 @@
-//! Explains which subscriptions get an event. The index that routes real events decides; this only adds the reasons.
+//! Explains which subscriptions match an event. Matching uses the same index as real events, and this module only adds
+//! the reasons.
 
 use std::collections::HashSet;
 
@@ -90,13 +91,13 @@ fn filter_mismatch(subscription: &Subscription, event: &EventProbe) -> Option<St
 }
 
 impl EventProbe {
-    /// The most bytes of each text. Every reason may quote one.
+    /// The size limit of each field, because every mismatch message may quote one.
     const TEXT_BYTES_MAX: usize = 1_024;
 
-    /// Checks the fields.
+    /// Validates the fields.
     ///
     /// # Errors
-    /// Names the field that is invalid.
+    /// Returns a message that names the invalid field.
     pub fn check(&self) -> Result<(), String> {
         let attributes = self
             .attributes

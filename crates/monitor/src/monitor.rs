@@ -21,11 +21,11 @@ use crate::live::Live;
 use crate::usage::UsageTable;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// Summing up a queue locks it, so each this many deliveries add a sample interval between two sums.
+/// Computing backlogs locks the queue, so it is delayed by one sample interval for every this many waiting deliveries.
 const DELIVERIES_PER_SAMPLE: usize = 5_000;
 /// Expired history is removed and instances are exported once in this many samples.
 const SAMPLES_PER_SWEEP: usize = 5;
-/// The most searches of dead letters that run at once on a node.
+/// The maximum number of concurrent dead letter searches per node.
 const SEARCHES_MAX: usize = 2;
 
 /// Reports what the cluster is doing.
@@ -42,7 +42,7 @@ pub struct Monitor {
     pub(crate) usage: Mutex<UsageTable>,
 }
 
-/// What the sampler keeps.
+/// The data collected by the sampler.
 #[derive(Debug, Default)]
 pub(crate) struct Sampled {
     pub(crate) history: History,
@@ -65,7 +65,7 @@ pub enum Scope {
 }
 
 impl Monitor {
-    /// Builds the monitor, which answers the queries of peers from now on.
+    /// Creates the monitor and starts handling peer queries.
     pub fn new(
         control: Control,
         emitter: Arc<Emitter>,

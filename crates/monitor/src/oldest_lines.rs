@@ -1,4 +1,4 @@
-//! Reads the lines of one function on all nodes, forwards in time.
+//! Reads one function's log lines from all nodes, oldest first.
 
 use log_store::{Filter, FoundLine, SearchResults};
 
@@ -6,20 +6,21 @@ use crate::Monitor;
 use crate::api::MissingNode;
 use crate::query::{Parts, Query};
 
-/// The beginning of the lines that pass a filter, without a gap.
+/// The oldest lines that match a filter, without gaps.
 #[derive(Debug)]
 pub struct OldestLines {
     /// Sorted by time, then by node, then as they were written.
     pub lines: Vec<FoundLine>,
-    /// Whether more follow.
+    /// Whether newer lines also match.
     pub is_truncated: bool,
 }
 
 impl Monitor {
-    /// Finds the oldest lines of the filter's function on the nodes that are up.
+    /// Finds the oldest matching lines on all live nodes.
     ///
     /// # Errors
-    /// When one of them gives no complete answer: a reader that goes on from the last line would never get what is missing.
+    /// Fails if a node's results are incomplete, because a reader that continued from the last line would skip the
+    /// missing lines.
     pub async fn oldest_lines(&self, filter: Filter) -> Result<OldestLines, MissingNode> {
         let query = Query::OldestLines(filter.clone());
         let limit = filter.limit;
@@ -45,7 +46,7 @@ fn merge(
     if let Some(missing) = parts.missing.into_iter().next() {
         return Err(missing);
     }
-    // Each line, and whether its node has left out those after it.
+    // Each line, and whether its node truncated the results after it.
     let mut all: Vec<(FoundLine, bool)> = Vec::new();
     for (node, part) in parts.answers {
         let found = match part {

@@ -1,4 +1,4 @@
-//! The queries that monitors send each other, as JSON. A node refuses those that its version does not know.
+//! The JSON queries that monitors exchange. A node rejects queries that its version does not support.
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use crate::api::{HistoryRange, MissingNode};
 use crate::dead_letters::{self, Change, Selection};
 use crate::{Monitor, Scope, doctor};
 
-/// How long a peer may take to answer from memory.
+/// The timeout for queries that a peer serves from memory.
 const TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// A query for the part of one node.
+/// A query for one node's data.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Query {
     Activity,
@@ -44,16 +44,16 @@ pub(crate) enum Query {
     OldestLines(Filter),
 }
 
-/// The answers of the nodes.
+/// The responses of all nodes to a query.
 #[derive(Debug)]
 pub(crate) struct Parts<T> {
-    /// The name of each node that answered, with its answer.
+    /// The name and response of each node that responded.
     pub(crate) answers: Vec<(String, T)>,
     pub(crate) missing: Vec<MissingNode>,
 }
 
 impl Monitor {
-    /// Asks the peers while `own` computes the answer of this node.
+    /// Queries the peers while `own` computes this node's response.
     pub(crate) async fn gather<T: DeserializeOwned>(
         &self,
         query: Query,

@@ -1,4 +1,4 @@
-//! Passes the requests of clients to the node that carries them out: the volume's, if that answers.
+//! Forwards client requests to the node that executes them, which is the volume's node if it is reachable.
 
 use protocol::api::{VolumeBackup, VolumeOperation, VolumeRestore};
 use protocol::{NodeId, Space, Volume, VolumeName};
@@ -9,10 +9,10 @@ use crate::records::Records;
 use crate::{Error, Volumes};
 
 impl Volumes {
-    /// Begins a backup of a volume, together with the others of its function.
+    /// Starts a backup of a volume and its function's other volumes.
     ///
     /// # Errors
-    /// When no backups are scheduled, the volume is unknown, or its node is away.
+    /// Fails if no backups are scheduled, the volume is unknown, or its node is down.
     pub async fn begin_backup(
         &self,
         space: Space,
@@ -34,10 +34,10 @@ impl Volumes {
         .await
     }
 
-    /// Begins to move a volume, together with the others of its function.
+    /// Starts to move a volume and its function's other volumes.
     ///
     /// # Errors
-    /// When the volume is unknown, or its node is away.
+    /// Fails if the volume is unknown or its node is down.
     pub async fn begin_move(
         &self,
         space: Space,
@@ -56,10 +56,10 @@ impl Volumes {
         .await
     }
 
-    /// Begins a restore. That of an admin may exceed the quota of the space.
+    /// Starts a restore. An admin's restore may exceed the space's quota.
     ///
     /// # Errors
-    /// When no backups are scheduled.
+    /// Fails if no backups are scheduled.
     pub async fn begin_restore(
         &self,
         space: Space,
@@ -83,10 +83,10 @@ impl Volumes {
         .await
     }
 
-    /// Reads the progress of an operation.
+    /// Returns the progress of an operation.
     ///
     /// # Errors
-    /// When its node is away, or has restarted since.
+    /// Fails if the operation's node is down or has restarted.
     pub async fn operation(&self, space: Space, id: String) -> Result<VolumeOperation, Error> {
         let unknown = Error::NotFound(format!(
             "space {space} has no operation {id:?}; an operation ends when its node restarts"
@@ -98,10 +98,10 @@ impl Volumes {
         found.ok_or(unknown)
     }
 
-    /// Lists the backups of a volume, which may be deleted, newest first.
+    /// Lists the backups of an existing or deleted volume, newest first.
     ///
     /// # Errors
-    /// When no backups are scheduled, or the destination fails.
+    /// Fails if no backups are scheduled or the destination cannot be read.
     pub async fn list_backups(
         &self,
         space: Space,
@@ -111,10 +111,10 @@ impl Volumes {
         self.ask(&node, &Request::Backups { space, name }).await
     }
 
-    /// The volumes of the node with this name, as `SPACE/NAME`.
+    /// Lists the volumes on a node as `SPACE/NAME`.
     ///
     /// # Errors
-    /// When the store fails.
+    /// Fails if the store is unavailable.
     pub async fn names_on(&self, node_name: &str) -> Result<Vec<String>, Error> {
         let volumes = Records::read(&*self.args.store).await?.volumes;
         let id = self.live_id(node_name);
@@ -153,7 +153,8 @@ impl Volumes {
         Ok(self.report_of(volume).await?.ok_or_else(away)?.id)
     }
 
-    /// The node that reads the backups of a volume. Only their writer may have them, if the directory is not shared.
+    /// Chooses the node that reads a volume's backups. The volume's own node is preferred, because the destination
+    /// directory may not be shared.
     async fn reader_of(&self, space: &Space, name: &VolumeName) -> Result<NodeId, Error> {
         match self.require_owner(space, name).await {
             Err(unknown @ Error::NotFound(_)) if self.markers(space, name, 1).await?.is_empty() => {

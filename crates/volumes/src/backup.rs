@@ -1,4 +1,4 @@
-//! Takes the backup of a function's volumes, on their node.
+//! Backs up a function's volumes. Runs on the node that stores them.
 
 use std::sync::Arc;
 
@@ -18,9 +18,9 @@ use crate::schedule::Attempt;
 use crate::service::{disk_of, sized_for_content};
 use crate::{Error, Volumes};
 
-/// With the backups of this many deleted volumes, a space gets new repositories only by the schedule.
+/// Once a space has backups of this many deleted volumes, only scheduled backups create new repositories.
 const DELETED_MAX: usize = 16;
-/// How many peers look for a new backup.
+/// The number of peers that check whether they can read a new backup.
 const WITNESSES_MAX: usize = 4;
 
 impl Volumes {

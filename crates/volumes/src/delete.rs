@@ -15,10 +15,11 @@ const TIMEOUT: Duration = Duration::from_secs(40);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 impl Volumes {
-    /// Deletes a volume and its data. Its backups stay. With `force`, a node that is away deletes the data when it returns.
+    /// Deletes a volume and its data, but keeps its backups. With `force`, a node that is down deletes the data when it
+    /// returns.
     ///
     /// # Errors
-    /// When a function has the volume, or its node is away.
+    /// Fails if a function uses the volume, or if its node is down and `force` is not set.
     pub async fn delete(&self, space: &Space, name: &VolumeName, force: bool) -> Result<(), Error> {
         let Some(volume) = self.delete_record(space, name, force).await? else {
             return Ok(());
@@ -47,7 +48,7 @@ impl Volumes {
         }
     }
 
-    /// Returns the record, unless its node is away.
+    /// Returns the deleted record, or `None` if the volume's node is down.
     async fn delete_record(
         &self,
         space: &Space,

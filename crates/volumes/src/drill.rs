@@ -16,10 +16,10 @@ use crate::repository::{Marker, ROOT, Repository, find_markers};
 #[derive(Debug)]
 pub struct LastBackup(Repository, Marker);
 
-/// Finds the backups in the directories of a cluster and of those that it was recovered from.
+/// Finds each volume's newest backup in the directories of a cluster and its ancestors.
 ///
 /// # Errors
-/// When the destination fails, or a marker is damaged.
+/// Fails if the destination cannot be read or a marker is damaged.
 pub async fn last_backups(series: &[Location]) -> Result<Vec<LastBackup>, Error> {
     let mut volumes = BTreeSet::new();
     for series in series {
@@ -39,10 +39,10 @@ pub async fn last_backups(series: &[Location]) -> Result<Vec<LastBackup>, Error>
 }
 
 impl LastBackup {
-    /// Reads and verifies all of it.
+    /// Reads and verifies the entire backup.
     ///
     /// # Errors
-    /// When the password is wrong, or a part is missing or damaged.
+    /// Fails if the password is wrong, or data is missing or damaged.
     pub async fn verify(&self, password: &Secret) -> Result<(), Error> {
         let mut archive = self.0.read(&self.1, password).await?;
         while archive.try_next().await?.is_some() {}

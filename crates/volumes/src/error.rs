@@ -1,13 +1,13 @@
-//! Why an operation on a volume failed.
+//! The error type of volume operations.
 
 use config::store::retry::ContentionError;
 use protocol::{Component, Effect, ErrorCode, Failure};
 use serde::{Deserialize, Serialize};
 
-/// Why an operation on a volume failed. Peers send it to each other.
+/// An error from a volume operation. Errors are serialized and sent between nodes.
 #[derive(Debug, thiserror::Error, Serialize, Deserialize)]
 pub enum Error {
-    /// A field is refused.
+    /// The request has an invalid field.
     #[error("{0}")]
     Invalid(String),
     /// A volume, backup, node or operation does not exist.
@@ -16,10 +16,10 @@ pub enum Error {
     /// The state of a volume or a node does not allow the operation.
     #[error("{0}")]
     Conflict(String),
-    /// A peer gave no answer.
+    /// A peer did not respond.
     #[error("{0}")]
     Unreachable(String),
-    /// restic or a file failed.
+    /// A restic command or a file operation failed.
     #[error("{0}")]
     Storage(String),
     /// The store, the catalog, a disk or the destination failed.
@@ -28,7 +28,6 @@ pub enum Error {
 }
 
 impl Error {
-    /// The error's code.
     pub fn code(&self) -> ErrorCode {
         match self {
             Self::Invalid(_) => ErrorCode::InvalidRequest,

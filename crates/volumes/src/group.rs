@@ -1,4 +1,5 @@
-//! The volumes that belong together: those that one function names now. A record keeps its function after that has dropped it.
+//! Finds the volumes that one function currently mounts. The records alone are not enough, because a record keeps its
+//! `function_id` after the function drops the volume.
 
 use config::retry_on_conflict;
 use protocol::Volume;
@@ -22,7 +23,8 @@ impl Volumes {
         Ok(group)
     }
 
-    /// Reads the records for a switch. Dropped volumes first lose their function, so that the switch fails if one is named again.
+    /// Reads the records for a switch. Dropped volumes are first detached from their function, so that the switch fails
+    /// if the function mounts one of them again.
     pub(crate) async fn detach_unused(&self, operation: &Operation) -> Result<Records, Error> {
         let store = &*self.args.store;
         retry_on_conflict!("the volumes", {

@@ -1,4 +1,4 @@
-//! Answers the requests of nodes.
+//! Handles volume requests from peers and from this node.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Has the target of a move or a restore fetch the function's image while the function still runs.
+//! Pulls the function's image on the target node of a move or restore, while the function is still running.
 
 use protocol::Volume;
 use providers::VolumeMount;
@@ -39,7 +39,8 @@ impl Volumes {
         self.ask(&volume.node_id, &request).await
     }
 
-    /// Creates the volume's disk from the image, which fetches and unpacks that, and deletes the disk again for the import.
+    /// Pulls and unpacks the image by creating the volume's disk from it, then deletes that disk to make way for the
+    /// import.
     pub(crate) async fn fetch_image(
         &self,
         volume: &Volume,

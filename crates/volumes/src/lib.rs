@@ -1,4 +1,22 @@
-//! Backs up, restores, moves and deletes volumes. See docs/adr/0087.
+//! Backs up, restores, moves and deletes volumes (ADR 0087).
+//!
+//! A *volume* is a record in the config store, and a *disk* is one copy of its data on one node. This crate knows
+//! nothing about HTTP, or about how [`providers::Disks`] stores a disk. Start with [`Volumes`] in `service.rs`.
+//!
+//! - `backup.rs` streams a snapshot to restic when `schedule.rs` says that a backup is due.
+//! - `restore.rs` and `relocate.rs` import a new disk, and `switch.rs` points the record at it.
+//! - `reconcile.rs` registers disks that are missing from the store, and deletes those with a tombstone.
+//!
+//! # Invariants
+//!
+//! - A move or restore never writes to an existing disk, so a failure at any step leaves the old data intact.
+//! - A switch commits only while the old writer is stopped or its machine is confirmed to be off. Otherwise two copies
+//!   of the data would diverge.
+//! - Only a tombstone in the store deletes a disk. A missing record is not enough, because the store may have been
+//!   wiped or restored.
+//! - A backup exists only once its marker is written, so an interrupted backup is never restored.
+//! - Pruning always keeps the newest restorable backup, because it also runs after failed attempts.
+//! - The backup password is not in the store, because the store is backed up to the same destination.
 
 mod api;
 mod backup;

@@ -1,4 +1,4 @@
-//! What each node does regularly. It asks the store nothing while the cluster has no volumes.
+//! Periodic tasks on each node. They do not query the store while the cluster has no volumes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const METERS_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Volumes {
-    /// Registers unknown disks, takes the backups that are due and sets the gauges, until it is dropped.
+    /// Registers unknown disks, takes due backups and updates the gauges until the future is dropped.
     pub async fn run(self: Arc<Self>) {
         let meters = Meters::default();
         tokio::join!(
@@ -83,7 +83,7 @@ impl Volumes {
         let mut volumes = self.registered();
         let peers = self.live_peers();
         if !volumes.is_empty() {
-            // A node that has joined gets its copy. Backups report a password that is lost.
+            // Copies the password to a node that has just joined. If the password is lost, backups report the error.
             let _ = self.password().await;
         }
         volumes.retain(|volume| !peers.contains(&volume.node_id));

@@ -1,4 +1,4 @@
-//! The gauges of the volumes of this node, and of nodes that are away.
+//! Gauges for the volumes on this node and on nodes that are down.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ impl Meters {
             metrics::gauge!("hearth_volume_problems", "check" => check).set(count as f64);
         }
         let mut values = self.0.lock();
-        // A series cannot be removed, so that of a volume which has left becomes 0.
+        // The recorder cannot remove a series, so the series of a moved or deleted volume is set to 0.
         values.retain(|_, value| std::mem::take(value) != [0; 3]);
         for view in views {
             let Some(used_bytes) = view.used_bytes else {

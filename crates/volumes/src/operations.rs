@@ -1,4 +1,4 @@
-//! The operations of one node, in memory. Those of a space run one after another.
+//! Tracks this node's operations in memory. Operations in the same space run one at a time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,10 +17,10 @@ use crate::Error;
 pub(crate) const TIME_MAX: Duration = Duration::from_secs(24 * 3600);
 /// How many operations of a space may run or wait.
 const PENDING_MAX: usize = 4;
-/// How many ended operations of a space stay readable.
+/// How many finished operations of a space can still be queried.
 const FINISHED_MAX: usize = 32;
 
-/// Oldest first.
+/// The pending and recently finished operations, oldest first.
 #[derive(Default)]
 pub(crate) struct Operations(Mutex<Vec<Arc<Operation>>>);
 
@@ -106,7 +106,7 @@ impl Operation {
         self.state.lock().clone()
     }
 
-    /// Does the work after the earlier operations of the space, and records its end.
+    /// Waits for the space's earlier operations, runs `work`, and records the result.
     pub(crate) async fn run(&self, work: impl Future<Output = Result<(), Error>> + Unpin) {
         let _permit = self.exclusive.acquire().await;
         let outcome = timeout(TIME_MAX, work).await;

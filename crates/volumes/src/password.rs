@@ -1,5 +1,7 @@
-//! The password of the repositories. The store and the cluster's keys are in backups, so the store has only its hash. Each node keeps
-//! it in a file that no backup has, and gets it from a peer.
+//! The password of the restic repositories.
+//!
+//! Backups contain the store and the cluster's keys, so the store holds only a hash of the password. Each node fetches
+//! the password from a peer and saves it in a file that is never backed up.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -15,9 +17,10 @@ use crate::peers::Request;
 use crate::{Error, Volumes};
 
 const KEY: &str = "volume-backups/password";
-/// In the data directory. A file has the fingerprint of its password as its name, so none is ever replaced.
+/// A subdirectory of the data directory. Files are named after their password's fingerprint, so no password is ever
+/// overwritten.
 const DIRECTORY: &str = "volume-passwords";
-/// Its hash is in backups, so it must withstand a search.
+/// The allowed password length. Backups contain the hash, so the password must resist a brute-force search.
 const LEN: std::ops::RangeInclusive<usize> = 32..=1024;
 
 #[derive(Serialize, Deserialize)]
@@ -29,20 +32,20 @@ pub(crate) struct PasswordRecord {
 }
 
 impl Volumes {
-    /// Returns the password for an admin to keep. Creates it if the cluster has none.
+    /// Returns the password for an admin to save, creating it if necessary.
     ///
     /// # Errors
-    /// When no running node has it, or the store fails.
+    /// Fails if no running node has the password, or the store is unavailable.
     pub async fn show_password(&self) -> Result<Secret, Error> {
         let password = self.password_or_new().await?;
         self.set_password(password.expose(), false).await?;
         Ok(password)
     }
 
-    /// Gives the cluster its password back, or with `replaces` another one.
+    /// Restores the cluster's password, or changes it if `replaces` is set.
     ///
     /// # Errors
-    /// When it is too short or not the cluster's, or the store fails.
+    /// Fails if the password is invalid or does not match the cluster's, or the store is unavailable.
     pub async fn set_password(&self, password: &str, replaces: bool) -> Result<(), Error> {
         if !LEN.contains(&password.len()) || !password.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(Error::Invalid(format!(
@@ -74,7 +77,7 @@ impl Volumes {
         Ok(entry.as_ref().map(Entry::decode).transpose()?)
     }
 
-    /// The cluster's password, which this node has on its disk afterwards.
+    /// Returns the cluster's password. If this node has no copy, fetches one from a peer and saves it.
     pub(crate) async fn password(&self) -> Result<Secret, Error> {
         let lost = || {
             Error::Conflict("no running node has the password of the volumes' backups: give it with `hearth volume password --set FILE`".to_owned())
@@ -119,7 +122,7 @@ impl Volumes {
         self.password().await
     }
 
-    /// Returns false if another change came first.
+    /// Returns `false` on a conflict with a concurrent change.
     async fn store_password(
         &self,
         password: &str,
@@ -198,7 +201,8 @@ impl PasswordFiles {
     }
 }
 
-/// With a prefix, since HMAC, and so restic's key derivation, treats a long password and its plain hash alike.
+/// Hashes the password with a prefix. HMAC, and therefore restic's key derivation, would accept the plain hash in place
+/// of a long password.
 fn fingerprint(password: &str) -> String {
     hex::encode(Sha256::digest(format!("hearth volume password:{password}")))
 }

@@ -18,9 +18,9 @@ use crate::operations::TIME_MAX;
 use crate::restic::STALL_MAX;
 use crate::{Error, Volumes};
 
-/// What a request begins with. JSON follows.
+/// Precedes the JSON of every request.
 pub(crate) const PREFIX: &[u8] = b"volume-operations:";
-/// The first byte of an answer: its content follows, or an [`Error`].
+/// The first byte of a response, which says whether a result or an [`Error`] follows.
 pub(crate) const SUCCEEDED: u8 = b'+';
 pub(crate) const FAILED: u8 = b'-';
 
@@ -49,17 +49,17 @@ pub(crate) enum Request {
     Password {
         fingerprint: String,
     },
-    /// Fetches the image of the function that will get this record.
+    /// Pulls the image of the function that will mount this volume.
     FetchImage {
         volume: Volume,
         operation: String,
     },
-    /// Makes a disk of the archive that the node of the operation offers.
+    /// Creates a disk from the archive that the operation's node serves.
     Import {
         label: Volume,
         operation: String,
     },
-    /// The answer is the next chunk of an archive, and empty at its end.
+    /// Returns the next chunk of an archive, or an empty chunk at the end.
     Read {
         disk: DiskId,
         offset: u64,
@@ -79,7 +79,7 @@ pub(crate) enum Task {
     },
 }
 
-/// What a node says about itself.
+/// A node's disks, free space and pending operations.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct NodeReport {
     pub(crate) id: NodeId,
@@ -88,7 +88,7 @@ pub(crate) struct NodeReport {
     pub(crate) available_bytes: Result<u64, Error>,
     pub(crate) disks: Vec<DiskStatus>,
     pub(crate) operations: Vec<(Space, VolumeName, VolumeOperation)>,
-    /// Whether it knows [`Request::FetchImage`].
+    /// Whether the node supports [`Request::FetchImage`].
     #[serde(default)]
     pub(crate) fetches_images: bool,
 }
@@ -143,7 +143,7 @@ impl Volumes {
         Err(parse(answer.get(1..).unwrap_or_default())?)
     }
 
-    /// The answers of those nodes that give one.
+    /// Sends a request to all `nodes` concurrently, and returns the successful responses.
     pub(crate) async fn ask_each<T: DeserializeOwned>(
         &self,
         nodes: &[NodeId],
@@ -169,7 +169,7 @@ impl Volumes {
         [self.live_peers(), vec![self.args.node_id.clone()]].concat()
     }
 
-    /// The report of a volume's node; `None` if that is away.
+    /// Returns the report of a volume's node, or `None` if the node is unreachable.
     pub(crate) async fn report_of(&self, volume: &Volume) -> Result<Option<NodeReport>, Error> {
         match self.ask(&volume.node_id, &Request::Report).await {
             Err(Error::Unreachable(_)) => Ok(None),

@@ -111,7 +111,7 @@ pub(crate) fn find(
     found
 }
 
-/// The copy of a drill has neither disks nor a schedule.
+/// The checks for a recovery drill, which has neither disks nor a schedule.
 pub(crate) fn find_in_drill(view: &VolumeView) -> Vec<Finding> {
     let problem = "had no backup when the store was saved";
     Vec::from_iter(view.last_backup.is_none().then(|| {
@@ -168,7 +168,7 @@ mod tests {
         for (state, used_mb, status, expected) in [
             ("mounted", 79, json!({"last": backup(80)}), None),
             ("new", 0, json!({}), None),
-            // With 1 MiB, it was just created.
+            // The case with 1 MiB stands for a volume that was just created.
             ("idle", 1, json!({}), None),
             (
                 "mounted",

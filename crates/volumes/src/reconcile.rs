@@ -1,4 +1,5 @@
-//! Compares the disks of this node with the store. Only a tombstone deletes a disk; any other one without a record gets one.
+//! Reconciles this node's disks with the store. Disks with a tombstone for deletion are deleted, and other disks
+//! without a record are registered as volumes.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +13,7 @@ use crate::{Error, Volumes};
 impl Volumes {
     pub(crate) async fn reconcile(&self) -> Result<(), Error> {
         let _permit = self.reconciling.acquire().await;
-        // The disks first: a record is older than its disk.
+        // List the disks first. A record is created before its disk, so a new disk cannot appear to lack one.
         let mut disks = self.local_disks().await?;
         let records = Records::read(&*self.args.store).await?;
         let tombstones = records
@@ -36,7 +37,7 @@ impl Volumes {
         outcome
     }
 
-    /// `label` is the record that the disk has; `None` if there is only a tombstone.
+    /// `label` is the record saved with the disk, or `None` if only a tombstone exists.
     async fn reconcile_disk(&self, disk: &DiskId, label: Option<&Volume>) -> Result<(), Error> {
         let store = &*self.args.store;
         retry_on_conflict!("the volumes", {
@@ -107,7 +108,8 @@ pub(crate) fn is_reconciled(disk: &DiskStatus, volumes: &[Volume]) -> bool {
     })
 }
 
-/// The record for a disk that has none. It takes its name back unless other data has a better right to it.
+/// Builds the record for an unregistered disk. The disk keeps its volume name unless it is outdated, or newer or
+/// unrelated data uses that name.
 fn record_for(label: Volume, volumes: &[Volume], is_outdated: bool) -> Volume {
     let holder = |wanted: &Volume| {
         volumes

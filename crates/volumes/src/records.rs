@@ -1,4 +1,4 @@
-//! What the store has about volumes, and changes of several records at once.
+//! Reads volume records from the store, and changes them atomically.
 
 use std::collections::BTreeMap;
 
@@ -13,11 +13,12 @@ use crate::Error;
 
 const DISKS_PREFIX: &str = "volume-disks/";
 const TOMBSTONES_PREFIX: &str = "volume-disks/notes/";
-/// Written by each change, so that no disk gets two records, and a delayed commit fails after any later one.
+/// Every transaction writes this key, so that no disk ends up with two records, and a delayed commit fails after any
+/// later one.
 const GUARD: &str = "volume-disks/guard";
 const STATUS_PREFIX: &str = "volume-backups/status/";
 
-/// The volumes of all spaces, and a change that requires them to be as they were read.
+/// The volumes of all spaces, and a transaction that commits only if the records it writes are unchanged.
 pub(crate) struct Records {
     pub(crate) volumes: Vec<Volume>,
     pub(crate) tombstones: BTreeMap<DiskId, DiskTombstone>,
@@ -30,11 +31,11 @@ pub(crate) struct Records {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct DiskTombstone {
     pub(crate) node_id: NodeId,
-    /// Whether the disk is to be deleted. Otherwise a restore replaced it while its node was away.
+    /// Whether the disk must be deleted. If not, a restore replaced it while its node was down.
     pub(crate) is_deleted: bool,
 }
 
-/// How the backups of a volume went.
+/// The stored results of a volume's backups.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct BackupState {
@@ -138,7 +139,7 @@ impl Records {
             .extend([volume.key(), BackupState::key(volume)].map(Write::Delete));
     }
 
-    /// Notes that the disk of this record has none any more.
+    /// Records that this volume's disk no longer belongs to a record.
     pub(crate) fn put_tombstone(&mut self, volume: &Volume, is_deleted: bool) {
         let tombstone = DiskTombstone {
             node_id: volume.node_id.clone(),
@@ -162,7 +163,7 @@ impl Records {
         self.change.writes.extend(guards.writes);
     }
 
-    /// Returns false if another change came first.
+    /// Returns `false` on a conflict with a concurrent change.
     pub(crate) async fn commit(self, store: &dyn Store) -> Result<bool, Error> {
         Ok(store.try_commit(self.change).await?)
     }
@@ -186,7 +187,7 @@ impl BackupState {
         format!("{STATUS_PREFIX}{}/{}", volume.space, volume.name)
     }
 
-    /// Those of all volumes, by key.
+    /// Returns the backup state of all volumes, by store key.
     pub(crate) async fn read_all(store: &dyn Store) -> Result<BTreeMap<String, Self>, Error> {
         let entries = store.list(STATUS_PREFIX).await?.entries;
         entries
@@ -195,7 +196,7 @@ impl BackupState {
             .collect()
     }
 
-    /// Only the volume's node calls it, within an operation.
+    /// Updates the state without checking its revision. Only the volume's node calls this, from within an operation.
     pub(crate) async fn update(
         store: &dyn Store,
         volume: &Volume,
@@ -218,12 +219,13 @@ impl BackupState {
     }
 }
 
-/// At least the time, so that the later of two changes also wins if a restored store knew nothing of the earlier.
+/// Returns a generation that is at least the current time, so that the later of two changes wins even if a restored
+/// store has lost the earlier one.
 pub(crate) fn next_generation(volume: &Volume) -> u64 {
     (volume.generation + 1).max(support::clock::now_ms())
 }
 
-/// The record of the same disk as a volume of no function, named like `data-replaced-1a2b3c4d`.
+/// Returns a record for the same disk as an unattached volume, with a name such as `data-replaced-1a2b3c4d`.
 pub(crate) fn set_aside(volume: &Volume, why: &str) -> Volume {
     let name = format!(
         "{:.44}-{why}-{:.8}",

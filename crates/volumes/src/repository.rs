@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::Error;
 use crate::restic::{Repack, Restic};
 
-/// The directory of the repositories, in that of a cluster.
+/// The subdirectory of a cluster's backups that contains the repositories.
 pub(crate) const ROOT: &str = "volumes";
 const MARKERS: &str = "hearth";
 const MARKER_BYTES_MAX: u64 = 1 << 20;
@@ -27,13 +27,13 @@ const MARKER_BYTES_MAX: u64 = 1 << 20;
 #[derive(Debug, Clone)]
 pub(crate) struct Repository(pub(crate) Location);
 
-/// Says that a snapshot is complete.
+/// The file that marks a snapshot as complete.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Marker {
     #[serde(flatten)]
     pub(crate) backup: VolumeBackup,
     pub(crate) volume: Volume,
-    /// The volumes that have a backup of the same instant, this one included.
+    /// All volumes that were captured at the same instant, including this one.
     pub(crate) group: Vec<VolumeName>,
 }
 
@@ -52,7 +52,7 @@ impl Repository {
             .iter()
             .any(|(name, _)| name == "config")
         {
-            // The key of an interrupted `init` would fail the next.
+            // A key left by an interrupted `restic init` would make the next one fail.
             if self.0.join("snapshots").list().await?.is_empty() {
                 let keys = self.0.join("keys");
                 for (name, _) in keys.list().await? {
@@ -202,7 +202,8 @@ pub(crate) async fn prune_after_failure(
     outcome
 }
 
-/// Up to `max` backups of a volume, newest first. `series` are the directories of a cluster and of those that it was recovered from.
+/// Returns up to `max` backups of a volume, newest first. `series` lists the directories of the cluster and of the
+/// clusters it was recovered from.
 pub(crate) async fn find_markers(
     series: &[Location],
     space: &Space,
@@ -216,7 +217,7 @@ pub(crate) async fn find_markers(
             if found.len() == max {
                 return Ok(found);
             }
-            // An original may have gone on beside its copy.
+            // The original cluster may have kept taking backups after the recovery.
             if found
                 .last()
                 .is_none_or(|(_, later)| number < later.backup.number)

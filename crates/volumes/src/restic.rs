@@ -28,7 +28,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 const MESSAGE_CHARS_MAX: usize = 600;
 
 pub(crate) struct Restic {
-    /// The environment, which other users cannot read, unlike a command line.
+    /// Options are passed in the environment, because other users can read a command line.
     variables: Vec<(&'static str, String)>,
 }
 
@@ -74,8 +74,8 @@ impl Restic {
         mut archive: DiskArchive,
         host: &str,
     ) -> io::Result<(String, u64)> {
-        // From a pipe, restic would store a truncated archive when this process dies. A socket that is closed with an unread byte
-        // gives it an error instead of the end.
+        // With a pipe, restic would store a truncated archive if this process died. Closing a socket that has an
+        // unread byte gives restic an error instead of EOF.
         let (input, mut stdin) = std::os::unix::net::UnixStream::pair()?;
         stdin.write_all(&[0])?;
         input.set_nonblocking(true)?;
@@ -102,7 +102,7 @@ impl Restic {
                 match within(STALL_MAX, input.write_all(&chunk)).await {
                     Ok(()) => bytes += chunk.len() as u64,
                     Err(error) if error.kind() == ErrorKind::TimedOut => return Err(error),
-                    // restic has ended, and says why.
+                    // restic has exited, and its output explains why.
                     Err(_) => break false,
                 }
             };
@@ -124,7 +124,7 @@ impl Restic {
         }
     }
 
-    /// Reads an archive, whose content restic verifies. It changes nothing in the repository.
+    /// Streams an archive without changing the repository. restic verifies the content.
     pub(crate) fn read(&self, snapshot: &str, bytes: u64) -> io::Result<DiskArchive> {
         let mut child = self.spawn(&["dump", "--no-lock", "--", snapshot, FILE], Stdio::null())?;
         let stdout = child.stdout.take().expect("it is piped");
@@ -148,7 +148,7 @@ impl Restic {
         Ok(chunks.boxed())
     }
 
-    /// Removes all snapshots but these, and their data.
+    /// Removes all snapshots except `kept`, and frees their data.
     pub(crate) async fn retain(&self, kept: &[String], repack: Repack) -> io::Result<()> {
         let all: Vec<Snapshot> =
             serde_json::from_slice(&self.run(&["snapshots", "--json", "--no-lock"]).await?)?;

@@ -1,4 +1,4 @@
-//! Restores the volumes of a function, or one under a new name. It runs on their node unless that is away.
+//! Restores a function's volumes, or one volume under a new name. Runs on the volumes' node unless it is down.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -77,7 +77,7 @@ impl Volumes {
                     .await?;
             }
             if is_node_down {
-                // It may have returned during the copy.
+                // The node may have come back during the copy.
                 self.check_owner(switch.before.first(), options.node_is_off.as_deref())
                     .await?;
                 Box::pin(self.remove_machine(operation, &switch.before[0])).await?;
@@ -95,7 +95,7 @@ impl Volumes {
         Ok(())
     }
 
-    /// Returns whether the node of the volume that is replaced is away, which the operator must have confirmed.
+    /// Returns whether the replaced volume's node is down. If so, the operator must have confirmed that it is off.
     async fn check_owner(
         &self,
         volume: Option<&Volume>,
@@ -186,7 +186,7 @@ impl Volumes {
             volumes.push(volume);
             sources.push(source);
         }
-        // A new volume goes beside its original if it fits, so that one function can mount both.
+        // Prefer the original volume's node for a copy, so that one function can mount both.
         let original = self
             .registered()
             .into_iter()
@@ -224,7 +224,7 @@ impl Volumes {
         ))
     }
 
-    /// The backup of the operation's volume, followed by those of the same instant for the rest of its group.
+    /// Returns the backup of the operation's volume, followed by the matching backups of the rest of its group.
     async fn choose_backups(
         &self,
         operation: &Operation,
@@ -249,7 +249,7 @@ impl Volumes {
                     (marker.backup.number, marker.backup.taken_at)
                         == (backup.number, backup.taken_at)
                 });
-                // A node may have died between two markers.
+                // A node may have crashed after writing only some of the markers.
                 is_complete &= same.is_some() || !group.contains(name);
                 sources.push(same.cloned());
             }
@@ -266,7 +266,7 @@ impl Volumes {
         )))
     }
 
-    /// Locks out the machine of a volume, unless it is no member any more.
+    /// Removes a volume's machine from the cluster, if it is still a member.
     async fn remove_machine(&self, operation: &Operation, volume: &Volume) -> Result<(), Error> {
         let name = &volume.node_name;
         if self.live_id(name).is_some_and(|id| id != volume.node_id) {

@@ -49,7 +49,7 @@ pub(crate) fn is_due(
     let has_passed = |since_ms: u64, interval_ms| since_ms.abs_diff(now_ms) >= interval_ms;
     let is_unserved = status.served != schedule.requested;
     if status.destination.is_empty() {
-        // Requests from before its creation do not concern it.
+        // Ignore requests that were served before the volume was created.
         let is_requested =
             schedule.requested > schedule.served || schedule.last_attempt_at >= Some(created_at_ms);
         return is_requested || has_passed(created_at_ms, soon_ms);

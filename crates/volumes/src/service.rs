@@ -18,43 +18,41 @@ use crate::operations::Operations;
 use crate::password::PasswordFiles;
 use crate::transfer::Transfers;
 
-/// The volumes of a cluster, as one node reaches them.
+/// The volume service of one node.
 pub struct Volumes {
     pub(crate) args: Args,
     pub(crate) this: Weak<Self>,
     pub(crate) operations: Operations,
     pub(crate) transfers: Transfers,
     pub(crate) password_files: PasswordFiles,
-    /// One backup at a time runs beside the scheduled one, since each may need room for a copy.
+    /// Allows one manual backup at a time in addition to the scheduled one, because each may need disk space for a
+    /// copy.
     pub(crate) manual_backups: Semaphore,
     pub(crate) reconciling: Semaphore,
 }
 
-/// What [`Volumes`] needs.
+/// The dependencies of [`Volumes`].
 #[derive(Debug)]
 pub struct Args {
-    /// The node's settings.
     pub settings: Arc<Settings>,
-    /// The node's ID.
     pub node_id: NodeId,
-    /// The config store.
     pub store: Arc<dyn Store>,
     /// The node's disks, records and peers.
     pub control: Control,
     /// The other nodes.
     pub members: watch::Receiver<Arc<Members>>,
-    /// The schedule and the destination; `None` in the copy of a drill.
+    /// The backup schedule and destination; `None` in a recovery drill.
     pub backups: Option<Backups>,
-    /// Removes machines, in a cluster that `hearth cluster init` made.
+    /// Removes machines. Only clusters created by `hearth cluster init` have an agent.
     pub agent: Option<Arc<machines::Agent>>,
     /// Runs the operations.
     pub tasks: TaskTracker,
-    /// Ends them.
+    /// Cancels the operations.
     pub stop: CancellationToken,
 }
 
 impl Volumes {
-    /// Builds the service, which answers peers from now on. It takes no backup before [`Volumes::run`].
+    /// Creates the service and starts handling peer requests. Scheduled backups start with [`Volumes::run`].
     pub fn new(args: Args) -> Arc<Self> {
         let volumes = Arc::new_cyclic(|this| Self {
             password_files: PasswordFiles::new(&args.settings.node.data_dir),
@@ -111,7 +109,7 @@ impl Volumes {
             .collect()
     }
 
-    /// The function in service that names a volume.
+    /// Returns the currently deployed function that mounts a volume.
     pub(crate) fn function_of(&self, volume: &Volume) -> Option<Arc<Function>> {
         let registry = self.args.control.registry.get();
         let registered = registry.in_service(&volume.space, volume.function_id.as_ref()?)?;
@@ -129,14 +127,16 @@ impl fmt::Debug for Volumes {
     }
 }
 
-/// The disk of a record, unless it was replaced in a history that the store has lost.
+/// Finds a record's disk. A disk with a later generation is ignored, because it was replaced by a change that the store
+/// has lost.
 pub(crate) fn disk_of<'a>(disks: &'a [DiskStatus], volume: &Volume) -> Option<&'a DiskStatus> {
     disks
         .iter()
         .find(|disk| disk.volume.disk == volume.disk && disk.volume.generation <= volume.generation)
 }
 
-/// The record with a size that an import of its disk accepts. With an engine, the content can exceed the size.
+/// Returns the record with a size large enough to import its disk. With Docker or Podman, the content can exceed the
+/// configured size.
 pub(crate) fn sized_for_content(volume: &Volume, disks: &[DiskStatus]) -> Volume {
     let used_mb = disk_of(disks, volume).map_or(0, |disk| disk.used_bytes.div_ceil(1 << 20));
     Volume {

@@ -16,11 +16,11 @@ use crate::{Error, Volumes};
 
 /// Longer than an instance may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3700);
-/// How long a switch waits for a store that does not answer, as after the removal of a machine.
+/// How long a switch waits for an unavailable store, for example after a machine was removed.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// A change of records that happens whole or not at all.
+/// An atomic change that points volume records at new disks.
 pub(crate) struct Switch {
     /// The volumes of one function as they were read; none if the names are new.
     pub(crate) before: Vec<Volume>,
@@ -28,7 +28,7 @@ pub(crate) struct Switch {
     pub(crate) after: Vec<Volume>,
     /// The records whose disks are replaced.
     pub(crate) replaced: Vec<(Volume, Disposal)>,
-    /// Whether the space must have room for what is added.
+    /// Whether the added volumes must fit the space's quota.
     pub(crate) checks_quota: bool,
 }
 
@@ -36,14 +36,14 @@ pub(crate) struct Switch {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Disposal {
     Delete,
-    /// It becomes a volume of another name.
+    /// Keep the disk as a volume with another name.
     Keep,
-    /// The same, if it turns up again.
+    /// Like `Keep`, for a disk that is missing now but may reappear.
     KeepIfFound,
 }
 
 impl Switch {
-    /// The records that must fit the quota of its space.
+    /// The records that must fit the space's quota.
     pub(crate) fn counted_for_quota(&self) -> Vec<Volume> {
         if !self.checks_quota {
             return Vec::new();
@@ -73,7 +73,7 @@ impl Switch {
                 .iter()
                 .all(|volume| records.find(&volume.space, &volume.name).is_none()),
         };
-        // A node that restarts makes a volume of a copy that it finds.
+        // If the target node restarted, it may have registered the imported copy as a separate volume.
         is_unchanged
             && self.after.iter().all(|volume| {
                 records.with_disk(&volume.disk).is_none()
@@ -83,7 +83,8 @@ impl Switch {
 }
 
 impl Volumes {
-    /// Checks the named node, or chooses the one with the most room, for new disks of these volumes.
+    /// Chooses the node for the volumes' new disks: the named node if it is suitable, or by default the one with the
+    /// most free space.
     pub(crate) async fn choose_node(
         &self,
         name: Option<&str>,
@@ -91,7 +92,8 @@ impl Volumes {
     ) -> Result<NodeReport, Error> {
         let mut reports: Vec<NodeReport> =
             self.ask_each(&self.live_nodes(), &Request::Report).await;
-        // No deploy can change a placement while the volume's node is away, so it must not block the operator's choice.
+        // A deploy cannot change the placement while the volume's node is down, so labels must not block the
+        // operator's choice.
         let checks_labels =
             name.is_none() || reports.iter().any(|report| report.id == volumes[0].node_id);
         if let Some(name) = name {
@@ -142,7 +144,8 @@ impl Volumes {
         )))
     }
 
-    /// Stops what writes to these volumes of this node. Once the hold is dropped, only the store can allow another start.
+    /// Stops the instance that writes to these local volumes. After the hold is dropped, a new start needs the store's
+    /// confirmation.
     pub(crate) async fn stop_writer(
         &self,
         operation: &Operation,
@@ -175,7 +178,8 @@ impl Volumes {
         Ok(hold)
     }
 
-    /// Commits a switch whose disks were `prepared`, or else deletes these. The caller keeps its hold until this returns.
+    /// Commits the switch if `prepared` is `Ok`, and otherwise deletes the new disks. The caller must keep its hold
+    /// until this returns.
     pub(crate) async fn finish_switch(
         &self,
         operation: &Operation,
@@ -196,7 +200,8 @@ impl Volumes {
                 outcome = self.commit_switch(switch).await;
             }
         }
-        // A commit without an answer may still arrive, so the old writer stays stopped until the store has decided.
+        // A commit whose response was lost may still be applied, so the old writer stays stopped until the outcome is
+        // known.
         while outcome.is_err() {
             match self.abort_switch(switch).await {
                 Ok(true) => break,
@@ -207,7 +212,7 @@ impl Volumes {
                 }
             }
         }
-        // A node that misses this does it by itself.
+        // A node that misses this request reconciles in its next periodic run.
         let nodes = BTreeSet::from([switch.after[0].node_id.clone(), self.args.node_id.clone()]);
         self.ask_each::<()>(&Vec::from_iter(nodes), &Request::Reconcile)
             .await;

@@ -1,4 +1,4 @@
-//! Makes a new disk of an archive, on any node. That node reads the archive chunk by chunk from the node of the operation.
+//! Creates a disk from an archive on any node. The target node pulls the archive in chunks from the operation's node.
 
 use std::collections::HashMap;
 use std::io;
@@ -91,7 +91,7 @@ impl Drop for TransferGuard<'_> {
 }
 
 impl Volumes {
-    /// Creates the disk that a record will name. Until the store has that record, the disk is labelled as a copy.
+    /// Creates the disk for a new record. The disk is labelled as a copy until that record is committed.
     pub(crate) async fn transfer(
         &self,
         operation: &Arc<Operation>,

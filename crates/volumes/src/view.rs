@@ -11,17 +11,17 @@ use crate::service::disk_of;
 use crate::{Error, Volumes};
 
 impl Volumes {
-    /// Lists the volumes of a space, or of all.
+    /// Lists the volumes of one space, or of all spaces.
     ///
     /// # Errors
-    /// When the store fails.
+    /// Fails if the store is unavailable.
     pub async fn list(&self, space: Option<&Space>) -> Result<Vec<VolumeView>, Error> {
         let mut volumes = Records::read(&*self.args.store).await?.volumes;
         volumes.retain(|volume| space.is_none_or(|space| volume.space == *space));
         self.views(volumes).await
     }
 
-    /// Adds the checks of volumes, if there are any. Other checks report a store that fails.
+    /// Adds the volume checks to a report if the cluster has volumes. Store failures are left to other checks.
     pub async fn add_findings(&self, report: &mut Findings) {
         let views = self.views(self.registered()).await.unwrap_or_default();
         if views.is_empty() {

@@ -42,7 +42,7 @@ impl Cluster {
         draft
     }
 
-    /// Takes a backup in a series that began at the first time.
+    /// Takes a backup in a series that began at `began_at_ms`.
     async fn take_in_line(&self, began_at_ms: u64, taken_at_ms: u64, ancestors: &[&Self]) {
         let mut draft = self.draft("snapshot", &[]).await;
         let names = ancestors

@@ -1,4 +1,4 @@
-//! Takes the backups that are due. A node claims each in the store, and renews its claim until the backup ends.
+//! Takes due backups. A node claims each backup in the store, and renews the claim until it finishes.
 
 use std::time::Duration;
 
@@ -19,17 +19,17 @@ use crate::series::Draft;
 
 /// A node gives up a backup whose claim it has not renewed for this long. Less than [`TAKEOVER_AFTER`].
 const CLAIM_VALID: Duration = Duration::from_secs(24);
-/// How long other nodes leave a due backup to the preferred node, or to one that does not renew its claim.
+/// How long other nodes wait for the preferred node, or for a claim to be renewed, before they take over.
 pub(super) const TAKEOVER_AFTER: Duration = Duration::from_secs(30);
-/// The code that a backup has copied by then is not copied again by the next.
+/// The time limit of a backup. The next attempt reuses the code that was already copied.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
-/// The time from a backup that failed or lacks code to the next, unless the schedule has less.
+/// The retry delay after a backup that failed or is missing code, unless the schedule's interval is shorter.
 const RETRY_AFTER_MS: u64 = 5 * 60_000;
 /// The longest sleep until a backup is due, since the wall clock may jump.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
 
 impl Backups {
-    /// Takes backups until it is dropped.
+    /// Takes backups until the future is dropped.
     pub async fn run(self) {
         let (_, follower) = Follower::start(&self.0.store, STATUS_KEY).await;
         let changed = Notify::new();
@@ -72,7 +72,8 @@ impl Backups {
         let mut record: Record = decode(&entry)?;
         let left = due_in(&record, now_ms());
         let machines = Machines::clone(&self.0.machines.borrow());
-        // An earlier backup would bring back the old authority, and the keys of removed machines.
+        // Back up after a rotation, because restoring an earlier backup would bring back the old CA and the keys of
+        // removed machines.
         let has_new_credentials = machines.generation > record.generation;
         if record.claim.is_none() && !left.is_zero() && !has_new_credentials {
             return Ok(Some(left.min(SLEEP_MAX)));
@@ -80,7 +81,7 @@ impl Backups {
         let status = &record.status;
         let awaited = status.running_on.as_ref().or(status.node.as_ref());
         let is_removed = awaited.is_some_and(|name| machines.has_removed(name));
-        // A claim of this node is from before a restart or an outage of the store.
+        // If this node holds the claim, it is left over from a restart or a store outage, and can be reused at once.
         if record.claim.as_ref().or(record.preferred.as_ref()) != Some(&self.0.node_id)
             && !is_removed
             && !self.0.source.is_single_node()
@@ -102,7 +103,7 @@ impl Backups {
         Ok(Some(Duration::ZERO))
     }
 
-    /// Takes a claimed backup, and stores how that went.
+    /// Takes a claimed backup and stores the result.
     async fn attempt(&self, claimed: &BackupStatus, claimed_at: Instant) -> Result<(), Error> {
         let began_at = now_ms();
         let outcome = tokio::select! {
@@ -154,7 +155,8 @@ impl Backups {
         let (series, lineage) = self.series(&destination).await?;
         let draft = series.draft(&*self.0.source, &self.0.cluster, lineage, began_at);
         let mut draft = Box::pin(draft).await?;
-        // Another node with the claim may have removed files of the draft, and would lose files of its own to `prune`.
+        // Confirm the claim. A node that took over may have removed files of this draft, and `prune` would remove that
+        // node's files.
         let keep = self.renew_claim().await?.status.keep;
         draft.manifest.write(&draft.location).await?;
         if let Err(error) = Box::pin(series.prune(keep.max(1))).await {
@@ -193,7 +195,7 @@ impl Backups {
     }
 }
 
-/// Reads the watch also while a backup runs, so that its buffer does not fill.
+/// Drains the watch even while a backup runs, so that its buffer does not fill up.
 async fn notify_changes(mut follower: Follower, changed: &Notify) {
     loop {
         follower.next().await;
@@ -215,7 +217,8 @@ pub(super) fn due_in(record: &Record, now_ms: u64) -> Duration {
         return Duration::ZERO;
     };
     let mut interval = status.every_ms;
-    // Missing code gets one retry: if it is lost for good, more would push all older backups out of `keep`.
+    // Missing code is retried only once. If it is permanently lost, more retries would push all older backups out of
+    // `keep`.
     if status.last_error.is_some() || record.lacking_code == 1 {
         interval = interval.min(RETRY_AFTER_MS);
     }

@@ -1,4 +1,4 @@
-//! What admins ask of the cluster through the config API.
+//! Admin operations on the cluster, called by the config API.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::roster::{Machine, Roster, host_and_port};
 use crate::token::TokenRecord;
 
 impl Agent {
-    /// Asks all machines how they are. Needs no etcd.
+    /// Queries the status of all machines. Works without etcd.
     pub async fn machines(&self) -> Machines {
         let state = self.state();
         let roster = state.roster();
@@ -45,7 +45,8 @@ impl Agent {
         }
     }
 
-    /// Whether this machine is the copy of `hearth cluster recover --drill`, whose node must run and send nothing.
+    /// Whether `hearth cluster recover --drill` created this machine. If so, its node must not run functions or send
+    /// requests.
     pub fn is_drill(&self) -> bool {
         self.state.borrow().is_drill
     }
@@ -61,8 +62,8 @@ impl Agent {
         self.state().roster().machines.iter().map(peer).collect()
     }
 
-    /// Reports the names of the machines, and the generation of their credentials unless those are being replaced. It does so at once
-    /// and after each change, until it is dropped.
+    /// Calls `report` now and after each change, until the future is dropped. The arguments are the machines' names and
+    /// the generation of the credentials, which is `None` during a rotation.
     pub async fn follow_machines(&self, report: impl Fn(Vec<String>, Option<u64>)) {
         let mut states = self.state.subscribe();
         loop {
@@ -80,10 +81,10 @@ impl Agent {
         }
     }
 
-    /// Removes a machine from the roster. The agents then remove its member of etcd, and replace the credentials.
+    /// Removes a machine from the roster. The agents then remove its etcd member and rotate the credentials.
     ///
     /// # Errors
-    /// When it is unknown or this machine, when etcd would lose its quorum, or does not answer.
+    /// Fails if the name is unknown or is this machine's, or if etcd is unavailable or would lose its quorum.
     pub async fn remove(&self, name: &str) -> Result<(), Error> {
         if name == self.machine.name {
             return Err(Error::conflict(
@@ -99,7 +100,7 @@ impl Agent {
         };
         let was_member = machines.iter().any(|machine| machine.name == name);
         self.change_roster(|roster| match roster.remove(name, is_healthy) {
-            // The answer to an earlier attempt was lost.
+            // An earlier attempt succeeded, but its response was lost.
             Err(error) if was_member && error.code() == ErrorCode::NotFound => Ok(()),
             outcome => outcome,
         })
@@ -108,10 +109,10 @@ impl Agent {
         Ok(())
     }
 
-    /// Makes the agents replace the cluster's secret and authority.
+    /// Starts a rotation of the cluster's secret and CA.
     ///
     /// # Errors
-    /// When etcd does not answer.
+    /// Fails if etcd is unavailable.
     pub async fn rotate(&self) -> Result<(), Error> {
         self.change_roster(|roster| {
             if !roster.is_rotating() {
@@ -122,10 +123,10 @@ impl Agent {
         .await
     }
 
-    /// Creates a join token, and notes the credential that owns it.
+    /// Creates a join token and records the credential that owns it.
     ///
     /// # Errors
-    /// When there are too many, the authority is being replaced, or etcd does not answer.
+    /// Fails if there are too many tokens, a rotation is in progress, or etcd is unavailable.
     pub async fn create_token(
         &self,
         lifetime: Duration,
@@ -152,7 +153,7 @@ impl Agent {
     /// Lists the join tokens that have not expired.
     ///
     /// # Errors
-    /// When etcd does not answer.
+    /// Fails if etcd is unavailable.
     pub async fn tokens(&self) -> Result<JoinTokens, Error> {
         let tokens = self
             .change_roster(|roster| Ok(roster.tokens.clone()))
@@ -163,7 +164,7 @@ impl Agent {
         })
     }
 
-    /// The ID and the owner of each valid join token that has one. Needs no etcd.
+    /// Returns the ID and owner of each valid join token that has an owner. Works without etcd.
     pub fn token_owners(&self) -> Vec<(String, String)> {
         let state = self.state();
         let roster = state.roster();
@@ -177,7 +178,7 @@ impl Agent {
     /// Revokes a join token.
     ///
     /// # Errors
-    /// When no token has this ID, or etcd does not answer.
+    /// Fails if the ID is unknown or etcd is unavailable.
     pub async fn revoke_token(&self, id: &str) -> Result<(), Error> {
         if !self
             .tokens()
@@ -199,10 +200,10 @@ impl Agent {
         .await
     }
 
-    /// Replaces the admin token. Other nodes follow within a second.
+    /// Replaces the admin token. Other nodes pick up the change within a second.
     ///
     /// # Errors
-    /// When etcd does not answer.
+    /// Fails if etcd is unavailable.
     pub async fn replace_admin_token(&self) -> Result<AdminToken, Error> {
         let token = random_hex::<32>();
         self.change_roster(|roster| {
@@ -219,7 +220,7 @@ impl Agent {
         self.state.borrow().roster().admin_token.matches(token)
     }
 
-    /// The authority that clients should trust.
+    /// Returns the CA that clients should trust.
     pub fn authority(&self) -> ClusterAuthority {
         let certificate = self.state().trusted().to_owned();
         let hash = CertificateDer::from_pem_slice(certificate.as_bytes())

@@ -1,6 +1,7 @@
-//! What one machine decides for all: who becomes a voter, and when the credentials take their next step.
+//! The coordinator decides which machines become voters, and when a credential rotation advances.
 //!
-//! That is the first machine of the roster that answers. Two may believe it at once, since each decision is a conditional write.
+//! The first healthy machine in the roster is the coordinator. Two machines can safely act as coordinator at once,
+//! because every decision is a conditional write.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -17,17 +18,18 @@ use crate::messages::{Request, Status};
 use crate::roster::{Machine, Roster};
 use crate::state::State;
 
-/// A learner that is silent for this long makes room for another, since etcd takes one at a time.
+/// A learner that does not respond for this long is replaced, because etcd allows only one learner at a time.
 const LEARNER_SILENCE_MAX: Duration = Duration::from_secs(10);
-/// The same for a learner that answers, but gets no vote. Copying etcd's 8 GiB takes about this long.
+/// A learner that responds but is not promoted is replaced after this time, which is about enough to copy etcd's 8 GiB.
 const LEARNER_TIME_MAX: Duration = Duration::from_secs(10 * 60);
-/// How long a step of a rotation waits for a machine that answers, but does not take it, as with a full disk.
+/// How long a rotation step waits for a machine that responds but does not complete it, for example because its disk is
+/// full.
 const STEP_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// What the coordinator has been waiting for. The next one begins to count again.
+/// The coordinator's timers. They restart when another machine becomes coordinator.
 #[derive(Debug, Default)]
 struct Waits {
-    /// When each learner got its role, and when it last answered, by its key.
+    /// When each learner was assigned its role and when it last responded, by machine key.
     learners: HashMap<String, (Instant, Instant)>,
     /// The keys of the machines that did not become voters.
     failed: HashSet<String>,
@@ -91,13 +93,13 @@ impl Agent {
                 self.give_up_on(learner).await?;
             }
         }
-        // A rotation restarts the members, so a new one waits for its end.
+        // A rotation restarts the members, so no member is added until it finishes.
         if !roster.lacks_voter() || roster.is_rotating() {
             return Ok(());
         }
         let mut clients: Vec<_> = roster.with_role(EtcdRole::Client).collect();
         clients.sort_by_key(|machine| waits.failed.contains(&machine.key));
-        // etcd refuses a member that is older than all its voters.
+        // etcd rejects a member whose version is older than every voter's.
         let voters: Vec<_> = roster.with_role(EtcdRole::Voter).collect();
         let statuses = self.statuses(voters).await;
         let oldest = statuses
@@ -224,7 +226,7 @@ impl Agent {
 
     async fn propose_credentials(&self, state: &State) -> Result<(), Error> {
         let roster = state.roster();
-        // The removed member goes first, since the others restart.
+        // Wait until the removed member has left etcd, because the rotation restarts the others.
         if !roster.is_etcd_shared
             && !super::member::strays(roster, &members::list(&self.store.members).await?).is_empty()
         {
@@ -243,7 +245,8 @@ impl Agent {
         .await
     }
 
-    /// Replaces credentials that only a lost machine has, which made them just before. Nobody relies on them in their first step.
+    /// Replaces new credentials whose only copy was on a machine that is now lost. This is safe, because nothing relies
+    /// on them during the first rotation step.
     pub(super) async fn request_other_credentials(&self, roster: &Roster) -> Result<(), Error> {
         let statuses = self.statuses(&roster.machines).await;
         let first = statuses.iter().find(|(_, status)| status.is_some());

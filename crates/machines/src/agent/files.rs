@@ -15,7 +15,7 @@ use crate::state::State;
 struct Issued {
     authority: String,
     tls_names: Vec<String>,
-    /// By the wall clock, which also counts while the machine is suspended.
+    /// Wall-clock time, which also advances while the machine is suspended.
     at_ms: u64,
 }
 
@@ -70,7 +70,7 @@ async fn update(agent: &Arc<Agent>, state: Arc<State>, issued: &mut Issued) -> R
     let current = Arc::clone(&state);
     blocking(move || {
         current.write_files(&own.layout, &own.key)?;
-        // Only clients need this one, so the cluster does not wait for it.
+        // Only clients need this file, so a failure does not hold up the cluster.
         if let Some(Err(error)) = own
             .settings
             .machine

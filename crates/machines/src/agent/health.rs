@@ -1,4 +1,5 @@
-//! Checks that this machine's own member of etcd is part of a quorum. The node's reads do not show that, since any member answers them.
+//! Checks that this machine's etcd member is part of a quorum. The node's own reads do not prove this, because any
+//! member can serve them.
 
 use std::sync::Arc;
 
@@ -21,7 +22,7 @@ pub(super) async fn run(agent: Arc<Agent>) {
     }
 }
 
-/// Counts the voters that run, until this machine first is healthy.
+/// Counts the running voters until this machine becomes healthy for the first time.
 pub(super) async fn watch_cold_start(agent: Arc<Agent>) {
     while !agent.status().is_healthy {
         let state = agent.state();
@@ -38,11 +39,11 @@ pub(super) async fn watch_cold_start(agent: Arc<Agent>) {
 }
 
 impl Agent {
-    /// Checks that this machine's member of etcd serves, if it has one. Returns a warning if it cannot yet, because the other
-    /// voters are still to be started.
+    /// Checks that this machine's etcd member, if any, is serving. Returns a warning if it is still waiting for the
+    /// other voters to start.
     ///
     /// # Errors
-    /// When the restart of another voter could lose the quorum.
+    /// Fails if restarting another voter now could lose the quorum.
     pub fn check_member(&self) -> Result<Option<String>, Error> {
         let role = self.role(self.state().roster());
         check_member(role.unwrap_or(EtcdRole::Client), &self.progress.lock())
@@ -54,7 +55,7 @@ fn check_member(role: EtcdRole, progress: &Progress) -> Result<Option<String>, E
     if role == EtcdRole::Client || is_recent(progress.member_answered_at) {
         return Ok(None);
     }
-    // A read shows that there is a quorum, even if the other machines do not answer this one.
+    // A successful read proves that a quorum exists, even if the other agents are unreachable.
     if progress.is_cold_start && progress.read_at.is_none() {
         let warning = "etcd has no quorum yet, since this machine reaches too few voters; start the others, and stop none that runs";
         return Ok(Some(warning.to_owned()));

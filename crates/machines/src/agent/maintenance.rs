@@ -21,7 +21,7 @@ use crate::{Error, layout};
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 const SNAPSHOTS_KEPT: usize = 3;
-/// A member answers nobody while it is defragmented, which is not worth less than this.
+/// The least unused space that justifies a defragmentation, during which the member serves no requests.
 const RECLAIMED_BYTES_MIN: u64 = 16 << 20;
 const DEFRAGMENT_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -65,7 +65,8 @@ pub(super) async fn run(agent: Arc<Agent>) {
 }
 
 impl Agent {
-    /// The state is saved beside the snapshot, which opens only with the secret of its time.
+    /// Saves a snapshot together with the state, because its secrets can only be decrypted with the cluster secret of
+    /// that time.
     async fn save_snapshot_if_due(&self, own: &Member, state: &Arc<State>) -> Result<(), Error> {
         let directory = self.layout.snapshots.clone();
         let file = directory.join(layout::file_time() + ".db");
@@ -85,7 +86,7 @@ impl Agent {
         Ok(())
     }
 
-    /// The number of the current interval. It changes at another time for each voter.
+    /// Returns the number of the current defragmentation interval. Intervals are staggered across voters.
     fn defragmentation_period(&self, roster: &Roster) -> u64 {
         let interval = duration_ms(self.settings.machine.defragment_interval).max(1);
         let earlier = roster
@@ -103,7 +104,8 @@ impl Agent {
     }
 }
 
-/// Defragments the member if that is due, or if etcd has reached its quota. It then refuses writes until its alarms are cleared.
+/// Defragments the member if that is due or etcd has reached its quota. A full etcd rejects writes until its alarms are
+/// cleared.
 async fn reclaim_space(member: &Member, is_due: bool) -> Result<(), etcd_client::Error> {
     let mut maintenance = member.maintenance().await?;
     let status = maintenance.status().await?;
@@ -120,7 +122,7 @@ async fn reclaim_space(member: &Member, is_due: bool) -> Result<(), etcd_client:
         maintenance.defragment().await?;
         tracing::info!(bytes_before = size, bytes_after = used, "etcd defragmented");
     } else if is_full && size < QUOTA_BYTES / 10 * 9 {
-        // Also those of members that are gone. One that is still full raises its alarm again.
+        // Clear the alarms of removed members too. A member that is still full raises its alarm again.
         for alarm in maintenance
             .alarm(AlarmAction::Get, AlarmType::Nospace, None)
             .await?
@@ -160,7 +162,7 @@ fn prune(directory: &Path) -> Option<SystemTime> {
         .iter()
         .filter(|file| !kept.contains(&&file.with_extension("db")))
     {
-        // One that stays only takes space.
+        // A leftover file only wastes disk space.
         let _ = fs::remove_file(file);
     }
     fs::metadata(kept.first()?).ok()?.modified().ok()

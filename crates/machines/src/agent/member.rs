@@ -17,23 +17,24 @@ use crate::messages::Status;
 use crate::roster::Roster;
 use crate::state::{Bootstrap, State};
 
-/// The pauses before a member that exits is started again.
+/// The backoff for restarting a member that exited.
 const RESTART_BACKOFF: Backoff =
     Backoff::capped(Duration::from_millis(200), Duration::from_secs(30));
-/// A member that ran for this long is started again without the pauses of earlier exits.
+/// The restart backoff is reset after a member has run for this long.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
 /// How often a voter lists the members while the roster stays the same.
 const LIST_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a removed machine keeps a member that no quorum lists.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a restart for a new authority waits for each voter before this one, whose member may be broken.
+/// How long a restart for a new CA waits for each preceding voter, whose member may be broken.
 const RESTART_WAIT_MAX: Duration = Duration::from_secs(60);
-/// How long a member must seem to be down before a restart ignores it. The restart of another one makes it seem so for a moment.
+/// How long a member must appear down before a restart ignores it. Restarting one member briefly makes others appear
+/// down.
 const DOWN_AFTER: Duration = Duration::from_secs(10);
 
-/// After this many exits in a row that point to its data, a member is rebuilt from the others.
+/// After this many consecutive exits that suggest damaged data, a member is rebuilt from the others.
 const DAMAGED_EXITS_MIN: u32 = 3;
-/// Causes of an exit for which new data is no remedy.
+/// Exit messages for problems that rebuilding the data would not fix.
 const OTHER_CAUSES: [&str; 11] = [
     "address already in use",
     "cannot assign requested address",
@@ -59,14 +60,14 @@ struct Supervisor {
     checked: Option<(Instant, u64)>,
     /// When the member of a removed machine was last listed.
     listed_at: Option<Instant>,
-    /// Since when a restart for a new authority has waited only for members that seem to be down.
+    /// Since when a restart for a new CA has been waiting only for members that appear to be down.
     doubted_since: Option<Instant>,
 }
 
 struct Running {
     process: Process,
     since: Instant,
-    /// Whether it started with data.
+    /// Whether the member started with existing data.
     is_resumed: bool,
     trusts: String,
 }
@@ -94,7 +95,7 @@ pub(super) async fn run(agent: Arc<Agent>, launcher: Launcher, stop: Cancellatio
     supervisor.stop().await;
 }
 
-/// The members that belong to no machine that should run one.
+/// Returns the etcd members that the roster does not account for.
 pub(super) fn strays(roster: &Roster, listed: &[Listed]) -> Vec<Listed> {
     let is_stray = |member: &&Listed| {
         // A voter with a new address changes the URL of its member itself.
@@ -108,7 +109,7 @@ pub(super) fn strays(roster: &Roster, listed: &[Listed]) -> Vec<Listed> {
 
 impl Supervisor {
     async fn step(&mut self) -> Result<(), Error> {
-        // etcd reads the files, so it follows the state that they have.
+        // etcd reads the derived files, so use the state that they were written from.
         let Some((state, since)) = self.agent.progress.lock().files.clone() else {
             return Ok(());
         };
@@ -131,7 +132,7 @@ impl Supervisor {
             tracing::info!("restarting etcd, which must trust the new authority");
             self.stop().await;
         }
-        // Without waiting for a quorum, of which this member may be a part.
+        // Start without waiting for a quorum, because the quorum may need this member.
         match state.bootstrap {
             Some(Bootstrap::New) => return self.start(&state, Origin::Own).await,
             Some(Bootstrap::ForceNew) => return self.start(&state, Origin::Alone).await,
@@ -155,7 +156,8 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Only while the other voters have a quorum, and with it all that was committed. The member then joins them anew.
+    /// Sets damaged data aside so that the member can rejoin. Does nothing unless the other voters form a quorum, which
+    /// guarantees that they have every committed entry.
     async fn set_damaged_data_aside(&mut self, roster: &Roster) -> Result<(), Error> {
         let voters: Vec<_> = roster.with_role(EtcdRole::Voter).collect();
         let statuses = self.agent.statuses(voters).await;
@@ -174,7 +176,8 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Keeps the member of a removed machine for as long as the others list it, since they may need its vote. Its removal ends it.
+    /// Keeps a removed machine's member running while the others still list it, because they may need its vote. etcd
+    /// exits when its member is removed.
     async fn leave(&mut self) {
         // Two voters that missed a recovery would list each other for ever.
         let is_locked_out = self.agent.progress.lock().is_locked_out;
@@ -191,11 +194,12 @@ impl Supervisor {
         }
     }
 
-    /// Takes one step towards the members that the roster names. Returns whether none was needed.
+    /// Makes one change to bring etcd's members in line with the roster. Returns `true` if they already match.
     async fn reconcile(&mut self, state: &State) -> Result<bool, Error> {
         let agent = Arc::clone(&self.agent);
         let etcd = &agent.store.members;
-        // In this order: a machine has its role before it adds its member, so no new member counts as a stray.
+        // List the members before reading the roster. A machine is assigned its role before it adds its member, so a
+        // new member is never mistaken for a stray.
         let listed = members::list(etcd).await?;
         let roster = agent.change_roster(|roster| Ok(roster.clone())).await?;
         let Some(role) = agent.role(&roster) else {
@@ -207,7 +211,7 @@ impl Supervisor {
             member.name == agent.machine.name && role == EtcdRole::Voter && has_data
         });
         let change = match listed.iter().find(|member| member.peer_url == url) {
-            // It has started at a new address.
+            // The member has started at a new address.
             None if moved.is_some() => moved.map(|own| Change::Update(own.id, url)),
             None => {
                 self.discard_data().await?;
@@ -220,9 +224,9 @@ impl Supervisor {
                     .await?;
                 None
             }
-            // It has lost its data, and with it what it has promised to the others.
+            // The member lost its data, including its Raft votes and acknowledged entries, so it must rejoin.
             Some(own) if !has_data => self.running.is_none().then_some(Change::Remove(own.id)),
-            // A learner that was killed may not even know its peers. Beginning again costs nobody a vote.
+            // A learner that was killed may not even know its peers. Learners do not vote, so starting over is safe.
             Some(own)
                 if own.is_learner
                     && self
@@ -278,7 +282,8 @@ impl Supervisor {
         agent.change_roster(change).await
     }
 
-    /// Three members restart one after another, so that two keep the quorum. Two lose it anyway, and for less time if both go at once.
+    /// Three members restart one at a time to keep the quorum. Two members lose it either way, so they restart together
+    /// to shorten the outage.
     async fn may_restart(&mut self, state: &State, since: Instant) -> bool {
         let roster = state.roster();
         let voters: Vec<_> = roster.with_role(EtcdRole::Voter).collect();
@@ -358,7 +363,7 @@ impl Supervisor {
         (progress.etcd_trusts, progress.member_answered_at) = (None, None);
     }
 
-    /// Gives up the data of a member that a quorum no longer lists.
+    /// Discards the data of a member that a quorum no longer lists.
     async fn discard_data(&mut self) -> Result<(), Error> {
         self.stop().await;
         let layout = self.launcher.layout.clone();
@@ -366,7 +371,7 @@ impl Supervisor {
     }
 }
 
-/// Whether a member that gave up by itself may have done so because of its data.
+/// Returns whether an exit of etcd may have been caused by damaged data.
 fn is_damage(exit: &str) -> bool {
     let has_failed = exit.starts_with("exit status") && !exit.starts_with("exit status: 0");
     has_failed && !OTHER_CAUSES.iter().any(|cause| exit.contains(cause))
@@ -376,12 +381,12 @@ fn is_damage(exit: &str) -> bool {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Turn {
     Now,
-    /// Once its own member, or each earlier one that has not restarted, is known to be down.
+    /// Restart once this member, or every preceding member that has not restarted, is known to be down.
     IfDown,
     Later,
 }
 
-/// It is a voter's turn when those before it have restarted, or have had their time.
+/// A voter may restart once the preceding voters have restarted or timed out.
 fn turn_to_restart(
     earlier: &[Option<Status>],
     is_healthy: bool,

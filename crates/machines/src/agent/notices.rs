@@ -17,7 +17,7 @@ use crate::roster::{Machine, Roster};
 /// The pause between two attempts: on the first day, and later.
 const INTERVALS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
 const DAY_MS: u64 = 24 * 3600 * 1000;
-/// Most such machines never return.
+/// Notices expire after this time, because most lost machines never return.
 const AGE_MAX_MS: u64 = 365 * DAY_MS;
 /// How many machines send the notices.
 const SENDERS_MAX: usize = 3;
@@ -64,7 +64,7 @@ impl Agent {
         .await
     }
 
-    /// Returns the machine if it has answered.
+    /// Returns the machine if it responded.
     async fn send_notice<'a>(&self, machine: &'a Machine, notice: &Notice) -> Option<&'a Machine> {
         match self
             .client

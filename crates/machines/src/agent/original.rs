@@ -11,7 +11,7 @@ use crate::{Error, link};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Fails if another process with this machine's key answers at its address.
+/// Fails if another process with this machine's key responds at its address.
 pub(crate) async fn refuse_copy(
     client: &link::Client,
     machine: &Machine,

@@ -1,7 +1,7 @@
-//! Keeps the memory of etcd from growing with large values that are long deleted.
+//! Keeps large, deleted values from accumulating in etcd's memory.
 //!
-//! etcd keeps the last thousands of entries of its log in memory, whatever their size, and has no option to limit that. So after
-//! large entries, the leader's node writes as many that change nothing.
+//! etcd keeps the last few thousand Raft log entries in memory regardless of their size, and has no option to limit
+//! this. After large entries, the leader's node therefore writes enough no-op entries to push them out.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::etcd::process::SNAPSHOT_ENTRIES;
 
 /// etcd keeps 5,000 entries before its last snapshot, for members that lag.
 const KEPT_ENTRIES: u64 = 5000 + SNAPSHOT_ENTRIES;
-/// A file of the log has 64 MB. With fewer entries than this, those in memory would take more than two such files.
+/// A WAL file holds 64 MB. If it has fewer entries than this, the entries in memory would exceed the size of two files.
 const FILE_ENTRIES_MIN: u64 = KEPT_ENTRIES / 2;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Concurrent writes share a sync of the disk.
@@ -53,7 +53,7 @@ fn first_indexes(directory: &Path) -> Vec<u64> {
     indexes.collect()
 }
 
-/// The index at which the last full file has left the memory, if its entries are large.
+/// Returns the index at which the last full file's entries have left memory, or `None` if they are small.
 fn needed_index(mut first_indexes: Vec<u64>) -> Option<u64> {
     first_indexes.sort_unstable();
     let &[.., full, current] = first_indexes.as_slice() else {
@@ -71,7 +71,7 @@ async fn pad(member: &Member, goal: u64) -> Result<(), etcd_client::Error> {
         return Ok(());
     }
     let missing = goal.saturating_sub(status.raft_index());
-    // The key does not exist, so the revision stays, and no watch gets an event.
+    // Deleting a missing key neither changes the revision nor triggers a watch.
     let write = |_| async { member.kv().await?.delete("padding", None).await.map(drop) };
     stream::iter(0..missing)
         .map(write)

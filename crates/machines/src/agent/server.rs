@@ -1,4 +1,4 @@
-//! Answers other machines: those of the cluster, and those that want to join.
+//! Handles requests from cluster members and from joining machines.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,10 +17,10 @@ use crate::messages::{Join, Request, Response, Trial};
 use crate::roster::{Machine, Roster};
 use crate::{Error, link, ports};
 
-/// Further connections wait in the kernel. Each has time limits.
+/// Additional connections wait in the listen backlog. Every connection has a timeout.
 const CONNECTIONS_MAX: usize = 512;
 
-/// A larger difference breaks tokens, schedules and the ages of deliveries. The request's own way counts too.
+/// A larger skew breaks tokens, schedules and delivery ages. The measurement includes the request's latency.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(agent: Arc<Agent>, listener: TcpListener) {
@@ -161,7 +161,7 @@ fn done(outcome: Result<(), Error>) -> Response {
     outcome.map_or_else(Response::Refused, |()| Response::Done)
 }
 
-/// Names and hosts end up in the arguments of etcd.
+/// Validates the name and host, which end up on etcd's command line.
 fn check_names(machine: &Machine) -> Result<(), Error> {
     let mut settings = Settings::default();
     (settings.node.name, settings.node.advertise) =

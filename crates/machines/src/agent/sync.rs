@@ -1,4 +1,4 @@
-//! Keeps this machine's copy of the roster equal to that in etcd, and fetches the credentials that it names.
+//! Syncs this machine's copy of the roster with etcd, and fetches the credentials that the roster refers to.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +27,7 @@ pub(super) async fn run(agent: Arc<Agent>) {
         let outcome = agent.follow_store(&mut known_revision).await;
         if outcome.is_err() {
             known_revision = None;
-            // etcd refuses a machine that missed new credentials, and may have moved to other machines.
+            // Ask peers instead: etcd rejects a machine that missed a rotation, and may have moved to other machines.
             agent.catch_up(agent.state().roster()).await;
         }
         failures.record(outcome);
@@ -35,7 +35,8 @@ pub(super) async fn run(agent: Arc<Agent>) {
     }
 }
 
-/// Two voters that missed a recovery on the third keep their own quorum. They learn from it that they were removed.
+/// Polls the other voters. Two voters that missed a recovery on the third still form a quorum, and only the third can
+/// tell them that they were removed.
 pub(super) async fn watch_other_voters(agent: Arc<Agent>) {
     loop {
         let state = agent.state();
@@ -57,7 +58,8 @@ impl Agent {
         Ok(())
     }
 
-    /// Reads the roster. If etcd has none or an older one, as at the first start or after a restore, it gets this machine's.
+    /// Reads the roster. Writes this machine's copy first if etcd has none or an older one, as on first start or after
+    /// a restore.
     async fn read_roster(&self) -> Result<Stored, Error> {
         retry_on_conflict!("the list of machines", {
             let state = self.state();
@@ -79,7 +81,8 @@ impl Agent {
         })
     }
 
-    /// Changes the roster in etcd. `change` may be called several times, also with a roster that has its change already.
+    /// Updates the roster in etcd. `change` must be idempotent, because a retry may see a roster that already includes
+    /// it.
     pub(super) async fn change_roster<T>(
         &self,
         change: impl Fn(&mut Roster) -> Result<T, Error>,
@@ -99,7 +102,7 @@ impl Agent {
         })
     }
 
-    /// Takes over a roster of etcd, with the credentials that it names.
+    /// Adopts a roster read from etcd, together with its credentials.
     async fn adopt(&self, roster: Roster) -> Result<(), Error> {
         if self.role(&roster).is_none() {
             return self.mark_removed().await;
@@ -168,7 +171,8 @@ impl Agent {
         }
     }
 
-    /// The machines with a member of etcd, of which one makes new credentials, and some others.
+    /// Returns the machines to catch up from: all etcd members, one of which generates new credentials, and a few
+    /// others.
     fn sources(&self, roster: &Roster) -> Vec<Machine> {
         let others = roster
             .machines

@@ -1,4 +1,5 @@
-//! Lists and changes the members of etcd. It refuses changes for some seconds after each, so callers simply try again later.
+//! Lists and changes etcd's members. etcd rejects further changes for a few seconds after each one, so callers retry
+//! later.
 
 use std::sync::Arc;
 
@@ -7,7 +8,6 @@ use etcd_client::{GetOptions, MemberAddOptions};
 
 use crate::Error;
 
-/// A member of etcd.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Listed {
     pub(crate) id: u64,
@@ -17,10 +17,11 @@ pub(crate) struct Listed {
     pub(crate) is_learner: bool,
 }
 
-/// The members as of now. Needs a quorum.
+/// Lists the current members. Requires a quorum.
 pub(crate) async fn list(members: &Members) -> Result<Vec<Listed>, Error> {
     let list = async |member: Arc<Member>| {
-        // etcd 3.4 lists what this member has applied. After a read, that is all that was committed.
+        // etcd 3.4 lists only the changes that this member has applied. A linearizable read first brings it up to
+        // date.
         read_through_quorum(&member).await?;
         member.cluster().await?.member_list().await
     };
@@ -39,7 +40,7 @@ pub(crate) async fn list(members: &Members) -> Result<Vec<Listed>, Error> {
         .collect())
 }
 
-/// Reads a key, which a member does only after the leader has confirmed its quorum.
+/// Performs a linearizable read, which succeeds only after the leader has confirmed its quorum.
 pub(crate) async fn read_through_quorum(member: &Member) -> Result<(), etcd_client::Error> {
     member
         .kv()
@@ -54,15 +55,15 @@ pub(crate) async fn read_through_quorum(member: &Member) -> Result<(), etcd_clie
 pub(crate) enum Change {
     /// Adds a learner with this peer URL.
     Add(String),
-    /// Gives a learner a vote. etcd refuses that until it has caught up.
+    /// Promotes a learner to a voter. etcd rejects this until the learner has caught up.
     Promote(u64),
     Remove(u64),
-    /// Gives a member another peer URL.
+    /// Changes a member's peer URL.
     Update(u64, String),
 }
 
 impl Change {
-    /// Tries the change once, at the member that answered last. Returns whether it was made.
+    /// Tries the change once on the member that responded last, and returns whether it succeeded.
     pub(crate) async fn attempt(&self, members: &Members) -> bool {
         let Some(attempt) = members.attempts().next().await else {
             return false;

@@ -1,4 +1,4 @@
-//! The process of this machine's member of etcd. It ends with the node, also after `kill -9`.
+//! Runs this machine's etcd process, which exits with the node even after `kill -9`.
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
@@ -18,33 +18,33 @@ use crate::Error;
 use crate::layout::Layout;
 use crate::roster::Machine;
 
-/// The first argument with which the node's binary becomes etcd.
+/// The hidden subcommand that makes the node's binary exec etcd.
 pub const ETCD_COMMAND: &str = "__etcd";
 
 /// The largest size that etcd recommends.
 pub(crate) const QUOTA_BYTES: u64 = 8 << 30;
 
-/// The entries of its log between two snapshots. Fewer need less memory.
+/// The number of Raft log entries between snapshots. A lower value uses less memory.
 pub(crate) const SNAPSHOT_ENTRIES: u64 = 2000;
 
 /// A leader first hands over its role, which takes seconds if the other member is gone.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How many lines of its log explain an exit.
+/// How many of etcd's last log lines are reported when it exits.
 const LAST_LINES: usize = 3;
 
 /// Where a member gets its data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// From its directory. Without data there, it is the first member.
+    /// Use the local data directory, or start a new cluster if it is empty.
     Own,
-    /// From its directory, and it forgets the other members.
+    /// Use the local data directory, and drop all other members.
     Alone,
-    /// From these members, which include itself: names and peer URLs.
+    /// Join these members, given as names and peer URLs. The list includes the new member.
     Members(Vec<(String, String)>),
 }
 
-/// What is the same for each start.
+/// The configuration shared by every start of etcd.
 #[derive(Debug)]
 pub(crate) struct Launcher {
     pub(crate) program: Program,
@@ -58,13 +58,13 @@ pub(crate) struct Launcher {
 #[derive(Debug)]
 pub(crate) struct Process {
     pid: Pid,
-    /// Why it ended.
+    /// The exit reason, once the process has exited.
     exit: watch::Receiver<Option<String>>,
 }
 
 impl Launcher {
     pub(crate) async fn start(&self, origin: &Origin) -> Result<Process, Error> {
-        // The path of the binary may name a later version by now.
+        // An upgrade may have replaced the binary at its original path.
         let mut command = Command::new("/proc/self/exe");
         command
             .arg(ETCD_COMMAND)
@@ -72,7 +72,7 @@ impl Launcher {
             .arg(&self.program.path)
             .args(self.arguments(origin));
         clear_environment(&mut command);
-        // In a group of its own, so that it outlasts the drain after Ctrl-C.
+        // A separate process group keeps etcd running while the node drains after Ctrl-C.
         command
             .process_group(0)
             .stdin(Stdio::null())
@@ -80,7 +80,7 @@ impl Launcher {
             .stderr(Stdio::piped());
         let (started, pid) = oneshot::channel();
         let (exited, exit) = watch::channel(None);
-        // The kernel kills the child when this thread ends, so it cannot be one of the runtime.
+        // The kernel kills the child when the spawning thread exits, so use a dedicated thread.
         let thread =
             std::thread::Builder::new()
                 .name("etcd".to_owned())
@@ -137,7 +137,8 @@ impl Launcher {
             format!("--force-new-cluster={}", *origin == Origin::Alone),
             format!("--quota-backend-bytes={QUOTA_BYTES}"),
             format!("--snapshot-count={SNAPSHOT_ENTRIES}"),
-            // The source address of a machine with several addresses, or behind an address translation, is not in its certificate.
+            // A machine with several addresses, or behind NAT, may connect from an address that is not in its
+            // certificate.
             format!("--{experimental}peer-skip-client-san-verification=true"),
         ];
         // The queue in etcd compacts far sooner.
@@ -162,7 +163,7 @@ impl Launcher {
 }
 
 impl Process {
-    /// Why it ended, if it has.
+    /// Returns the exit reason, or `None` while the process is running.
     pub(crate) fn exit(&self) -> Option<String> {
         self.exit.borrow().clone()
     }
@@ -176,7 +177,7 @@ impl Process {
     }
 }
 
-/// Copies the log of etcd to that of the node until it exits, and returns why it did.
+/// Forwards etcd's log to the node's log until etcd exits, and returns the exit reason.
 fn follow(mut child: Child) -> String {
     let mut last = VecDeque::new();
     let lines = child
@@ -202,12 +203,13 @@ fn follow(mut child: Child) -> String {
     format!("{status}: {}", Vec::from(last).join(" "))
 }
 
-/// Becomes the program of the arguments, which the kernel kills when its parent is gone. They are the parent's ID and a command.
+/// Execs a command that the kernel kills when its parent exits. `arguments` holds the parent's PID, followed by the
+/// command.
 pub fn exec_etcd(mut arguments: impl Iterator<Item = OsString>) -> ExitCode {
     let (Some(parent), Some(program)) = (arguments.next(), arguments.next()) else {
         return ExitCode::FAILURE;
     };
-    // The parent may have died before the request.
+    // The parent may have died before the death signal was set.
     if nix::sys::prctl::set_pdeathsig(Signal::SIGKILL).is_err() || parent != *getppid().to_string()
     {
         return ExitCode::FAILURE;

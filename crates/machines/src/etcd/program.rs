@@ -1,4 +1,4 @@
-//! The installed programs of etcd.
+//! Finds the installed etcd programs and checks their versions.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,8 @@ const INSTALL: &str = "install it with `apt install etcd-server etcd-client`, `d
                        the service of that package is not needed";
 const INSTALL_LATER: &str = "the package of this distribution is too old: install etcd from https://etcd.io, and name it with \
                              --set machine.etcd_program=PATH";
-/// Earlier ones may have stored voters as learners, with which 3.6 does not start (<https://etcd.io/docs/latest/upgrades/upgrade_3_6>).
+/// Earlier versions may have stored voters as learners, which keeps 3.6 from starting
+/// (`https://etcd.io/docs/latest/upgrades/upgrade_3_6`).
 const LAST_BEFORE_3_6: Version = (3, 5, 26);
 const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
@@ -28,13 +29,13 @@ pub(crate) type Version = (u32, u32, u32);
 #[derive(Debug, Clone)]
 pub(crate) struct Program {
     pub(crate) path: PathBuf,
-    /// Major and minor.
+    /// The major and minor version.
     pub(crate) version: (u32, u32),
     pub(crate) patch: u32,
 }
 
 impl Program {
-    /// Checks that the program runs, and has learners, which came with 3.4.
+    /// Checks that the program runs and supports learners, which were added in 3.4.
     pub(crate) async fn find(path: &Path) -> Result<Self, Error> {
         let output = run(Command::new(path).arg("--version"), VERSION_TIMEOUT).await;
         let output = output.map_err(|error| match error.kind() {
@@ -64,7 +65,7 @@ impl Program {
         }
     }
 
-    /// Checks that this version can follow that one in a cluster whose members were once learners.
+    /// Checks that upgrading from the given version is safe in a cluster whose members joined as learners.
     pub(crate) fn check_can_follow(&self, (major, minor, patch): Version) -> Result<(), Error> {
         if self.version < (3, 6) || (major, minor, patch) >= LAST_BEFORE_3_6 {
             return Ok(());
@@ -78,7 +79,7 @@ impl Program {
         ))
     }
 
-    /// Checks that this version can follow the one that last ran on this machine's data, and records it for the next.
+    /// Checks the upgrade from the version that last used this machine's data, and records the current version.
     pub(crate) fn check_upgrade(&self, layout: &Layout, has_peers: bool) -> Result<(), Error> {
         let last = layout::read(&layout.etcd_version)?.and_then(|text| parse_version(&text));
         if let Some(last) = last.filter(|_| has_peers && layout.has_etcd_data()) {
@@ -92,7 +93,7 @@ impl Program {
         )
     }
 
-    /// Checks that a member of this version can join one of that version.
+    /// Checks that this version can join a cluster that runs the given version.
     pub(crate) fn check_can_join(&self, (major, minor): (u32, u32)) -> Result<(), Error> {
         if [(major, minor), (major, minor + 1)].contains(&self.version) {
             return Ok(());
@@ -107,7 +108,7 @@ impl Program {
         ))
     }
 
-    /// Makes a data directory for a new cluster of one member from a snapshot.
+    /// Restores a snapshot into the data directory of a new single-member cluster.
     pub(crate) async fn restore(
         &self,
         snapshot: &Path,
@@ -115,7 +116,7 @@ impl Program {
         machine: &Machine,
     ) -> Result<(), Error> {
         let peer_url = machine.etcd_peer_url();
-        // From etcd 3.6 on only the first can restore, and 3.4 has only the second.
+        // Since etcd 3.6 only `etcdutl` can restore, while 3.4 ships only `etcdctl`.
         for tool in ["etcdutl", "etcdctl"] {
             let mut command = Command::new(self.path.with_file_name(tool));
             command
@@ -165,7 +166,7 @@ async fn run(command: &mut Command, time: Duration) -> std::io::Result<Output> {
     .await
 }
 
-/// etcd reads its options from variables too, and would use a proxy for its peers.
+/// Clears the environment, because etcd would read options from it and use a proxy to reach its peers.
 pub(super) fn clear_environment(command: &mut std::process::Command) {
     command
         .env_clear()

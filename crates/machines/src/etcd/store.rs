@@ -1,4 +1,4 @@
-//! The roster in etcd. Its key is beside those of the cluster's records, so that no export has it.
+//! Stores the roster in etcd. The key is outside the prefix of the cluster's records, so exports do not include it.
 
 use std::sync::Arc;
 
@@ -62,7 +62,8 @@ impl RosterStore {
         Ok(Some(Stored { roster, revision }))
     }
 
-    /// Writes the roster if its last change had this revision. After `false`, an attempt whose answer was lost may have written it.
+    /// Writes the roster if it is still at `revision`. Even if this returns `false`, an attempt whose response was lost
+    /// may have written it.
     pub(crate) async fn write(&self, roster: &Roster, revision: i64) -> Result<bool, Error> {
         let value = serde_json::to_vec(roster).expect("a roster has texts as keys");
         let key = self.key.as_str();
@@ -85,7 +86,7 @@ impl RosterStore {
         Ok(self.revision().await? != 0 || self.get(&self.records, first).await?.is_some())
     }
 
-    /// Whether the cluster's data key opens with this secret, so that no other is needed any more.
+    /// Returns whether this secret unwraps the cluster's data key, so that older secrets are no longer needed.
     pub(crate) async fn opens_data_key(&self, secret: &str) -> Result<bool, Error> {
         let key = format!("{}{}", self.records, vault::RECORD);
         let Some((value, _)) = self.get(&key, GetOptions::new()).await? else {

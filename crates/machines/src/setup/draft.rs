@@ -14,7 +14,7 @@ use crate::layout::{self, Layout};
 use crate::state::SharedSettings;
 use crate::{Error, ports};
 
-/// Leaves room for the number of a name that is taken.
+/// Leaves space for the number that is appended if the name is taken.
 const DEFAULT_NAME_LEN_MAX: usize = 56;
 
 /// The settings of a machine, before they are written.
@@ -25,12 +25,12 @@ pub(super) struct Draft {
     pub(super) ca_file: PathBuf,
     pub(super) admin_token_file: PathBuf,
     pub(super) layout: Layout,
-    /// Those of the file, as it is now.
+    /// The settings currently in the file.
     pub(super) before: Settings,
     values: Values,
-    /// The keys that the file or the command line sets, as opposed to this command.
+    /// The keys that the user set in the file or on the command line.
     chosen: Vec<String>,
-    /// Those of the command line.
+    /// The keys set on the command line.
     given: Vec<String>,
 }
 
@@ -117,7 +117,7 @@ impl Draft {
             .or_insert_with(|| value.into());
     }
 
-    /// Refuses a machine of a cluster that was set up by hand.
+    /// Rejects a machine that belongs to a manually configured cluster.
     pub(super) fn refuse_manual_cluster(&self) -> Result<(), Error> {
         if self.before.store.etcd.is_used() && !self.before.machine.managed {
             let cause = format!(
@@ -132,7 +132,7 @@ impl Draft {
         Ok(())
     }
 
-    /// Sets the name, the addresses, and all that makes the node secure.
+    /// Sets the node's name, addresses and security settings.
     pub(super) async fn describe_machine(&mut self, target: &SetupOptions) -> Result<(), Error> {
         self.set_default("node.name", default_name());
         let advertise = target
@@ -171,18 +171,18 @@ impl Draft {
         {
             self.set("auth.sign_up", "admin");
         }
-        // A certificate that the node has stays that of the client ports.
+        // An existing certificate stays in use for the client ports.
         if self.text("tls.cert_file").is_none() {
             self.set_path("tls.cert_file", &layout.certificate);
             self.set_path("tls.key_file", &layout.key);
         }
-        // Each step of a removal waits for these.
+        // Each rotation step waits for these intervals.
         self.set_default("tls.reload_interval", "1s");
         self.set_default("cluster.secret_reload_interval", "1s");
         Ok(())
     }
 
-    /// Clients reach all addresses, and other machines the advertised one. Ports stay as they are.
+    /// Sets client listeners to all addresses, and the peer listener to the advertised one. Port numbers do not change.
     async fn bind_ports(&mut self, target: &SetupOptions, advertise: &str) -> Result<(), Error> {
         let (clients, peers) = match target.listen {
             Some(host) => (host, host),
@@ -217,7 +217,7 @@ impl Draft {
         Ok(())
     }
 
-    /// Sets a listener for domains to a port at the host of the events API, if visitors can reach that and the port can be bound.
+    /// Enables a domain listener on the events API's address, unless that is loopback or the port is unavailable.
     fn use_if_free(&mut self, key: &str, port: u16) {
         let address_of = |key: &str| self.text(key)?.parse::<SocketAddr>().ok();
         let Some(events) = address_of("listen.events") else {
@@ -227,7 +227,7 @@ impl Draft {
         let is_used = keys
             .filter_map(|key| address_of(key.as_str()))
             .any(|other| other.port() == port);
-        // This one also takes IPv4, unless the machine is set up otherwise.
+        // The IPv6 wildcard also accepts IPv4, unless the machine is configured otherwise.
         let both = SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), port);
         let address = if events.ip().is_unspecified() && has_dual_stack_sockets() {
             both
@@ -254,8 +254,8 @@ impl Draft {
         settings_file::collect_shared(self.values.iter().filter(|(key, _)| self.is_chosen(key)))
     }
 
-    /// Takes over the settings of the cluster. This machine's own choices win, except for those that say where the records are.
-    /// The command line can give newer credentials of a shared etcd.
+    /// Adopts the cluster's settings. This machine's own values take precedence, except for those that locate the
+    /// store. The command line can still override the credentials of a shared etcd.
     pub(super) fn take_over(&mut self, shared: &SharedSettings, is_etcd_shared: bool) {
         let given = self.given.clone();
         let is_credential =
@@ -300,7 +300,7 @@ impl Draft {
         Ok(settings)
     }
 
-    /// The access to AWS of this command, which also comes from the environment. That part is never written.
+    /// Returns this command's AWS settings, including environment variables, which are never written to the file.
     pub(super) fn aws(&self, target: &SetupOptions) -> Result<AwsSettings, Error> {
         let given = target.settings.iter();
         let given = given.filter(|(key, _)| key.starts_with("aws."));
@@ -311,7 +311,8 @@ impl Draft {
         Ok(Settings::load_in(&self.layout.data_dir, file, &flags)?.aws)
     }
 
-    /// The settings, with copies in `scratch` of the cluster's files that they name and this machine does not have yet.
+    /// Returns the settings. Shared files that this machine does not have yet are written to `scratch` and referenced
+    /// there.
     pub(super) fn settings_with_files(
         &self,
         shared: &SharedSettings,
@@ -329,7 +330,7 @@ impl Draft {
         draft.settings()
     }
 
-    /// Writes the settings. The first file that somebody else wrote is kept beside them, with its comments. Returns whether they changed.
+    /// Writes the settings and returns whether they changed. A hand-written file is backed up first, with its comments.
     pub(super) fn write(&self) -> Result<bool, Error> {
         let path = &self.settings_file;
         let before = layout::read(path)?;
@@ -344,7 +345,7 @@ impl Draft {
     }
 }
 
-/// The address of this machine that a host names.
+/// Resolves a host to one of this machine's addresses.
 async fn own_address(host: &str) -> Result<IpAddr, Error> {
     let found = tokio::net::lookup_host((host, 0)).await;
     let found = found.map_err(|error| {
@@ -358,7 +359,7 @@ async fn own_address(host: &str) -> Result<IpAddr, Error> {
         .find(|address| UdpSocket::bind(address).is_ok())
         .map(|address| address.ip());
     match own {
-        // Debian resolves the machine's own name like this.
+        // Debian resolves the machine's own host name to a loopback address.
         Some(address)
             if address.is_loopback() && host != "localhost" && host.parse::<IpAddr>().is_err() =>
         {

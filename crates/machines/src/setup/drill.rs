@@ -1,12 +1,12 @@
-//! `hearth cluster recover --drill`: what makes the copy of a backup harmless beside its original. The node does the rest: it starts
-//! nothing that runs functions or sends requests.
+//! Isolates the copy created by `hearth cluster recover --drill`, so that it can safely run alongside the original
+//! cluster. In addition, the node starts nothing that runs functions or sends requests.
 
 use super::draft::Draft;
 use super::recover::RestoreSource;
 use crate::Error;
 use crate::state::{Membership, State};
 
-/// The settings that lead to services of the original, or begin with their section.
+/// Key prefixes of the settings that point at the original cluster's services.
 const SHARED_SERVICES: [&str; 5] = [
     "store.etcd.",
     "queue.backend",
@@ -15,7 +15,8 @@ const SHARED_SERVICES: [&str; 5] = [
     "telemetry.",
 ];
 
-/// Returns the state that a recovery builds on. A drill replaces an earlier one, and nothing else mixes with a drill.
+/// Returns the state that a recovery starts from. A drill may replace an earlier drill, but drills and real clusters
+/// never replace each other.
 pub(super) fn check_machine(
     draft: &Draft,
     state: Option<State>,
@@ -45,7 +46,7 @@ pub(super) fn inherits_setting(key: &str) -> bool {
     key == "store.etcd.prefix" || !SHARED_SERVICES.iter().any(|it| key.starts_with(it))
 }
 
-/// Takes the other machines and all shared services out of what a backup knows of its cluster.
+/// Removes the other machines and all shared services from a backup's cluster state.
 pub(super) fn isolate(membership: &mut Membership) {
     membership
         .settings

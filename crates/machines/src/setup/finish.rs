@@ -1,4 +1,4 @@
-//! The steps that all commands share: getting the machine for themselves, and writing and starting what the state describes.
+//! The steps shared by all setup commands: stopping the node, writing the derived files, and starting the service.
 
 use std::fs::File;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::roster::{Machine, host_and_port};
 use crate::state::State;
 use crate::{Error, layout, link};
 
-/// A learner of a large etcd needs longer. The node goes on after the command has given up.
+/// A learner can need longer for a large etcd. The node keeps trying after the command times out.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -49,7 +49,7 @@ impl Stopped {
     }
 }
 
-/// A saved state, with all else that is needed to finish.
+/// A saved state, and everything else needed to finish the setup.
 #[derive(Debug)]
 pub(super) struct Prepared {
     pub(super) draft: Draft,
@@ -93,7 +93,7 @@ impl Prepared {
             if (&machine.name, machine.address(), machine.etcd_peer_url())
                 == (&known.name, known.address(), known.etcd_peer_url())
             {
-                // The agent of a node has this lock.
+                // A running node's agent holds this lock.
                 let lock = match draft.layout.lock() {
                     Err(error)
                         if error.code() == ErrorCode::Conflict && draft.before.machine.managed =>
@@ -200,7 +200,7 @@ impl Prepared {
         Ok(())
     }
 
-    /// This machine, at an address that needs no translation.
+    /// Returns this machine with a local address, which also works behind NAT.
     pub(super) fn local_machine(&self, settings: &Settings) -> Machine {
         let mut own = Machine::new(settings, key_hash(&self.key));
         let bound = settings.listen.peer.ip();
@@ -212,7 +212,7 @@ impl Prepared {
         own
     }
 
-    /// Waits until the node reads from etcd, and has its vote if the cluster needs it.
+    /// Waits until the node can read from etcd and, if the cluster needs another voter, has become one.
     async fn wait_until_settled(&mut self, settings: &Settings) -> Result<(), Error> {
         let client = link::Client::new(&self.key)?;
         let own = self.local_machine(settings);
@@ -248,7 +248,7 @@ impl Prepared {
     }
 }
 
-/// How a machine leaves its cluster.
+/// Returns the instructions for leaving a cluster.
 pub(super) fn leave(draft: &Draft) -> String {
     format!(
         "run `hearth cluster remove NODE` on another machine if there is one, stop the node, and move {} and {} away",

@@ -28,21 +28,21 @@ const FIRST_TOKEN_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 /// Checks that a node with these settings can move its data to etcd.
 type MoveCheck = fn(Settings) -> BoxFuture<'static, Result<(), Error>>;
 
-/// The options that only `init` has.
+/// The options specific to `init`.
 #[derive(Debug, Clone, Default)]
 pub struct InitOptions {
     /// The URLs of a shared etcd.
     pub etcd: Vec<String>,
-    /// Further names in the certificates of all nodes.
+    /// Additional names for the certificates of all nodes.
     pub tls_names: Vec<String>,
     /// Runs on a single node while it is stopped, before anything is written.
     pub check_move: Option<MoveCheck>,
 }
 
-/// Sets up the first machine, or finishes an earlier attempt.
+/// Sets up the first machine, or resumes an earlier attempt.
 ///
 /// # Errors
-/// When an option is wrong, a port or etcd is unavailable, or the machine is in another cluster.
+/// Fails if an option is invalid, a port or etcd is unavailable, or the machine belongs to another cluster.
 pub async fn init(target: &SetupOptions, options: &InitOptions) -> Result<MachineSetup, Error> {
     let draft = Draft::open(target)?;
     let own_key = key_hash(&draft.layout.key_or_new()?);
@@ -245,7 +245,8 @@ async fn add_tls_names(prepared: &mut Prepared, names: &[String]) -> Result<(), 
     Ok(())
 }
 
-/// Adds the host names of `--tls-name`: a domain with one would get the requests for the events API, with their credentials.
+/// Reserves the host names of `--tls-name`. A domain with such a name would receive events API requests, including
+/// their credentials.
 fn reserved_hosts(mut reserved: Vec<String>, tls_names: &[String]) -> Vec<String> {
     for name in tls_names {
         if let Ok(parsed) = name.parse::<protocol::DomainName>()
@@ -272,7 +273,7 @@ fn existing_secret(draft: &Draft) -> Result<Option<String>, Error> {
         .map(|secret| secret.expose().to_owned()))
 }
 
-/// The token that the node has accepted so far, that of an interrupted attempt, or a new one.
+/// Returns the node's existing admin token, the token from an interrupted attempt, or a new one.
 fn admin_token(draft: &Draft) -> Result<String, Error> {
     let mut auth = draft.before.auth.clone();
     let named = draft

@@ -1,4 +1,5 @@
-//! `hearth cluster join`: gets this machine into the roster, and fetches the credentials. Its node then takes its place in etcd.
+//! `hearth cluster join`: adds this machine to the roster and fetches the credentials. The node joins etcd when it
+//! starts.
 
 use std::time::Duration;
 
@@ -24,18 +25,19 @@ use crate::roster::Machine;
 use crate::state::State;
 use crate::token::{NEW_TOKEN, Token};
 
-/// For the cluster to check the ports and to write the roster.
+/// How long the cluster may take to check the ports and write the roster.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long the command waits for a first node that has only just been started.
 const UNREACHABLE_MAX: Duration = Duration::from_secs(5);
-/// How long it waits for a cluster that answers, but whose etcd does not.
+/// How long the command waits for a reachable cluster whose etcd is unavailable.
 const UNAVAILABLE_MAX: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// Joins the cluster of a token, or finishes an earlier attempt.
+/// Joins the token's cluster, or resumes an earlier attempt.
 ///
 /// # Errors
-/// When the token or an option is wrong, a port is closed, or the machine is in another cluster. Nothing is changed then.
+/// Fails without changing anything if the token or an option is invalid, a port is closed, or the machine belongs to
+/// another cluster.
 pub async fn join(target: &SetupOptions, token: &str) -> Result<MachineSetup, Error> {
     let token: Token = token.parse()?;
     let draft = Draft::open(target)?;
@@ -97,7 +99,7 @@ async fn enter(mut draft: Draft, target: &SetupOptions, token: &Token) -> Result
         .undo_on_error(check(&draft, &key, token, &join).await)
         .await?;
 
-    // The key comes first: by it the cluster recognizes a repeat.
+    // Save the key first, because the cluster uses it to recognize a repeated attempt.
     let lock = draft.layout.lock()?;
     draft.layout.discard_etcd()?;
     if was_member {

@@ -1,6 +1,6 @@
-//! `hearth cluster recover`: makes a cluster of this machine, from its own member of etcd, a snapshot or a backup.
+//! `hearth cluster recover`: rebuilds a cluster on this machine from its own etcd member, a snapshot or a backup.
 //!
-//! The credentials are replaced, so that a machine which returns cannot disturb the new cluster.
+//! The credentials are rotated, so that a returning machine cannot interfere with the new cluster.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -35,37 +35,37 @@ pub struct Recovery {
     options: RecoverOptions,
 }
 
-/// The options that only `recover` has.
+/// The options specific to `recover`.
 #[derive(Debug, Clone, Copy)]
 pub struct RecoverOptions {
     /// Whether a backup or a snapshot replaces the machine's own data.
     pub has_source: bool,
-    /// Whether a machine with a new address may go on without voters that could have a quorum.
+    /// Whether a machine with a new address may proceed even though the unreachable voters could form a quorum.
     pub is_forced: bool,
-    /// Whether to make a copy that only serves its records, beside the original.
+    /// Whether to create an isolated copy that only serves its records, while the original keeps running.
     pub is_drill: bool,
 }
 
-/// What replaces the machine's own data.
+/// The backup or snapshot that replaces the machine's data.
 #[derive(Debug)]
 pub struct RestoreSource {
     /// A snapshot of etcd, or the directory with the files of a single node.
     pub snapshot: PathBuf,
-    /// Where the user finds that snapshot.
+    /// The snapshot's original location, for messages.
     pub origin: String,
     /// When the backup began, in milliseconds since 1970, if that is known.
     pub taken_at_ms: Option<u64>,
     /// The `state.json` of a backup. Without it, the state is looked for beside the snapshot.
     pub state: Option<Vec<u8>>,
-    /// The number of files of code in a backup.
+    /// The number of code files in a backup.
     pub code_count: Option<usize>,
 }
 
 impl Recovery {
-    /// Checks that the machine's cluster, if it has one, needs a recovery. Changes nothing.
+    /// Checks that the machine's cluster, if any, needs a recovery. Changes nothing.
     ///
     /// # Errors
-    /// When an option is wrong, or etcd has a quorum.
+    /// Fails if an option is invalid or etcd still has a quorum.
     pub async fn begin(target: &SetupOptions, options: RecoverOptions) -> Result<Self, Error> {
         let has_source = options.has_source;
         let mut draft = Draft::open(target)?;
@@ -114,10 +114,10 @@ impl Recovery {
         &self.settings
     }
 
-    /// Writes the new state, and starts the service.
+    /// Writes the new state and starts the service.
     ///
     /// # Errors
-    /// When the machine has no usable data, the snapshot is damaged, or a shared etcd has no records of the cluster.
+    /// Fails if the machine has no usable data, the snapshot is damaged, or a shared etcd lacks the cluster's records.
     pub async fn finish(mut self, restored: Option<RestoreSource>) -> Result<MachineSetup, Error> {
         if restored.is_none()
             && self.has_moved()
@@ -192,7 +192,7 @@ impl Recovery {
             Some(restored) if self.options.is_drill => drill::notes(restored),
             _ => notes(&names, roster.is_etcd_shared, restored.as_ref()),
         };
-        // Machines ask the voters that they know, and so learn of a recovery on one of these.
+        // Machines poll the voters that they know, so a recovery on one of those needs no notice.
         let is_known = old
             .roster
             .with_role(EtcdRole::Voter)
@@ -242,7 +242,7 @@ impl Recovery {
         known.is_some_and(|known| !known.is_at(&machine))
     }
 
-    /// Refuses a shared etcd without the cluster's records, since a recovery does not restore them.
+    /// Rejects a shared etcd that lacks the cluster's records, because a recovery does not restore them.
     async fn check_shared_etcd(
         &self,
         old: &Membership,
@@ -305,7 +305,8 @@ impl Recovery {
         Ok(Some(saved))
     }
 
-    /// The other machines that run. Refuses if one of them shows that the cluster needs no recovery, or has newer data than a backup.
+    /// Returns the other running machines. Fails if one of them shows that no recovery is needed, or has newer data
+    /// than the backup.
     async fn find_survivors(
         &self,
         roster: &Roster,
@@ -400,10 +401,10 @@ impl Recovery {
     }
 }
 
-/// `hearth cluster recover --undo`: lets a machine run again that a recovery elsewhere has stopped.
+/// `hearth cluster recover --undo`: re-enables a machine that was stopped by a recovery elsewhere.
 ///
 /// # Errors
-/// When no recovery has stopped it.
+/// Fails if no recovery has stopped this machine.
 pub async fn undo_recovery(target: &SetupOptions) -> Result<MachineSetup, Error> {
     let draft = Draft::open(target)?;
     let state = State::load(&draft.layout)?;

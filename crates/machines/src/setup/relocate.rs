@@ -17,7 +17,8 @@ use crate::{Error, link};
 enum Way<'a> {
     /// etcd has a quorum without this machine, and the other machine stores the address.
     Tell(&'a Machine),
-    /// etcd has a quorum once this machine's member runs, and its node stores the address. These other voters run.
+    /// etcd regains its quorum once this machine's member starts, and this node stores the address. Holds the other
+    /// running voters.
     Resume(Vec<&'a Machine>),
 }
 
@@ -61,7 +62,8 @@ pub(super) async fn relocate(
         Ok((lock, membership))
     };
     let (lock, membership) = stopped.undo_on_error(change.await).await?;
-    // The settings come first: with the old state, a repeat tells the cluster again.
+    // Write the settings first. If the command is interrupted, the old state makes the next run notify the cluster
+    // again.
     draft.write()?;
     let mut state = state.clone();
     state.membership.roster = membership.roster;
@@ -80,7 +82,8 @@ pub(super) async fn relocate(
     }))
 }
 
-/// A recovery comes last, since etcd then drops the entries whose commit this member had not yet saved.
+/// Returns `None` if a recovery is needed. That is the last resort, because etcd then drops the entries that this
+/// member had not yet saved as committed.
 fn choose_way<'a>(
     roster: &Roster,
     others: &[(&'a Machine, Option<Status>)],
@@ -98,7 +101,7 @@ fn choose_way<'a>(
     let silent = voters(false);
     let is_healthy = |status: &Option<Status>| status.as_ref().is_some_and(|it| it.is_healthy);
     let contact = others.iter().find(|(_, status)| is_healthy(status));
-    // They may be healthy only thanks to this machine's member, which runs or has just stopped.
+    // The others may be healthy only because of this machine's member, which is running or has just stopped.
     if let Some((contact, _)) = contact.filter(|_| !can_vote || is_quorum(running.len())) {
         return Ok(Some(Way::Tell(contact)));
     }

@@ -24,7 +24,7 @@ const BINARY_FILE: &str = "/usr/local/bin/hearth";
 const UNIT_FILE: &str = "/etc/systemd/system/hearth.service";
 const DROP_IN_FILE: &str = "/etc/systemd/system/hearth.service.d/cluster.conf";
 
-/// A node stops after its running jobs, and its first start may move a large queue.
+/// A stopping node waits for its running jobs, and the first start may migrate a large queue.
 const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 pub(super) fn check_available() -> Result<(), Error> {
@@ -49,7 +49,7 @@ pub(super) fn check_available() -> Result<(), Error> {
 pub(super) async fn stop() -> Result<bool, Error> {
     let was_active = systemctl(&["is-active", "hearth"]).await.is_ok();
     if is_installed().await? {
-        // Also one that waits for its next restart.
+        // Also stop a service that is waiting to be restarted.
         systemctl(&["stop", "hearth"]).await?;
     }
     Ok(was_active)
@@ -65,7 +65,8 @@ async fn is_installed() -> Result<bool, Error> {
     Ok(state.trim() != "not-found")
 }
 
-/// The user of the service. It is root (`None`), for the native runtime, unless functions may run commands.
+/// Returns the service's user. The native runtime needs root (`None`), which is used unless functions may run local
+/// commands.
 pub(super) fn user(settings: &Settings) -> Result<Option<User>, Error> {
     match User::from_name("hearth") {
         _ if !settings.process.allow => Ok(None),
@@ -77,7 +78,7 @@ pub(super) fn user(settings: &Settings) -> Result<Option<User>, Error> {
     }
 }
 
-/// Refuses `process.allow` if it was set after the service was set up to run as root.
+/// Rejects `process.allow` if it was enabled after the service was set up to run as root.
 pub(crate) fn refuse_commands_as_root(settings: &Settings) -> Result<(), Error> {
     let is_service = || {
         settings
@@ -97,7 +98,7 @@ pub(crate) fn refuse_commands_as_root(settings: &Settings) -> Result<(), Error> 
     Ok(())
 }
 
-/// Installs, enables and starts the service. One that runs is restarted if something has changed.
+/// Installs, enables and starts the service. A running service is restarted if its configuration changed.
 pub(super) async fn enable(
     draft: &Draft,
     settings: &Settings,
@@ -130,7 +131,7 @@ pub(super) async fn enable(
     start().await
 }
 
-/// Starts the service of a single node as it is installed, and gives it the files that a command has written.
+/// Starts a single node's installed service, after making its user the owner of the restored files.
 pub(super) async fn resume(draft: &Draft) -> Result<(), Error> {
     if !is_installed().await? {
         return Err(Error::conflict(
@@ -153,7 +154,8 @@ pub(super) async fn resume(draft: &Draft) -> Result<(), Error> {
     start().await
 }
 
-/// The path of this program for the service, which sees neither home directories nor `/tmp`.
+/// Returns a path to this binary that the service can use, copying it if needed. The service cannot see home
+/// directories or `/tmp`.
 fn install_binary() -> std::io::Result<PathBuf> {
     let running = std::env::current_exe()?;
     if running.starts_with("/usr") {
@@ -163,7 +165,8 @@ fn install_binary() -> std::io::Result<PathBuf> {
 }
 
 fn drop_in(data_dir: &Path, is_root: bool, has_low_port: bool) -> String {
-    // Without the variable, the node uses an engine where the native runtime is not possible.
+    // Drop the environment variable, so that the node falls back to Docker or Podman where the native runtime is
+    // unavailable.
     let is_kept = |line: &&str| {
         is_root
             && line.contains('=')
@@ -194,7 +197,7 @@ fn write(path: &Path, content: &str) -> Result<(), Error> {
     write().map_err(|error| Error::file("write", path, error))
 }
 
-/// Changes the owner of what this command wrote as root. Follows no link.
+/// Recursively changes the owner of files written as root, without following symlinks.
 fn give_to(path: &Path, user: &User) -> std::io::Result<()> {
     lchown(path, Some(user.uid.as_raw()), Some(user.gid.as_raw()))?;
     if fs::symlink_metadata(path)?.is_dir() {

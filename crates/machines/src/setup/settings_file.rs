@@ -14,7 +14,7 @@ const HEAD: &str = "\
 # The cluster knows this machine by node.name, node.advertise and the ports of [machine], so do not edit these. `hearth cluster recover --advertise` changes the address.
 ";
 
-/// Sections that describe one machine. A joining machine takes over all others from the one that admits it.
+/// Machine-specific sections. A joining machine inherits all other sections from the machine that admits it.
 const OWN_SECTIONS: [&str; 8] = [
     "node",
     "listen",
@@ -35,7 +35,7 @@ const OWN_KEYS: [&str; 5] = [
     "docker.network",
 ];
 
-/// Those that lead to the etcd that the machines run.
+/// The settings that point at the cluster's managed etcd.
 const OWN_ETCD_KEYS: [&str; 4] = [
     "store.etcd.endpoints_file",
     "store.etcd.ca_file",

@@ -1,4 +1,4 @@
-//! `hearth cluster recover --from` with the backup of a node that had the embedded store. It becomes such a node again.
+//! `hearth cluster recover --from` for the backup of a node with the embedded store. The result is again a single node.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -15,15 +15,16 @@ use super::settings_file::{self, Values};
 use super::{SetupOptions, drill, service};
 use crate::{Error, layout};
 
-/// The names of files in the snapshot. A file that a setting names has that setting as its name.
+/// The file names in the snapshot. A file that a setting refers to is named after that setting.
 const SETTINGS: &str = "node.toml";
 const SECRET: &str = "secret";
 const FILES: &str = "files";
 
-/// In the data directory, it makes the node a copy that runs and sends nothing.
+/// A file in the data directory that keeps the node from running functions or sending requests.
 const DRILL_MARKER: &str = "drill";
 
-/// What a restore replaces in the data directory, or outdates. The store is last, since it completes the restore.
+/// The entries of the data directory that a restore replaces or invalidates. The store comes last, because it completes
+/// the restore.
 const DATA: [&str; 9] = [
     "store-id",
     "functions.snapshot",
@@ -49,7 +50,7 @@ pub fn node_files(settings: &Settings, settings_file: Option<&Path>) -> Vec<(Str
     files
 }
 
-/// Whether the data directory has the copy of a single node's backup for a drill.
+/// Returns whether the data directory was restored from a single node's backup as a drill.
 pub fn is_single_node_drill(data_dir: &Path) -> bool {
     data_dir.join(DRILL_MARKER).exists()
 }
@@ -64,10 +65,10 @@ pub struct NodeRestore {
 }
 
 impl NodeRestore {
-    /// Reads the machine's settings. Changes nothing.
+    /// Reads the machine's settings without changing anything.
     ///
     /// # Errors
-    /// When an option or the file is wrong.
+    /// Fails if an option or the settings file is invalid.
     pub fn open(target: &SetupOptions, is_drill: bool) -> Result<Self, Error> {
         let draft = Draft::open(target)?;
         let mut settings = draft.before.clone();
@@ -86,10 +87,10 @@ impl NodeRestore {
         &self.settings
     }
 
-    /// Checks that the machine can take the backup of a single node.
+    /// Checks that a single node's backup can be restored on this machine.
     ///
     /// # Errors
-    /// When it is in a cluster or its node runs, or a drill would replace its data.
+    /// Fails if the machine is in a cluster, its node is running, or a drill would replace its data.
     pub fn check(&self) -> Result<(), Error> {
         let layout = &self.draft.layout;
         let has_own_data =
@@ -106,10 +107,10 @@ impl NodeRestore {
         Err(drill::occupied(&self.draft, cause))
     }
 
-    /// Replaces the machine's settings and data, which are kept aside, and starts the service.
+    /// Replaces the machine's settings and data, keeping a copy, and starts the service.
     ///
     /// # Errors
-    /// When the settings are invalid, or a file cannot be written.
+    /// Fails if the settings are invalid or a file cannot be written.
     pub async fn finish(
         self,
         restored: &RestoreSource,
@@ -178,7 +179,8 @@ impl NodeRestore {
             let named = named
                 .map(Path::new)
                 .filter(|named| !named.starts_with(data_dir));
-            // Another program may renew a certificate. Other files elsewhere may be those of the original.
+            // Keep the paths of TLS files, because another program may renew them. Other files outside the data
+            // directory may belong to the original node.
             let is_kept = named.is_some_and(|named| match fs::read(named) {
                 Ok(_) if key.starts_with("tls.") => true,
                 Ok(own) => {
@@ -219,7 +221,7 @@ impl NodeRestore {
         Ok(values)
     }
 
-    /// Returns the directory with what the machine had before, if it had anything.
+    /// Returns the directory to which the previous settings and data were moved, if there were any.
     fn replace_data(&self, source: &Path, settings: &str) -> Result<Option<PathBuf>, Error> {
         let data_dir = &self.draft.layout.data_dir;
         let settings_file = &self.draft.settings_file;

@@ -9,13 +9,13 @@ use utoipa::ToSchema;
 
 use super::MissingNode;
 
-/// What the cluster, a space or a function is doing now. Rates are those of the last 10 to 15 seconds.
+/// The current activity of the cluster, a space or a function. Rates cover the last 10 to 15 seconds.
 #[derive(Debug, Clone, Default, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Activity {
     /// When it was measured, in milliseconds since 1970.
     pub at_ms: u64,
-    /// All calls together.
+    /// The combined rates of all calls.
     pub rates: CallRates,
     /// The functions with instances, queued work, or calls within the last hour.
     pub functions: Vec<FunctionActivity>,
@@ -28,13 +28,13 @@ pub struct Activity {
     pub missing: Vec<MissingNode>,
 }
 
-/// The calls in a period.
+/// Call rates and latencies over a period.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CallRates {
-    /// All calls.
+    /// Calls per second, including failed calls.
     pub calls_per_second: f64,
-    /// Calls that failed, were refused, or were answered with a status of 500 or more.
+    /// Calls per second that failed, were rejected, or returned a status of 500 or higher.
     pub errors_per_second: f64,
     /// The median duration, estimated from buckets; absent without calls.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -44,7 +44,7 @@ pub struct CallRates {
     pub p99_ms: Option<f64>,
 }
 
-/// What a function and its versions are doing.
+/// The activity of a function, across all its versions.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FunctionActivity {
@@ -52,19 +52,19 @@ pub struct FunctionActivity {
     pub space: Space,
     /// The function.
     pub function_id: FunctionId,
-    /// Its calls now.
+    /// The current call rates.
     pub rates: CallRates,
-    /// Its calls in the last hour.
+    /// The number of calls in the last hour.
     pub calls_last_hour: u64,
-    /// Those of them that failed.
+    /// The number of failed calls in the last hour.
     pub errors_last_hour: u64,
-    /// Its workflows that failed or timed out in the last hour. Their calls may have succeeded.
+    /// The number of workflows that failed or timed out in the last hour. Their individual calls may have succeeded.
     pub failed_workflows_last_hour: u64,
-    /// Where it runs, by the name of the node.
+    /// Where the function runs, by node name.
     pub nodes: BTreeMap<String, Placement>,
-    /// Whether its background work is held.
+    /// Whether the function's background work is paused.
     pub paused: bool,
-    /// Its queued events and invocations; absent without any.
+    /// The queued events and invocations; absent if there are none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub queue: Option<QueueDepth>,
     /// The CPU and memory that its instances use on all nodes; absent if none was measured.
@@ -83,9 +83,9 @@ pub struct Placement {
     /// Instances, warm or frozen, that fail their health check.
     #[serde(default)]
     pub unhealthy: u32,
-    /// Calls that they could take now.
+    /// The number of additional calls that the instances can accept now.
     pub free_slots: u32,
-    /// Calls that ran there, whichever node received them.
+    /// Calls per second that ran on this node, regardless of which node received them.
     pub runs_per_second: f64,
     /// The CPU and memory that its instances use on this node; absent if none was measured.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -98,10 +98,10 @@ pub struct Placement {
 pub struct ResourceUsage {
     /// The number of instances that were measured.
     pub instances: u32,
-    /// Their total CPU use between the last two measurements, in cores; absent until one was measured twice.
+    /// The total CPU use between the last two measurements, in cores; absent until an instance has been measured twice.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cpu_cores: Option<f64>,
-    /// Their total memory use, excluding inactive page cache.
+    /// The total memory use, excluding inactive page cache.
     pub memory_bytes: u64,
     /// The memory use of the largest instance.
     pub instance_memory_bytes_max: u64,
@@ -113,20 +113,20 @@ pub struct ResourceUsage {
 pub struct QueueDepth {
     /// Deliveries that wait for their turn, their start time or another attempt.
     pub waiting: usize,
-    /// Deliveries that run.
+    /// Deliveries in progress.
     pub running: usize,
-    /// When the oldest was accepted or redriven, in milliseconds since 1970.
+    /// When the oldest delivery was accepted or redriven, in milliseconds since 1970.
     pub oldest_at_ms: u64,
     /// Whether its deliveries keep failing, on any node.
     #[serde(default)]
     pub failing: bool,
 }
 
-/// What a node is doing.
+/// The current activity of a node.
 #[derive(Debug, Clone, Default, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeActivity {
-    /// Its name.
+    /// The node's name.
     pub name: String,
     /// `alive`, `draining`, `drained`, `silent` or `dead`.
     pub state: String,
@@ -134,31 +134,31 @@ pub struct NodeActivity {
     pub version: String,
     /// Invocations in flight.
     pub in_flight: u32,
-    /// Calls that its instances could take now.
+    /// The number of additional calls that the node's instances can accept now.
     pub free_slots: u32,
     /// Memory reserved for instances, in MiB.
     pub memory_used_mb: u64,
-    /// Memory that instances may have in all, in MiB.
+    /// The total memory available to instances, in MiB.
     pub memory_max_mb: u64,
-    /// Seconds since the store last answered it.
+    /// Seconds since the node last heard from the config store.
     pub store_staleness_seconds: f64,
-    /// Why it cannot deliver queued events and invocations now; absent if it can.
+    /// Why the node cannot deliver queued events and invocations; absent if it can.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delivery_problem: Option<String>,
-    /// Its `node.zone`, if that is set.
+    /// The `node.zone` setting, if set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// Its `node.labels`.
+    /// The `node.labels` setting.
     pub labels: BTreeMap<String, String>,
-    /// Its processors; absent if it is of an earlier version.
+    /// The node's CPUs; absent for older versions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub processors: Option<NodeProcessors>,
-    /// Why it gets less work than its peers; absent if it is healthy.
+    /// Why less work is routed to this node than to its peers; absent if it is healthy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
-    /// The calls that entered the cluster there.
+    /// The rates of calls that entered the cluster at this node.
     pub rates: CallRates,
-    /// Those of them that it forwarded, by the name of the peer.
+    /// Calls per second that the node forwarded, by peer name.
     pub forwards_per_second: BTreeMap<String, f64>,
 }
 
@@ -183,9 +183,9 @@ pub enum HistoryRange {
 pub struct CallHistory {
     /// When the first step began, in milliseconds since 1970.
     pub start_ms: u64,
-    /// The length of a step.
+    /// The length of a step, in milliseconds.
     pub step_ms: u64,
-    /// The steps, oldest first. The last one has not ended.
+    /// The steps, oldest first. The last step is still in progress.
     pub steps: Vec<CallRates>,
     /// The last failed calls, newest first; only in the history of one function.
     pub failures: Vec<CallFailure>,
@@ -197,9 +197,9 @@ pub struct CallHistory {
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CallFailure {
-    /// When, in milliseconds since 1970.
+    /// When the call failed, in milliseconds since 1970.
     pub at_ms: u64,
-    /// The invocation's id, by which its logs are found.
+    /// The invocation ID, which you can use to find its logs.
     pub invocation: String,
     /// The published version that was called.
     #[serde(skip_serializing_if = "Option::is_none")]

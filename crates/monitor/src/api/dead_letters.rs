@@ -11,16 +11,16 @@ use super::MissingNode;
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DeadLetterFilter {
-    /// Only these; at most 1,000.
+    /// Matches only these IDs; at most 1,000.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ids: Option<Vec<String>>,
-    /// Only those of this function.
+    /// Matches only this function's dead letters.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub function: Option<FunctionId>,
-    /// Only those with this error code.
+    /// Matches only this error code.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub code: Option<String>,
-    /// Only those that were given up at or before this time, in milliseconds since 1970.
+    /// Matches only deliveries that became dead letters at or before this time, in milliseconds since 1970.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub until_ms: Option<u64>,
 }
@@ -29,11 +29,11 @@ pub struct DeadLetterFilter {
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DeadLetterSearch {
-    /// How many match.
+    /// The number of matching dead letters.
     pub total: usize,
-    /// All of them by function and error code, the largest group first.
+    /// The matches grouped by function and error code, largest group first.
     pub reasons: Vec<DeadLetterReason>,
-    /// The newest of them, newest first.
+    /// The most recent matches, newest first.
     pub dead_letters: Vec<DeadLetter>,
     /// The nodes whose dead letters could not be read.
     pub missing: Vec<MissingNode>,
@@ -49,9 +49,9 @@ pub struct DeadLetterReason {
     pub function_id: FunctionId,
     /// The error code.
     pub code: String,
-    /// The message of one of them.
+    /// A sample error message from the group.
     pub message: String,
-    /// How many there are.
+    /// The number of dead letters in the group.
     pub count: usize,
 }
 
@@ -59,10 +59,10 @@ pub struct DeadLetterReason {
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DeadLettersChanged {
-    /// How many were redriven or deleted.
+    /// The number of dead letters that were redriven or deleted.
     pub changed: usize,
-    /// How many were left, after an error or at the time limit. Repeat the request for them.
+    /// The number left unprocessed after an error or timeout. Repeat the request to process them.
     pub remaining: usize,
-    /// The nodes that failed or did not answer.
+    /// The nodes that failed or did not respond.
     pub missing: Vec<MissingNode>,
 }

@@ -1,4 +1,4 @@
-//! Where events go, and what became of them.
+//! API types for testing subscriptions and tracing events.
 
 use std::collections::BTreeMap;
 
@@ -12,9 +12,9 @@ use super::MissingNode;
 #[derive(Debug, Clone, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct EventProbe {
-    /// Its type.
+    /// The event type.
     pub event_type: String,
-    /// The path that it is sent to; default `/`.
+    /// The path that the event is sent to. Defaults to `/`.
     pub path: Option<String>,
     /// The other attributes that filters see, such as `source` and `subject`.
     pub attributes: Option<BTreeMap<String, String>>,
@@ -24,7 +24,7 @@ pub struct EventProbe {
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct EventMatches {
-    /// The subscriptions, those that match first.
+    /// The subscriptions, with the matching ones first.
     pub subscriptions: Vec<EventMatch>,
 }
 
@@ -32,18 +32,19 @@ pub struct EventMatches {
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct EventMatch {
-    /// Its id.
+    /// The subscription's ID.
     pub subscription_id: String,
     /// The event type or pattern that it subscribes to.
     pub event_type: String,
-    /// Its function.
+    /// The subscribed function.
     pub function_id: FunctionId,
-    /// Why it does not get the event; absent if it does, unless an authorizer or a plugin refuses.
+    /// Why the subscription does not match; absent if it matches. An authorizer or plugin can still reject a matching
+    /// event.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mismatch: Option<String>,
 }
 
-/// The last steps of events, as far as the nodes remember them.
+/// The recent processing steps of events that the nodes still have in memory.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct EventSteps {
@@ -57,9 +58,9 @@ pub struct EventSteps {
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct EventStep {
-    /// When, in milliseconds since 1970.
+    /// When the step happened, in milliseconds since 1970.
     pub at_ms: u64,
-    /// The node whose queue had it.
+    /// The node that queued the event.
     pub node: String,
     /// The event's id.
     pub event_id: String,
@@ -67,16 +68,16 @@ pub struct EventStep {
     pub event_type: String,
     /// `unmatched`, `queued`, `started`, `delivered`, `retrying` or `failed`.
     pub state: String,
-    /// The delivery's id, which its dead letter has as well.
+    /// The delivery's ID, which is also the ID of its dead letter.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delivery: Option<String>,
     /// The function of the delivery.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub function_id: Option<FunctionId>,
-    /// Of `started`: the invocation's id, by which its logs are found.
+    /// The invocation ID, which you can use to find its logs. Only set for `started`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub invocation: Option<String>,
-    /// Of `retrying` and `failed`: why.
+    /// The error message. Only set for `retrying` and `failed`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
 }

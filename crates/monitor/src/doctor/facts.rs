@@ -17,7 +17,7 @@ use support::Disk;
 pub(super) struct Facts<'a> {
     pub(super) settings: &'a Settings,
     pub(super) now_ms: u64,
-    /// The size of a recent jump of the time that too few clocks confirm, or 0.
+    /// The size of a recent clock jump that too few other clocks confirm, or 0.
     pub(super) clock_jump_ms: u64,
     /// The versions of the live nodes, this one included.
     pub(super) versions: BTreeSet<String>,
@@ -48,27 +48,27 @@ pub(super) struct Facts<'a> {
     /// Whether no secret of this node opens the data key in the store.
     pub(super) lacks_secret: bool,
     pub(super) backup: Backup,
-    /// `None` if the store was not asked, or did not answer.
+    /// `None` if the store was not queried or did not respond.
     pub(super) executions: Option<background::executions::Capacity>,
     pub(super) workflow_quota: WorkflowQuota,
     /// The workflows whose history this node could not read.
     pub(super) lacking_archives: Vec<(Space, ExecutionId)>,
-    /// Why the stream of NATS has recently refused events.
+    /// Why the NATS stream recently rejected events.
     pub(super) queue_overflow: Option<String>,
     pub(super) paused_functions: Vec<PausedFunction>,
 }
 
-/// The spaces whose workflows lack room in the store.
+/// The spaces that are at or near their storage quota for workflows.
 #[derive(Debug, Default)]
 pub(super) struct WorkflowQuota {
-    /// No workflow can start in these.
+    /// The spaces in which no workflow can start.
     pub(super) full: BTreeSet<Space>,
-    /// These use more than [`Self::WARNING_PERCENT`] of their share. The full ones are among them.
+    /// The spaces that use more than [`Self::WARNING_PERCENT`] of their quota, including the full ones.
     pub(super) nearly_full: BTreeSet<Space>,
 }
 
 impl WorkflowQuota {
-    /// Above the part from which ended executions lose their details.
+    /// Higher than the usage at which the details of finished executions are dropped.
     pub(super) const WARNING_PERCENT: u64 = 90;
 }
 
@@ -78,7 +78,7 @@ pub(super) enum Reach {
     Open,
     /// Nothing listens there, or a firewall rejects the connection.
     Refused,
-    /// No answer, or no route.
+    /// The connection timed out, or there is no route.
     Silent,
 }
 
@@ -87,15 +87,15 @@ pub(super) struct LivePeer {
     pub(super) name: String,
     pub(super) address: SocketAddr,
     pub(super) reach: Reach,
-    /// By how much this node's clock is at least ahead of the peer's; `None` if the peer did not tell its time.
+    /// A lower bound on how far this node's clock is ahead of the peer's; `None` if the peer did not report its time.
     pub(super) clock_lead_ms: Option<i64>,
     /// The peer's `machine.port`, if it is managed.
     pub(super) join_port: Option<(u16, Reach)>,
     /// The ports at which the peer runs etcd while it is a member.
     pub(super) etcd_ports: Vec<(u16, Reach)>,
-    /// Whether the peer has answered that it has neither `listen.http` nor `listen.https`.
+    /// Whether the peer reported that it has neither `listen.http` nor `listen.https`.
     pub(super) lacks_domain_listener: bool,
-    /// Its values of the settings that must agree.
+    /// The peer's values for the settings that must match on all nodes.
     pub(super) settings: BTreeMap<String, String>,
 }
 
@@ -111,7 +111,7 @@ pub(super) struct DeadPeer {
 #[derive(Debug)]
 pub(super) struct Certificate {
     pub(super) path: PathBuf,
-    /// Its start and end, in milliseconds since 1970.
+    /// The validity period, in milliseconds since 1970.
     pub(super) validity: Result<(u64, u64), String>,
 }
 
@@ -119,16 +119,16 @@ pub(super) struct Certificate {
 pub(super) enum Etcd {
     /// The store is not etcd.
     Unused,
-    /// It answers this node, which leaves its members to other nodes.
+    /// etcd responds to this node, and other nodes check its members.
     Reachable,
     Unreachable,
-    /// Its members, each with the time for which this node has seen it as a learner.
+    /// etcd's members, each with how long this node has seen it as a learner.
     Members(Vec<(MemberHealth, Duration)>),
 }
 
 #[derive(Debug)]
 pub(super) enum Backup {
-    /// The store was not asked, or did not answer.
+    /// The store was not queried or did not respond.
     Unknown,
     Unscheduled,
     Unreadable(String),
@@ -147,7 +147,8 @@ pub(super) struct BackupStatus {
     pub(super) warnings: Vec<String>,
 }
 
-/// Whether the nodes run etcd themselves. With `hearth cluster init --etcd`, they are managed but do not.
+/// Returns whether the nodes run etcd themselves. After `hearth cluster init --etcd`, the machines are managed but etcd
+/// is not.
 pub(super) fn manages_etcd(settings: &Settings) -> bool {
     settings.machine.managed && settings.store.etcd.endpoints.is_empty()
 }

@@ -24,15 +24,15 @@ use super::facts::{Backup, DeadPeer, Etcd, Facts, LivePeer, Reach, WorkflowQuota
 use super::{Doctor, PROBE_TIMEOUT, machine};
 use crate::query::{Query, encode};
 
-/// The most live peers, dead peers and seeds that a node probes. Up to one more node, each probes all others.
+/// The limit on each kind of probe: live peers, dead peers and seeds. In a cluster of up to nine nodes, each node
+/// probes all others.
 const PROBED_MAX: usize = 8;
-/// The most nodes that ask etcd for its members and the store for the backup.
+/// The maximum number of nodes that check etcd's members and the backup status.
 const STORE_CHECKERS_MAX: usize = PROBED_MAX + 1;
-/// For the other nodes, etcd is unreachable when their watch has been silent for this long.
+/// The remaining nodes consider etcd unreachable once their watch has been silent for this long.
 const STALENESS_MAX: Duration = Duration::from_secs(15);
 const BACKUP_STATUS_KEY: &str = "backups/status";
 
-/// What a node tells a peer that probes it.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ProbeAnswer {
@@ -80,7 +80,7 @@ impl Doctor {
         let mut peers = Vec::new();
         let mut dead = Vec::new();
         for &member in live.iter().take(PROBED_MAX) {
-            // A node that drains closes its ports before its gossip ends.
+            // A draining node closes its ports before it leaves gossip.
             if !member.state.is_draining {
                 peers.push(probe_live(member, queries));
             }
@@ -303,8 +303,8 @@ fn workflow_quota(emitter: &Emitter) -> WorkflowQuota {
     }
 }
 
-/// The live peers after and before this node, in the order of their IDs. Each node probes those that follow it in this ring, so
-/// each is probed by as many as it probes.
+/// Returns the live peers after and before this node in ID order. Each node probes its successors in this ring, which
+/// spreads the probes evenly.
 fn split_live<'a>(members: &'a Members, own: &NodeId) -> (Vec<&'a Member>, Vec<&'a Member>) {
     let live = members.values().map(|member| &**member);
     live.filter(|member| member.is_alive)
@@ -319,7 +319,7 @@ async fn probe_live(member: &Member, queries: &PeerQueries) -> LivePeer {
         let answer = queries.ask(&member.peer, query, PROBE_TIMEOUT).await;
         (sent_ms, answer, local_ms())
     };
-    // A new connection, since a firewall may let an established one pass.
+    // Open a new connection, because a firewall may still allow established ones.
     let (reach, (sent_ms, answer, received_ms)) = tokio::join!(connect(address), ask);
     let answer: ProbeAnswer = answer
         .ok()

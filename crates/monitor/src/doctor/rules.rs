@@ -106,7 +106,7 @@ pub(super) fn apply(facts: &Facts<'_>) -> Findings {
     report
 }
 
-/// The finding about a live node that did not send its own.
+/// Returns the finding for a live node that did not report its checks.
 pub(super) fn unreported(missing: &MissingNode) -> Finding {
     let text = format!("the node was not checked: {}", missing.error);
     let remedy = "upgrade it if `hearth cluster` shows an earlier version; otherwise run `hearth doctor` on its machine";
@@ -125,13 +125,13 @@ impl Problem {
         }
     }
 
-    /// Makes it the problem of one node.
+    /// Attributes the problem to a node.
     fn on(mut self, node: &str) -> Self {
         self.node = Some(node.to_owned());
         self
     }
 
-    /// Makes it the problem of the node that has these facts.
+    /// Attributes the problem to the node that gathered the facts.
     fn here(self, facts: &Facts<'_>) -> Self {
         self.on(&facts.settings.node.name)
     }

@@ -1,4 +1,4 @@
-//! Counts of calls that can be added up over functions, nodes and time, which percentiles cannot.
+//! Call counts that, unlike percentiles, can be summed over functions, nodes and time.
 
 use std::collections::BTreeMap;
 
@@ -13,9 +13,9 @@ use crate::api::CallRates;
 pub(crate) struct Counts {
     pub(crate) calls: f64,
     pub(crate) errors: f64,
-    /// By the name of the peer.
+    /// Forwarded calls, by peer name.
     pub(crate) forwards: BTreeMap<String, f64>,
-    /// By bucket.
+    /// Calls, by duration bucket.
     durations: BTreeMap<u8, f64>,
 }
 

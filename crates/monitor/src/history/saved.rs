@@ -1,4 +1,5 @@
-//! The calls of the last week: counts for each five minutes in the log store, and those of the current five in memory.
+//! The last week of calls. Counts are saved to the log store every five minutes, and the current period is kept in
+//! memory.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -12,7 +13,7 @@ use crate::{Monitor, Scope};
 
 const PERIOD_MS: u64 = 300_000;
 
-/// The counts of the current period, by function; those of all functions have no key.
+/// The counts of the current period, by function. The key `None` holds the total.
 #[derive(Debug, Default)]
 pub(crate) struct Unsaved {
     start_ms: u64,

@@ -7,9 +7,9 @@ use protocol::domain::pattern;
 use super::{Outcome, Problem, format_time};
 use crate::doctor::facts::Facts;
 
-/// How long before its end a certificate that nothing renews is reported.
+/// How long before expiry a certificate without automatic renewal is reported.
 const NOTICE_MS: u64 = 14 * 24 * 60 * 60 * 1000;
-/// The most hosts that are reported.
+/// The maximum number of hosts to report.
 const REPORTED_MAX: usize = 20;
 
 pub(super) fn certificates(facts: &Facts<'_>) -> Outcome {

@@ -1,11 +1,11 @@
-//! The rules about the room of delayed executions, groups and idempotency keys in the store.
+//! Rules about the storage limits for delayed executions, groups and idempotency keys.
 
 use protocol::api::Severity::Warning;
 
 use super::{Outcome, Problem, format_time};
 use crate::doctor::facts::Facts;
 
-/// Below the part from which a space can be refused, which is 80.
+/// Warns before usage reaches 80%, at which a space's requests can be rejected.
 const WARNING_PERCENT: u64 = 70;
 
 pub(super) fn delayed(facts: &Facts<'_>) -> Outcome {

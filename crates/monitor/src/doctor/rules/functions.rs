@@ -5,7 +5,7 @@ use protocol::api::Severity::Warning;
 use super::{Outcome, Problem, format_time};
 use crate::doctor::facts::Facts;
 
-/// The most functions that are listed.
+/// The maximum number of functions to report.
 const LISTED_MAX: usize = 20;
 
 pub(super) fn paused(facts: &Facts<'_>) -> Outcome {

@@ -9,7 +9,7 @@ use super::{Outcome, Problem, format_time};
 use crate::doctor::facts::{Certificate, Facts};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
-/// Less than this counts as full, whatever the reserve.
+/// A disk with less free space is considered full, regardless of the reserve.
 const FREE_BYTES_MIN: u64 = 64 << 20;
 const FREE_INODES_MIN: u64 = 1_000;
 
@@ -82,7 +82,7 @@ fn certificate(facts: &Facts<'_>, certificate: &Certificate) -> Option<Problem> 
     }
     let life_ms = end_ms.saturating_sub(start_ms);
     let (warning_ms, error_ms) = if renews_itself {
-        // Its start may be backdated.
+        // The start of the validity period may be backdated.
         let life_ms = life_ms.min(duration_ms(machine.certificate_lifetime));
         (life_ms / 3, life_ms / 10)
     } else {
@@ -131,7 +131,7 @@ pub(super) fn sign_up(facts: &Facts<'_>) -> Outcome {
 
 pub(super) fn client_tls(facts: &Facts<'_>) -> Outcome {
     let listeners = facts.settings.unencrypted_listeners();
-    // A trusted proxy is taken to end TLS.
+    // A trusted proxy is assumed to terminate TLS.
     if listeners.is_empty() || !facts.settings.listen.trusted_proxies.is_empty() {
         return Some(Vec::new());
     }

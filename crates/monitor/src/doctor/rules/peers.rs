@@ -1,4 +1,4 @@
-//! The rules about other nodes: whether they live and can be reached, their clocks, settings and versions.
+//! Rules about other nodes: their liveness, reachability, clocks, settings and versions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -11,7 +11,8 @@ use crate::doctor::facts::{Etcd, Facts, LivePeer, Reach, manages_etcd};
 
 /// Schedules may fire this much early or late.
 const CLOCK_WARNING_MS: u64 = 1_000;
-/// The node follows the others, but its functions do not, and a second wrong clock may outvote the right ones.
+/// The node uses cluster time, but its functions use the local clock, and a second wrong clock may outvote the correct
+/// ones.
 const CLOCK_ERROR_MS: u64 = 30_000;
 
 pub(super) fn nodes(facts: &Facts<'_>) -> Outcome {
@@ -133,7 +134,7 @@ fn open_ports(facts: &Facts<'_>, peer: SocketAddr) -> String {
     )
 }
 
-/// A clock is wrong if it differs from those of most peers. Of two nodes that differ, both report it.
+/// A clock is wrong if it differs from most peers' clocks. In a two-node cluster, both nodes report the difference.
 pub(super) fn clock(facts: &Facts<'_>) -> Outcome {
     if facts.clock_jump_ms > 0 {
         let jump = humantime::format_duration(Duration::from_secs(facts.clock_jump_ms / 1000));

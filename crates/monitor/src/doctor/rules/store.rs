@@ -12,7 +12,7 @@ use crate::doctor::facts::{Backup, BackupStatus, Etcd, Facts, manages_etcd};
 
 /// The quota of an etcd that the nodes run.
 const MANAGED_QUOTA: ByteSize = ByteSize::gib(8);
-/// A learner has copied the data long before.
+/// A healthy learner catches up well within this time.
 const LEARNER_TIME_MAX: Duration = Duration::from_secs(5 * 60);
 const NO_SPACE_ALARM: &str = "NOSPACE";
 const SCHEDULE_BACKUP: &str = "run `hearth cluster backup schedule DESTINATION`";

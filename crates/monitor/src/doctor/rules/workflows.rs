@@ -1,11 +1,11 @@
-//! The rules about workflows: their room in the store, and their archives.
+//! Rules about the storage quota and archives of workflows.
 
 use protocol::api::Severity::{Error, Warning};
 
 use super::{Outcome, Problem};
 use crate::doctor::facts::{Facts, WorkflowQuota};
 
-/// The most spaces that are listed.
+/// The maximum number of spaces to report.
 const LISTED_MAX: usize = 20;
 
 pub(super) fn quota(facts: &Facts<'_>) -> Outcome {

@@ -49,7 +49,7 @@ pub enum Error {
     },
     /// A later version wrote the backup.
     #[error(
-        "{location} has format {format}, expected {}: a later version of Hearth wrote it, and can read it",
+        "{location} has format {format}, expected {}: it was written by a later version of Hearth, so upgrade to read it",
         FORMAT
     )]
     NewerFormat {

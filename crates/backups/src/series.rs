@@ -220,7 +220,7 @@ impl Series {
             }
         }
         if unnamed > 0 {
-            warnings.push(format!("the backup lacks {unnamed} more files of code"));
+            warnings.push(format!("the backup lacks {unnamed} more code files"));
         }
         Ok((stored, warnings))
     }

@@ -209,7 +209,7 @@ impl Backups {
                 )));
             }
             Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("no answer within {PROBE_TIMEOUT:?}"),
+            Err(_) => format!("no response within {PROBE_TIMEOUT:?}"),
         };
         let remedy = if path.is_some() {
             format!(

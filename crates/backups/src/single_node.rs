@@ -160,7 +160,9 @@ fn write(
         let mut content = file.take(bytes);
         archive.append_data(&mut header, &name, &mut content)?;
         if content.limit() > 0 {
-            return Err(io::Error::other(format!("{name} has become shorter")));
+            return Err(io::Error::other(format!(
+                "{name} was truncated during the backup"
+            )));
         }
     }
     archive.into_inner()?;

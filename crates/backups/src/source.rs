@@ -140,7 +140,7 @@ impl Source for ClusterSource {
 }
 
 fn no_member() -> Error {
-    Error::Unavailable("this node has no member of etcd".to_owned())
+    Error::Unavailable("this node cannot find an etcd member to back up".to_owned())
 }
 
 fn unreadable(path: &Path, error: &io::Error) -> Error {

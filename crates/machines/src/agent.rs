@@ -117,7 +117,9 @@ impl RunningAgent {
         refuse_copy(&client, &machine, process).await?;
         match file.map(|file| crate::setup::read_shared(file, state.roster().is_etcd_shared)) {
             Some(Ok(shared)) => state.membership.settings = shared,
-            Some(Err(error)) => tracing::warn!(%error, "machines that join get earlier settings"),
+            Some(Err(error)) => {
+                tracing::warn!(%error, "settings file unreadable, joining machines will receive the previous settings");
+            }
             None => {}
         }
         state.save(&layout)?;

@@ -45,7 +45,7 @@ impl Error {
         Self::new(
             ErrorCode::Internal,
             cause,
-            "check its permissions and the free space",
+            "check its permissions and the free disk space",
         )
     }
 
@@ -88,7 +88,7 @@ impl From<rcgen::Error> for Error {
     fn from(error: rcgen::Error) -> Self {
         let remedy =
             "check the names of this machine, and the files in cluster/ of its data directory";
-        Self::invalid(format!("cannot make a certificate: {error}"), remedy)
+        Self::invalid(format!("cannot create a certificate: {error}"), remedy)
     }
 }
 

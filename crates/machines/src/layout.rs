@@ -119,7 +119,7 @@ impl Layout {
             "the data directory {} is in use by a node or another command",
             self.data_dir.display()
         );
-        Error::conflict(cause, "stop that one first")
+        Error::conflict(cause, "stop that process first")
     }
 }
 

@@ -50,7 +50,7 @@ pub(crate) enum LinkError {
     #[error("{0}")]
     Connection(#[from] io::Error),
     /// The server has the wrong identity, so the request was not sent.
-    #[error("another machine answers there")]
+    #[error("a different machine responded at that address")]
     Stranger,
 }
 
@@ -96,11 +96,11 @@ impl Client {
         let why = match self.send(&address, expected, request, CHANGE_TIMEOUT).await {
             Ok(Response::Done) => return Ok(()),
             Ok(Response::Refused(error)) => return Err(error),
-            Ok(_) => "it gave an unexpected answer".to_owned(),
+            Ok(_) => "it sent an unexpected response".to_owned(),
             Err(error) => error.to_string(),
         };
         Err(Error::unreachable(
-            format!("the node {} has not made the change: {why}", machine.name),
+            format!("node {} did not apply the change: {why}", machine.name),
             "check that it runs this version of Hearth, and try again",
         ))
     }
@@ -233,7 +233,7 @@ pub(crate) async fn within<T>(
     let late = |_| {
         Err(io::Error::new(
             io::ErrorKind::TimedOut,
-            format!("no answer within {time:?}"),
+            format!("no response within {time:?}"),
         ))
     };
     timeout(time, work).await.unwrap_or_else(late)

@@ -53,7 +53,8 @@ impl Notice {
                 "its cluster was recovered without this machine, at {} on {}",
                 self.host, self.time
             ),
-            "its data is kept; `hearth cluster join` with a new token adds it to that cluster, and `hearth cluster recover --undo` lets it run beside that",
+            "its data is kept; run `hearth cluster join` with a new token to join the recovered cluster, or \
+             `hearth cluster recover --undo` to run separately from it",
         )
     }
 

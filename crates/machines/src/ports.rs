@@ -78,7 +78,7 @@ impl Bound {
 
 pub(crate) fn bind_error(key: &str, address: SocketAddr, error: &io::Error) -> Error {
     let remedy = match error.kind() {
-        ErrorKind::AddrNotAvailable => "give --listen an address of this machine; if that has a new one, run `hearth cluster recover --advertise ADDRESS`".to_owned(),
+        ErrorKind::AddrNotAvailable => "set --listen to an address of this machine; if its address has changed, run `hearth cluster recover --advertise ADDRESS`".to_owned(),
         _ if key.starts_with("listen.") => format!(
             "stop the program that listens there, or choose another port with --set {key}=HOST:PORT"
         ),
@@ -118,7 +118,7 @@ pub(crate) async fn check_joining(
     for (name, answer) in names.zip(streams.into_iter().chain([datagram])) {
         match answer {
             Ok(answer) if answer == text.as_bytes() => {}
-            Ok(_) => closed.push(format!("{name} (another program answers)")),
+            Ok(_) => closed.push(format!("{name} (another program responded)")),
             Err(error) => closed.push(format!("{name} ({error})")),
         }
     }
@@ -126,12 +126,12 @@ pub(crate) async fn check_joining(
         return Ok(());
     }
     let cause = format!(
-        "the cluster does not reach this machine at {host}: {}",
+        "the cluster cannot reach this machine at {host}: {}",
         closed.join(", ")
     );
     Err(Error::unreachable(
         cause,
-        "open these ports in the firewall, and check that --advertise is an address of this machine that the cluster reaches",
+        "open these ports in the firewall, and check that --advertise is an address at which the cluster can reach this machine",
     ))
 }
 
@@ -147,7 +147,7 @@ pub(crate) async fn check_contact(contact: &Machine) -> Result<(), Error> {
         let address = host_and_port(&contact.host, port);
         if let Err(error) = within(CHECK_TIMEOUT, TcpStream::connect(&address)).await {
             let cause = format!(
-                "this machine does not reach {} at {address}: {error}",
+                "this machine cannot reach {} at {address}: {error}",
                 contact.name
             );
             return Err(Error::unreachable(

@@ -205,7 +205,7 @@ impl Roster {
             let cause = format!("the cluster has {TOKENS_MAX} join tokens, which is the limit");
             return Err(Error::conflict(
                 cause,
-                "one token admits many machines; revoke others with `hearth cluster token revoke ID`",
+                "reuse a token, which works for any number of machines, or revoke one with `hearth cluster token revoke ID`",
             ));
         }
         let mut contacts: Vec<_> = self.machines.iter().collect();
@@ -270,7 +270,7 @@ impl Roster {
         if self.machines.len() >= MACHINES_MAX {
             return Err(Error::conflict(
                 format!("the cluster has {MACHINES_MAX} machines, which is the limit"),
-                "remove one, or make another cluster",
+                "remove a machine, or create another cluster",
             ));
         }
         self.check_address(&machine)?;
@@ -326,7 +326,7 @@ impl Roster {
             return Ok(());
         };
         let remedy = format!(
-            "give --advertise the address of this machine; if it replaces {name}, run `hearth cluster remove {name}` first"
+            "set --advertise to the address of this machine; if it replaces {name}, run `hearth cluster remove {name}` first"
         );
         Err(Error::conflict(
             format!("the address {host} is in use by the machine {name}"),
@@ -404,9 +404,9 @@ impl Roster {
     fn refuse_during_rotation(&self) -> Result<(), Error> {
         if self.is_rotating() {
             let remedy =
-                "try again in some seconds; `hearth cluster machines` shows when it has finished";
+                "try again in a few seconds; `hearth cluster machines` shows when it has finished";
             return Err(Error::conflict(
-                "the cluster is replacing its secret and its authority",
+                "the cluster is replacing its secret and its CA",
                 remedy,
             ));
         }

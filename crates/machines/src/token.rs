@@ -103,7 +103,7 @@ impl FromStr for Token {
         let Some(rest) = text.strip_prefix(JOIN_TOKEN_PREFIX) else {
             return Err(Error::invalid(
                 format!(
-                    "this is no join token, expected a text that begins with {JOIN_TOKEN_PREFIX}"
+                    "this is not a join token, expected a value that starts with {JOIN_TOKEN_PREFIX}"
                 ),
                 NEW_TOKEN,
             ));

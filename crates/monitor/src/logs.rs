@@ -81,7 +81,8 @@ fn merge<T>(
                     whole_since_ms = found.records.first().map_or(0, &time).max(whole_since_ms);
                 }
                 if found.is_partial {
-                    let error = "the time ran out, or its disk fails".to_owned();
+                    let error =
+                        "the search timed out, or the node could not read its disk".to_owned();
                     failed.push(MissingNode { node, error });
                 }
                 merged.dropped += found.dropped;

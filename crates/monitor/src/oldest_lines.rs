@@ -51,7 +51,7 @@ fn merge(
     for (node, part) in parts.answers {
         let found = match part {
             Ok(found) if found.is_partial => {
-                let error = "the time ran out, or its disk fails".to_owned();
+                let error = "the search timed out, or the node could not read its disk".to_owned();
                 return Err(MissingNode { node, error });
             }
             Ok(found) => found,

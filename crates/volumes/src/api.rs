@@ -89,7 +89,7 @@ impl Volumes {
     /// Fails if the operation's node is down or has restarted.
     pub async fn operation(&self, space: Space, id: String) -> Result<VolumeOperation, Error> {
         let unknown = Error::NotFound(format!(
-            "space {space} has no operation {id:?}; an operation ends when its node restarts"
+            "space {space} has no operation {id:?}; operations are lost when their node restarts"
         ));
         let Some(node) = node_of(&id) else {
             return Err(unknown);
@@ -146,7 +146,7 @@ impl Volumes {
         let volume = records.require(space, name)?;
         let away = || {
             Error::Conflict(format!(
-                "volume {name} is on node {}, which does not answer",
+                "volume {name} is on node {}, which is not responding",
                 volume.node_name
             ))
         };

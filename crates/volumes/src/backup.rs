@@ -54,7 +54,7 @@ impl Volumes {
         let volume = records.require(&operation.space, &operation.name)?;
         if disk_of(&disks, volume).is_none() {
             return Err(Error::Conflict(format!(
-                "node {} has no data of volume {}",
+                "node {} has no data for volume {}",
                 self.node_name(),
                 volume.name
             )));
@@ -201,7 +201,7 @@ impl Volumes {
             return Ok(());
         }
         Err(Error::Conflict(format!(
-            "{directory} has the backups of {deleted} deleted volumes, expected fewer than {DELETED_MAX}: have an admin remove some"
+            "{directory} contains backups of {deleted} deleted volumes, expected fewer than {DELETED_MAX}: ask an admin to remove some"
         )))
     }
 }

@@ -40,7 +40,7 @@ impl Volumes {
                 && Instant::now() >= deadline
             {
                 return Err(Error::Conflict(format!(
-                    "volume {name} is deleted, but node {} still has its data, and keeps trying: {error}",
+                    "volume {name} is deleted, but node {} could not delete its data yet and will retry: {error}",
                     volume.node_name
                 )));
             }
@@ -67,7 +67,8 @@ impl Volumes {
             let is_reachable = self.report_of(&volume).await?.is_some();
             if !is_reachable && !force {
                 return Err(Error::Conflict(format!(
-                    "volume {name} is on node {}, which does not answer; with --force (?force=true), that node deletes the data if it returns",
+                    "volume {name} is on node {}, which is not responding; use --force (?force=true) to delete \
+                     it anyway, and the node will delete the data if it returns",
                     volume.node_name
                 )));
             }

@@ -48,7 +48,7 @@ impl Operations {
             of_space.partition(|operation| operation.state.lock().has_ended);
         if pending.len() >= PENDING_MAX {
             return Err(Error::Conflict(format!(
-                "{PENDING_MAX} operations on volumes of space {space} are pending on this node: try again when one has ended"
+                "{PENDING_MAX} operations on volumes of space {space} are pending on this node: try again when one has finished"
             )));
         }
         if ended.len() >= FINISHED_MAX {
@@ -112,7 +112,7 @@ impl Operation {
         let outcome = timeout(TIME_MAX, work).await;
         let outcome = outcome.unwrap_or_else(|_| {
             Err(Error::Storage(
-                "the operation has not ended within a day".to_owned(),
+                "the operation timed out after 24 hours".to_owned(),
             ))
         });
         let mut state = self.state.lock();

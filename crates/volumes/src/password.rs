@@ -61,7 +61,8 @@ impl Volumes {
                 && !replaces
                 && entry.decode::<PasswordRecord>()?.fingerprint != fingerprint(password)
             {
-                return Err(Error::Conflict("this is not the password of the cluster's backups; --force (?force=true) uses it from now on, but changes no existing repository".to_owned()));
+                return Err(Error::Conflict("this is not the password of the cluster's backups; pass --force (?force=true) to use it from \
+                 now on, but existing repositories will keep their old password".to_owned()));
             }
             let unchanged = entry.map_or(Precondition::Absent, |entry| {
                 Precondition::At(entry.revision)
@@ -80,7 +81,7 @@ impl Volumes {
     /// Returns the cluster's password. If this node has no copy, fetches one from a peer and saves it.
     pub(crate) async fn password(&self) -> Result<Secret, Error> {
         let lost = || {
-            Error::Conflict("no running node has the password of the volumes' backups: give it with `hearth volume password --set FILE`".to_owned())
+            Error::Conflict("no running node has the password for volume backups: provide it with `hearth volume password --set FILE`".to_owned())
         };
         // The store may have been wiped, or restored to a time before the first backup.
         if self.password_record().await?.is_none()

@@ -120,7 +120,7 @@ impl Volumes {
             let answer = timeout(limit, self.answer(query)).await.ok().flatten();
             answer.ok_or_else(|| {
                 Error::Storage(format!(
-                    "node {} has not finished within {limit:?}",
+                    "the request to node {} timed out after {limit:?}",
                     self.node_name()
                 ))
             })?
@@ -180,5 +180,5 @@ impl Volumes {
 
 fn parse<T: DeserializeOwned>(json: &[u8]) -> Result<T, Error> {
     serde_json::from_slice(json)
-        .map_err(|error| Error::Storage(format!("the answer of a peer is invalid: {error}")))
+        .map_err(|error| Error::Storage(format!("a peer sent an invalid response: {error}")))
 }

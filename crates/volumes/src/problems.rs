@@ -40,7 +40,7 @@ pub(crate) fn find(
         VolumeState::Away => add(
             NODES,
             Error,
-            &format!("is on node {node}, which does not answer"),
+            &format!("is on node {node}, which is not responding"),
             &format!(
                 "start that node; if its machine is lost, switch it off and run `{restore} --node-is-off {node}`"
             ),
@@ -75,7 +75,7 @@ pub(crate) fn find(
             BACKUPS,
             Error,
             &format!("was not backed up: {error}"),
-            &format!("correct that on node {node}, and {back_up}"),
+            &format!("fix the error on node {node}, then {back_up}"),
         ),
         (_, None, Some(_)) if created_at_ms.abs_diff(now_ms) < FIRST_BACKUP_MS => {}
         (_, None, _) => add(BACKUPS, Warning, "has no backup", &back_up),
@@ -104,8 +104,8 @@ pub(crate) fn find(
         add(
             BACKUPS,
             Warning,
-            &format!("keeps old backups: {error}"),
-            "correct that; the next backup tries again",
+            &format!("has old backups that could not be removed: {error}"),
+            "fix the error; the next backup will try to remove them again",
         );
     }
     found
@@ -113,14 +113,14 @@ pub(crate) fn find(
 
 /// The checks for a recovery drill, which has neither disks nor a schedule.
 pub(crate) fn find_in_drill(view: &VolumeView) -> Vec<Finding> {
-    let problem = "had no backup when the store was saved";
+    let problem = "had no backup when the config store was backed up";
     Vec::from_iter(view.last_backup.is_none().then(|| {
         finding(
             view,
             BACKUPS,
             Warning,
             problem,
-            "check that the drill has named it as verified",
+            "check that `hearth cluster recover --drill` listed the volume as verified",
         )
     }))
 }
@@ -130,8 +130,8 @@ pub(crate) fn unsaved_password() -> Finding {
         severity: Warning,
         check: BACKUPS.to_owned(),
         node: None,
-        problem: "nobody has a copy of the password of the volumes' backups, which is in no backup".to_owned(),
-        remedy: "run `hearth volume password`, and keep its output away from the cluster and its backups".to_owned(),
+        problem: "nobody has saved the password for volume backups; it is not part of any backup, and volumes cannot be restored without it".to_owned(),
+        remedy: "run `hearth volume password`, and store the output outside the cluster and its backups".to_owned(),
     }
 }
 
@@ -180,7 +180,7 @@ mod tests {
                 "away",
                 0,
                 json!({"last": backup(80)}),
-                Some("n1, which does not answer"),
+                Some("n1, which is not responding"),
             ),
             (
                 "missing",

@@ -102,7 +102,7 @@ impl Records {
                 .map(|volume| volume.name.as_str())
                 .collect();
             let known = if names.is_empty() {
-                "nor any other".to_owned()
+                "and no other volumes".to_owned()
             } else {
                 format!("expected one of: {}", names.join(", "))
             };
@@ -235,7 +235,7 @@ pub(crate) fn set_aside(volume: &Volume, why: &str) -> Volume {
     Volume {
         name: name
             .parse()
-            .expect("it has the characters of a name, and at most 64"),
+            .expect("the name has only valid characters, and at most 64"),
         function_id: None,
         generation: next_generation(volume),
         created_at_ms: support::clock::now_ms(),

@@ -22,7 +22,7 @@ impl Volumes {
         }
         if volume.node_id != self.args.node_id {
             return Err(Error::Conflict(format!(
-                "volume {name} has moved to node {} meanwhile: try again",
+                "volume {name} was moved to node {} in the meantime: try again",
                 volume.node_name
             )));
         }
@@ -72,7 +72,7 @@ impl Volumes {
             let Some(disk) = disk_of(&disks, old) else {
                 if old.is_initialized || disks.iter().any(|disk| disk.volume.disk == old.disk) {
                     return Err(Error::Conflict(format!(
-                        "node {} has no data of volume {}: restore it instead",
+                        "node {} has no data for volume {}: restore it from a backup instead",
                         self.node_name(),
                         old.name
                     )));

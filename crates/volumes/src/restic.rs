@@ -120,14 +120,16 @@ impl Restic {
             Some(summary) if is_complete && summary.total_bytes_processed == bytes => {
                 Ok((summary.snapshot_id, bytes))
             }
-            _ => Err(io::Error::other("restic did not confirm the whole archive")),
+            _ => Err(io::Error::other(
+                "restic did not confirm that it saved the entire archive",
+            )),
         }
     }
 
     /// Streams an archive without changing the repository. restic verifies the content.
     pub(crate) fn read(&self, snapshot: &str, bytes: u64) -> io::Result<DiskArchive> {
         let mut child = self.spawn(&["dump", "--no-lock", "--", snapshot, FILE], Stdio::null())?;
-        let stdout = child.stdout.take().expect("it is piped");
+        let stdout = child.stdout.take().expect("stdout is piped");
         let chunks = stream::try_unfold(
             (child, stdout, 0),
             move |(child, mut stdout, offset)| async move {

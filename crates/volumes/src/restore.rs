@@ -125,7 +125,9 @@ impl Volumes {
                     "volume {name} is on node {node}, which is running: leave out --node-is-off (nodeIsOff)"
                 ),
                 (None, _) => format!(
-                    "volume {name} is on node {node}, which does not answer but may still write to it: switch its machine off, and have an admin confirm that with --node-is-off {node} (nodeIsOff), which removes it from the cluster"
+                    "volume {name} is on node {node}, which is not responding but may still write to it: power \
+                     its machine off, then have an admin confirm with --node-is-off {node} (nodeIsOff), which \
+                     removes the node from the cluster"
                 ),
             },
         ))
@@ -167,7 +169,8 @@ impl Volumes {
                 (Some(old), None) if !stays && !old.is_initialized => old.clone(),
                 (Some(old), None) if !stays => {
                     return Err(Error::Conflict(format!(
-                        "this backup lacks volume {}, which must stay with volume {}: choose another backup, or delete that volume",
+                        "this backup does not include volume {}, which must be on the same node as volume {}: \
+                         choose another backup, or delete the missing volume",
                         old.name, operation.name
                     )));
                 }
@@ -261,7 +264,7 @@ impl Volumes {
             .map(|number| format!(" {number}"))
             .unwrap_or_default();
         Err(Error::NotFound(format!(
-            "node {} finds no complete backup{number} of volume {name} in the scheduled destination",
+            "node {} found no complete backup{number} of volume {name} in the backup destination",
             self.node_name()
         )))
     }
@@ -274,7 +277,7 @@ impl Volumes {
             return Ok(());
         }
         let Some(agent) = &self.args.agent else {
-            operation.note(format!("node {name} is not locked out, since this cluster manages no machines; after a boot it will not start the old data"));
+            operation.note(format!("node {name} is not locked out, because this cluster was set up manually; after a reboot it will not use the old data"));
             return Ok(());
         };
         match agent
@@ -294,7 +297,7 @@ impl Volumes {
         }
         wait_for_rotation(agent).await;
         agent.remove(name).await.map_err(Failure::from)?;
-        operation.note(format!("removed machine {name}; the cluster has a new secret and a new authority, as after `hearth cluster remove`"));
+        operation.note(format!("removed machine {name}; the cluster has a new secret and a new CA, as after `hearth cluster remove`"));
         wait_for_rotation(agent).await;
         if let Err(error) = self.args.control.catalog.drains().unmark(name).await {
             tracing::warn!(%error, node = name, "drain mark of a removed machine not deleted; `hearth cluster undrain` deletes it");

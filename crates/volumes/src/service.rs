@@ -76,7 +76,7 @@ impl Volumes {
         let disks = self.args.control.volumes.disks();
         disks.ok_or_else(|| {
             Error::Conflict(format!(
-                "node {} runs no containers, so it keeps no volumes",
+                "node {} cannot store volumes, because it does not run containers",
                 self.node_name()
             ))
         })
@@ -93,8 +93,7 @@ impl Volumes {
         let backups = self.args.backups.as_ref();
         backups.ok_or_else(|| {
             Error::Invalid(
-                "this node is the copy of a drill, and neither takes nor restores backups"
-                    .to_owned(),
+                "this node is a recovery drill, so it cannot take or restore backups".to_owned(),
             )
         })
     }

@@ -118,9 +118,9 @@ impl Volumes {
         for report in reports {
             let is_other = report.id != volumes[0].node_id;
             let why = match (&report.available_bytes, &function) {
-                (Err(error), _) => format!("keeps no volumes: {error}"),
+                (Err(error), _) => format!("cannot store volumes: {error}"),
                 (Ok(bytes), _) if *bytes < needed => format!(
-                    "has room for {}, expected {}",
+                    "has room for {}, but the data needs {}",
                     ByteSize(*bytes),
                     ByteSize(needed)
                 ),
@@ -170,7 +170,10 @@ impl Volumes {
             Ok::<_, Error>(())
         };
         timeout(STOP_TIMEOUT, stopped).await.map_err(|_| {
-            Error::Conflict(format!("a container still has volume {}", group[0].name))
+            Error::Conflict(format!(
+                "a container is still using volume {}",
+                group[0].name
+            ))
         })??;
         for volume in group {
             local.revoke(&volume.disk).await?;
@@ -235,7 +238,7 @@ impl Volumes {
             }
             if !switch.is_current(&records) {
                 return Err(Error::Conflict(format!(
-                    "volume {} was changed meanwhile: try again",
+                    "volume {} changed during the operation: try again",
                     first.name
                 )));
             }

@@ -114,8 +114,11 @@ impl Volumes {
         label: &Volume,
         operation: String,
     ) -> Result<(), Error> {
-        let source = node_of(&operation)
-            .ok_or_else(|| Error::Invalid(format!("operation {operation:?} names no node")))?;
+        let source = node_of(&operation).ok_or_else(|| {
+            Error::Invalid(format!(
+                "operation ID {operation:?} does not contain a node ID"
+            ))
+        })?;
         self.transfers.begin_import(label.disk.clone(), operation);
         let this = Arc::clone(self);
         let disk = label.disk.clone();

@@ -110,7 +110,7 @@ impl Backups {
             biased;
             error = self.hold_claim(claimed_at) => Err(error),
             () = sleep(BACKUP_TIMEOUT) => {
-                Err(Error::Unavailable(format!("not complete within {BACKUP_TIMEOUT:?}")))
+                Err(Error::Unavailable(format!("timed out after {BACKUP_TIMEOUT:?}")))
             }
             outcome = Box::pin(self.take(claimed, began_at)) => outcome,
         };
@@ -230,7 +230,9 @@ pub(super) fn due_in(record: &Record, now_ms: u64) -> Duration {
 }
 
 fn expired() -> Error {
-    let why = format!("the claim in the config store was not renewed within {CLAIM_VALID:?}");
+    let why = format!(
+        "the node could not renew its backup lock in the config store within {CLAIM_VALID:?}"
+    );
     Error::Unavailable(why)
 }
 

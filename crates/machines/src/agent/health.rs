@@ -57,7 +57,8 @@ fn check_member(role: EtcdRole, progress: &Progress) -> Result<Option<String>, E
     }
     // A successful read proves that a quorum exists, even if the other agents are unreachable.
     if progress.is_cold_start && progress.read_at.is_none() {
-        let warning = "etcd has no quorum yet, since this machine reaches too few voters; start the others, and stop none that runs";
+        let warning = "etcd has no quorum yet, because this machine can reach too few voters; start the other voters, and do \
+         not stop any that are running";
         return Ok(Some(warning.to_owned()));
     }
     let cause = if role == EtcdRole::Learner {
@@ -70,7 +71,7 @@ fn check_member(role: EtcdRole, progress: &Progress) -> Result<Option<String>, E
     Err(Error::new(
         ErrorCode::StoreUnavailable,
         cause,
-        "stop no other voter; if this lasts, `hearth doctor` and the node's log show why",
+        "do not stop another voter; if the problem persists, check `hearth doctor` and the node's log",
     ))
 }
 

@@ -90,7 +90,7 @@ impl Agent {
         {
             return Err(Error::new(
                 ErrorCode::Forbidden,
-                "it has newer keys than the recovered data, or was told to go on",
+                "the machine has newer keys than the recovered data, or `hearth cluster recover --undo` was run on it",
                 "stop its node, or both clusters run the same schedules and jobs",
             ));
         }

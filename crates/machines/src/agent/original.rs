@@ -29,7 +29,7 @@ pub(crate) async fn refuse_copy(
             "this machine is a copy of {}, which runs at {}",
             machine.name, machine.host
         ),
-        "to make it a machine of its own, move its data directory and its settings away, and run `hearth cluster join`",
+        "to add it as a separate machine, move its data directory and settings file elsewhere, then run `hearth cluster join`",
     ))
 }
 

@@ -112,7 +112,7 @@ impl Agent {
         let received_ms = now_ms();
         if self.is_drill() {
             return Err(Error::conflict(
-                "that machine is a drill, which admits no others",
+                "that machine is a drill (created with `hearth cluster recover --drill`), so other machines cannot join it",
                 "join the original cluster, or recover without --drill",
             ));
         }
@@ -180,12 +180,12 @@ fn check_clock(theirs_ms: u64, own_ms: u64) -> Result<(), Error> {
         "behind"
     };
     let cause = format!(
-        "the clock of this machine is {} {direction} that of the cluster, expected at most {CLOCK_SKEW_MAX:?}",
+        "the clock of this machine is {} {direction} the cluster's clock, expected at most {CLOCK_SKEW_MAX:?}",
         humantime::format_duration(skew)
     );
     Err(Error::conflict(
         cause,
-        "synchronize the clocks of both, for example with `timedatectl set-ntp true`",
+        "synchronize the clocks of all machines, for example with `timedatectl set-ntp true`",
     ))
 }
 

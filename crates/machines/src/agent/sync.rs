@@ -67,7 +67,7 @@ impl Agent {
             match self.store.read().await? {
                 Some(stored) if stored.roster.uid != own.uid => {
                     return Err(Error::conflict(
-                        "etcd has the machines of another cluster with this cluster.id",
+                        "another cluster in this etcd already uses this cluster.id",
                         "give each cluster its own ID",
                     ));
                 }
@@ -116,8 +116,8 @@ impl Agent {
         let Some(credentials) = self.credentials_for(&roster) else {
             self.request_other_credentials(&roster).await?;
             return Err(Error::unreachable(
-                "no machine that answers has the cluster's new credentials",
-                "the cluster makes others",
+                "no reachable machine has the cluster's new credentials",
+                "wait for the cluster to generate replacements",
             ));
         };
         self.change_state(|state| {

@@ -14,8 +14,7 @@ use crate::roster::Machine;
 
 const INSTALL: &str = "install it with `apt install etcd-server etcd-client`, `dnf install etcd` or from https://etcd.io; \
                        the service of that package is not needed";
-const INSTALL_LATER: &str = "the package of this distribution is too old: install etcd from https://etcd.io, and name it with \
-                             --set machine.etcd_program=PATH";
+const INSTALL_LATER: &str = "this distribution's package is too old: install etcd from https://etcd.io, and pass --set machine.etcd_program=PATH";
 /// Earlier versions may have stored voters as learners, which keeps 3.6 from starting
 /// (`https://etcd.io/docs/latest/upgrades/upgrade_3_6`).
 const LAST_BEFORE_3_6: Version = (3, 5, 26);
@@ -104,7 +103,7 @@ impl Program {
         );
         Err(Error::conflict(
             cause,
-            "install that version from https://etcd.io, and name it with --set machine.etcd_program=PATH",
+            "install that version from https://etcd.io, and pass --set machine.etcd_program=PATH",
         ))
     }
 
@@ -151,7 +150,7 @@ impl Program {
             ));
         }
         Err(Error::unreachable(
-            "neither etcdutl nor etcdctl is installed, and one of them restores the snapshot",
+            "neither etcdutl nor etcdctl is installed, and one of them is needed to restore the snapshot",
             INSTALL,
         ))
     }

@@ -121,12 +121,12 @@ impl Draft {
     pub(super) fn refuse_manual_cluster(&self) -> Result<(), Error> {
         if self.before.store.etcd.is_used() && !self.before.machine.managed {
             let cause = format!(
-                "this machine belongs to a cluster that was set up by hand: {} names an etcd",
+                "this machine belongs to a cluster that was set up by hand: {} already configures etcd",
                 self.settings_file.display()
             );
             return Err(Error::conflict(
                 cause,
-                "that cluster needs no change; to leave it, move that file and the data directory away",
+                "you can keep using that cluster as it is; to leave it, move that file and the data directory elsewhere",
             ));
         }
         Ok(())
@@ -143,14 +143,14 @@ impl Draft {
         let advertise = advertise.ok_or_else(|| {
             Error::invalid(
                 "--advertise is missing",
-                "give it the address at which other machines reach this one",
+                "set it to the address at which other machines can reach this one",
             )
         })?;
         let mut named = Settings::default();
         named.node.advertise = Some(advertise.clone());
         named.validate().map_err(|_| {
             let cause = format!("--advertise is {advertise:?}, expected an address or a host name without scheme and port");
-            Error::invalid(cause, "give it the address at which other machines reach this one")
+            Error::invalid(cause, "set it to the address at which other machines can reach this one")
         })?;
         if target.listen.is_some()
             || !self.before.machine.managed
@@ -350,8 +350,8 @@ async fn own_address(host: &str) -> Result<IpAddr, Error> {
     let found = tokio::net::lookup_host((host, 0)).await;
     let found = found.map_err(|error| {
         Error::invalid(
-            format!("--advertise is {host:?}, which has no address: {error}"),
-            "give it an IP address",
+            format!("--advertise is {host:?}, which cannot be resolved: {error}"),
+            "use an IP address",
         )
     })?;
     let own = found
@@ -365,13 +365,13 @@ async fn own_address(host: &str) -> Result<IpAddr, Error> {
         {
             Err(Error::invalid(
                 format!("--advertise is {host}, which this machine resolves to {address}"),
-                "give it an IP address that other machines reach, or add --listen 0.0.0.0",
+                "use an IP address that other machines can reach, or add --listen 0.0.0.0",
             ))
         }
         Some(address) => Ok(address),
         None => Err(Error::invalid(
             format!("--advertise is {host}, expected an address of this machine"),
-            "`ip address` lists them; behind an address translation, add --listen 0.0.0.0",
+            "`ip address` lists them; behind NAT, add --listen 0.0.0.0",
         )),
     }
 }

@@ -24,7 +24,7 @@ pub(super) fn check_machine(
 ) -> Result<Option<State>, Error> {
     let cause = match &state {
         Some(state) if state.is_drill && is_drill => return Ok(None),
-        Some(state) if state.is_drill => "this machine has the copy of a drill",
+        Some(state) if state.is_drill => "this machine contains the data of a recovery drill",
         Some(_) if is_drill => "this machine is in a cluster, whose data a drill would replace",
         _ => return Ok(state),
     };
@@ -65,13 +65,15 @@ pub(super) fn isolate(membership: &mut Membership) {
 pub(super) fn notes(restored: &RestoreSource) -> Vec<String> {
     let verified = match restored.code_count {
         Some(count) => {
-            format!("the checksums of the snapshot, of the keys and of {count} files of code")
+            format!("the checksums of the snapshot, the keys and {count} code files")
         }
         None => "the checksum of the snapshot, which has no code".to_owned(),
     };
     vec![
         format!("Verified in {}: {verified}.", restored.origin),
-        "Once the node runs, `hearth doctor` checks that the keys open the secrets, and commands such as `hearth function list` read the records.".to_owned(),
-        "The copy runs no function, fires no schedule, delivers nothing, orders no certificate and takes no backup. It has the cluster's keys: delete it after the drill.".to_owned(),
+        "Once the node is running, use `hearth doctor` to check that the keys decrypt the secrets, and \
+         commands such as `hearth function list` to inspect the records.".to_owned(),
+        "The copy does not run functions, fire schedules, deliver events, order certificates or take backups. \
+         It contains the cluster's keys, so delete it after the drill.".to_owned(),
     ]
 }

@@ -74,7 +74,7 @@ impl Prepared {
             return Err(Error::file(
                 "use",
                 &draft.layout.state,
-                "it is not for the key beside it",
+                "it does not match node.key in the same directory",
             ));
         };
         if target.name.is_none() {
@@ -238,8 +238,9 @@ impl Prepared {
             }
             sleep(POLL_INTERVAL).await;
         }
-        let cause =
-            format!("the node runs, but has not taken its place in etcd within {SETTLE_TIMEOUT:?}");
+        let cause = format!(
+            "the node is running, but did not finish joining etcd within {SETTLE_TIMEOUT:?}"
+        );
         Err(Error::new(
             ErrorCode::DeadlineExceeded,
             cause,

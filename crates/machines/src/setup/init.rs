@@ -62,7 +62,7 @@ pub async fn init(target: &SetupOptions, options: &InitOptions) -> Result<Machin
             };
             return Err(Error::conflict(
                 cause,
-                format!("to make a new cluster, {}", leave(&draft)),
+                format!("to create a new cluster, {}", leave(&draft)),
             ));
         }
         Some(state) => {
@@ -229,7 +229,7 @@ async fn add_tls_names(prepared: &mut Prepared, names: &[String]) -> Result<(), 
         prepared.state.save(&prepared.draft.layout)?;
     } else {
         return Err(Error::conflict(
-            "--tls-name has a new name, and the node that would tell the other machines does not run",
+            "cannot add a --tls-name while this node is stopped, because it must notify the other machines",
             "start the node, and repeat the command",
         ));
     }
@@ -237,7 +237,8 @@ async fn add_tls_names(prepared: &mut Prepared, names: &[String]) -> Result<(), 
     if reserved != settings.domains.reserved {
         if !is_alone {
             prepared.notes.push(format!(
-                "Set domains.reserved = {reserved:?} on the other machines, and restart them. Until then, a member can make that name a domain."
+                "Set domains.reserved = {reserved:?} on the other machines, and restart them. Until then, any \
+                 member of a space can register that name as a domain."
             ));
         }
         prepared.draft.set("domains.reserved", reserved);
@@ -302,7 +303,7 @@ fn check_tls_name(name: &str) -> Result<(), Error> {
 }
 
 async fn check_shared_etcd(settings: &Settings) -> Result<(), Error> {
-    let remedy = "check --etcd; --set store.etcd.ca_file=FILE and the other settings of [store.etcd] give certificates or a user";
+    let remedy = "check --etcd; if etcd needs certificates or a user, pass --set store.etcd.ca_file=FILE and the other [store.etcd] settings";
     let has_cluster = async { RosterStore::new(settings).await?.has_cluster().await };
     if has_cluster
         .await

@@ -44,8 +44,8 @@ pub async fn join(target: &SetupOptions, token: &str) -> Result<MachineSetup, Er
     let prepared = match State::load(&draft.layout)? {
         Some(state) if state.roster().uid != token.cluster_uid => {
             return Err(Error::conflict(
-                "this machine belongs to another cluster than the token",
-                format!("to leave that one, {}", leave(&draft)),
+                "this machine already belongs to another cluster",
+                format!("to leave that cluster, {}", leave(&draft)),
             ));
         }
         Some(state) if !state.is_removed && !was_removed(&draft, &token).await? => {
@@ -176,7 +176,7 @@ async fn refuse_own_functions(draft: &Draft) -> Result<(), Error> {
     );
     Err(Error::conflict(
         format!(
-            "this machine has functions of its own ({count}), which the cluster would not have"
+            "this machine has functions of its own ({count}), which would be lost by joining the cluster"
         ),
         remedy,
     ))
@@ -219,18 +219,18 @@ async fn send(key: &KeyPair, token: &Token, join: &Join) -> Result<Response, Err
             Some(error) if started.elapsed() >= UNAVAILABLE_MAX => return Err(error),
             None if is_stranger => {
                 let cause = format!(
-                    "the token is for another authority than the cluster has, so nothing was sent to {}",
+                    "the token does not match the cluster's CA, so nothing was sent to {}",
                     failures.join(", ")
                 );
                 return Err(Error::new(
                     ErrorCode::Unauthorized,
                     cause,
-                    format!("tokens end when a machine is removed; {NEW_TOKEN}"),
+                    format!("removing a machine revokes all join tokens; {NEW_TOKEN}"),
                 ));
             }
             None if started.elapsed() >= UNREACHABLE_MAX => {
                 let cause = format!(
-                    "this machine does not reach the cluster at {}",
+                    "this machine cannot reach the cluster at {}",
                     failures.join(", ")
                 );
                 return Err(Error::unreachable(
@@ -246,7 +246,7 @@ async fn send(key: &KeyPair, token: &Token, join: &Join) -> Result<Response, Err
 fn unexpected() -> Error {
     Error::new(
         ErrorCode::Internal,
-        "the cluster gave an unexpected answer",
+        "the cluster sent an unexpected response",
         "install the cluster's version of Hearth on this machine",
     )
 }

@@ -75,18 +75,18 @@ impl Recovery {
         let state = drill::check_machine(&draft, state, options.is_drill)?;
         if state.is_none() && !has_source {
             let cause = format!(
-                "this machine is in no cluster: {} does not exist",
+                "this machine is not in a cluster: {} does not exist",
                 draft.layout.state.display()
             );
             return Err(Error::invalid(
                 cause,
-                "run the command on a machine that is left, or name a backup with --from",
+                "run the command on a surviving machine, or specify a backup with --from",
             ));
         }
         if state.as_ref().is_some_and(|state| state.is_removed) && !has_source {
             return Err(Error::conflict(
-                "this machine was removed from its cluster, so its data is old",
-                "run the command on a machine that is left, or name a backup with --from",
+                "this machine was removed from its cluster, so its data is out of date",
+                "run the command on a surviving machine, or specify a backup with --from",
             ));
         }
         draft.describe_machine(target).await?;
@@ -135,7 +135,7 @@ impl Recovery {
         let mut old = match (&self.state, &saved) {
             (Some(known), _) | (None, Some(known)) => known.membership.clone(),
             (None, None) => {
-                let remedy = "run the command on a machine of that cluster, or name a scheduled backup of a cluster that `hearth cluster init` made";
+                let remedy = "run the command on a machine of that cluster, or use a scheduled backup of a cluster created with `hearth cluster init`";
                 return Err(Error::invalid(
                     "this is a snapshot of etcd without the keys of its cluster",
                     remedy,
@@ -256,7 +256,8 @@ impl Recovery {
         let has_cluster = Box::pin(has_cluster).await;
         layout::remove_directory(&scratch)?;
         let has_cluster = has_cluster.map_err(|error| {
-            let remedy = "start the shared etcd; on a new machine, --set store.etcd.endpoints=URL and the other settings of [store.etcd] name another";
+            let remedy = "start the shared etcd; on a new machine, you can select another etcd with --set \
+             store.etcd.endpoints=URL and the other [store.etcd] settings";
             Error::unreachable(error.cause(), remedy)
         })?;
         if has_cluster {
@@ -283,8 +284,8 @@ impl Recovery {
         };
         let saved: State = serde_json::from_slice(&bytes).map_err(|error| {
             Error::invalid(
-                format!("the state of the backup is damaged: {error}"),
-                "try an earlier one",
+                format!("the backup's state file is damaged: {error}"),
+                "try an earlier backup",
             )
         })?;
         let has_other_data = match &self.state {
@@ -298,7 +299,7 @@ impl Recovery {
                 self.draft.layout.data_dir.display()
             );
             return Err(Error::conflict(
-                "this machine has other data than the backup's cluster",
+                "this machine contains data that does not belong to the backup's cluster",
                 remedy,
             ));
         }
@@ -326,7 +327,7 @@ impl Recovery {
             let name = &machine.name;
             let cause = match answer {
                 Ok(Response::Status(status)) if status.is_healthy && !has_source => {
-                    format!("the cluster works: {name} reads from etcd")
+                    format!("the cluster works and needs no recovery: {name} can read from etcd")
                 }
                 Ok(Response::Status(_)) if machine.key == own_key => continue,
                 Ok(Response::Status(status))
@@ -383,7 +384,7 @@ impl Recovery {
                 .map(|voter| voter.name.as_str())
                 .collect();
             let remedy = format!(
-                "run the command on one of the voters ({}), or name a backup with --from",
+                "run the command on one of the voters ({}), or specify a backup with --from",
                 voters.join(", ")
             );
             return Err(Error::conflict(
@@ -410,7 +411,7 @@ pub async fn undo_recovery(target: &SetupOptions) -> Result<MachineSetup, Error>
     let state = State::load(&draft.layout)?;
     let Some(mut state) = state.filter(|state| state.replaced_by.is_some()) else {
         return Err(Error::conflict(
-            "no recovery on another machine has stopped this one",
+            "there is nothing to undo: no recovery on another machine has stopped this one",
             "run the command on each former machine whose node refuses to start",
         ));
     };
@@ -426,7 +427,8 @@ pub async fn undo_recovery(target: &SetupOptions) -> Result<MachineSetup, Error>
 }
 
 fn notes(lost: &[&str], is_etcd_shared: bool, restored: Option<&RestoreSource>) -> Vec<String> {
-    let mut notes = vec!["The cluster has a new secret and a new authority. Give clients the new ca.pem. An old one still works if the recovered data is from its time or later.".to_owned()];
+    let mut notes = vec!["The cluster has a new secret and a new CA. Give clients the new ca.pem. An old ca.pem still works if it \
+     is not newer than the recovered data.".to_owned()];
     if !lost.is_empty() {
         notes.push(format!(
             "These machines are no longer members. They stop if they return, and can join again with a new token: {}. If one was stolen, it knew all stored secrets: replace them.",
@@ -435,7 +437,7 @@ fn notes(lost: &[&str], is_etcd_shared: bool, restored: Option<&RestoreSource>) 
     }
     if is_etcd_shared {
         notes.push(match restored {
-            Some(restored) => format!("No records were restored: the cluster has those of the shared etcd. To go back in time, restore that from {}.", restored.origin),
+            Some(restored) => format!("No records were restored: the cluster uses the records in the shared etcd. To roll them back, restore that etcd from {}.", restored.origin),
             None => "The shared etcd was not changed. If it has lost its data, restore it with its own tools before the node starts.".to_owned(),
         });
     } else if let Some(taken_at_ms) = restored.and_then(|restored| restored.taken_at_ms) {
@@ -447,7 +449,7 @@ fn notes(lost: &[&str], is_etcd_shared: bool, restored: Option<&RestoreSource>) 
 pub(super) fn time_note(taken_at_ms: u64) -> String {
     let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(taken_at_ms));
     format!(
-        "The backup is of {time}. Later changes and events are lost, and events that were waiting then are delivered again."
+        "The backup was taken at {time}. Later changes and events are lost, and events that were queued at that time are delivered again."
     )
 }
 
@@ -466,9 +468,9 @@ mod tests {
             code_count: None,
         };
         let own = notes(&[], false, Some(&restored));
-        assert!(own[0].starts_with("The backup is of 1970-01-01T00:00:01Z"));
+        assert!(own[0].starts_with("The backup was taken at 1970-01-01T00:00:01Z"));
         let shared = notes(&[], true, Some(&restored)).concat();
-        assert!(!shared.contains("The backup is of") && shared.contains(&restored.origin));
+        assert!(!shared.contains("The backup was taken at") && shared.contains(&restored.origin));
     }
 
     #[test]

@@ -114,7 +114,7 @@ fn choose_way<'a>(
     let silent: Vec<_> = silent.iter().map(|other| other.name.as_str()).collect();
     Err(Error::conflict(
         format!(
-            "{} do not answer, but may have a quorum; a recovery from this machine would lose all that they stored since it left",
+            "{} are not responding, but may have a quorum; a recovery from this machine would lose everything they stored since it left",
             silent.join(" and ")
         ),
         "let this machine reach them, and repeat the command; if they are stopped or lost, add --force",
@@ -155,7 +155,7 @@ async fn membership_of(client: &link::Client, other: &Machine) -> Result<Members
     match client.call(other, &Request::Membership).await {
         Ok(Response::Membership(membership)) => Ok(*membership),
         _ => Err(Error::unreachable(
-            format!("the node {} has stopped answering", other.name),
+            format!("node {} stopped responding", other.name),
             "repeat the command",
         )),
     }

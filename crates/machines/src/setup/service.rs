@@ -28,7 +28,7 @@ const DROP_IN_FILE: &str = "/etc/systemd/system/hearth.service.d/cluster.conf";
 const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 pub(super) fn check_available() -> Result<(), Error> {
-    let with_dir = "or give --dir DIR, and run the node yourself";
+    let with_dir = "or pass --dir DIR and run the node yourself";
     if !Path::new("/run/systemd/system").exists() {
         return Err(Error::invalid(
             "this machine does not run systemd",
@@ -89,7 +89,7 @@ pub(crate) fn refuse_commands_as_root(settings: &Settings) -> Result<(), Error> 
             && Path::new(DROP_IN_FILE).exists()
     };
     if settings.process.allow && geteuid().is_root() && is_service() {
-        let remedy = "repeat `hearth cluster init` or `join` on this machine, which then gives the service to the user hearth";
+        let remedy = "repeat `hearth cluster init` or `join` on this machine, which changes the service to run as the user hearth";
         return Err(Error::invalid(
             "process.allow is set, but the commands of functions would run as root",
             remedy,
@@ -231,7 +231,7 @@ async fn systemctl(arguments: &[&str]) -> Result<String, Error> {
     Err(Error::new(
         ErrorCode::StartFailed,
         cause,
-        "`journalctl -u hearth` has the reason; correct it, and repeat this command",
+        "check `journalctl -u hearth` for the cause, fix it, and repeat this command",
     ))
 }
 

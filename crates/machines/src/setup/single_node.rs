@@ -133,7 +133,7 @@ impl NodeRestore {
                 kept.display()
             )
         }));
-        notes.push("A backup lacks the settings that the node got from flags and environment variables: give those again.".to_owned());
+        notes.push("Backups do not include settings from flags and environment variables, so set those again.".to_owned());
         if self.is_drill {
             notes.push("The copy has the ports and logins of its original. On the same machine, give it another address with --listen.".to_owned());
         }

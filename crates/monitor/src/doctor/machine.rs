@@ -20,7 +20,7 @@ pub(super) async fn read(settings: Arc<Settings>) -> (Result<Disk, String>, Vec<
     match timeout(TIME_MAX, task).await {
         Ok(Ok(facts)) => facts,
         Ok(Err(error)) => (Err(error.to_string()), Vec::new()),
-        Err(_) => (Err(format!("no answer within {TIME_MAX:?}")), Vec::new()),
+        Err(_) => (Err(format!("no response within {TIME_MAX:?}")), Vec::new()),
     }
 }
 

@@ -109,7 +109,7 @@ pub(super) fn apply(facts: &Facts<'_>) -> Findings {
 /// Returns the finding for a live node that did not report its checks.
 pub(super) fn unreported(missing: &MissingNode) -> Finding {
     let text = format!("the node was not checked: {}", missing.error);
-    let remedy = "upgrade it if `hearth cluster` shows an earlier version; otherwise run `hearth doctor` on its machine";
+    let remedy = "if `hearth cluster` shows that the node runs an older version, upgrade it; otherwise run `hearth doctor` on its machine";
     let problem = Problem::new(Severity::Warning, text, remedy);
     problem.on(&missing.node).into_finding("nodes")
 }
@@ -155,6 +155,6 @@ fn format_time(ms: u64) -> String {
 /// How to replace a managed machine.
 fn replace_machine(name: &str) -> String {
     format!(
-        "run `hearth cluster remove {name}`, and then `hearth cluster join` on a new machine with a token of `hearth cluster token`"
+        "run `hearth cluster remove {name}`, then run `hearth cluster join` on a new machine with a token from `hearth cluster token`"
     )
 }

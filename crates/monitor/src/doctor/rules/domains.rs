@@ -40,16 +40,18 @@ pub(super) fn serving(facts: &Facts<'_>) -> Outcome {
     let mut problems = Vec::new();
     let hosts = statuses.iter().map(|status| status.host.as_str());
     for host in hosts.filter(|host| is_reserved(host)).take(REPORTED_MAX) {
-        let text = format!("the domains of {host} are not served, since the host is reserved");
-        let remedy = "delete them, or take the host out of domains.reserved and node.advertise";
+        let text = format!(
+            "domains on {host} are not served, because that host name is reserved for the cluster"
+        );
+        let remedy = "delete these domains, or remove the host from the domains.reserved and node.advertise settings";
         problems.push(Problem::new(Warning, text, remedy).here(facts));
     }
     let uses_acme = statuses
         .iter()
         .any(|it| it.source == CertificateSource::Acme);
     if uses_acme && facts.lacks_domain_listener {
-        let text = "certificates are ordered by ACME, but no node has listen.http or listen.https";
-        let remedy = "set both on a node, unless ports 80 and 443 lead to the events listener";
+        let text = "automatic certificates (ACME) are enabled, but no node has listen.http or listen.https set";
+        let remedy = "set both on at least one node, unless ports 80 and 443 are already forwarded to listen.events";
         problems.push(Problem::new(Warning, text, remedy));
     }
     Some(problems)
@@ -60,17 +62,18 @@ fn problem(status: &CertificateStatus, now_ms: u64) -> Option<Problem> {
     let has_expired = status.state != CertificateState::Valid && status.expires_at_ms.is_some();
     let severity = if has_expired { Error } else { Warning };
     if let Some(limit) = ::certificates::awaited_limit(status) {
-        let text = format!("the order of a certificate for {host} waits for a limit: {limit}");
+        let text = format!("the certificate order for {host} is delayed by a rate limit: {limit}");
         let time = format_time(status.next_attempt_at_ms.unwrap_or(now_ms));
         let remedy = format!(
-            "wait until {time}, when a node orders it, or run `hearth certificate upload {host}` in its space"
+            "wait until {time}, when it is retried automatically, or run `hearth certificate upload {host}` in the domain's space"
         );
         return Some(Problem::new(severity, text, remedy));
     }
     if let Some(error) = &status.error {
-        let text = format!("the order of a certificate for {host} has failed: {error}");
+        let text = format!("the certificate order for {host} failed: {error}");
         let remedy = format!(
-            "make sure that port 80 of {host} leads to listen.http of a node, and run `hearth certificate retry {host}` in its space"
+            "make sure that port 80 of {host} reaches a node's listen.http, then run `hearth certificate retry \
+             {host}` in the domain's space"
         );
         return Some(Problem::new(severity, text, remedy));
     }
@@ -80,9 +83,10 @@ fn problem(status: &CertificateStatus, now_ms: u64) -> Option<Problem> {
     }
     let verb = if has_expired { "expired" } else { "expires" };
     let time = format_time(expires_at_ms);
-    let text = format!("the certificate of {host} {verb} at {time}");
+    let text = format!("the certificate for {host} {verb} at {time}");
     let remedy = format!(
-        "run `hearth certificate upload {host}` in its space, or have certificates ordered with `hearth certificate acme enable`"
+        "run `hearth certificate upload {host}` in the domain's space, or turn on automatic certificates with \
+         `hearth certificate acme enable`"
     );
     Some(Problem::new(severity, text, remedy))
 }

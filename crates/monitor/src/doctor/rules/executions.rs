@@ -12,9 +12,9 @@ pub(super) fn delayed(facts: &Facts<'_>) -> Outcome {
     let is_tight = facts.executions.as_ref()?.delayed_percent >= WARNING_PERCENT;
     let problem = is_tight.then(|| {
         let text = format!(
-            "delayed executions use over {WARNING_PERCENT}% of their room in the store; from 80%, the largest spaces cannot add more"
+            "delayed executions use over {WARNING_PERCENT}% of their storage limit; at 80%, the spaces that use the most cannot add more"
         );
-        let remedy = "raise executions.delayed_bytes_max, or cancel executions of `hearth execution list --status queued`";
+        let remedy = "raise executions.delayed_bytes_max, or cancel some of the executions listed by `hearth execution list --status queued`";
         Problem::new(Warning, text, remedy)
     });
     Some(problem.into_iter().collect())
@@ -24,9 +24,10 @@ pub(super) fn groups(facts: &Facts<'_>) -> Outcome {
     let is_tight = facts.executions.as_ref()?.grouped_percent >= WARNING_PERCENT;
     let problem = is_tight.then(|| {
         let text = format!(
-            "work in groups uses over {WARNING_PERCENT}% of its room in the store; from 80%, jobs of the largest spaces are refused, and their events lose their order"
+            "jobs and events waiting in groups use over {WARNING_PERCENT}% of their storage limit; at 80%, the \
+             spaces that use the most have their jobs rejected and their events delivered out of order"
         );
-        let remedy = "raise executions.grouped_bytes_max, or find what holds up the groups with `hearth execution list --status queued`";
+        let remedy = "raise executions.grouped_bytes_max, or run `hearth execution list --status queued` to find what is blocking the groups";
         Problem::new(Warning, text, remedy)
     });
     Some(problem.into_iter().collect())
@@ -38,7 +39,8 @@ pub(super) fn idempotency_keys(facts: &Facts<'_>) -> Outcome {
         let time = format_time(eviction.at_ms);
         let spaces = eviction.spaces.join(", ");
         let text = format!(
-            "idempotency keys of {kind} were removed before the end of their window, so a repeated request may run again; last at {time}, in: {spaces}"
+            "idempotency keys of {kind} were evicted before they expired, so a retried request may run twice; \
+             the last eviction was at {time}, in: {spaces}"
         );
         let remedy = "raise executions.keys_max, or lower executions.key_window";
         Problem::new(Warning, text, remedy)

@@ -15,7 +15,7 @@ pub(super) fn paused(facts: &Facts<'_>) -> Outcome {
         let id = &paused.function_id;
         let queued = paused.queued;
         let since = format_time(paused.paused_at_ms);
-        let text = format!("function {id} of space {space} has been paused since {since}, with {queued} waiting in the node's queue");
+        let text = format!("function {id} in space {space} has been paused since {since}, with {queued} waiting in the node's queue");
         let remedy = format!("run `hearth function resume {id} --space {space}`");
         Problem::new(Warning, text, remedy).here(facts)
     });
@@ -25,15 +25,15 @@ pub(super) fn paused(facts: &Facts<'_>) -> Outcome {
 pub(super) fn user_namespaces(facts: &Facts<'_>) -> Outcome {
     if let Err(why) = facts.user_namespaces.as_ref()? {
         let text = format!(
-            "containers have no user namespace, so their root is root on the machine: {why}"
+            "containers have no user namespace, so root in a container is root on the machine: {why}"
         );
-        let remedy = "allow user namespaces (`sysctl user.max_user_namespaces`, RestrictNamespaces= of the service, \
-                      no chroot or unprivileged container around the node), and restart the node";
+        let remedy = "allow user namespaces, then restart the node. Check `sysctl user.max_user_namespaces` and the \
+         service's RestrictNamespaces=, and do not run the node in a chroot or an unprivileged container";
         return Some(vec![Problem::new(Warning, text, remedy).here(facts)]);
     }
     let listed = facts.ineffective_capabilities.iter().take(LISTED_MAX);
     let problems = listed.map(|((space, id), name)| {
-        let text = format!("function {id} of space {space} has the capability {name}, which does not reach beyond its user namespace");
+        let text = format!("function {id} in space {space} has the capability {name}, which has no effect outside its user namespace");
         let remedy = "remove it from sandbox.capabilities, or set sandbox.userNamespace = false";
         Problem::new(Warning, text, remedy)
     });

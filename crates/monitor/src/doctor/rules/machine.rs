@@ -16,13 +16,13 @@ const FREE_INODES_MIN: u64 = 1_000;
 pub(super) fn disk(facts: &Facts<'_>) -> Outcome {
     let dir = facts.settings.node.data_dir.display();
     let found = |severity, state: String, remedy: &str| {
-        let text = format!("the disk of {dir} {state}");
+        let text = format!("the disk that holds {dir} {state}");
         Some(vec![Problem::new(severity, text, remedy).here(facts)])
     };
     let disk = match &facts.disk {
         Ok(disk) => disk,
         Err(error) => {
-            let remedy = "check that node.data_dir exists, and read `dmesg` for errors of the disk";
+            let remedy = "check that node.data_dir exists, and look for disk errors in `dmesg`";
             return found(Error, format!("cannot be measured: {error}"), remedy);
         }
     };
@@ -62,11 +62,12 @@ fn certificate(facts: &Facts<'_>, certificate: &Certificate) -> Option<Problem> 
     let path = &certificate.path;
     let renews_itself = machine.managed && path.ends_with("cluster/node.pem");
     let remedy = if renews_itself {
-        "the node renews it at half of its life; `journalctl -u hearth` says why that failed"
+        "the node normally renews it halfway through its lifetime; check `journalctl -u hearth` to see why renewal failed"
     } else if machine.ca_file.as_ref() == Some(path) {
-        "the node writes the cluster's authority to machine.ca_file; `hearth cluster remove` replaces the authority"
+        "this file (machine.ca_file) is the cluster's CA certificate, which the node writes itself; `hearth \
+         cluster remove` generates a new CA"
     } else {
-        "replace the file and its key; the node reads them again without a restart"
+        "replace the file and its key; the node reloads them without a restart"
     };
     let found = |severity, state: String, remedy: &str| {
         let text = format!("the certificate {} {state}", path.display());
@@ -78,7 +79,11 @@ fn certificate(facts: &Facts<'_>, certificate: &Certificate) -> Option<Problem> 
     };
     if facts.now_ms < start_ms {
         let state = format!("is not valid before {}", format_time(start_ms));
-        return found(Error, state, "set the clock: `timedatectl set-ntp true`");
+        return found(
+            Error,
+            state,
+            "synchronize the clock with `timedatectl set-ntp true`",
+        );
     }
     let life_ms = end_ms.saturating_sub(start_ms);
     let (warning_ms, error_ms) = if renews_itself {
@@ -116,7 +121,8 @@ pub(super) fn firewall(facts: &Facts<'_>) -> Outcome {
         ),
         None => return settings.docker.firewall.then(Vec::new),
     };
-    let text = format!("containers reach the store and all services of the machine: {cause}");
+    let text =
+        format!("containers can reach the config store and every service on the machine: {cause}");
     Some(vec![Problem::new(Warning, text, remedy).here(facts)])
 }
 
@@ -124,7 +130,7 @@ pub(super) fn sign_up(facts: &Facts<'_>) -> Outcome {
     if !facts.settings.exposes_sign_up() {
         return Some(Vec::new());
     }
-    let text = "anyone who reaches the functions API can create an account and run containers";
+    let text = "anyone who can reach the functions API can create an account and run containers";
     let remedy = "set auth.sign_up = \"admin\", and restart the node";
     Some(vec![Problem::new(Warning, text, remedy).here(facts)])
 }
@@ -136,9 +142,9 @@ pub(super) fn client_tls(facts: &Facts<'_>) -> Outcome {
         return Some(Vec::new());
     }
     let text = format!(
-        "other machines reach {} without TLS, so tokens can be read in transit",
+        "other machines can reach {} without TLS, so tokens can be read in transit",
         listeners.join(", ")
     );
-    let remedy = "set tls.cert_file and tls.key_file; if a proxy with TLS is in front, name it in listen.trusted_proxies";
+    let remedy = "set tls.cert_file and tls.key_file; if a proxy terminates TLS for the node, add it to listen.trusted_proxies";
     Some(vec![Problem::new(Warning, text, remedy).here(facts)])
 }

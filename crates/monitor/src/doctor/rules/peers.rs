@@ -29,8 +29,8 @@ pub(super) fn nodes(facts: &Facts<'_>) -> Outcome {
             "set up another node, and take this one out of cluster.seeds".to_owned()
         };
         let remedy = format!(
-            "on its machine, read `journalctl -u hearth` and run `systemctl start hearth`. If the machine is lost, {replace}. \
-             The node is listed until cluster.dead_node_grace has passed"
+            "on its machine, check `journalctl -u hearth` and run `systemctl start hearth`. If the machine is \
+             permanently lost, {replace}. The node stays listed until cluster.dead_node_grace has passed"
         );
         let text = format!("the node at {} {state}", peer.address);
         Problem::new(severity, text, remedy).on(&peer.name)
@@ -40,17 +40,22 @@ pub(super) fn nodes(facts: &Facts<'_>) -> Outcome {
 
 pub(super) fn drains(facts: &Facts<'_>) -> Outcome {
     if facts.is_drill {
-        let text = "the node is the copy of a drill, and takes no work";
-        let remedy = "when the drill is over, stop the node and delete its data; `hearth cluster recover --from` without --drill makes a working cluster";
+        let text = "the node is a recovery drill (`hearth cluster recover --drill`), so it does not run functions";
+        let remedy = "after the drill, stop the node and delete its data; to restore a working cluster, run `hearth cluster \
+         recover --from` without --drill";
         return Some(vec![Problem::new(Warning, text, remedy).here(facts)]);
     }
     let (severity, text) = if facts.has_working_node {
-        (Warning, "the node is drained, and takes no work")
+        (Warning, "the node is drained, so it does not run functions")
     } else {
-        (Error, "the node is drained, and no live node takes work")
+        (
+            Error,
+            "the node is drained, and no other node is available to run functions",
+        )
     };
     let problems = facts.drained.iter().map(|name| {
-        let remedy = format!("when its maintenance is over, run `hearth cluster undrain {name}`");
+        let remedy =
+            format!("when you have finished maintenance, run `hearth cluster undrain {name}`");
         Problem::new(severity, text, remedy).on(name)
     });
     Some(problems.collect())
@@ -71,7 +76,9 @@ pub(super) fn ports(facts: &Facts<'_>) -> Outcome {
         let problem = if reach == Reach::Open {
             no_gossip(facts, address)
         } else {
-            let text = format!("the node knows no peer, and cannot connect to its seed {address}");
+            let text = format!(
+                "the node has not found any other nodes, and cannot connect to its seed {address}"
+            );
             let open = open_ports(facts, address);
             let remedy = format!("start that node, correct cluster.seeds, or {open}");
             Problem::new(Error, text, remedy)
@@ -107,10 +114,11 @@ fn closed_ports(facts: &Facts<'_>, peer: &LivePeer) -> Vec<Problem> {
 }
 
 fn no_gossip(facts: &Facts<'_>, address: SocketAddr) -> Problem {
-    let text =
-        format!("{address} accepts TCP connections, but its gossip over UDP does not arrive");
+    let text = format!(
+        "{address} accepts TCP connections, but its heartbeats (gossip over UDP) do not arrive"
+    );
     let remedy = format!(
-        "{}. Otherwise that node hangs, or has another cluster.id or secret: read `journalctl -u hearth` there",
+        "{}. If the ports are open, that node is hung or uses a different cluster.id or secret: check `journalctl -u hearth` on its machine",
         open_ports(facts, address)
     );
     Problem::new(Error, text, remedy)
@@ -129,8 +137,9 @@ fn open_ports(facts: &Facts<'_>, peer: SocketAddr) -> String {
         port.to_string()
     };
     format!(
-        "allow TCP {tcp} and UDP {port} between all nodes, in the firewalls of the machines and of the network; with ufw: \
-         `ufw allow from NETWORK to any port {tcp} proto tcp` and `ufw allow from NETWORK to any port {port} proto udp`"
+        "allow TCP {tcp} and UDP {port} between all nodes, in both host and network firewalls; with ufw: `ufw \
+         allow from NETWORK to any port {tcp} proto tcp` and `ufw allow from NETWORK to any port {port} proto \
+         udp`"
     )
 }
 
@@ -141,8 +150,7 @@ pub(super) fn clock(facts: &Facts<'_>) -> Outcome {
         let text = format!(
             "the clock has jumped ahead by {jump}, so old records are kept for up to a day longer"
         );
-        let remedy =
-            "if `date` is wrong, run `timedatectl set-ntp true`; otherwise this ends within a day";
+        let remedy = "if `date` shows the wrong time, run `timedatectl set-ntp true`; otherwise this warning clears within a day";
         return Some(vec![Problem::new(Warning, text, remedy).here(facts)]);
     }
     let leads = facts.peers.iter().filter_map(|peer| peer.clock_lead_ms);
@@ -156,7 +164,7 @@ pub(super) fn clock(facts: &Facts<'_>) -> Outcome {
     };
     let direction = if lead > 0 { "ahead of" } else { "behind" };
     let seconds = lead.unsigned_abs() / 1000;
-    let text = format!("the clock is {seconds} s {direction} those of its peers");
+    let text = format!("the clock is {seconds} s {direction} the other nodes' clocks");
     let remedy = "synchronize the clocks of all machines: `timedatectl set-ntp true`";
     Some(vec![Problem::new(severity, text, remedy).here(facts)])
 }
@@ -180,7 +188,7 @@ pub(super) fn settings(facts: &Facts<'_>) -> Outcome {
                 "{key} must be the same on all nodes, but is {}",
                 values.join("; ")
             );
-            let remedy = "set one value in the settings of each node, and restart them one by one";
+            let remedy = "set the same value on every node, then restart the nodes one at a time";
             problems.push(Problem::new(Warning, text, remedy));
         }
     }
@@ -193,9 +201,10 @@ pub(super) fn versions(facts: &Facts<'_>) -> Outcome {
     }
     let versions: Vec<_> = facts.versions.iter().map(String::as_str).collect();
     let text = format!(
-        "the nodes run different versions ({}), so new features are refused",
+        "the nodes run different versions ({}), so new features are unavailable",
         versions.join(", ")
     );
-    let remedy = "upgrade the other nodes one by one; `hearth cluster` shows the version of each";
+    let remedy =
+        "upgrade the older nodes one at a time; `hearth cluster` shows each node's version";
     Some(vec![Problem::new(Warning, text, remedy)])
 }

@@ -50,9 +50,11 @@ fn no_quorum(facts: &Facts<'_>) -> Problem {
     } else {
         "restore etcd with `etcdctl snapshot restore`"
     };
-    let text = "etcd has no quorum or cannot be reached, so records cannot change";
+    let text =
+        "etcd has no quorum or cannot be reached, so deploys and other configuration changes fail";
     let remedy = format!(
-        "start etcd's members, and open their ports to the nodes. Only if most members are lost for good, {recover}"
+        "start the etcd members, and make sure that the nodes can reach their ports. Only if a majority of \
+         members is permanently lost, {recover}"
     );
     Problem::new(Error, text, remedy).here(facts)
 }
@@ -80,16 +82,16 @@ fn member_problem(
         let replace = format!(
             "run `etcdctl member remove {id}` and `etcdctl member add NAME --peer-urls=URL`, and update store.etcd.endpoints"
         );
-        ("the log of etcd", replace)
+        ("etcd's log", replace)
     };
     let errors = member.status.iter().flat_map(|status| &status.errors);
     let mut errors = errors.filter(|error| !error.contains(NO_SPACE_ALARM));
     let found = |severity, state: &str, remedy: String| {
         let urls = member.peer_urls.join(", ");
-        let text = format!("etcd's member {name} ({urls}) {state}");
+        let text = format!("etcd member {name} ({urls}) {state}");
         Some(Problem::new(severity, text, remedy))
     };
-    let repair = format!("read {log} on its machine, and restart it. To replace it, {replace}");
+    let repair = format!("check {log} on its machine, and restart it. To replace it, {replace}");
     if member.is_learner {
         if learner_for < LEARNER_TIME_MAX {
             return None;
@@ -99,15 +101,20 @@ fn member_problem(
         } else {
             format!("run `etcdctl member promote {id}`, or `etcdctl member remove {id}`")
         };
-        found(Warning, "stays a learner, which has no vote", remedy)
+        found(
+            Warning,
+            "has not finished joining, and is still a learner (a non-voting member)",
+            remedy,
+        )
     } else if is_down(member) {
-        let damaged = "If it exits because its data is damaged, the node fetches that from the other voters; without their quorum, run `hearth cluster recover` on an intact voter, or with --from";
+        let damaged = "If its data is damaged, the node rebuilds it from the other voting members. If they have no quorum, \
+         run `hearth cluster recover` on an intact voter, or add --from to restore a backup";
         let remedy = if is_managed {
             format!("{repair}. {damaged}")
         } else {
             repair
         };
-        found(Error, "does not answer", remedy)
+        found(Error, "is not responding", remedy)
     } else if let Some(error) = errors.next() {
         found(Error, &format!("reports: {}", error.trim()), repair)
     } else if member.is_unasked {
@@ -116,7 +123,7 @@ fn member_problem(
         } else {
             "add its client URL, as `etcdctl member list` shows it, to store.etcd.endpoints".into()
         };
-        let state = "is not among the endpoints, so its health is unknown";
+        let state = "is not among the configured endpoints, so its health is unknown";
         found(Warning, state, remedy)
     } else {
         None
@@ -125,16 +132,16 @@ fn member_problem(
 
 fn few_voters(facts: &Facts<'_>, voters: usize) -> Problem {
     let text = if voters == 1 {
-        "etcd has one voter, and does not survive its loss"
+        "etcd has one voter (voting member), so it becomes unavailable if that machine fails"
     } else {
-        "etcd has two voters, and survives the loss of neither"
+        "etcd has two voters (voting members), so it becomes unavailable if either one fails"
     };
     let remedy = if !manages_etcd(facts.settings) {
         "add members until there are three, with `etcdctl member add NAME --peer-urls=URL`, and list all in store.etcd.endpoints"
     } else if facts.machines < 3 {
-        "run `hearth cluster join` on a third machine, with a token of `hearth cluster token`"
+        "run `hearth cluster join` on a third machine, with a token from `hearth cluster token`"
     } else {
-        "the nodes add voters by themselves; if this stays, `journalctl -u hearth` says why"
+        "the nodes add voters automatically; if this warning persists, check `journalctl -u hearth`"
     };
     Problem::new(Warning, text, remedy)
 }
@@ -155,12 +162,12 @@ pub(super) fn etcd_quota(facts: &Facts<'_>) -> Outcome {
         (facts.settings.queue.storage_max, shrink)
     };
     let remedy = format!(
-        "delete what is not needed, for example with `hearth dead-letter purge --all`; {shrink}"
+        "delete data that you no longer need, for example with `hearth dead-letter purge --all`; {shrink}"
     );
     if errors.any(|error| error.contains(NO_SPACE_ALARM)) {
-        let text = "etcd is out of space (alarm NOSPACE), and refuses writes";
+        let text = "etcd is out of space (alarm NOSPACE) and rejects writes";
         let then = if manages_etcd(facts.settings) {
-            "The nodes then clear the alarm, once a tenth of the quota is free"
+            "The nodes clear the alarm once 10% of the quota is free"
         } else {
             "Then run `etcdctl alarm disarm`"
         };
@@ -178,8 +185,9 @@ pub(super) fn etcd_quota(facts: &Facts<'_>) -> Outcome {
 
 pub(super) fn queue(facts: &Facts<'_>) -> Outcome {
     let problem = facts.queue_overflow.as_ref().map(|why| {
-        let remedy = "the console's overview shows the functions with a backlog: repair them, or raise the two limits on all nodes and give NATS that room";
-        Problem::new(Error, format!("events and jobs were refused in the last minutes: {why}"), remedy)
+        let remedy = "find the functions with a backlog in the console's overview and fix them, or raise both queue limits \
+         on all nodes and give NATS enough disk space";
+        Problem::new(Error, format!("events and jobs were rejected in the last few minutes: {why}"), remedy)
     });
     Some(Vec::from_iter(problem))
 }
@@ -188,8 +196,8 @@ pub(super) fn cluster_secret(facts: &Facts<'_>) -> Outcome {
     let problem = facts.lacks_secret.then(|| {
         let text = "the store was written with another cluster secret, so secrets, access keys and certificates do not work";
         let remedy = match &facts.settings.cluster.secret_file {
-            Some(file) => format!("add that secret as a further line to {}", file.display()),
-            None => "stop the node, copy the file `secret` from the original data directory into its own, and start it".to_owned(),
+            Some(file) => format!("add the original secret as an extra line in {}", file.display()),
+            None => "stop the node, copy the file `secret` from the original data directory to the current one, and start the node again".to_owned(),
         };
         Problem::new(Error, text, remedy).here(facts)
     });
@@ -206,7 +214,7 @@ pub(super) fn etcd_tls(facts: &Facts<'_>) -> Outcome {
     if !urls.iter().any(|url| is_exposed(url)) {
         return Some(Vec::new());
     }
-    let text = "etcd is used without TLS off loopback, so others on the network can read and change all records";
+    let text = "etcd is used over the network without TLS, so others on the network can read and change all records";
     let remedy = "start etcd with https URLs, --client-cert-auth and --peer-client-cert-auth, and set store.etcd.ca_file, \
                   cert_file and key_file";
     Some(vec![Problem::new(Warning, text, remedy)])
@@ -240,8 +248,8 @@ pub(super) fn backup(facts: &Facts<'_>) -> Outcome {
     let warnings = status.warnings.iter().map(|warning| {
         let text = format!("the last backup in {destination} has a warning: {warning}");
         let remedy = format!(
-            "for missing code, start the nodes that are down or deploy it again; otherwise let the nodes delete in {destination}. \
-             Then run `hearth cluster backup now`"
+            "if code is missing, start the nodes that are down or deploy it again; otherwise allow the nodes \
+             to delete files in {destination}. Then run `hearth cluster backup now`"
         );
         Problem::new(Warning, text, remedy)
     });
@@ -255,17 +263,20 @@ fn late_or_failed_backup(facts: &Facts<'_>, status: &BackupStatus) -> Option<Pro
     let (severity, state) = match (status.last_success_at, &status.last_error) {
         (Some(at_ms), _) if facts.now_ms.saturating_sub(at_ms) > age_max_ms => {
             let at = format_time(at_ms);
-            (Error, format!("is from {at}, over two intervals ago"))
+            (
+                Error,
+                format!("is overdue: the last one was taken at {at}, over two intervals ago"),
+            )
         }
         (Some(_), None) => return None,
-        (Some(at_ms), Some(_)) => (Warning, format!("is from {}", format_time(at_ms))),
-        (None, Some(_)) => (Error, "does not exist".to_owned()),
+        (Some(at_ms), Some(_)) => (Warning, format!("last succeeded at {}", format_time(at_ms))),
+        (None, Some(_)) => (Error, "has never succeeded".to_owned()),
         (None, None) => (Warning, "has not finished yet".to_owned()),
     };
     let cause = status.last_error.as_ref();
     let cause = cause.map(|error| format!("; the last attempt failed: {error}"));
     let cause = cause.unwrap_or_default();
-    let text = format!("the backup in {destination} {state}{cause}");
+    let text = format!("the backup to {destination} {state}{cause}");
     let remedy =
         format!("make sure that the nodes can write to {destination}, or {SCHEDULE_BACKUP}");
     Some(Problem::new(severity, text, remedy))

@@ -220,7 +220,7 @@ fn order_that_waits_for_a_limit_is_not_reported_as_failed() {
         status.next_attempt_at_ms = Some(NOW_MS + 2 * DAY_MS);
     };
     for text in [
-        "shop.dev waits for a limit: a space may make 75 orders",
+        "shop.dev is delayed by a rate limit: a space may make 75 orders",
         "wait until 2024-10-06T00:00:00Z",
     ] {
         check(&by_hand(), wait, "warning domain_certificates -", text);

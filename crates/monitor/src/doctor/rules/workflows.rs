@@ -13,14 +13,16 @@ pub(super) fn quota(facts: &Facts<'_>) -> Outcome {
     let spaces = full.iter().chain(nearly_full.difference(full));
     let problems = spaces.take(LISTED_MAX).map(|space| {
         let remedy = format!(
-            "raise workflows.bytes_max, or stop executions of `hearth execution list --space {space} --status running`. Names and failed workflows stay for their whole retention; a lower durable.retentionDays applies to new workflows"
+            "raise workflows.bytes_max, or stop some of the workflows listed by `hearth execution list --space \
+             {space} --status running`. Workflow names and failed workflows are kept for their full retention \
+             period; lowering durable.retentionDays affects only new workflows"
         );
         if full.contains(space) {
-            let text = format!("no workflow can start in space {space}, which has used its share of the store");
+            let text = format!("no workflow can start in space {space}, because its storage quota for workflows is full");
             return Problem::new(Error, text, remedy);
         }
         let percent = WorkflowQuota::WARNING_PERCENT;
-        let text = format!("the workflows of space {space} use over {percent}% of its share of the store, and new ones are refused at 100%");
+        let text = format!("workflows in space {space} use over {percent}% of their storage quota; new workflows are rejected at 100%");
         Problem::new(Warning, text, remedy)
     });
     Some(problems.collect())
@@ -28,9 +30,10 @@ pub(super) fn quota(facts: &Facts<'_>) -> Outcome {
 
 pub(super) fn archives(facts: &Facts<'_>) -> Outcome {
     let problems = facts.lacking_archives.iter().map(|(space, id)| {
-        let text = format!("workflow {id} of space {space} cannot go on, since no live node has a large checkpoint of it");
+        let text = format!("workflow {id} in space {space} cannot continue, because one of its large checkpoints is not on any running node");
         let remedy = format!(
-            "start the nodes that are down. If their disks are lost, end it with `hearth execution cancel {id} --space {space}`"
+            "start the nodes that are down. If their disks are lost, cancel the workflow with `hearth \
+             execution cancel {id} --space {space}`"
         );
         Problem::new(Error, text, remedy)
     });

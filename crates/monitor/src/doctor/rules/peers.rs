@@ -26,7 +26,8 @@ pub(super) fn nodes(facts: &Facts<'_>) -> Outcome {
         let replace = if facts.settings.machine.managed {
             replace_machine(&peer.name)
         } else {
-            "set up another node, and take this one out of cluster.seeds".to_owned()
+            // The advice must not depend on this node's seeds, or nodes would report the same dead peer in different findings.
+"set up a replacement node, and update any settings that contain the old address".to_owned()
         };
         let remedy = format!(
             "on its machine, check `journalctl -u hearth` and run `systemctl start hearth`. If the machine is \

@@ -252,7 +252,9 @@ fn dead_nodes_and_closed_ports_are_told_apart() {
     let hand = &by_hand();
     let managed = &managed();
     let dead = |has_drained, accepts_tcp| vec![DeadPeer { name: "d".into(), address: address(), has_drained, accepts_tcp }];
-    check(hand, |f| f.dead = dead(false, false), "error nodes d", "cluster.seeds");
+    check(hand, |f| f.dead = dead(false, false), "error nodes d", "set up a replacement node");
+    let report = apply(&Facts { dead: dead(false, false), ..healthy(hand) });
+    assert!(!report.findings[0].remedy.contains("cluster.seeds"));
     check(managed, |f| f.dead = dead(false, false), "error nodes d", "hearth cluster remove d");
     check(hand, |f| f.dead = dead(true, false), "warning nodes d", "was stopped");
     check(hand, |f| f.dead = dead(false, true), "error ports d", "over UDP");

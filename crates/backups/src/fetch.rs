@@ -8,7 +8,7 @@ use protocol::image::Blob;
 
 use crate::copy::{CopyError, copy, describe, read_to_end, verify};
 use crate::location::Location;
-use crate::manifest::{Manifest, STATE, WHOLE_BYTES_MAX, snapshot_name};
+use crate::manifest::{IN_MEMORY_BYTES_MAX, Manifest, STATE, snapshot_name};
 use crate::series::{Series, backup_number};
 use crate::{Error, Storage, single_node};
 
@@ -57,7 +57,7 @@ pub async fn fetch(
     let mut state = None;
     if let Some(expected) = manifest.state {
         let file = backup.join(STATE);
-        let bytes = read_to_end(&file, expected.size.min(WHOLE_BYTES_MAX)).await;
+        let bytes = read_to_end(&file, expected.size.min(IN_MEMORY_BYTES_MAX)).await;
         let bytes = bytes.and_then(|bytes| verify(describe(&bytes), expected).map(|()| bytes));
         state = Some(bytes.map_err(|error| file.unreadable(&error))?);
     }

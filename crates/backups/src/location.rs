@@ -247,7 +247,7 @@ impl fmt::Display for Location {
 }
 
 /// Wraps bytes in a stream of one chunk.
-pub(crate) fn whole(bytes: Vec<u8>) -> ChunkStream {
+pub(crate) fn stream_of(bytes: Vec<u8>) -> ChunkStream {
     stream::iter([Ok(Bytes::from(bytes))]).boxed()
 }
 

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Error;
 use crate::copy::read_to_end;
-use crate::location::{Location, whole};
+use crate::location::{Location, stream_of};
 
 /// The format version. Increase it for changes that older versions cannot read.
 pub(crate) const FORMAT: u32 = 1;
@@ -18,7 +18,7 @@ pub(crate) const NODE_SNAPSHOT: &str = "node.tar";
 pub(crate) const STATE: &str = "state.json";
 
 /// The size limit for files that are read into memory. A manifest of this size lists about a million code files.
-pub(crate) const WHOLE_BYTES_MAX: u64 = 256 << 20;
+pub(crate) const IN_MEMORY_BYTES_MAX: u64 = 256 << 20;
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -65,7 +65,7 @@ impl Manifest {
             return Ok(None);
         };
         let file = backup.join(MANIFEST);
-        let json = read_to_end(&file, size.min(WHOLE_BYTES_MAX)).await;
+        let json = read_to_end(&file, size.min(IN_MEMORY_BYTES_MAX)).await;
         let json = json.map_err(|error| file.unreadable(&error))?;
         let damaged = |error: serde_json::Error| file.damaged(error.to_string());
         let Header { format } = serde_json::from_slice(&json).map_err(damaged)?;
@@ -85,7 +85,7 @@ impl Manifest {
 
     pub(crate) async fn write(&self, backup: &Location) -> Result<(), Error> {
         let json = serde_json::to_vec_pretty(self).expect("a manifest has string keys only");
-        backup.join(MANIFEST).write(whole(json)).await
+        backup.join(MANIFEST).write(stream_of(json)).await
     }
 
     /// The total size of the backup's files.

@@ -18,7 +18,7 @@ use protocol::package::Digest;
 
 use crate::copy::{CopyError, copy, read_to_end};
 use crate::directory::final_name;
-use crate::location::{Location, whole};
+use crate::location::{Location, stream_of};
 use crate::manifest::{
     FORMAT, Lineage, MANIFEST, Manifest, NODE_SNAPSHOT, SNAPSHOT, STATE, snapshot_name,
 };
@@ -37,7 +37,7 @@ pub(crate) struct Series(pub(crate) Location);
 
 /// A backup that has all its files but the manifest.
 #[derive(Debug)]
-pub(crate) struct Draft {
+pub(crate) struct PendingBackup {
     pub(crate) location: Location,
     pub(crate) manifest: Manifest,
     pub(crate) lacks_code: bool,
@@ -72,7 +72,7 @@ impl Series {
     /// Tries each operation that a backup needs.
     pub(crate) async fn probe(&self) -> Result<(), Error> {
         let file = self.0.join(PROBE);
-        file.write(whole(vec![0])).await?;
+        file.write(stream_of(vec![0])).await?;
         let read = read_to_end(&file, 1).await;
         file.remove().await?;
         read.map_err(|error| file.failed("reading", &error))?;
@@ -109,7 +109,7 @@ impl Series {
         cluster: &str,
         lineage: Lineage,
         taken_at_ms: u64,
-    ) -> Result<Draft, Error> {
+    ) -> Result<PendingBackup, Error> {
         let mut last = 0;
         for (number, backup) in self.backups().await? {
             last = number.max(last);
@@ -125,7 +125,7 @@ impl Series {
         let code = source.list_code().await?;
         let mut state = None;
         if let Some(bytes) = source.state().await? {
-            state = Some(write_file(whole(bytes), &location.join(STATE)).await?);
+            state = Some(write_file(stream_of(bytes), &location.join(STATE)).await?);
         }
         let is_single_node = source.is_single_node();
         let snapshot = write_file(snapshot, &location.join(snapshot_name(is_single_node))).await?;
@@ -140,7 +140,7 @@ impl Series {
             state,
             code,
         };
-        Ok(Draft {
+        Ok(PendingBackup {
             location,
             manifest,
             lacks_code: !warnings.is_empty(),

@@ -12,7 +12,7 @@ use protocol::Space;
 
 use crate::copy::describe;
 use crate::directory::FileSystem;
-use crate::location::whole;
+use crate::location::stream_of;
 use crate::{ChunkStream, Error, Source, Storage};
 
 #[derive(Debug, Default)]
@@ -46,7 +46,7 @@ impl Source for FakeSource {
         if snapshot.is_empty() {
             return Err(Error::Unavailable("etcd is down".to_owned()));
         }
-        Ok(whole(snapshot.into()))
+        Ok(stream_of(snapshot.into()))
     }
 
     async fn state(&self) -> Result<Option<Vec<u8>>, Error> {
@@ -65,9 +65,9 @@ impl Source for FakeSource {
         content.reads.push(text);
         match text {
             "lost" => Err(io::Error::other("no live peer has it")),
-            "rotten" => Ok(whole(b"ROTTEN".to_vec())),
+            "rotten" => Ok(stream_of(b"ROTTEN".to_vec())),
             "endless" => Ok(stream::pending::<io::Result<Bytes>>().boxed()),
-            _ => Ok(whole(text.into())),
+            _ => Ok(stream_of(text.into())),
         }
     }
 }

@@ -42,7 +42,7 @@ mod raft_log;
 mod server;
 mod sync;
 
-pub(crate) use original::refuse_copy;
+pub(crate) use original::reject_clone;
 
 /// How often each task looks for work.
 const TICK: Duration = Duration::from_millis(500);
@@ -107,14 +107,14 @@ impl RunningAgent {
     /// unavailable.
     pub async fn start(settings: &Settings, file: Option<&Path>) -> Result<Self, Error> {
         let layout = Layout::new(&settings.node.data_dir);
-        crate::setup::refuse_commands_as_root(settings)?;
+        crate::setup::reject_commands_as_root(settings)?;
         let lock = layout.lock()?;
         let key = layout.key_or_new()?;
         let machine = Machine::new(settings, key_hash(&key));
         let mut state = load_state(&layout, &machine)?;
         let client = link::Client::new(&key)?;
         let process = rand::random();
-        refuse_copy(&client, &machine, process).await?;
+        reject_clone(&client, &machine, process).await?;
         match file.map(|file| crate::setup::read_shared(file, state.roster().is_etcd_shared)) {
             Some(Ok(shared)) => state.membership.settings = shared,
             Some(Err(error)) => {

@@ -37,7 +37,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The server identity that a client requires.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Expected<'a> {
+pub(crate) enum ExpectedPeer<'a> {
     /// The machine with this hash of its key.
     Key(&'a str),
     /// Any machine with a certificate from the CA with this hash.
@@ -51,7 +51,7 @@ pub(crate) enum LinkError {
     Connection(#[from] io::Error),
     /// The server has the wrong identity, so the request was not sent.
     #[error("a different machine responded at that address")]
-    Stranger,
+    WrongPeer,
 }
 
 /// Sends the requests of one machine.
@@ -82,7 +82,7 @@ impl Client {
     ) -> Result<Response, LinkError> {
         self.send(
             &machine.address(),
-            Expected::Key(&machine.key),
+            ExpectedPeer::Key(&machine.key),
             request,
             MEMBER_TIMEOUT,
         )
@@ -92,7 +92,7 @@ impl Client {
     /// Asks a machine of the cluster for a change that it writes to etcd.
     pub(crate) async fn change(&self, machine: &Machine, request: &Request) -> Result<(), Error> {
         let address = machine.address();
-        let expected = Expected::Key(&machine.key);
+        let expected = ExpectedPeer::Key(&machine.key);
         let why = match self.send(&address, expected, request, CHANGE_TIMEOUT).await {
             Ok(Response::Done) => return Ok(()),
             Ok(Response::Refused(error)) => return Err(error),
@@ -116,7 +116,7 @@ impl Client {
     pub(crate) async fn send(
         &self,
         address: &str,
-        expected: Expected<'_>,
+        expected: ExpectedPeer<'_>,
         request: &Request,
         time: Duration,
     ) -> Result<Response, LinkError> {
@@ -131,11 +131,11 @@ impl Client {
         let mut stream = within(CONNECT_TIMEOUT, connect).await?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let is_expected = match expected {
-            Expected::Key(key) => key_hash(chain).as_deref() == Some(key),
-            Expected::Authority(hash) => is_issued_by(chain, hash),
+            ExpectedPeer::Key(key) => key_hash(chain).as_deref() == Some(key),
+            ExpectedPeer::Authority(hash) => is_issued_by(chain, hash),
         };
         if !is_expected {
-            return Err(LinkError::Stranger);
+            return Err(LinkError::WrongPeer);
         }
         let exchange = async {
             write(&mut stream, request).await?;

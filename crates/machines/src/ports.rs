@@ -20,12 +20,12 @@ const ANSWER_BYTES_MAX: usize = 64;
 
 /// All ports of a node, bound by a command.
 #[derive(Debug)]
-pub(crate) struct Bound {
+pub(crate) struct BoundPorts {
     listeners: Vec<TcpListener>,
     gossip: UdpSocket,
 }
 
-impl Bound {
+impl BoundPorts {
     pub(crate) async fn bind(settings: &Settings, runs_etcd: bool) -> Result<Self, Error> {
         let listen = &settings.listen;
         let machine = &settings.machine;

@@ -197,7 +197,7 @@ impl Roster {
         now_ms: u64,
         expires_at: u64,
     ) -> Result<Token, Error> {
-        self.refuse_during_rotation()?;
+        self.reject_during_rotation()?;
         self.tokens.retain(|token| token.expires_at > now_ms);
         let is_listed = |id: &str| self.tokens.iter().any(|token| token.id() == id);
         self.token_owners.retain(|id, _| is_listed(id));
@@ -223,7 +223,7 @@ impl Roster {
     pub(crate) fn replace_admin_token(&mut self, token: &str) {
         self.admin_token = AdminTokenHash::of(token);
         self.tokens
-            .retain(|it| self.token_owners.contains_key(it.id()));
+            .retain(|token| self.token_owners.contains_key(token.id()));
     }
 
     /// Checks the secret of a join token.
@@ -266,7 +266,7 @@ impl Roster {
                 ),
             ));
         }
-        self.refuse_during_rotation()?;
+        self.reject_during_rotation()?;
         if self.machines.len() >= MACHINES_MAX {
             return Err(Error::conflict(
                 format!("the cluster has {MACHINES_MAX} machines, which is the limit"),
@@ -352,7 +352,7 @@ impl Roster {
                 format!("expected one of {}", names.join(", ")),
             ));
         }
-        self.refuse_during_rotation()?;
+        self.reject_during_rotation()?;
         let others = self
             .with_role(EtcdRole::Voter)
             .filter(|machine| machine.name != name);
@@ -401,7 +401,7 @@ impl Roster {
         self.begin_rotation(authority, Step::Switch);
     }
 
-    fn refuse_during_rotation(&self) -> Result<(), Error> {
+    fn reject_during_rotation(&self) -> Result<(), Error> {
         if self.is_rotating() {
             let remedy =
                 "try again in a few seconds; `hearth cluster machines` shows when it has finished";

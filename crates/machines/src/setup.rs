@@ -19,7 +19,7 @@ mod single_node;
 pub use init::{InitOptions, init};
 pub use join::join;
 pub use recover::{RecoverOptions, Recovery, RestoreSource, undo_recovery};
-pub(crate) use service::refuse_commands_as_root;
+pub(crate) use service::reject_commands_as_root;
 pub(crate) use settings_file::read_shared;
 pub use single_node::{NodeRestore, is_single_node_drill, node_files};
 

@@ -9,7 +9,7 @@ use support::clock::now_ms;
 
 use crate::api::{Activity, FunctionActivity, NodeActivity, Placement, QueueDepth, ResourceUsage};
 use crate::history::{Counts, round};
-use crate::query::Parts;
+use crate::query::NodeResponses;
 use crate::{Monitor, Scope};
 
 /// One node's part of the activity.
@@ -96,7 +96,7 @@ impl Monitor {
     }
 
     /// Adds what only admins may see.
-    pub(crate) fn add_nodes(&self, activity: &mut Activity, reports: &Parts<NodeReport>) {
+    pub(crate) fn add_nodes(&self, activity: &mut Activity, reports: &NodeResponses<NodeReport>) {
         let mut dead_letters = reports
             .answers
             .iter()
@@ -148,7 +148,7 @@ impl Monitor {
 }
 
 /// Adds up the functions of a scope over all nodes.
-pub(crate) fn merge(reports: &Parts<NodeReport>, scope: &Scope) -> Activity {
+pub(crate) fn merge(reports: &NodeResponses<NodeReport>, scope: &Scope) -> Activity {
     let mut total = Counts::default();
     let mut functions = BTreeMap::<_, Vec<_>>::new();
     for (node, report) in &reports.answers {

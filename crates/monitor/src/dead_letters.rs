@@ -14,7 +14,7 @@ use crate::Monitor;
 use crate::api::{
     DeadLetterFilter, DeadLetterReason, DeadLetterSearch, DeadLettersChanged, MissingNode,
 };
-use crate::query::{Parts, Query};
+use crate::query::{NodeResponses, Query};
 
 mod describe;
 
@@ -208,7 +208,7 @@ impl Monitor {
     }
 
     /// Dead nodes are not asked, but still have their dead letters on disk.
-    fn missing_or_dead<T>(&self, parts: &Parts<T>) -> Vec<MissingNode> {
+    fn missing_or_dead<T>(&self, parts: &NodeResponses<T>) -> Vec<MissingNode> {
         let dead = self
             .control
             .view

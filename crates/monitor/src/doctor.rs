@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::Monitor;
 use crate::cache::TickCache;
-use crate::query::{Parts, Query};
+use crate::query::{NodeResponses, Query};
 
 mod facts;
 mod gather;
@@ -130,7 +130,7 @@ fn export(findings: &[Finding]) {
 
 /// Removes duplicate findings. A finding that applies to every node of a multi-node cluster is reported once for the
 /// cluster.
-fn merge(parts: Parts<Findings>) -> Findings {
+fn merge(parts: NodeResponses<Findings>) -> Findings {
     let mut reporters = BTreeSet::new();
     let mut checks: BTreeSet<String> = BTreeSet::new();
     let mut subjects: BTreeMap<Finding, BTreeSet<Option<String>>> = BTreeMap::new();
@@ -189,7 +189,7 @@ mod tests {
             let checks = vec!["nodes".to_owned(), own.to_owned()];
             (node.to_owned(), Findings { checks, findings })
         };
-        let merged = merge(Parts {
+        let merged = merge(NodeResponses {
             answers: vec![report("a", "disk"), report("b", "clock")],
             missing: vec![MissingNode {
                 node: "c".to_owned(),

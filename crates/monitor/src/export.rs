@@ -36,7 +36,7 @@ struct Series {
 
 /// The values of the gauges of a series.
 #[derive(Default)]
-struct Levels {
+struct GaugeValues {
     warm: u32,
     frozen: u32,
     queued: usize,
@@ -72,7 +72,7 @@ impl Exporter {
         placements: &BTreeMap<FunctionKey, Placement>,
         backlogs: &[Backlog],
     ) {
-        let mut all = HashMap::<_, Levels>::new();
+        let mut all = HashMap::<_, GaugeValues>::new();
         for (key, placement) in placements {
             let levels = all.entry(self.register(Some(key.clone()))).or_default();
             levels.warm += placement.warm;

@@ -7,7 +7,7 @@ use actors::calls::{FAILURES_MAX, FailedCall, FunctionKey, Sample};
 use serde::{Deserialize, Serialize};
 
 use crate::api::{CallFailure, CallHistory, HistoryRange, MissingNode};
-use crate::query::Parts;
+use crate::query::NodeResponses;
 use crate::{Monitor, Scope};
 
 mod counts;
@@ -16,7 +16,7 @@ mod saved;
 mod tests;
 
 pub(crate) use counts::{Counts, round};
-pub(crate) use saved::Unsaved;
+pub(crate) use saved::UnsavedCounts;
 
 const STEPS: u64 = 60;
 /// The number of finished short steps that current rates cover, in addition to the step in progress.
@@ -204,7 +204,7 @@ impl Monitor {
 }
 
 /// Sums the nodes' histories. The first part must be this node's.
-pub(crate) fn merge(parts: Parts<HistoryPart>, range: HistoryRange) -> CallHistory {
+pub(crate) fn merge(parts: NodeResponses<HistoryPart>, range: HistoryRange) -> CallHistory {
     // Nodes sample at different moments. A step that only some have begun would look like a drop.
     let last_steps = || parts.answers.iter().map(|(_, part)| part.last_step);
     let own = last_steps().next().unwrap_or_default();

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use crate::activity::{self, NodeReport};
 use crate::api::HistoryRange;
 use crate::cache::TickCache;
-use crate::query::{Parts, Query, encode};
+use crate::query::{NodeResponses, Query, encode};
 use crate::{Monitor, Scope, history};
 
 /// The maximum number of concurrent streams per node.
@@ -28,7 +28,7 @@ const STREAM_LIFETIME: Duration = Duration::from_secs(60);
 pub(crate) struct Live {
     started: Instant,
     streams: Arc<Semaphore>,
-    reports: TickCache<(), Arc<Parts<NodeReport>>>,
+    reports: TickCache<(), Arc<NodeResponses<NodeReport>>>,
     activities: TickCache<Scope, Bytes>,
     histories: TickCache<(Scope, HistoryRange), Bytes>,
 }

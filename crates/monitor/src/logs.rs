@@ -4,7 +4,7 @@ use log_store::{Filter, FoundCall, FoundLine, SearchResults};
 
 use crate::Monitor;
 use crate::api::{CallList, MissingNode};
-use crate::query::{Parts, Query};
+use crate::query::{NodeResponses, Query};
 
 /// One node's result, or why it has none.
 type Part<T> = Result<SearchResults<T>, String>;
@@ -59,7 +59,7 @@ impl Monitor {
 }
 
 fn merge<T>(
-    parts: Parts<Part<T>>,
+    parts: NodeResponses<Part<T>>,
     dead_nodes: Vec<String>,
     limit: usize,
     time: impl Fn(&T) -> u64,
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn merged_result_has_no_gap_and_names_incomplete_nodes() {
-        let parts = Parts {
+        let parts = NodeResponses {
             answers: vec![
                 ("n1".to_owned(), Ok(found(&[5, 7], true, false))),
                 ("n2".to_owned(), Ok(found(&[1, 6], false, true))),

@@ -16,7 +16,7 @@ use tokio::time::MissedTickBehavior;
 
 use crate::doctor::{Doctor, DoctorArgs};
 use crate::export::Exporter;
-use crate::history::{History, Unsaved};
+use crate::history::{History, UnsavedCounts};
 use crate::live::Live;
 use crate::usage::UsageTable;
 
@@ -38,15 +38,15 @@ pub struct Monitor {
     pub(crate) searches: Semaphore,
     pub(crate) live: Live,
     pub(crate) doctor: Doctor,
-    pub(crate) sampled: Mutex<Sampled>,
+    pub(crate) sampled: Mutex<SamplerState>,
     pub(crate) usage: Mutex<UsageTable>,
 }
 
 /// The data collected by the sampler.
 #[derive(Debug, Default)]
-pub(crate) struct Sampled {
+pub(crate) struct SamplerState {
     pub(crate) history: History,
-    pub(crate) unsaved: Unsaved,
+    pub(crate) unsaved: UnsavedCounts,
     pub(crate) backlogs: Vec<Backlog>,
 }
 

@@ -4,7 +4,7 @@ use log_store::{Filter, FoundLine, SearchResults};
 
 use crate::Monitor;
 use crate::api::MissingNode;
-use crate::query::{Parts, Query};
+use crate::query::{NodeResponses, Query};
 
 /// The oldest lines that match a filter, without gaps.
 #[derive(Debug)]
@@ -40,7 +40,7 @@ impl Monitor {
 }
 
 fn merge(
-    parts: Parts<Result<SearchResults<FoundLine>, String>>,
+    parts: NodeResponses<Result<SearchResults<FoundLine>, String>>,
     limit: usize,
 ) -> Result<OldestLines, MissingNode> {
     if let Some(missing) = parts.missing.into_iter().next() {
@@ -100,7 +100,7 @@ mod tests {
 
     #[test]
     fn oldest_lines_end_where_a_node_has_left_out_some() {
-        let parts = |answers| Parts {
+        let parts = |answers| NodeResponses {
             answers,
             missing: Vec::new(),
         };

@@ -46,7 +46,7 @@ pub(crate) enum Query {
 
 /// The responses of all nodes to a query.
 #[derive(Debug)]
-pub(crate) struct Parts<T> {
+pub(crate) struct NodeResponses<T> {
     /// The name and response of each node that responded.
     pub(crate) answers: Vec<(String, T)>,
     pub(crate) missing: Vec<MissingNode>,
@@ -58,7 +58,7 @@ impl Monitor {
         &self,
         query: Query,
         own: impl Future<Output = T>,
-    ) -> Parts<T> {
+    ) -> NodeResponses<T> {
         let timeout = match query {
             Query::SearchDeadLetters { .. } | Query::ChangeDeadLetters { .. } => {
                 dead_letters::TIME_MAX * 2 + TIMEOUT
@@ -70,7 +70,7 @@ impl Monitor {
         };
         let query = encode(&query);
         let (peers, own) = tokio::join!(self.control.queries.ask_all(&query, timeout), own);
-        let mut parts = Parts {
+        let mut parts = NodeResponses {
             answers: vec![(self.control.node_name.to_string(), own)],
             missing: Vec::new(),
         };

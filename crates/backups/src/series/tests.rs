@@ -26,7 +26,7 @@ impl Cluster {
     }
 
     /// Every backup has the same time.
-    async fn draft(&self, snapshot: &'static str, code: &[&'static str]) -> Draft {
+    async fn draft(&self, snapshot: &'static str, code: &[&'static str]) -> PendingBackup {
         self.source.set(snapshot, code);
         let draft = self
             .series
@@ -35,7 +35,7 @@ impl Cluster {
     }
 
     /// Takes a backup, and keeps two.
-    async fn take(&self, snapshot: &'static str, code: &[&'static str]) -> Draft {
+    async fn take(&self, snapshot: &'static str, code: &[&'static str]) -> PendingBackup {
         let draft = self.draft(snapshot, code).await;
         draft.manifest.write(&draft.location).await.unwrap();
         self.series.prune(2).await.unwrap();

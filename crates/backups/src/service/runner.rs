@@ -15,7 +15,7 @@ use super::{Backups, Machines, Record, STATUS_KEY, decode};
 use crate::Error;
 use crate::directory::explain;
 use crate::location::Location;
-use crate::series::Draft;
+use crate::series::PendingBackup;
 
 /// A node gives up a backup whose claim it has not renewed for this long. Less than [`TAKEOVER_AFTER`].
 const CLAIM_VALID: Duration = Duration::from_secs(24);
@@ -150,7 +150,7 @@ impl Backups {
         }
     }
 
-    async fn take(&self, claimed: &BackupStatus, began_at: u64) -> Result<Draft, Error> {
+    async fn take(&self, claimed: &BackupStatus, began_at: u64) -> Result<PendingBackup, Error> {
         let destination = Location::parse("destination", &claimed.destination, &self.0.s3)?;
         let (series, lineage) = self.series(&destination).await?;
         let draft = series.draft(&*self.0.source, &self.0.cluster, lineage, began_at);
@@ -236,7 +236,7 @@ fn expired() -> Error {
     Error::Unavailable(why)
 }
 
-fn log_outcome(outcome: &Result<Draft, Error>, destination: &str) {
+fn log_outcome(outcome: &Result<PendingBackup, Error>, destination: &str) {
     match outcome {
         Ok(taken) => {
             let location = &taken.location;

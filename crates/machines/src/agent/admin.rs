@@ -168,8 +168,11 @@ impl Agent {
     pub fn token_owners(&self) -> Vec<(String, String)> {
         let state = self.state();
         let roster = state.roster();
-        let valid = roster.tokens.iter().filter(|it| it.expires_at > now_ms());
-        let owned = valid.filter_map(|it| roster.token_owners.get_key_value(it.id()));
+        let valid = roster
+            .tokens
+            .iter()
+            .filter(|token| token.expires_at > now_ms());
+        let owned = valid.filter_map(|token| roster.token_owners.get_key_value(token.id()));
         owned
             .map(|(id, owner)| (id.clone(), owner.clone()))
             .collect()

@@ -28,7 +28,7 @@ const STEP_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// The coordinator's timers. They restart when another machine becomes coordinator.
 #[derive(Debug, Default)]
-struct Waits {
+struct CoordinatorTimers {
     /// When each learner was assigned its role and when it last responded, by machine key.
     learners: HashMap<String, (Instant, Instant)>,
     /// The keys of the machines that did not become voters.
@@ -38,7 +38,7 @@ struct Waits {
 
 pub(super) async fn run(agent: Arc<Agent>) {
     let mut failures = TaskLog::new("change of the cluster not finished");
-    let mut waits = Waits::default();
+    let mut waits = CoordinatorTimers::default();
     loop {
         sleep(TICK).await;
         let state = agent.state();
@@ -54,7 +54,7 @@ pub(super) async fn run(agent: Arc<Agent>) {
             let roles = agent.assign_roles(roster, &mut waits).await;
             failures.record(roles.and(agent.advance_rotation(&state, &mut waits).await));
         } else {
-            waits = Waits::default();
+            waits = CoordinatorTimers::default();
         }
     }
 }
@@ -76,7 +76,11 @@ impl Agent {
         false
     }
 
-    async fn assign_roles(&self, roster: &Roster, waits: &mut Waits) -> Result<(), Error> {
+    async fn assign_roles(
+        &self,
+        roster: &Roster,
+        waits: &mut CoordinatorTimers,
+    ) -> Result<(), Error> {
         let learners: Vec<_> = roster.with_role(EtcdRole::Learner).collect();
         for (learner, status) in self.statuses(learners).await {
             let now = Instant::now();
@@ -90,7 +94,7 @@ impl Agent {
             if now - *answered_at >= LEARNER_SILENCE_MAX || now - *since >= LEARNER_TIME_MAX {
                 waits.learners.remove(&learner.key);
                 waits.failed.insert(learner.key.clone());
-                self.give_up_on(learner).await?;
+                self.expire_learner(learner).await?;
             }
         }
         // A rotation restarts the members, so no member is added until it finishes.
@@ -108,11 +112,15 @@ impl Agent {
             .min();
         let mut outcome = Ok(());
         for machine in clients {
-            let Some(status) = self.status_of(machine).await.filter(|it| it.is_healthy) else {
+            let Some(status) = self
+                .status_of(machine)
+                .await
+                .filter(|status| status.is_healthy)
+            else {
                 continue;
             };
             if let Some((major, minor)) =
-                oldest.filter(|it| status.etcd_version.is_some_and(|own| own < *it))
+                oldest.filter(|oldest| status.etcd_version.is_some_and(|own| own < *oldest))
             {
                 outcome = Err(Error::conflict(
                     format!(
@@ -134,7 +142,7 @@ impl Agent {
         outcome
     }
 
-    async fn give_up_on(&self, learner: &Machine) -> Result<(), Error> {
+    async fn expire_learner(&self, learner: &Machine) -> Result<(), Error> {
         let listed = members::list(&self.store.members).await?;
         let has_vote = listed
             .iter()
@@ -156,7 +164,11 @@ impl Agent {
         .await
     }
 
-    async fn advance_rotation(&self, state: &State, waits: &mut Waits) -> Result<(), Error> {
+    async fn advance_rotation(
+        &self,
+        state: &State,
+        waits: &mut CoordinatorTimers,
+    ) -> Result<(), Error> {
         let roster = state.roster();
         if roster.needs_rotation {
             return self.propose_credentials(state).await;
@@ -179,7 +191,7 @@ impl Agent {
         for (machine, status) in &statuses {
             if status
                 .as_ref()
-                .is_some_and(|it| it.generation < roster.generation && !it.is_healthy)
+                .is_some_and(|status| status.generation < roster.generation && !status.is_healthy)
             {
                 let request = Request::CatchUp(Box::new(self.machine.clone()));
                 // The next round repeats it.

@@ -12,14 +12,14 @@ use crate::state::State;
 
 /// The certificate in the file.
 #[derive(Debug, Clone)]
-struct Issued {
+struct IssuedCertificate {
     authority: String,
     tls_names: Vec<String>,
     /// Wall-clock time, which also advances while the machine is suspended.
     at_ms: u64,
 }
 
-impl Issued {
+impl IssuedCertificate {
     fn now(state: &State) -> Self {
         Self {
             authority: state.roster().authority.clone(),
@@ -31,7 +31,7 @@ impl Issued {
 
 pub(super) async fn run(agent: Arc<Agent>) {
     let mut states = agent.state.subscribe();
-    let mut issued = Issued::now(&agent.state());
+    let mut issued = IssuedCertificate::now(&agent.state());
     let mut failures = TaskLog::new("files of the cluster not written");
     loop {
         let state = Arc::clone(&states.borrow_and_update());
@@ -45,7 +45,11 @@ pub(super) fn is_same_step(one: &State, other: &State) -> bool {
     step(one) == step(other)
 }
 
-async fn update(agent: &Arc<Agent>, state: Arc<State>, issued: &mut Issued) -> Result<(), Error> {
+async fn update(
+    agent: &Arc<Agent>,
+    state: Arc<State>,
+    issued: &mut IssuedCertificate,
+) -> Result<(), Error> {
     let half_life = duration_ms(agent.settings.machine.certificate_lifetime / 2);
     // A clock that was set back makes the certificate invalid too.
     let is_due = now_ms()
@@ -56,7 +60,7 @@ async fn update(agent: &Arc<Agent>, state: Arc<State>, issued: &mut Issued) -> R
         let own = Arc::clone(agent);
         let current = Arc::clone(&state);
         blocking(move || current.write_certificate(&own.layout, &own.settings, &own.key)).await?;
-        *issued = Issued::now(&state);
+        *issued = IssuedCertificate::now(&state);
         tracing::info!("certificate renewed");
     }
     let before = agent.progress.lock().files.clone();

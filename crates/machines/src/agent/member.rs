@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use super::{Agent, TICK, TaskLog, blocking};
 use crate::Error;
 use crate::credentials::Step;
-use crate::etcd::members::{self, Change, Listed};
+use crate::etcd::members::{self, Change, EtcdMember};
 use crate::etcd::process::{Launcher, Origin, Process};
 use crate::messages::Status;
 use crate::roster::Roster;
@@ -52,7 +52,7 @@ const OTHER_CAUSES: [&str; 11] = [
 struct Supervisor {
     agent: Arc<Agent>,
     launcher: Launcher,
-    running: Option<Running>,
+    running: Option<RunningMember>,
     backoff: Backoff,
     start_at: Instant,
     damaged_exits: u32,
@@ -61,10 +61,10 @@ struct Supervisor {
     /// When the member of a removed machine was last listed.
     listed_at: Option<Instant>,
     /// Since when a restart for a new CA has been waiting only for members that appear to be down.
-    doubted_since: Option<Instant>,
+    suspected_down_since: Option<Instant>,
 }
 
-struct Running {
+struct RunningMember {
     process: Process,
     since: Instant,
     /// Whether the member started with existing data.
@@ -82,7 +82,7 @@ pub(super) async fn run(agent: Arc<Agent>, launcher: Launcher, stop: Cancellatio
         damaged_exits: 0,
         checked: None,
         listed_at: None,
-        doubted_since: None,
+        suspected_down_since: None,
     };
     let mut failures = TaskLog::new("member of etcd not checked");
     let supervise = async {
@@ -96,8 +96,8 @@ pub(super) async fn run(agent: Arc<Agent>, launcher: Launcher, stop: Cancellatio
 }
 
 /// Returns the etcd members that the roster does not account for.
-pub(super) fn strays(roster: &Roster, listed: &[Listed]) -> Vec<Listed> {
-    let is_stray = |member: &&Listed| {
+pub(super) fn strays(roster: &Roster, listed: &[EtcdMember]) -> Vec<EtcdMember> {
+    let is_stray = |member: &&EtcdMember| {
         // A voter with a new address changes the URL of its member itself.
         !roster.etcd_machines().any(|machine| {
             machine.etcd_peer_url() == member.peer_url
@@ -257,9 +257,9 @@ impl Supervisor {
         Ok(false)
     }
 
-    fn initial_members(&self, listed: &[Listed]) -> Vec<(String, String)> {
+    fn initial_members(&self, listed: &[EtcdMember]) -> Vec<(String, String)> {
         let own = &self.agent.machine;
-        let name = |member: &Listed| match member.name.as_str() {
+        let name = |member: &EtcdMember| match member.name.as_str() {
             _ if member.peer_url == own.etcd_peer_url() => own.name.clone(),
             "" => format!("{:x}", member.id),
             name => name.to_owned(),
@@ -296,13 +296,16 @@ impl Supervisor {
         let earlier = self.agent.statuses(voters[..place].to_vec()).await;
         let earlier: Vec<_> = earlier.into_iter().map(|(_, status)| status).collect();
         let is_healthy = self.agent.status().is_healthy;
-        let turn = turn_to_restart(&earlier, is_healthy, roster.generation, since.elapsed());
-        let doubted_since = self.doubted_since.take().unwrap_or_else(Instant::now);
-        if turn == Turn::IfDown && doubted_since.elapsed() < DOWN_AFTER {
-            self.doubted_since = Some(doubted_since);
+        let turn = decide_restart(&earlier, is_healthy, roster.generation, since.elapsed());
+        let suspected_down_since = self
+            .suspected_down_since
+            .take()
+            .unwrap_or_else(Instant::now);
+        if turn == RestartDecision::IfDown && suspected_down_since.elapsed() < DOWN_AFTER {
+            self.suspected_down_since = Some(suspected_down_since);
             return false;
         }
-        turn != Turn::Later
+        turn != RestartDecision::Later
     }
 
     async fn start(&mut self, state: &State, origin: Origin) -> Result<(), Error> {
@@ -317,7 +320,7 @@ impl Supervisor {
         );
         let trusts = state.trusted().to_owned();
         self.agent.progress.lock().etcd_trusts = Some(trusts.clone());
-        self.running = Some(Running {
+        self.running = Some(RunningMember {
             process,
             since: Instant::now(),
             is_resumed,
@@ -379,7 +382,7 @@ fn is_damage(exit: &str) -> bool {
 
 /// When a voter restarts its member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Turn {
+enum RestartDecision {
     Now,
     /// Restart once this member, or every preceding member that has not restarted, is known to be down.
     IfDown,
@@ -387,12 +390,12 @@ enum Turn {
 }
 
 /// A voter may restart once the preceding voters have restarted or timed out.
-fn turn_to_restart(
+fn decide_restart(
     earlier: &[Option<Status>],
     is_healthy: bool,
     generation: u64,
     waited: Duration,
-) -> Turn {
+) -> RestartDecision {
     let has_restarted = |status: &Status| {
         status.generation == generation && status.step >= Some(Step::Switch) && status.is_healthy
     };
@@ -402,11 +405,11 @@ fn turn_to_restart(
             .iter()
             .all(|status| status.as_ref().is_some_and(has_restarted))
     {
-        Turn::Now
+        RestartDecision::Now
     } else if !is_healthy || earlier.iter().flatten().all(has_restarted) {
-        Turn::IfDown
+        RestartDecision::IfDown
     } else {
-        Turn::Later
+        RestartDecision::Later
     }
 }
 
@@ -439,15 +442,25 @@ mod tests {
             })
         };
         for (earlier, is_healthy, seconds, expected) in [
-            (vec![voter(true)], true, 0, Turn::Now),
-            (vec![voter(true), None], true, 0, Turn::IfDown),
-            (vec![voter(false)], false, 0, Turn::IfDown),
-            (vec![voter(false)], true, 59, Turn::Later),
-            (vec![voter(false)], true, 60, Turn::Now),
-            (vec![voter(false), voter(true)], true, 60, Turn::Later),
-            (vec![voter(false), voter(true)], true, 120, Turn::Now),
+            (vec![voter(true)], true, 0, RestartDecision::Now),
+            (vec![voter(true), None], true, 0, RestartDecision::IfDown),
+            (vec![voter(false)], false, 0, RestartDecision::IfDown),
+            (vec![voter(false)], true, 59, RestartDecision::Later),
+            (vec![voter(false)], true, 60, RestartDecision::Now),
+            (
+                vec![voter(false), voter(true)],
+                true,
+                60,
+                RestartDecision::Later,
+            ),
+            (
+                vec![voter(false), voter(true)],
+                true,
+                120,
+                RestartDecision::Now,
+            ),
         ] {
-            let turn = turn_to_restart(&earlier, is_healthy, 2, Duration::from_secs(seconds));
+            let turn = decide_restart(&earlier, is_healthy, 2, Duration::from_secs(seconds));
             assert_eq!(turn, expected, "{earlier:?} after {seconds} s");
         }
     }

@@ -28,13 +28,13 @@ pub(super) async fn run(agent: Arc<Agent>) {
         let state = agent.state();
         let roster = state.roster();
         let mut senders = roster.machines.iter().take(SENDERS_MAX);
-        if !roster.notices.is_empty() && senders.any(|it| it.key == agent.machine.key) {
+        if !roster.notices.is_empty() && senders.any(|sender| sender.key == agent.machine.key) {
             failures.record(agent.send_notices(roster).await);
         }
         let is_recent = roster
             .notices
             .iter()
-            .any(|it| now_ms().abs_diff(it.made_at_ms) < DAY_MS);
+            .any(|pending| now_ms().abs_diff(pending.made_at_ms) < DAY_MS);
         sleep(if is_recent { INTERVALS.0 } else { INTERVALS.1 }).await;
     }
 }
@@ -43,7 +43,11 @@ impl Agent {
     async fn send_notices(&self, roster: &Roster) -> Result<(), Error> {
         let is_open = |made_at_ms: u64| now_ms().abs_diff(made_at_ms) < AGE_MAX_MS;
         let mut sent = Vec::new();
-        for pending in roster.notices.iter().filter(|it| is_open(it.made_at_ms)) {
+        for pending in roster
+            .notices
+            .iter()
+            .filter(|pending| is_open(pending.made_at_ms))
+        {
             for machine in &pending.machines {
                 sent.push(self.send_notice(machine, &pending.notice));
             }

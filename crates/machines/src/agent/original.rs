@@ -12,7 +12,7 @@ use crate::{Error, link};
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Fails if another process with this machine's key responds at its address.
-pub(crate) async fn refuse_copy(
+pub(crate) async fn reject_clone(
     client: &link::Client,
     machine: &Machine,
     process: u64,
@@ -37,7 +37,7 @@ pub(crate) async fn refuse_copy(
 pub(super) async fn watch(agent: Arc<Agent>) {
     loop {
         sleep(CHECK_INTERVAL).await;
-        if let Err(error) = refuse_copy(&agent.client, &agent.machine, agent.process).await {
+        if let Err(error) = reject_clone(&agent.client, &agent.machine, agent.process).await {
             return agent.stop_node(&error);
         }
     }

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::{Agent, TICK, TaskLog};
 use crate::Error;
 use crate::credentials::Credentials;
-use crate::etcd::store::Stored;
+use crate::etcd::store::StoredRoster;
 use crate::messages::{Request, Response};
 use crate::roster::{Machine, Roster};
 use crate::state::Membership;
@@ -60,7 +60,7 @@ impl Agent {
 
     /// Reads the roster. Writes this machine's copy first if etcd has none or an older one, as on first start or after
     /// a restore.
-    async fn read_roster(&self) -> Result<Stored, Error> {
+    async fn read_roster(&self) -> Result<StoredRoster, Error> {
         retry_on_conflict!("the list of machines", {
             let state = self.state();
             let own = state.roster();

@@ -9,7 +9,7 @@ use etcd_client::{GetOptions, MemberAddOptions};
 use crate::Error;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Listed {
+pub(crate) struct EtcdMember {
     pub(crate) id: u64,
     /// Empty until the member has started.
     pub(crate) name: String,
@@ -18,14 +18,14 @@ pub(crate) struct Listed {
 }
 
 /// Lists the current members. Requires a quorum.
-pub(crate) async fn list(members: &Members) -> Result<Vec<Listed>, Error> {
+pub(crate) async fn list(members: &Members) -> Result<Vec<EtcdMember>, Error> {
     let list = async |member: Arc<Member>| {
         // etcd 3.4 lists only the changes that this member has applied. A linearizable read first brings it up to
         // date.
         read_through_quorum(&member).await?;
         member.cluster().await?.member_list().await
     };
-    let listed = |member: &etcd_client::Member| Listed {
+    let listed = |member: &etcd_client::Member| EtcdMember {
         id: member.id(),
         name: member.name().to_owned(),
         peer_url: member.peer_urls().first().cloned().unwrap_or_default(),

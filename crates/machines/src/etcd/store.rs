@@ -22,7 +22,7 @@ pub(crate) struct RosterStore {
 
 /// The roster, and the revision of its last change.
 #[derive(Debug)]
-pub(crate) struct Stored {
+pub(crate) struct StoredRoster {
     pub(crate) roster: Roster,
     pub(crate) revision: i64,
 }
@@ -47,7 +47,7 @@ impl RosterStore {
         Ok(found.map_or(0, |(_, revision)| revision))
     }
 
-    pub(crate) async fn read(&self) -> Result<Option<Stored>, Error> {
+    pub(crate) async fn read(&self) -> Result<Option<StoredRoster>, Error> {
         let Some((value, revision)) = self.get(&self.key, GetOptions::new()).await? else {
             return Ok(None);
         };
@@ -59,7 +59,7 @@ impl RosterStore {
                 remedy,
             )
         })?;
-        Ok(Some(Stored { roster, revision }))
+        Ok(Some(StoredRoster { roster, revision }))
     }
 
     /// Writes the roster if it is still at `revision`. Even if this returns `false`, an attempt whose response was lost

@@ -19,7 +19,7 @@ const DEFAULT_NAME_LEN_MAX: usize = 56;
 
 /// The settings of a machine, before they are written.
 #[derive(Debug, Clone)]
-pub(super) struct Draft {
+pub(super) struct SettingsDraft {
     pub(super) is_service: bool,
     pub(super) settings_file: PathBuf,
     pub(super) ca_file: PathBuf,
@@ -34,7 +34,7 @@ pub(super) struct Draft {
     given: Vec<String>,
 }
 
-impl Draft {
+impl SettingsDraft {
     /// Reads the settings that the machine has, and adds those of `--set` and `--name`. Changes no file.
     pub(super) fn open(target: &SetupOptions) -> Result<Self, Error> {
         let (directory, data_dir) = match &target.dir {
@@ -118,7 +118,7 @@ impl Draft {
     }
 
     /// Rejects a machine that belongs to a manually configured cluster.
-    pub(super) fn refuse_manual_cluster(&self) -> Result<(), Error> {
+    pub(super) fn reject_manual_cluster(&self) -> Result<(), Error> {
         if self.before.store.etcd.is_used() && !self.before.machine.managed {
             let cause = format!(
                 "this machine belongs to a cluster that was set up by hand: {} already configures etcd",

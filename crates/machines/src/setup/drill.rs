@@ -1,7 +1,7 @@
 //! Isolates the copy created by `hearth cluster recover --drill`, so that it can safely run alongside the original
 //! cluster. In addition, the node starts nothing that runs functions or sends requests.
 
-use super::draft::Draft;
+use super::draft::SettingsDraft;
 use super::recover::RestoreSource;
 use crate::Error;
 use crate::state::{Membership, State};
@@ -18,7 +18,7 @@ const SHARED_SERVICES: [&str; 5] = [
 /// Returns the state that a recovery starts from. A drill may replace an earlier drill, but drills and real clusters
 /// never replace each other.
 pub(super) fn check_machine(
-    draft: &Draft,
+    draft: &SettingsDraft,
     state: Option<State>,
     is_drill: bool,
 ) -> Result<Option<State>, Error> {
@@ -32,7 +32,7 @@ pub(super) fn check_machine(
 }
 
 /// The error for a machine whose data a recovery must not replace.
-pub(super) fn occupied(draft: &Draft, cause: &str) -> Error {
+pub(super) fn occupied(draft: &SettingsDraft, cause: &str) -> Error {
     let remedy = format!(
         "use another machine or --dir, or stop the node and move {} and {} away",
         draft.settings_file.display(),
@@ -43,7 +43,7 @@ pub(super) fn occupied(draft: &Draft, cause: &str) -> Error {
 
 /// Whether a drill keeps this setting of its original.
 pub(super) fn inherits_setting(key: &str) -> bool {
-    key == "store.etcd.prefix" || !SHARED_SERVICES.iter().any(|it| key.starts_with(it))
+    key == "store.etcd.prefix" || !SHARED_SERVICES.iter().any(|prefix| key.starts_with(prefix))
 }
 
 /// Removes the other machines and all shared services from a backup's cluster state.

@@ -9,7 +9,7 @@ use protocol::api::{EtcdRole, MachineSetup};
 use rcgen::KeyPair;
 use tokio::time::{Instant, sleep};
 
-use super::draft::Draft;
+use super::draft::SettingsDraft;
 use super::service;
 use crate::authority::{key_hash, random_hex};
 use crate::messages::{Request, Response};
@@ -23,13 +23,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A machine on which no node runs.
 #[derive(Debug)]
-pub(super) struct Stopped {
+pub(super) struct StoppedNode {
     was_running: bool,
 }
 
-impl Stopped {
+impl StoppedNode {
     /// Stops the service. A node that the user runs must be stopped already.
-    pub(super) async fn ensure(draft: &Draft) -> Result<Self, Error> {
+    pub(super) async fn ensure(draft: &SettingsDraft) -> Result<Self, Error> {
         let stopped = Self {
             was_running: draft.is_service && service::stop().await?,
         };
@@ -51,8 +51,8 @@ impl Stopped {
 
 /// A saved state, and everything else needed to finish the setup.
 #[derive(Debug)]
-pub(super) struct Prepared {
-    pub(super) draft: Draft,
+pub(super) struct PreparedSetup {
+    pub(super) draft: SettingsDraft,
     pub(super) key: KeyPair,
     pub(super) state: State,
     /// `None` if the node is running, and keeps the files current.
@@ -62,10 +62,10 @@ pub(super) struct Prepared {
     pub(super) waits_for_etcd: bool,
 }
 
-impl Prepared {
+impl PreparedSetup {
     /// Continues with the state of an earlier run, which must be for the same machine.
     pub(super) async fn resume(
-        mut draft: Draft,
+        mut draft: SettingsDraft,
         state: State,
         target: &super::SetupOptions,
     ) -> Result<Self, Error> {
@@ -121,7 +121,7 @@ impl Prepared {
             cause,
             format!(
                 "repeat the command with those options, or give it a new address with `hearth cluster recover --advertise ADDRESS`; to begin again, {}",
-                leave(&draft)
+                leave_instructions(&draft)
             ),
         ))
     }
@@ -250,7 +250,7 @@ impl Prepared {
 }
 
 /// Returns the instructions for leaving a cluster.
-pub(super) fn leave(draft: &Draft) -> String {
+pub(super) fn leave_instructions(draft: &SettingsDraft) -> String {
     format!(
         "run `hearth cluster remove NODE` on another machine if there is one, stop the node, and move {} and {} away",
         draft.settings_file.display(),

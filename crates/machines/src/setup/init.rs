@@ -10,14 +10,14 @@ use protocol::time::duration_ms;
 use support::clock::now_ms;
 
 use super::SetupOptions;
-use super::draft::Draft;
-use super::finish::{Prepared, Stopped, leave};
+use super::draft::SettingsDraft;
+use super::finish::{PreparedSetup, StoppedNode, leave_instructions};
 use crate::authority::{key_hash, random_hex};
 use crate::credentials::{Credentials, Step};
 use crate::etcd::program::Program;
 use crate::etcd::store::RosterStore;
 use crate::messages::Request;
-use crate::ports::Bound;
+use crate::ports::BoundPorts;
 use crate::roster::{AdminTokenHash, Machine, Roster};
 use crate::state::{Bootstrap, Membership, State};
 use crate::token::Token;
@@ -44,7 +44,7 @@ pub struct InitOptions {
 /// # Errors
 /// Fails if an option is invalid, a port or etcd is unavailable, or the machine belongs to another cluster.
 pub async fn init(target: &SetupOptions, options: &InitOptions) -> Result<MachineSetup, Error> {
-    let draft = Draft::open(target)?;
+    let draft = SettingsDraft::open(target)?;
     let own_key = key_hash(&draft.layout.key_or_new()?);
     let is_first = |state: &State| {
         state
@@ -62,14 +62,14 @@ pub async fn init(target: &SetupOptions, options: &InitOptions) -> Result<Machin
             };
             return Err(Error::conflict(
                 cause,
-                format!("to create a new cluster, {}", leave(&draft)),
+                format!("to create a new cluster, {}", leave_instructions(&draft)),
             ));
         }
         Some(state) => {
             if !draft.before.machine.managed {
-                Stopped::ensure(&draft).await?;
+                StoppedNode::ensure(&draft).await?;
             }
-            let mut prepared = Box::pin(Prepared::resume(draft, state, target)).await?;
+            let mut prepared = Box::pin(PreparedSetup::resume(draft, state, target)).await?;
             add_tls_names(&mut prepared, &options.tls_names).await?;
             prepared
         }
@@ -91,11 +91,11 @@ pub async fn init(target: &SetupOptions, options: &InitOptions) -> Result<Machin
 }
 
 async fn create(
-    mut draft: Draft,
+    mut draft: SettingsDraft,
     target: &SetupOptions,
     options: &InitOptions,
-) -> Result<Prepared, Error> {
-    draft.refuse_manual_cluster()?;
+) -> Result<PreparedSetup, Error> {
+    draft.reject_manual_cluster()?;
     if !options.etcd.is_empty() {
         draft.set("store.etcd.endpoints", options.etcd.clone());
     }
@@ -135,9 +135,9 @@ async fn create(
     } else {
         Program::find(&settings.machine.etcd_program).await?;
     }
-    let stopped = Stopped::ensure(&draft).await?;
+    let stopped = StoppedNode::ensure(&draft).await?;
     stopped
-        .undo_on_error(Bound::bind(&settings, !is_etcd_shared).await)
+        .undo_on_error(BoundPorts::bind(&settings, !is_etcd_shared).await)
         .await?;
     if let Some(check) = options.check_move
         && draft.layout.embedded_store.exists()
@@ -197,7 +197,7 @@ async fn create(
     }
     draft.layout.save_key(&key)?;
     state.save(&draft.layout)?;
-    Ok(Prepared {
+    Ok(PreparedSetup {
         draft,
         key,
         state,
@@ -208,7 +208,7 @@ async fn create(
 }
 
 /// Adds names to a cluster that exists.
-async fn add_tls_names(prepared: &mut Prepared, names: &[String]) -> Result<(), Error> {
+async fn add_tls_names(prepared: &mut PreparedSetup, names: &[String]) -> Result<(), Error> {
     names.iter().try_for_each(|name| check_tls_name(name))?;
     let roster = prepared.state.roster();
     if names.iter().all(|name| roster.tls_names.contains(name)) {
@@ -260,7 +260,7 @@ fn reserved_hosts(mut reserved: Vec<String>, tls_names: &[String]) -> Vec<String
 }
 
 /// The secret with which a single node has sealed its data.
-fn existing_secret(draft: &Draft) -> Result<Option<String>, Error> {
+fn existing_secret(draft: &SettingsDraft) -> Result<Option<String>, Error> {
     let mut cluster = draft.before.cluster.clone();
     let own = draft.layout.data_dir.join("secret");
     let named = draft
@@ -275,7 +275,7 @@ fn existing_secret(draft: &Draft) -> Result<Option<String>, Error> {
 }
 
 /// Returns the node's existing admin token, the token from an interrupted attempt, or a new one.
-fn admin_token(draft: &Draft) -> Result<String, Error> {
+fn admin_token(draft: &SettingsDraft) -> Result<String, Error> {
     let mut auth = draft.before.auth.clone();
     let named = draft
         .text("auth.admin_token_file")

@@ -13,14 +13,14 @@ use support::clock::now_ms;
 use tokio::time::{Instant, sleep};
 
 use super::SetupOptions;
-use super::draft::Draft;
-use super::finish::{Prepared, Stopped, leave};
+use super::draft::SettingsDraft;
+use super::finish::{PreparedSetup, StoppedNode, leave_instructions};
 use crate::Error;
 use crate::authority::{key_hash, random_hex};
 use crate::etcd::program::Program;
-use crate::link::{self, Expected, LinkError};
+use crate::link::{self, ExpectedPeer, LinkError};
 use crate::messages::{Join, Request, Response};
-use crate::ports::{self, Bound};
+use crate::ports::{self, BoundPorts};
 use crate::roster::Machine;
 use crate::state::State;
 use crate::token::{NEW_TOKEN, Token};
@@ -40,19 +40,19 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// another cluster.
 pub async fn join(target: &SetupOptions, token: &str) -> Result<MachineSetup, Error> {
     let token: Token = token.parse()?;
-    let draft = Draft::open(target)?;
+    let draft = SettingsDraft::open(target)?;
     let prepared = match State::load(&draft.layout)? {
         Some(state) if state.roster().uid != token.cluster_uid => {
             return Err(Error::conflict(
                 "this machine already belongs to another cluster",
-                format!("to leave that cluster, {}", leave(&draft)),
+                format!("to leave that cluster, {}", leave_instructions(&draft)),
             ));
         }
         Some(state) if !state.is_removed && !was_removed(&draft, &token).await? => {
             if !draft.before.machine.managed {
-                Stopped::ensure(&draft).await?;
+                StoppedNode::ensure(&draft).await?;
             }
-            Box::pin(Prepared::resume(draft, state, target)).await?
+            Box::pin(PreparedSetup::resume(draft, state, target)).await?
         }
         _ => Box::pin(enter(draft, target, &token)).await?,
     };
@@ -60,12 +60,12 @@ pub async fn join(target: &SetupOptions, token: &str) -> Result<MachineSetup, Er
 }
 
 /// Whether the cluster has removed this machine while it was down.
-async fn was_removed(draft: &Draft, token: &Token) -> Result<bool, Error> {
+async fn was_removed(draft: &SettingsDraft, token: &Token) -> Result<bool, Error> {
     let client = link::Client::new(&draft.layout.key_or_new()?)?;
     let ask = |address| {
         client.send(
             address,
-            Expected::Authority(&token.authority),
+            ExpectedPeer::Authority(&token.authority),
             &Request::Status,
             ANSWER_TIMEOUT,
         )
@@ -76,8 +76,12 @@ async fn was_removed(draft: &Draft, token: &Token) -> Result<bool, Error> {
         && !has(|answer| matches!(answer, Response::Status(_))))
 }
 
-async fn enter(mut draft: Draft, target: &SetupOptions, token: &Token) -> Result<Prepared, Error> {
-    draft.refuse_manual_cluster()?;
+async fn enter(
+    mut draft: SettingsDraft,
+    target: &SetupOptions,
+    token: &Token,
+) -> Result<PreparedSetup, Error> {
+    draft.reject_manual_cluster()?;
     draft.describe_machine(target).await?;
     let settings = draft.settings()?;
     // Somebody may have a copy of a removed machine's key.
@@ -94,7 +98,7 @@ async fn enter(mut draft: Draft, target: &SetupOptions, token: &Token) -> Result
         clock_ms: 0,
         trial: Some(random_hex::<16>()),
     };
-    let stopped = Stopped::ensure(&draft).await?;
+    let stopped = StoppedNode::ensure(&draft).await?;
     stopped
         .undo_on_error(check(&draft, &key, token, &join).await)
         .await?;
@@ -124,7 +128,7 @@ async fn enter(mut draft: Draft, target: &SetupOptions, token: &Token) -> Result
     draft.set("node.name", name);
     draft.take_over(&state.membership.settings, state.roster().is_etcd_shared);
     state.save(&draft.layout)?;
-    Ok(Prepared {
+    Ok(PreparedSetup {
         draft,
         key,
         state,
@@ -135,9 +139,14 @@ async fn enter(mut draft: Draft, target: &SetupOptions, token: &Token) -> Result
 }
 
 /// Finds out whether the machine can join, without a change to it or to the cluster.
-async fn check(draft: &Draft, key: &KeyPair, token: &Token, join: &Join) -> Result<(), Error> {
-    refuse_own_functions(draft).await?;
-    let bound = Bound::bind(&draft.settings()?, true).await?;
+async fn check(
+    draft: &SettingsDraft,
+    key: &KeyPair,
+    token: &Token,
+    join: &Join,
+) -> Result<(), Error> {
+    reject_own_functions(draft).await?;
+    let bound = BoundPorts::bind(&draft.settings()?, true).await?;
     let response = tokio::select! {
         response = send(key, token, join) => response?,
         () = bound.answer(join.trial.as_deref().unwrap_or_default()) => return Err(unexpected()),
@@ -160,7 +169,7 @@ async fn check(draft: &Draft, key: &KeyPair, token: &Token, join: &Join) -> Resu
 }
 
 /// The functions of a single node would vanish, since the cluster's store replaces its own.
-async fn refuse_own_functions(draft: &Draft) -> Result<(), Error> {
+async fn reject_own_functions(draft: &SettingsDraft) -> Result<(), Error> {
     let path = &draft.layout.embedded_store;
     let count = if path.exists() {
         EmbeddedStore::open(path)?.count(Function::PREFIX).await?
@@ -189,7 +198,7 @@ async fn send(key: &KeyPair, token: &Token, join: &Join) -> Result<Response, Err
     loop {
         let mut failures = Vec::new();
         let mut unavailable = None;
-        let mut is_stranger = false;
+        let mut is_wrong_peer = false;
         for address in &token.addresses {
             let request = Request::Join(Box::new(Join {
                 clock_ms: now_ms(),
@@ -198,7 +207,7 @@ async fn send(key: &KeyPair, token: &Token, join: &Join) -> Result<Response, Err
             match client
                 .send(
                     address,
-                    Expected::Authority(&token.authority),
+                    ExpectedPeer::Authority(&token.authority),
                     &request,
                     ANSWER_TIMEOUT,
                 )
@@ -210,14 +219,14 @@ async fn send(key: &KeyPair, token: &Token, join: &Join) -> Result<Response, Err
                 Ok(Response::Refused(error)) => return Err(error),
                 Ok(response) => return Ok(response),
                 Err(error) => {
-                    is_stranger |= matches!(error, LinkError::Stranger);
+                    is_wrong_peer |= matches!(error, LinkError::WrongPeer);
                     failures.push(format!("{address} ({error})"));
                 }
             }
         }
         match unavailable {
             Some(error) if started.elapsed() >= UNAVAILABLE_MAX => return Err(error),
-            None if is_stranger => {
+            None if is_wrong_peer => {
                 let cause = format!(
                     "the token does not match the cluster's CA, so nothing was sent to {}",
                     failures.join(", ")

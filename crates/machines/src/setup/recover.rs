@@ -11,8 +11,8 @@ use futures_util::future::join_all;
 use protocol::api::{EtcdRole, MachineSetup};
 use rcgen::KeyPair;
 
-use super::draft::Draft;
-use super::finish::{Prepared, Stopped};
+use super::draft::SettingsDraft;
+use super::finish::{PreparedSetup, StoppedNode};
 use super::relocate::relocate;
 use super::{SetupOptions, drill};
 use crate::authority::key_hash;
@@ -20,7 +20,7 @@ use crate::etcd::program::Program;
 use crate::etcd::store::RosterStore;
 use crate::messages::{Request, Response, Status};
 use crate::notice::{Notice, PendingNotice};
-use crate::ports::Bound;
+use crate::ports::BoundPorts;
 use crate::roster::{Machine, Roster};
 use crate::state::{Bootstrap, Membership, State};
 use crate::{Error, layout, link};
@@ -28,7 +28,7 @@ use crate::{Error, layout, link};
 /// A recovery that has checked the machine.
 #[derive(Debug)]
 pub struct Recovery {
-    draft: Draft,
+    draft: SettingsDraft,
     settings: Settings,
     key: KeyPair,
     state: Option<State>,
@@ -68,8 +68,8 @@ impl Recovery {
     /// Fails if an option is invalid or etcd still has a quorum.
     pub async fn begin(target: &SetupOptions, options: RecoverOptions) -> Result<Self, Error> {
         let has_source = options.has_source;
-        let mut draft = Draft::open(target)?;
-        draft.refuse_manual_cluster()?;
+        let mut draft = SettingsDraft::open(target)?;
+        draft.reject_manual_cluster()?;
         let key = draft.layout.key_or_new()?;
         let state = State::load(&draft.layout)?;
         let state = drill::check_machine(&draft, state, options.is_drill)?;
@@ -160,7 +160,7 @@ impl Recovery {
         } else {
             EtcdRole::Voter
         };
-        let stopped = Stopped::ensure(&self.draft).await?;
+        let stopped = StoppedNode::ensure(&self.draft).await?;
         let (lock, bootstrap) = stopped
             .undo_on_error(self.prepare_etcd(&old, &machine, restored.as_ref()).await)
             .await?;
@@ -196,7 +196,7 @@ impl Recovery {
         let is_known = old
             .roster
             .with_role(EtcdRole::Voter)
-            .any(|it| it.key == machine.key && it.is_at(&machine));
+            .any(|voter| voter.key == machine.key && voter.is_at(&machine));
         if !lost.is_empty() && !is_known {
             roster.notices.push(PendingNotice {
                 notice: Notice::new(&old, &machine.host),
@@ -221,7 +221,7 @@ impl Recovery {
             layout::move_directory(&self.restoring(), &layout.etcd)?;
         }
         state.save(layout)?;
-        let prepared = Prepared {
+        let prepared = PreparedSetup {
             draft: self.draft,
             key: self.key,
             state,
@@ -360,7 +360,7 @@ impl Recovery {
         restored: Option<&RestoreSource>,
     ) -> Result<(File, Bootstrap), Error> {
         let layout = &self.draft.layout;
-        Bound::bind(&self.draft.settings()?, !old.roster.is_etcd_shared).await?;
+        BoundPorts::bind(&self.draft.settings()?, !old.roster.is_etcd_shared).await?;
         let lock = layout.lock()?;
         layout::remove_directory(&self.restoring())?;
         if old.roster.is_etcd_shared {
@@ -407,7 +407,7 @@ impl Recovery {
 /// # Errors
 /// Fails if no recovery has stopped this machine.
 pub async fn undo_recovery(target: &SetupOptions) -> Result<MachineSetup, Error> {
-    let draft = Draft::open(target)?;
+    let draft = SettingsDraft::open(target)?;
     let state = State::load(&draft.layout)?;
     let Some(mut state) = state.filter(|state| state.replaced_by.is_some()) else {
         return Err(Error::conflict(
@@ -416,7 +416,7 @@ pub async fn undo_recovery(target: &SetupOptions) -> Result<MachineSetup, Error>
         ));
     };
     state.ignored_notice = state.replaced_by.take();
-    let mut prepared = Box::pin(Prepared::resume(draft, state, target)).await?;
+    let mut prepared = Box::pin(PreparedSetup::resume(draft, state, target)).await?;
     if prepared.lock.is_none() {
         return Err(prepared.draft.layout.in_use());
     }
@@ -480,7 +480,7 @@ mod tests {
             dir: Some(dir.path().to_owned()),
             ..SetupOptions::default()
         };
-        let mut draft = Draft::open(&target).unwrap();
+        let mut draft = SettingsDraft::open(&target).unwrap();
         let mut shared = SharedSettings::default();
         let endpoints = vec!["https://etcd.test:2379"];
         shared

@@ -3,20 +3,20 @@
 use futures_util::future::join_all;
 use protocol::api::EtcdRole;
 
-use super::draft::Draft;
-use super::finish::{Prepared, Stopped};
+use super::draft::SettingsDraft;
+use super::finish::{PreparedSetup, StoppedNode};
 use crate::authority::key_hash;
 use crate::messages::{Request, Response, Status};
-use crate::ports::Bound;
+use crate::ports::BoundPorts;
 use crate::roster::{Machine, Roster};
 use crate::state::{Membership, State};
 use crate::{Error, link};
 
 /// How the cluster learns the new address.
 #[derive(Debug)]
-enum Way<'a> {
+enum AddressUpdate<'a> {
     /// etcd has a quorum without this machine, and the other machine stores the address.
-    Tell(&'a Machine),
+    ViaPeer(&'a Machine),
     /// etcd regains its quorum once this machine's member starts, and this node stores the address. Holds the other
     /// running voters.
     Resume(Vec<&'a Machine>),
@@ -24,10 +24,10 @@ enum Way<'a> {
 
 /// Returns `None`, and changes nothing, if the cluster needs a recovery from this machine.
 pub(super) async fn relocate(
-    draft: &Draft,
+    draft: &SettingsDraft,
     state: &State,
     is_forced: bool,
-) -> Result<Option<Prepared>, Error> {
+) -> Result<Option<PreparedSetup>, Error> {
     let key = draft.layout.key_or_new()?;
     let settings = draft.settings()?;
     let client = link::Client::new(&key)?;
@@ -44,7 +44,7 @@ pub(super) async fn relocate(
     }
     let statuses: Vec<_> = others.into_iter().zip(join_all(asked).await).collect();
     let can_vote = known.role == EtcdRole::Voter && draft.layout.has_etcd_data();
-    let Some(way) = choose_way(roster, &statuses, can_vote, is_forced)? else {
+    let Some(update) = choose_update(roster, &statuses, can_vote, is_forced)? else {
         return Ok(None);
     };
     if known.name != machine.name {
@@ -53,12 +53,12 @@ pub(super) async fn relocate(
             "leave out --name",
         ));
     }
-    let stopped = Stopped::ensure(draft).await?;
+    let stopped = StoppedNode::ensure(draft).await?;
     let change = async {
-        crate::agent::refuse_copy(&client, known, rand::random()).await?;
-        Bound::bind(&settings, !roster.is_etcd_shared).await?;
+        crate::agent::reject_clone(&client, known, rand::random()).await?;
+        BoundPorts::bind(&settings, !roster.is_etcd_shared).await?;
         let lock = draft.layout.lock()?;
-        let membership = way.follow(&client, &state.membership, &machine).await?;
+        let membership = update.follow(&client, &state.membership, &machine).await?;
         Ok((lock, membership))
     };
     let (lock, membership) = stopped.undo_on_error(change.await).await?;
@@ -69,7 +69,7 @@ pub(super) async fn relocate(
     state.membership.roster = membership.roster;
     state.membership.credentials = membership.credentials;
     state.save(&draft.layout)?;
-    Ok(Some(Prepared {
+    Ok(Some(PreparedSetup {
         draft: draft.clone(),
         key,
         state,
@@ -84,12 +84,12 @@ pub(super) async fn relocate(
 
 /// Returns `None` if a recovery is needed. That is the last resort, because etcd then drops the entries that this
 /// member had not yet saved as committed.
-fn choose_way<'a>(
+fn choose_update<'a>(
     roster: &Roster,
     others: &[(&'a Machine, Option<Status>)],
     can_vote: bool,
     is_forced: bool,
-) -> Result<Option<Way<'a>>, Error> {
+) -> Result<Option<AddressUpdate<'a>>, Error> {
     let voters = |is_running: bool| {
         let voters = others.iter().filter(move |(other, status)| {
             other.role == EtcdRole::Voter && status.is_some() == is_running
@@ -99,14 +99,15 @@ fn choose_way<'a>(
     let is_quorum = |count: usize| count * 2 > roster.with_role(EtcdRole::Voter).count();
     let running = voters(true);
     let silent = voters(false);
-    let is_healthy = |status: &Option<Status>| status.as_ref().is_some_and(|it| it.is_healthy);
+    let is_healthy =
+        |status: &Option<Status>| status.as_ref().is_some_and(|status| status.is_healthy);
     let contact = others.iter().find(|(_, status)| is_healthy(status));
     // The others may be healthy only because of this machine's member, which is running or has just stopped.
     if let Some((contact, _)) = contact.filter(|_| !can_vote || is_quorum(running.len())) {
-        return Ok(Some(Way::Tell(contact)));
+        return Ok(Some(AddressUpdate::ViaPeer(contact)));
     }
     if can_vote && is_quorum(running.len() + 1) {
-        return Ok(Some(Way::Resume(running)));
+        return Ok(Some(AddressUpdate::Resume(running)));
     }
     if is_forced || !is_quorum(silent.len()) {
         return Ok(None);
@@ -121,7 +122,7 @@ fn choose_way<'a>(
     ))
 }
 
-impl Way<'_> {
+impl AddressUpdate<'_> {
     /// Returns the membership with the new address.
     async fn follow(
         &self,
@@ -130,7 +131,7 @@ impl Way<'_> {
         moved: &Machine,
     ) -> Result<Membership, Error> {
         match self {
-            Self::Tell(contact) => {
+            Self::ViaPeer(contact) => {
                 let request = Request::Move(Box::new(moved.clone()));
                 client.change(contact, &request).await?;
                 membership_of(client, contact).await

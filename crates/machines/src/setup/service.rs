@@ -11,7 +11,7 @@ use nix::unistd::{User, geteuid};
 use protocol::ErrorCode;
 use tokio::process::Command;
 
-use super::draft::Draft;
+use super::draft::SettingsDraft;
 use crate::Error;
 use crate::link::within;
 
@@ -79,7 +79,7 @@ pub(super) fn user(settings: &Settings) -> Result<Option<User>, Error> {
 }
 
 /// Rejects `process.allow` if it was enabled after the service was set up to run as root.
-pub(crate) fn refuse_commands_as_root(settings: &Settings) -> Result<(), Error> {
+pub(crate) fn reject_commands_as_root(settings: &Settings) -> Result<(), Error> {
     let is_service = || {
         settings
             .machine
@@ -100,7 +100,7 @@ pub(crate) fn refuse_commands_as_root(settings: &Settings) -> Result<(), Error> 
 
 /// Installs, enables and starts the service. A running service is restarted if its configuration changed.
 pub(super) async fn enable(
-    draft: &Draft,
+    draft: &SettingsDraft,
     settings: &Settings,
     are_settings_changed: bool,
 ) -> Result<(), Error> {
@@ -121,7 +121,7 @@ pub(super) async fn enable(
     }
     if let Some(user) = user.filter(|_| !draft.layout.is_node_running()) {
         for path in [Path::new(SETTINGS_DIR), &draft.layout.data_dir] {
-            give_to(path, &user)
+            chown_recursively(path, &user)
                 .map_err(|error| Error::file("change the owner of", path, error))?;
         }
     }
@@ -132,7 +132,7 @@ pub(super) async fn enable(
 }
 
 /// Starts a single node's installed service, after making its user the owner of the restored files.
-pub(super) async fn resume(draft: &Draft) -> Result<(), Error> {
+pub(super) async fn resume(draft: &SettingsDraft) -> Result<(), Error> {
     if !is_installed().await? {
         return Err(Error::conflict(
             "the data is restored, but the service hearth is not installed",
@@ -146,7 +146,7 @@ pub(super) async fn resume(draft: &Draft) -> Result<(), Error> {
     let user = User::from_name(name.trim()).ok().flatten();
     if let Some(user) = user.filter(|user| !user.uid.is_root()) {
         for path in [&draft.settings_file, &draft.layout.data_dir] {
-            give_to(path, &user)
+            chown_recursively(path, &user)
                 .map_err(|error| Error::file("change the owner of", path, error))?;
         }
     }
@@ -198,11 +198,11 @@ fn write(path: &Path, content: &str) -> Result<(), Error> {
 }
 
 /// Recursively changes the owner of files written as root, without following symlinks.
-fn give_to(path: &Path, user: &User) -> std::io::Result<()> {
+fn chown_recursively(path: &Path, user: &User) -> std::io::Result<()> {
     lchown(path, Some(user.uid.as_raw()), Some(user.gid.as_raw()))?;
     if fs::symlink_metadata(path)?.is_dir() {
         for entry in fs::read_dir(path)? {
-            give_to(&entry?.path(), user)?;
+            chown_recursively(&entry?.path(), user)?;
         }
     }
     Ok(())

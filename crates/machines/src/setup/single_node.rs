@@ -8,8 +8,8 @@ use config::Settings;
 use config::settings::Origin;
 use protocol::api::MachineSetup;
 
-use super::draft::Draft;
-use super::finish::Stopped;
+use super::draft::SettingsDraft;
+use super::finish::StoppedNode;
 use super::recover::{RestoreSource, time_note};
 use super::settings_file::{self, Values};
 use super::{SetupOptions, drill, service};
@@ -58,7 +58,7 @@ pub fn is_single_node_drill(data_dir: &Path) -> bool {
 /// The restore of a single node on this machine.
 #[derive(Debug)]
 pub struct NodeRestore {
-    draft: Draft,
+    draft: SettingsDraft,
     settings: Settings,
     target: SetupOptions,
     is_drill: bool,
@@ -70,7 +70,7 @@ impl NodeRestore {
     /// # Errors
     /// Fails if an option or the settings file is invalid.
     pub fn open(target: &SetupOptions, is_drill: bool) -> Result<Self, Error> {
-        let draft = Draft::open(target)?;
+        let draft = SettingsDraft::open(target)?;
         let mut settings = draft.before.clone();
         settings.aws = draft.aws(target)?;
         settings.node.data_dir.clone_from(&draft.layout.data_dir);
@@ -120,7 +120,7 @@ impl NodeRestore {
         let source = &restored.snapshot;
         let text = settings_file::render_lines(&self.merge_settings(source, cluster)?);
         let settings = Settings::parse(&text, Origin::Flag)?;
-        Stopped::ensure(draft).await?;
+        StoppedNode::ensure(draft).await?;
         let kept = self.replace_data(source, &text)?;
         let mut notes = if self.is_drill {
             drill::notes(restored)
@@ -204,7 +204,9 @@ impl NodeRestore {
                 ("listen.config", defaults.config),
                 ("listen.peer", defaults.peer),
             ] {
-                let saved = values.get(key).and_then(|it| it.as_str()?.parse().ok());
+                let saved = values
+                    .get(key)
+                    .and_then(|value| value.as_str()?.parse().ok());
                 let address = SocketAddr::new(host, saved.unwrap_or(default).port());
                 values.insert(key.to_owned(), address.to_string().into());
             }
@@ -213,7 +215,7 @@ impl NodeRestore {
             ("node.name", &target.name),
             ("node.advertise", &target.advertise),
         ] {
-            values.extend(value.as_deref().map(|it| (key.to_owned(), it.into())));
+            values.extend(value.as_deref().map(|value| (key.to_owned(), value.into())));
         }
         for (key, text) in &target.settings {
             values.extend(Settings::parse_flag(key, text).map(settings_file::flatten)?);

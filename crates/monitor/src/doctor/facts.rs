@@ -32,7 +32,7 @@ pub(super) struct Facts<'a> {
     pub(super) has_working_node: bool,
     pub(super) is_drill: bool,
     /// The seeds other than this node, if it knows no peer.
-    pub(super) seeds: Vec<(SocketAddr, Reach)>,
+    pub(super) seeds: Vec<(SocketAddr, Reachability)>,
     /// Why firewall rules of containers are missing.
     pub(super) firewall_failure: Option<String>,
     /// Whether containers can have user namespaces, or why not; `None` without the native runtime.
@@ -74,7 +74,7 @@ impl WorkflowQuota {
 
 /// The result of opening a TCP connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Reach {
+pub(super) enum Reachability {
     Open,
     /// Nothing listens there, or a firewall rejects the connection.
     Refused,
@@ -86,13 +86,13 @@ pub(super) enum Reach {
 pub(super) struct LivePeer {
     pub(super) name: String,
     pub(super) address: SocketAddr,
-    pub(super) reach: Reach,
+    pub(super) reach: Reachability,
     /// A lower bound on how far this node's clock is ahead of the peer's; `None` if the peer did not report its time.
     pub(super) clock_lead_ms: Option<i64>,
     /// The peer's `machine.port`, if it is managed.
-    pub(super) join_port: Option<(u16, Reach)>,
+    pub(super) join_port: Option<(u16, Reachability)>,
     /// The ports at which the peer runs etcd while it is a member.
-    pub(super) etcd_ports: Vec<(u16, Reach)>,
+    pub(super) etcd_ports: Vec<(u16, Reachability)>,
     /// Whether the peer reported that it has neither `listen.http` nor `listen.https`.
     pub(super) lacks_domain_listener: bool,
     /// The peer's values for the settings that must match on all nodes.

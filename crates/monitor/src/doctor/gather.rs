@@ -20,7 +20,9 @@ use support::clock::{self, local_ms, now_ms};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{Instant, timeout};
 
-use super::facts::{Backup, DeadPeer, Etcd, Facts, LivePeer, Reach, WorkflowQuota, manages_etcd};
+use super::facts::{
+    Backup, DeadPeer, Etcd, Facts, LivePeer, Reachability, WorkflowQuota, manages_etcd,
+};
 use super::{Doctor, PROBE_TIMEOUT, machine};
 use crate::query::{Query, encode};
 
@@ -35,7 +37,7 @@ const BACKUP_STATUS_KEY: &str = "backups/status";
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct ProbeAnswer {
+pub(crate) struct ProbeResponse {
     now_ms: Option<u64>,
     join_port: Option<u16>,
     etcd_ports: Vec<u16>,
@@ -44,10 +46,10 @@ pub(crate) struct ProbeAnswer {
 }
 
 impl Doctor {
-    pub(crate) fn answer_probe(&self) -> ProbeAnswer {
+    pub(crate) fn answer_probe(&self) -> ProbeResponse {
         let settings = &self.args.settings;
         let machine = &settings.machine;
-        ProbeAnswer {
+        ProbeResponse {
             now_ms: Some(local_ms()),
             join_port: machine.managed.then_some(machine.port),
             etcd_ports: if manages_etcd(settings) {
@@ -99,7 +101,7 @@ impl Doctor {
             }
         }
         let listed_count = machines.as_ref().map(Vec::len);
-        let unheard = self.unheard_machines(&members, machines.unwrap_or_default());
+        let unheard = self.machines_unknown_to_gossip(&members, machines.unwrap_or_default());
         let (peers, mut dead, unheard, seeds, (disk, certificates), etcd, backup, executions) = tokio::join!(
             join_all(peers),
             join_all(dead),
@@ -156,7 +158,7 @@ impl Doctor {
             workflow_quota: workflow_quota(emitter),
             lacking_archives: emitter
                 .workflows()
-                .map(|it| it.lacking_archives())
+                .map(|workflows| workflows.lacking_archives())
                 .unwrap_or_default(),
             queue_overflow: emitter.queue().recent_overflow(),
             paused_functions: emitter.paused_functions(),
@@ -164,7 +166,7 @@ impl Doctor {
     }
 
     /// The listed machines that gossip has forgotten, or has never heard of.
-    async fn unheard_machines(
+    async fn machines_unknown_to_gossip(
         &self,
         members: &Members,
         mut machines: Vec<(String, String)>,
@@ -181,7 +183,7 @@ impl Doctor {
                     name,
                     address,
                     has_drained: false,
-                    accepts_tcp: reach == Reach::Open,
+                    accepts_tcp: reach == Reachability::Open,
                 })
             });
         }
@@ -198,7 +200,7 @@ impl Doctor {
             || live.any(|member| takes_place(&member.state.name, member.peer.address))
     }
 
-    async fn probe_seeds(&self, is_alone: bool) -> Vec<(SocketAddr, Reach)> {
+    async fn probe_seeds(&self, is_alone: bool) -> Vec<(SocketAddr, Reachability)> {
         if !is_alone {
             return Vec::new();
         }
@@ -212,7 +214,7 @@ impl Doctor {
     }
 
     /// `None` if the seed is this node, or has no address.
-    async fn probe_seed(&self, seed: &str) -> Option<(SocketAddr, Reach)> {
+    async fn probe_seed(&self, seed: &str) -> Option<(SocketAddr, Reachability)> {
         let lookup = timeout(PROBE_TIMEOUT, lookup_host(seed));
         let addresses: Vec<SocketAddr> = lookup.await.ok()?.ok()?.collect();
         let own = self.args.address;
@@ -321,7 +323,7 @@ async fn probe_live(member: &Member, queries: &PeerQueries) -> LivePeer {
     };
     // Open a new connection, because a firewall may still allow established ones.
     let (reach, (sent_ms, answer, received_ms)) = tokio::join!(connect(address), ask);
-    let answer: ProbeAnswer = answer
+    let answer: ProbeResponse = answer
         .ok()
         .and_then(|bytes| serde_json::from_slice(&bytes).ok())
         .unwrap_or_default();
@@ -347,11 +349,11 @@ async fn probe_dead(member: &Member, is_probed: bool) -> DeadPeer {
         name: member.state.name.clone(),
         address,
         has_drained: member.state.is_draining,
-        accepts_tcp: is_probed && connect(address).await == Reach::Open,
+        accepts_tcp: is_probed && connect(address).await == Reachability::Open,
     }
 }
 
-async fn connect_each(host: IpAddr, ports: &[u16]) -> Vec<(u16, Reach)> {
+async fn connect_each(host: IpAddr, ports: &[u16]) -> Vec<(u16, Reachability)> {
     let mut probes = Vec::new();
     for &port in ports.iter().take(PROBED_MAX) {
         probes.push(async move { (port, connect(SocketAddr::new(host, port)).await) });
@@ -359,11 +361,11 @@ async fn connect_each(host: IpAddr, ports: &[u16]) -> Vec<(u16, Reach)> {
     join_all(probes).await
 }
 
-async fn connect(address: SocketAddr) -> Reach {
+async fn connect(address: SocketAddr) -> Reachability {
     match timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await {
-        Ok(Ok(_)) => Reach::Open,
-        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Reach::Refused,
-        Ok(Err(_)) | Err(_) => Reach::Silent,
+        Ok(Ok(_)) => Reachability::Open,
+        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Reachability::Refused,
+        Ok(Err(_)) | Err(_) => Reachability::Silent,
     }
 }
 

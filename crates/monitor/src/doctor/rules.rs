@@ -100,7 +100,9 @@ pub(super) fn apply(facts: &Facts<'_>) -> Findings {
             continue;
         };
         report.checks.push(check.to_owned());
-        let findings = problems.into_iter().map(|it| it.into_finding(check));
+        let findings = problems
+            .into_iter()
+            .map(|problem| problem.into_finding(check));
         report.findings.extend(findings);
     }
     report

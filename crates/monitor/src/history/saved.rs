@@ -15,12 +15,12 @@ const PERIOD_MS: u64 = 300_000;
 
 /// The counts of the current period, by function. The key `None` holds the total.
 #[derive(Debug, Default)]
-pub(crate) struct Unsaved {
+pub(crate) struct UnsavedCounts {
     start_ms: u64,
     counts: HashMap<Option<FunctionKey>, Counts>,
 }
 
-impl Unsaved {
+impl UnsavedCounts {
     /// Adds the samples of one second. Saves the previous period first, if it has ended.
     pub(crate) fn add(
         &mut self,

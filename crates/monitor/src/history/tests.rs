@@ -27,7 +27,7 @@ fn merged(nodes: &[History], scope: &Scope) -> CallHistory {
         .iter()
         .map(|node| (String::new(), node.part(scope, HistoryRange::Hour)));
     merge(
-        Parts {
+        NodeResponses {
             answers: answers.collect(),
             missing: Vec::new(),
         },

@@ -17,7 +17,9 @@ pub(super) fn certificates(facts: &Facts<'_>) -> Outcome {
         return None;
     }
     let all = facts.domain_certificates.iter();
-    let mut problems: Vec<_> = all.filter_map(|it| problem(it, facts.now_ms)).collect();
+    let mut problems: Vec<_> = all
+        .filter_map(|status| problem(status, facts.now_ms))
+        .collect();
     problems.sort_by_key(|problem| matches!(problem.severity, Warning));
     problems.truncate(REPORTED_MAX);
     Some(problems)
@@ -48,7 +50,7 @@ pub(super) fn serving(facts: &Facts<'_>) -> Outcome {
     }
     let uses_acme = statuses
         .iter()
-        .any(|it| it.source == CertificateSource::Acme);
+        .any(|status| status.source == CertificateSource::Acme);
     if uses_acme && facts.lacks_domain_listener {
         let text = "automatic certificates (ACME) are enabled, but no node has listen.http or listen.https set";
         let remedy = "set both on at least one node, unless ports 80 and 443 are already forwarded to listen.events";

@@ -53,7 +53,7 @@ pub(super) fn certificates(facts: &Facts<'_>) -> Outcome {
         return None;
     }
     let problems = facts.certificates.iter();
-    let problems = problems.filter_map(|it| certificate(facts, it));
+    let problems = problems.filter_map(|file| certificate(facts, file));
     Some(problems.collect())
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use protocol::api::Severity::{Error, Warning};
 
 use super::{Outcome, Problem, replace_machine};
-use crate::doctor::facts::{Etcd, Facts, LivePeer, Reach, manages_etcd};
+use crate::doctor::facts::{Etcd, Facts, LivePeer, Reachability, manages_etcd};
 
 /// Schedules may fire this much early or late.
 const CLOCK_WARNING_MS: u64 = 1_000;
@@ -74,7 +74,7 @@ pub(super) fn ports(facts: &Facts<'_>) -> Outcome {
         problems.push(no_gossip(facts, peer.address).on(&peer.name));
     }
     for &(address, reach) in &facts.seeds {
-        let problem = if reach == Reach::Open {
+        let problem = if reach == Reachability::Open {
             no_gossip(facts, address)
         } else {
             let text = format!(
@@ -98,12 +98,12 @@ fn closed_ports(facts: &Facts<'_>, peer: &LivePeer) -> Vec<Problem> {
         _ => false,
     };
     let needed = std::iter::once((peer.address.port(), peer.reach)).chain(peer.join_port);
-    let needed = needed.map(|(port, reach)| (port, (reach != Reach::Open).then_some(Error)));
+    let needed = needed.map(|(port, reach)| (port, (reach != Reachability::Open).then_some(Error)));
     let of_etcd = peer.etcd_ports.iter().map(|&(port, reach)| match reach {
-        Reach::Refused | Reach::Silent if runs_etcd => (port, Some(Error)),
+        Reachability::Refused | Reachability::Silent if runs_etcd => (port, Some(Error)),
         // Any machine may have to take the place of a voter.
-        Reach::Silent => (port, Some(Warning)),
-        Reach::Open | Reach::Refused => (port, None),
+        Reachability::Silent => (port, Some(Warning)),
+        Reachability::Open | Reachability::Refused => (port, None),
     });
     let problems = needed.chain(of_etcd).filter_map(|(port, severity)| {
         let own = &facts.settings.node.name;

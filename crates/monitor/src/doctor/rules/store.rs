@@ -150,7 +150,9 @@ pub(super) fn etcd_quota(facts: &Facts<'_>) -> Outcome {
     let Etcd::Members(members) = &facts.etcd else {
         return None;
     };
-    let statuses = members.iter().filter_map(|(it, _)| it.status.as_ref());
+    let statuses = members
+        .iter()
+        .filter_map(|(member, _)| member.status.as_ref());
     let statuses: Vec<&MemberStatus> = statuses.collect();
     let size = statuses.iter().map(|status| status.size).max()?;
     let mut errors = statuses.iter().flat_map(|status| &status.errors);
@@ -209,7 +211,9 @@ pub(super) fn etcd_tls(facts: &Facts<'_>) -> Outcome {
     match &facts.etcd {
         Etcd::Unused | Etcd::Reachable => return None,
         Etcd::Unreachable => {}
-        Etcd::Members(members) => urls.extend(members.iter().flat_map(|(it, _)| &it.peer_urls)),
+        Etcd::Members(members) => {
+            urls.extend(members.iter().flat_map(|(member, _)| &member.peer_urls));
+        }
     }
     if !urls.iter().any(|url| is_exposed(url)) {
         return Some(Vec::new());

@@ -9,7 +9,7 @@ use protocol::certificate::{CertificateSource, CertificateState, CertificateStat
 use support::Disk;
 
 use super::*;
-use crate::doctor::facts::Reach::{Open, Refused, Silent};
+use crate::doctor::facts::Reachability::{Open, Refused, Silent};
 use crate::doctor::facts::{Backup, Certificate, DeadPeer, Etcd, LivePeer, WorkflowQuota};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
@@ -376,7 +376,7 @@ fn etcd_members_get_the_remedy_of_their_set_up() {
     check(hand, |f| f.etcd = Etcd::Unreachable, "error etcd_members a", "etcdctl snapshot restore");
     check(managed, |f| f.etcd = Etcd::Unreachable, "error etcd_members a", "hearth cluster recover");
     let two_down = format!("error etcd_members a, {error}, {error}");
-    check(hand, |f| for (it, _) in &mut members(f)[1..] { it.status = None; }, &two_down, "no quorum");
+    check(hand, |f| for (member, _) in &mut members(f)[1..] { member.status = None; }, &two_down, "no quorum");
     check(hand, |f| status(f).errors = vec!["alarm:CORRUPT ".into()], error, "CORRUPT");
     check(hand, |f| members(f).truncate(2), warning, "two voters");
     check(managed, |f| { members(f).truncate(1); f.machines = 2; }, warning, "third machine");

@@ -8,11 +8,10 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::store::{Entry, Error as StoreError, Precondition};
+use config::store::{Entry, Precondition, unless_conflict};
 use config::{Store, retry_on_conflict};
 use protocol::NodeId;
 use protocol::api::{BackupSchedule, BackupStatus};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use support::clock::now_ms;
 use tokio::sync::watch;
@@ -109,7 +108,7 @@ impl Backups {
     /// Fails if the store is unavailable.
     pub async fn status(&self) -> Result<Option<BackupStatus>, Error> {
         let entry = self.0.store.get(STATUS_KEY).await?;
-        let record = entry.as_ref().map(decode::<Record>).transpose()?;
+        let record = entry.as_ref().map(Entry::decode::<Record>).transpose()?;
         Ok(record.map(|record| record.status))
     }
 
@@ -236,7 +235,7 @@ impl Backups {
             let mut ancestors = Vec::new();
             let mut unchanged = Precondition::Absent;
             if let Some(entry) = entry {
-                let known: SeriesRecord = decode(&entry)?;
+                let known: SeriesRecord = entry.decode()?;
                 if known.etcd_id == etcd_id {
                     return Ok((Series(destination.join(&known.name)), known.lineage));
                 }
@@ -254,10 +253,7 @@ impl Backups {
                 },
             };
             let value = protocol::stored::rewrite(&[], &record);
-            match store.put(SERIES_KEY, value.into(), Some(unchanged)).await {
-                Ok(_) | Err(StoreError::Precondition { .. }) => {}
-                Err(error) => return Err(error.into()),
-            }
+            unless_conflict(store.put(SERIES_KEY, value.into(), Some(unchanged)).await)?;
         })
     }
 
@@ -268,7 +264,7 @@ impl Backups {
     ) -> Result<Record, Error> {
         retry_on_conflict!("the status of backups", {
             let entry = self.0.store.get(STATUS_KEY).await?;
-            let record = change(entry.as_ref().map(decode::<Record>).transpose()?)?;
+            let record = change(entry.as_ref().map(Entry::decode::<Record>).transpose()?)?;
             if self.replace(entry.as_ref(), &record).await? {
                 return Ok(record);
             }
@@ -284,16 +280,6 @@ impl Backups {
         };
         let value = protocol::stored::rewrite(stored, record);
         let put = self.0.store.put(STATUS_KEY, value.into(), Some(unchanged));
-        match put.await {
-            Ok(_) => Ok(true),
-            Err(StoreError::Precondition { .. }) => Ok(false),
-            Err(error) => Err(error.into()),
-        }
+        Ok(unless_conflict(put.await)?.is_some())
     }
-}
-
-fn decode<T: DeserializeOwned>(entry: &Entry) -> Result<T, StoreError> {
-    serde_json::from_slice(&entry.value).map_err(|error| StoreError::Damaged {
-        why: format!("record {}: {error}", entry.key),
-    })
 }

@@ -11,7 +11,7 @@ use support::failure_log::{FailureLog, FailureSummary};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::{Backups, Machines, Record, STATUS_KEY, decode};
+use super::{Backups, Machines, Record, STATUS_KEY};
 use crate::Error;
 use crate::directory::explain;
 use crate::location::Location;
@@ -69,7 +69,7 @@ impl Backups {
         let Some(entry) = self.0.store.get(STATUS_KEY).await? else {
             return Ok(None);
         };
-        let mut record: Record = decode(&entry)?;
+        let mut record: Record = entry.decode()?;
         let left = due_in(&record, now_ms());
         let machines = Machines::clone(&self.0.machines.borrow());
         // Back up after a rotation, because restoring an earlier backup would bring back the old CA and the keys of

@@ -188,7 +188,7 @@ async fn backup_that_lacks_code_is_repeated_early_once() {
         node.source.set("snapshot", &[code]);
         let taken_at = node.back_up().await.last_success_at.unwrap();
         let entry = store.get(STATUS_KEY).await.unwrap().unwrap();
-        let record: Record = decode(&entry).unwrap();
+        let record: Record = entry.decode().unwrap();
         assert_eq!(due_in(&record, taken_at).as_secs(), minutes * 60, "{code}");
     }
 }

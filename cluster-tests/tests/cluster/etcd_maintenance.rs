@@ -134,7 +134,7 @@ async fn long_doctor_finds_full_etcd_and_the_node_restores_writes() {
         "etcd_quota",
     );
     assert!(
-        described.contains("The nodes then clear the alarm"),
+        described.contains("The nodes clear the alarm"),
         "{described}"
     );
     println!("{described}");

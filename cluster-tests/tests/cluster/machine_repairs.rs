@@ -347,7 +347,7 @@ async fn drill_serves_the_records_and_sends_nothing() {
     assert!(
         findings
             .iter()
-            .any(|it| it.problem.contains("copy of a drill")),
+            .any(|it| it.problem.contains("recovery drill")),
         "{findings:#?}"
     );
     wait_healthy(&[&production]).await;
@@ -355,5 +355,5 @@ async fn drill_serves_the_records_and_sends_nothing() {
     spare
         .set_up("recover", &["--from", &backups])
         .await
-        .assert_fails(1, "has the copy of a drill");
+        .assert_fails(1, "data of a recovery drill");
 }

@@ -235,13 +235,13 @@ async fn bad_tokens_are_refused(first: &Machine, new: &Machine, token: &str, for
         !listed.contains(&id(&expired)) && !listed.contains(&id(&orphaned))
     })
     .await;
-    assert_refused(new, "join", &[], 64, "this is no join token").await;
+    assert_refused(new, "join", &[], 64, "this is not a join token").await;
     for (bad, code, text) in [
         (&token[..token.len() - 8], 64, "the token is incomplete"),
         (expired.as_str(), 77, "the token expired at"),
         (revoked.as_str(), 77, "it was revoked"),
         (orphaned.as_str(), 77, "its creator has lost access"),
-        (foreign, 77, "the token is for another authority"),
+        (foreign, 77, "does not match the cluster's CA"),
     ] {
         assert_refused(new, "join", &[bad], code, text).await;
     }
@@ -287,7 +287,7 @@ async fn bad_options_are_refused(new: &Machine, token: &str, stopped_token: &str
         "the name n1 is in use",
     )
     .await;
-    assert_refused(new, "recover", &[], 64, "is in no cluster").await;
+    assert_refused(new, "recover", &[], 64, "is not in a cluster").await;
 
     // With the token of a cluster that does not run, nobody connects to this address even if the check fails.
     let foreign = "192.0.2.1";

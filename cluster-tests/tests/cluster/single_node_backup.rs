@@ -124,7 +124,7 @@ async fn running_single_node_is_restored_with_secrets_code_and_waiting_events() 
         .await;
     let dir = spare.dir().join("restored");
     let (is_ok, printed) = recover(&backups, &dir, &["--drill"]);
-    assert!(is_ok && printed.contains("1 files of code"), "{printed}");
+    assert!(is_ok && printed.contains("1 code files"), "{printed}");
     let copy = start(&spare, &dir).await;
     assert!(copy.knows("password").await);
     assert!(copy.invoke("password", json!({})).await.status >= 500);

@@ -126,7 +126,7 @@ async fn lose_cluster_after_backup(moto: &Moto) -> Site {
 async fn assert_recovers(machine: &Machine, options: &[&str]) {
     let words = [options, &["--from", DESTINATION]].concat();
     let printed = machine.set_up("recover", &words).await.assert_ok();
-    assert!(printed.contains("The backup is of"), "{printed}");
+    assert!(printed.contains("The backup was taken at"), "{printed}");
     machine.start().await;
     wait_healthy(&[machine]).await;
     assert_answers(&[machine]).await;

@@ -20,7 +20,7 @@ async fn long_wrong_clock_is_refused_by_join_and_found_by_doctor() {
     for (offset, direction) in [("+1m", "ahead of"), ("+1y", "ahead of"), ("-1y", "behind")] {
         third.set_env(clock::offset_env(offset));
         let outcome = third.set_up("join", &[&token]).await;
-        outcome.assert_fails(1, &format!("{direction} that of the cluster"));
+        outcome.assert_fails(1, &format!("{direction} the cluster's clock"));
         outcome.assert_fails(1, "timedatectl set-ntp true");
         for name in ["node.toml", "ca.pem", "data/cluster"] {
             assert!(!third.file(name).exists(), "{name} is left by {outcome}");

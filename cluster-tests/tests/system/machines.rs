@@ -331,7 +331,7 @@ async fn long_join_names_the_closed_port() {
     let site = Site::namespaces(2);
     let [first, second] = site.machines();
     let token = set_up(&[&first]).await;
-    let no_cluster = format!("does not reach the cluster at {}", first.address());
+    let no_cluster = format!("cannot reach the cluster at {}", first.address());
     for (index, port, texts) in [
         (1, 7400, &["TCP port 7400", "UDP port 7400"][..]),
         (1, 7403, &["TCP port 7403"]),

@@ -82,7 +82,7 @@ async fn node_without_user_namespaces_warns_and_uses_them_once_allowed() {
     let image = host.image(&[]).await;
     check_root(&host, &image, "before", json!({}), 0).await;
     let found = findings(&host).await;
-    let warning = "their root is root on the machine";
+    let warning = "root in a container is root on the machine";
     assert!(found.contains(warning), "{found}");
 
     // The layers are as an earlier release leaves them, and in use.

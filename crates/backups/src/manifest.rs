@@ -1,4 +1,4 @@
-//! The manifest of a backup: the list of its files. A backup is complete when it has one.
+//! The manifest lists a backup's files. A backup is complete once its manifest exists.
 
 use blob_store::Code;
 use protocol::image::Blob;
@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::Error;
 use crate::copy::read_to_end;
-use crate::location::{Location, whole};
+use crate::location::{Location, stream_of};
 
-/// A later format that this version cannot read has a higher number.
+/// The format version. Increase it for changes that older versions cannot read.
 pub(crate) const FORMAT: u32 = 1;
 
 /// The names of the files in the directory of a backup.
@@ -17,8 +17,8 @@ pub(crate) const SNAPSHOT: &str = "etcd.db";
 pub(crate) const NODE_SNAPSHOT: &str = "node.tar";
 pub(crate) const STATE: &str = "state.json";
 
-/// The most bytes of a file that is read into memory: a manifest with about a million files of code.
-pub(crate) const WHOLE_BYTES_MAX: u64 = 256 << 20;
+/// The size limit for files that are read into memory. A manifest of this size lists about a million code files.
+pub(crate) const IN_MEMORY_BYTES_MAX: u64 = 256 << 20;
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -41,7 +41,7 @@ pub(crate) struct Manifest {
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Lineage {
     pub(crate) began_at_ms: u64,
-    /// The names of the series that it descends from, the parent first.
+    /// The names of the ancestor series, starting with the parent.
     pub(crate) ancestors: Vec<String>,
 }
 
@@ -65,7 +65,7 @@ impl Manifest {
             return Ok(None);
         };
         let file = backup.join(MANIFEST);
-        let json = read_to_end(&file, size.min(WHOLE_BYTES_MAX)).await;
+        let json = read_to_end(&file, size.min(IN_MEMORY_BYTES_MAX)).await;
         let json = json.map_err(|error| file.unreadable(&error))?;
         let damaged = |error: serde_json::Error| file.damaged(error.to_string());
         let Header { format } = serde_json::from_slice(&json).map_err(damaged)?;
@@ -85,10 +85,10 @@ impl Manifest {
 
     pub(crate) async fn write(&self, backup: &Location) -> Result<(), Error> {
         let json = serde_json::to_vec_pretty(self).expect("a manifest has string keys only");
-        backup.join(MANIFEST).write(whole(json)).await
+        backup.join(MANIFEST).write(stream_of(json)).await
     }
 
-    /// The size of all its files.
+    /// The total size of the backup's files.
     pub(crate) fn bytes(&self) -> u64 {
         let files = self.code.iter().map(Code::content).chain(self.state);
         self.snapshot.size + files.map(|file| file.size).sum::<u64>()

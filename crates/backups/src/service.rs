@@ -8,11 +8,10 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::store::{Entry, Error as StoreError, Precondition};
+use config::store::{Entry, Precondition, unless_conflict};
 use config::{Store, retry_on_conflict};
 use protocol::NodeId;
 use protocol::api::{BackupSchedule, BackupStatus};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use support::clock::now_ms;
 use tokio::sync::watch;
@@ -40,10 +39,9 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone)]
 pub struct Backups(Arc<Args>);
 
-/// What [`Backups`] needs.
+/// The dependencies of [`Backups`].
 #[derive(Debug)]
 pub struct Args {
-    /// The config store.
     pub store: Arc<dyn Store>,
     /// The content of backups.
     pub source: Arc<dyn Source>,
@@ -51,20 +49,18 @@ pub struct Args {
     pub s3: Arc<dyn Storage>,
     /// `cluster.id`.
     pub cluster: String,
-    /// The ID of this node.
     pub node_id: NodeId,
-    /// Its name.
     pub node_name: String,
     /// The machines of the cluster, as this node knows them.
     pub machines: watch::Receiver<Machines>,
 }
 
-/// The machines of a cluster that `hearth cluster init` made. Other clusters have the default.
+/// The machines of a cluster created by `hearth cluster init`. Other clusters use the default value.
 #[derive(Debug, Clone, Default)]
 pub struct Machines {
-    /// The names of their nodes.
+    /// The machines' node names.
     pub names: Vec<String>,
-    /// Grows with each replacement of their secret and authority; `None` during one.
+    /// Increases with each rotation of the cluster's secret and CA; `None` during a rotation.
     pub generation: Option<u64>,
 }
 
@@ -78,9 +74,9 @@ impl Machines {
 struct Record {
     #[serde(flatten)]
     status: BackupStatus,
-    /// The node that took the last backup, or else the one that tried the destination.
+    /// The node that took the last backup or, before the first one, the node that probed the destination.
     preferred: Option<NodeId>,
-    /// The node that is taking a backup. It writes the record again while it does.
+    /// The node that is taking a backup. It renews the claim by rewriting this record.
     claim: Option<NodeId>,
     /// How many backups in a row lack code.
     #[serde(default, rename = "lackingCode")]
@@ -101,25 +97,25 @@ struct SeriesRecord {
 }
 
 impl Backups {
-    /// Takes no backup before [`Backups::run`].
+    /// Creates the service. Backups start with [`Backups::run`].
     pub fn new(args: Args) -> Self {
         Self(Arc::new(args))
     }
 
-    /// `None` if no backups are scheduled.
+    /// Returns the schedule and its status, or `None` if no backups are scheduled.
     ///
     /// # Errors
-    /// When the store fails.
+    /// Fails if the store is unavailable.
     pub async fn status(&self) -> Result<Option<BackupStatus>, Error> {
         let entry = self.0.store.get(STATUS_KEY).await?;
-        let record = entry.as_ref().map(decode::<Record>).transpose()?;
+        let record = entry.as_ref().map(Entry::decode::<Record>).transpose()?;
         Ok(record.map(|record| record.status))
     }
 
-    /// Tries a destination from this node, and sets the schedule. A new destination gets its first backup at once.
+    /// Probes the destination from this node and sets the schedule. A new destination triggers a backup immediately.
     ///
     /// # Errors
-    /// When a field is invalid, the destination cannot be used, or the store fails.
+    /// Fails if a field is invalid, the destination is unusable, or the store is unavailable.
     pub async fn schedule(&self, schedule: &BackupSchedule) -> Result<BackupStatus, Error> {
         let every_ms = schedule.every_ms.unwrap_or(EVERY_MS_DEFAULT);
         if !EVERY_MS.contains(&every_ms) {
@@ -156,20 +152,21 @@ impl Backups {
         Ok(self.update(change).await?.status)
     }
 
-    /// Removes the schedule, if there is one. A running backup ends, and complete ones stay. Returns whether there was a schedule.
+    /// Removes the schedule and returns whether there was one. A running backup is cancelled, and completed backups are
+    /// kept.
     ///
     /// # Errors
-    /// When the store fails.
+    /// Fails if the store is unavailable.
     pub async fn unschedule(&self) -> Result<bool, Error> {
         let was_scheduled = self.0.store.get(STATUS_KEY).await?.is_some();
         self.0.store.delete(STATUS_KEY, None).await?;
         Ok(was_scheduled)
     }
 
-    /// Requests a backup. It has ended when `served` reaches the returned `requested`.
+    /// Requests a backup, which has finished once `served` reaches the returned `requested`.
     ///
     /// # Errors
-    /// When none are scheduled, or the store fails.
+    /// Fails if no backups are scheduled or the store is unavailable.
     pub async fn request(&self) -> Result<BackupStatus, Error> {
         let change = |known: Option<Record>| {
             let mut record = known.ok_or(Error::NotScheduled)?;
@@ -179,10 +176,11 @@ impl Backups {
         Ok(self.update(change).await?.status)
     }
 
-    /// The cluster's directory in the destination, followed by those of the clusters that it was recovered from, which it only reads.
+    /// Returns the cluster's directory in the destination, followed by the read-only directories of the clusters it was
+    /// recovered from.
     ///
     /// # Errors
-    /// When no backups are scheduled, or the store fails.
+    /// Fails if no backups are scheduled or the store is unavailable.
     pub async fn directories(&self) -> Result<Vec<Location>, Error> {
         let status = self.status().await?.ok_or(Error::NotScheduled)?;
         let destination = Location::parse("destination", &status.destination, &self.0.s3)?;
@@ -210,7 +208,7 @@ impl Backups {
                 )));
             }
             Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("no answer within {PROBE_TIMEOUT:?}"),
+            Err(_) => format!("no response within {PROBE_TIMEOUT:?}"),
         };
         let remedy = if path.is_some() {
             format!(
@@ -227,7 +225,8 @@ impl Backups {
         )))
     }
 
-    /// The cluster's directory in a destination. A restored cluster gets a new one, so that it removes no backup of the original.
+    /// Returns the cluster's series in a destination. A restored cluster starts a new series, so that it never prunes
+    /// the original's backups.
     async fn series(&self, destination: &Location) -> Result<(Series, Lineage), Error> {
         let store = &self.0.store;
         retry_on_conflict!("the series of backups", {
@@ -236,7 +235,7 @@ impl Backups {
             let mut ancestors = Vec::new();
             let mut unchanged = Precondition::Absent;
             if let Some(entry) = entry {
-                let known: SeriesRecord = decode(&entry)?;
+                let known: SeriesRecord = entry.decode()?;
                 if known.etcd_id == etcd_id {
                     return Ok((Series(destination.join(&known.name)), known.lineage));
                 }
@@ -254,10 +253,7 @@ impl Backups {
                 },
             };
             let value = protocol::stored::rewrite(&[], &record);
-            match store.put(SERIES_KEY, value.into(), Some(unchanged)).await {
-                Ok(_) | Err(StoreError::Precondition { .. }) => {}
-                Err(error) => return Err(error.into()),
-            }
+            unless_conflict(store.put(SERIES_KEY, value.into(), Some(unchanged)).await)?;
         })
     }
 
@@ -268,7 +264,7 @@ impl Backups {
     ) -> Result<Record, Error> {
         retry_on_conflict!("the status of backups", {
             let entry = self.0.store.get(STATUS_KEY).await?;
-            let record = change(entry.as_ref().map(decode::<Record>).transpose()?)?;
+            let record = change(entry.as_ref().map(Entry::decode::<Record>).transpose()?)?;
             if self.replace(entry.as_ref(), &record).await? {
                 return Ok(record);
             }
@@ -284,16 +280,6 @@ impl Backups {
         };
         let value = protocol::stored::rewrite(stored, record);
         let put = self.0.store.put(STATUS_KEY, value.into(), Some(unchanged));
-        match put.await {
-            Ok(_) => Ok(true),
-            Err(StoreError::Precondition { .. }) => Ok(false),
-            Err(error) => Err(error.into()),
-        }
+        Ok(unless_conflict(put.await)?.is_some())
     }
-}
-
-fn decode<T: DeserializeOwned>(entry: &Entry) -> Result<T, StoreError> {
-    serde_json::from_slice(&entry.value).map_err(|error| StoreError::Damaged {
-        why: format!("record {}: {error}", entry.key),
-    })
 }

@@ -1,4 +1,4 @@
-//! The one error of this crate: a cause, and what to do about it.
+//! The error type of this crate.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -7,7 +7,7 @@ use config::store::retry::ContentionError;
 use protocol::{Component, Effect, ErrorCode, Failure};
 use serde::{Deserialize, Serialize};
 
-/// Why a machine or the cluster was not changed. It also travels between machines.
+/// An error with a cause and a suggested fix. Errors are serialized and sent between machines.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{cause}; {remedy}")]
 pub struct Error {
@@ -17,7 +17,6 @@ pub struct Error {
 }
 
 impl Error {
-    /// Creates an error.
     pub fn new(code: ErrorCode, cause: impl Display, remedy: impl Display) -> Self {
         Self {
             code,
@@ -26,12 +25,12 @@ impl Error {
         }
     }
 
-    /// What the user gave is wrong.
+    /// Creates an error for invalid user input.
     pub fn invalid(cause: impl Display, remedy: impl Display) -> Self {
         Self::new(ErrorCode::InvalidRequest, cause, remedy)
     }
 
-    /// The state of the machine or the cluster does not allow it.
+    /// Creates an error for an operation that the state of the machine or cluster does not allow.
     pub fn conflict(cause: impl Display, remedy: impl Display) -> Self {
         Self::new(ErrorCode::Conflict, cause, remedy)
     }
@@ -46,11 +45,10 @@ impl Error {
         Self::new(
             ErrorCode::Internal,
             cause,
-            "check its permissions and the free space",
+            "check its permissions and the free disk space",
         )
     }
 
-    /// The error's code.
     pub fn code(&self) -> ErrorCode {
         self.code
     }
@@ -90,7 +88,7 @@ impl From<rcgen::Error> for Error {
     fn from(error: rcgen::Error) -> Self {
         let remedy =
             "check the names of this machine, and the files in cluster/ of its data directory";
-        Self::invalid(format!("cannot make a certificate: {error}"), remedy)
+        Self::invalid(format!("cannot create a certificate: {error}"), remedy)
     }
 }
 

@@ -20,12 +20,12 @@ const ANSWER_BYTES_MAX: usize = 64;
 
 /// All ports of a node, bound by a command.
 #[derive(Debug)]
-pub(crate) struct Bound {
+pub(crate) struct BoundPorts {
     listeners: Vec<TcpListener>,
     gossip: UdpSocket,
 }
 
-impl Bound {
+impl BoundPorts {
     pub(crate) async fn bind(settings: &Settings, runs_etcd: bool) -> Result<Self, Error> {
         let listen = &settings.listen;
         let machine = &settings.machine;
@@ -58,11 +58,11 @@ impl Bound {
         Ok(Self { listeners, gossip })
     }
 
-    /// Answers everybody with a text, until the future is dropped.
+    /// Responds to every connection and datagram with `text` until the future is dropped.
     pub(crate) async fn answer(&self, text: &str) {
         let streams = self.listeners.iter().map(async |listener| {
             while let Ok((mut stream, _)) = listener.accept().await {
-                // The cluster reports an answer that it misses.
+                // The cluster reports a missing response.
                 let _ = stream.write_all(text.as_bytes()).await;
             }
         });
@@ -78,7 +78,7 @@ impl Bound {
 
 pub(crate) fn bind_error(key: &str, address: SocketAddr, error: &io::Error) -> Error {
     let remedy = match error.kind() {
-        ErrorKind::AddrNotAvailable => "give --listen an address of this machine; if that has a new one, run `hearth cluster recover --advertise ADDRESS`".to_owned(),
+        ErrorKind::AddrNotAvailable => "set --listen to an address of this machine; if its address has changed, run `hearth cluster recover --advertise ADDRESS`".to_owned(),
         _ if key.starts_with("listen.") => format!(
             "stop the program that listens there, or choose another port with --set {key}=HOST:PORT"
         ),
@@ -89,7 +89,7 @@ pub(crate) fn bind_error(key: &str, address: SocketAddr, error: &io::Error) -> E
     Error::conflict(format!("cannot listen at {address}: {error}"), remedy)
 }
 
-/// Checks from the cluster that a joining machine answers with the text at each port.
+/// Checks from the cluster that a joining machine responds with `text` on each port.
 pub(crate) async fn check_joining(
     machine: &Machine,
     runs_etcd: bool,
@@ -118,7 +118,7 @@ pub(crate) async fn check_joining(
     for (name, answer) in names.zip(streams.into_iter().chain([datagram])) {
         match answer {
             Ok(answer) if answer == text.as_bytes() => {}
-            Ok(_) => closed.push(format!("{name} (another program answers)")),
+            Ok(_) => closed.push(format!("{name} (another program responded)")),
             Err(error) => closed.push(format!("{name} ({error})")),
         }
     }
@@ -126,12 +126,12 @@ pub(crate) async fn check_joining(
         return Ok(());
     }
     let cause = format!(
-        "the cluster does not reach this machine at {host}: {}",
+        "the cluster cannot reach this machine at {host}: {}",
         closed.join(", ")
     );
     Err(Error::unreachable(
         cause,
-        "open these ports in the firewall, and check that --advertise is an address of this machine that the cluster reaches",
+        "open these ports in the firewall, and check that --advertise is an address at which the cluster can reach this machine",
     ))
 }
 
@@ -147,7 +147,7 @@ pub(crate) async fn check_contact(contact: &Machine) -> Result<(), Error> {
         let address = host_and_port(&contact.host, port);
         if let Err(error) = within(CHECK_TIMEOUT, TcpStream::connect(&address)).await {
             let cause = format!(
-                "this machine does not reach {} at {address}: {error}",
+                "this machine cannot reach {} at {address}: {error}",
                 contact.name
             );
             return Err(Error::unreachable(
@@ -176,7 +176,7 @@ async fn read_datagram(host: &str, port: u16) -> io::Result<Vec<u8>> {
         .ok_or(ErrorKind::HostUnreachable)?;
     let socket = UdpSocket::bind((unspecified(address.ip()), 0)).await?;
     let mut answer = [0; ANSWER_BYTES_MAX];
-    // The caller's time limit ends this.
+    // The caller's timeout bounds this loop.
     loop {
         socket.send_to(b"hearth", address).await?;
         if let Ok(len) = within(CHECK_TIMEOUT / DATAGRAM_ATTEMPTS, socket.recv(&mut answer)).await {
@@ -185,7 +185,7 @@ async fn read_datagram(host: &str, port: u16) -> io::Result<Vec<u8>> {
     }
 }
 
-/// The address that means all of this family.
+/// Returns the wildcard address of the same IP family.
 pub(crate) fn unspecified(like: IpAddr) -> IpAddr {
     if like.is_ipv4() {
         Ipv4Addr::UNSPECIFIED.into()

@@ -4,17 +4,17 @@ use log_store::{Filter, FoundCall, FoundLine, SearchResults};
 
 use crate::Monitor;
 use crate::api::{CallList, MissingNode};
-use crate::query::{Parts, Query};
+use crate::query::{NodeResponses, Query};
 
 /// One node's result, or why it has none.
 type Part<T> = Result<SearchResults<T>, String>;
 
-/// The result of all nodes.
+/// The merged search results of all nodes.
 #[derive(Debug)]
 pub struct Merged<T> {
     /// The newest records that pass the filter, oldest first.
     pub records: Vec<T>,
-    /// Whether older ones pass it too.
+    /// Whether older records also match.
     pub is_truncated: bool,
     /// The number of records that were never stored, in the period that was read.
     pub dropped: u64,
@@ -59,7 +59,7 @@ impl Monitor {
 }
 
 fn merge<T>(
-    parts: Parts<Part<T>>,
+    parts: NodeResponses<Part<T>>,
     dead_nodes: Vec<String>,
     limit: usize,
     time: impl Fn(&T) -> u64,
@@ -71,7 +71,7 @@ fn merge<T>(
         missing_nodes: dead_nodes,
     };
     let mut failed = parts.missing;
-    // Before this time, some node has left out records.
+    // Results before this time are incomplete, because a node truncated its list.
     let mut whole_since_ms = 0;
     for (node, part) in parts.answers {
         match part {
@@ -81,7 +81,8 @@ fn merge<T>(
                     whole_since_ms = found.records.first().map_or(0, &time).max(whole_since_ms);
                 }
                 if found.is_partial {
-                    let error = "the time ran out, or its disk fails".to_owned();
+                    let error =
+                        "the search timed out, or the node could not read its disk".to_owned();
                     failed.push(MissingNode { node, error });
                 }
                 merged.dropped += found.dropped;
@@ -119,7 +120,7 @@ mod tests {
 
     #[test]
     fn merged_result_has_no_gap_and_names_incomplete_nodes() {
-        let parts = Parts {
+        let parts = NodeResponses {
             answers: vec![
                 ("n1".to_owned(), Ok(found(&[5, 7], true, false))),
                 ("n2".to_owned(), Ok(found(&[1, 6], false, true))),

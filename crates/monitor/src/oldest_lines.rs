@@ -1,25 +1,26 @@
-//! Reads the lines of one function on all nodes, forwards in time.
+//! Reads one function's log lines from all nodes, oldest first.
 
 use log_store::{Filter, FoundLine, SearchResults};
 
 use crate::Monitor;
 use crate::api::MissingNode;
-use crate::query::{Parts, Query};
+use crate::query::{NodeResponses, Query};
 
-/// The beginning of the lines that pass a filter, without a gap.
+/// The oldest lines that match a filter, without gaps.
 #[derive(Debug)]
 pub struct OldestLines {
     /// Sorted by time, then by node, then as they were written.
     pub lines: Vec<FoundLine>,
-    /// Whether more follow.
+    /// Whether newer lines also match.
     pub is_truncated: bool,
 }
 
 impl Monitor {
-    /// Finds the oldest lines of the filter's function on the nodes that are up.
+    /// Finds the oldest matching lines on all live nodes.
     ///
     /// # Errors
-    /// When one of them gives no complete answer: a reader that goes on from the last line would never get what is missing.
+    /// Fails if a node's results are incomplete, because a reader that continued from the last line would skip the
+    /// missing lines.
     pub async fn oldest_lines(&self, filter: Filter) -> Result<OldestLines, MissingNode> {
         let query = Query::OldestLines(filter.clone());
         let limit = filter.limit;
@@ -39,18 +40,18 @@ impl Monitor {
 }
 
 fn merge(
-    parts: Parts<Result<SearchResults<FoundLine>, String>>,
+    parts: NodeResponses<Result<SearchResults<FoundLine>, String>>,
     limit: usize,
 ) -> Result<OldestLines, MissingNode> {
     if let Some(missing) = parts.missing.into_iter().next() {
         return Err(missing);
     }
-    // Each line, and whether its node has left out those after it.
+    // Each line, and whether its node truncated the results after it.
     let mut all: Vec<(FoundLine, bool)> = Vec::new();
     for (node, part) in parts.answers {
         let found = match part {
             Ok(found) if found.is_partial => {
-                let error = "the time ran out, or its disk fails".to_owned();
+                let error = "the search timed out, or the node could not read its disk".to_owned();
                 return Err(MissingNode { node, error });
             }
             Ok(found) => found,
@@ -99,7 +100,7 @@ mod tests {
 
     #[test]
     fn oldest_lines_end_where_a_node_has_left_out_some() {
-        let parts = |answers| Parts {
+        let parts = |answers| NodeResponses {
             answers,
             missing: Vec::new(),
         };

@@ -1,27 +1,26 @@
-//! Takes the backup of a function's volumes, on their node.
+//! Backs up a function's volumes. Runs on the node that stores them.
 
 use std::sync::Arc;
 
 use backups::Location;
 use bytesize::ByteSize;
-use protocol::api::{BackupStatus, VolumeBackup};
+use protocol::api::VolumeBackup;
 use protocol::time::duration_ms;
 use protocol::{Space, Volume, VolumeName};
 use support::clock::now_ms;
 
 use crate::operations::Operation;
 use crate::peers::Request;
-use crate::records::{Records, Status};
-use crate::repository::{Marker, ROOT, Repository, find_markers};
+use crate::records::{BackupState, Records};
+use crate::repository::{Marker, ROOT, Repository, find_markers, prune_after_failure};
 use crate::restic::Restic;
+use crate::schedule::Attempt;
 use crate::service::{disk_of, sized_for_content};
 use crate::{Error, Volumes};
 
-/// The time from a failed backup to the next, unless the schedule has less.
-const RETRY_AFTER_MS: u64 = 5 * 60_000;
-/// With the backups of this many deleted volumes, a space gets new repositories only by the schedule.
+/// Once a space has backups of this many deleted volumes, only scheduled backups create new repositories.
 const DELETED_MAX: usize = 16;
-/// How many peers look for a new backup.
+/// The number of peers that check whether they can read a new backup.
 const WITNESSES_MAX: usize = 4;
 
 impl Volumes {
@@ -55,7 +54,7 @@ impl Volumes {
         let volume = records.require(&operation.space, &operation.name)?;
         if disk_of(&disks, volume).is_none() {
             return Err(Error::Conflict(format!(
-                "node {} has no data of volume {}",
+                "node {} has no data for volume {}",
                 self.node_name(),
                 volume.name
             )));
@@ -63,21 +62,30 @@ impl Volumes {
         if is_manual {
             self.limit_repositories(&records, volume).await?;
         }
-        let mut group = self.used_with(&records, volume).await?;
-        group.retain(|it| disk_of(&disks, it).is_some());
+        let mut group = self.mounted_group(&records, volume).await?;
+        group.retain(|volume| disk_of(&disks, volume).is_some());
         let began_at_ms = now_ms();
         let outcome = Box::pin(self.take_backup(operation, &group, schedule.keep, is_manual)).await;
+        let attempt = Attempt {
+            is_manual,
+            began_at_ms,
+            finished_at_ms: now_ms(),
+            error: outcome.as_ref().err().map(ToString::to_string),
+        };
         for volume in &group {
-            let record_attempt = |status: &mut Status| {
-                status.error = outcome.as_ref().err().map(ToString::to_string);
-                if !is_manual {
-                    status.destination.clone_from(&schedule.destination);
-                    (status.attempted_at_ms, status.served) = (began_at_ms, schedule.requested);
-                }
-            };
-            Status::update(store, volume, record_attempt).await?;
+            BackupState::update(store, volume, |status| attempt.record(status, &schedule)).await?;
+        }
+        if outcome.is_err()
+            && let Err(error) = Box::pin(self.free_space(&group, schedule.keep)).await
+        {
+            tracing::warn!(space = %volume.space, volume = %volume.name, %error, "pruning after a failed volume backup failed");
         }
         outcome
+    }
+
+    async fn free_space(&self, group: &[Volume], keep: u32) -> Result<(), Error> {
+        let series = self.backups()?.directories().await?;
+        prune_after_failure(&series[0], group, &self.password().await?, keep).await
     }
 
     async fn take_backup(
@@ -97,7 +105,7 @@ impl Volumes {
             repositories.push((repository.open(&password).await?, repository));
         }
         operation.step("taking a snapshot", 0);
-        let ids: Vec<_> = group.iter().map(|it| it.disk.clone()).collect();
+        let ids: Vec<_> = group.iter().map(|volume| volume.disk.clone()).collect();
         let mut snapshot = self.disks()?.snapshot(&ids).await?;
         let taken_at = now_ms();
         let pause_ms = duration_ms(snapshot.pause);
@@ -106,7 +114,7 @@ impl Volumes {
         for (volume, (restic, repository)) in group.iter().zip(&repositories) {
             operation.step(
                 format!("saving {}", volume.name),
-                disk_of(&disks, volume).map_or(0, |it| it.used_bytes),
+                disk_of(&disks, volume).map_or(0, |disk| disk.used_bytes),
             );
             let archive = operation.count(snapshot.archives.remove(0));
             let (snapshot, bytes) = restic.save(archive, self.node_name()).await?;
@@ -121,7 +129,7 @@ impl Volumes {
                     snapshot,
                 },
                 volume: sized_for_content(volume, &disks),
-                group: group.iter().map(|it| it.name.clone()).collect(),
+                group: group.iter().map(|volume| volume.name.clone()).collect(),
             });
         }
         for (marker, (_, repository)) in markers.iter().zip(&repositories) {
@@ -158,11 +166,7 @@ impl Volumes {
             .await
             .err()
             .map(|error| error.to_string());
-        operation
-            .state
-            .lock()
-            .backup
-            .get_or_insert_with(|| backup.clone());
+        operation.record_backup(backup);
         operation.note(format!(
             "backup {} of volume {} has {}; writes paused for {} ms",
             backup.number,
@@ -170,11 +174,12 @@ impl Volumes {
             ByteSize(backup.bytes),
             backup.pause_ms
         ));
-        let record = |status: &mut Status| {
-            (status.last, status.is_unshared, status.prune_error) =
-                (Some(backup.clone()), is_unshared, prune_error);
+        let record = |status: &mut BackupState| {
+            status.last = Some(backup.clone());
+            status.is_unshared = is_unshared;
+            status.prune_error = prune_error;
         };
-        Status::update(&*self.args.store, volume, record).await
+        BackupState::update(&*self.args.store, volume, record).await
     }
 
     /// Backups outlive their volume, so a member could otherwise fill the destination.
@@ -196,7 +201,7 @@ impl Volumes {
             return Ok(());
         }
         Err(Error::Conflict(format!(
-            "{directory} has the backups of {deleted} deleted volumes, expected fewer than {DELETED_MAX}: have an admin remove some"
+            "{directory} contains backups of {deleted} deleted volumes, expected fewer than {DELETED_MAX}: ask an admin to remove some"
         )))
     }
 }
@@ -216,38 +221,12 @@ async fn next_number(series: &[Location], group: &[Volume]) -> Result<u64, Error
     Ok(last.saturating_add(1))
 }
 
-/// Whether the schedule asks for a backup of a volume. A new volume waits a little, since its function may still be filling it.
-pub(crate) fn is_due(
-    status: &Status,
-    created_at_ms: u64,
-    schedule: &BackupStatus,
-    now_ms: u64,
-) -> bool {
-    let soon_ms = schedule.every_ms.min(RETRY_AFTER_MS);
-    // A time in the future is from a wrong clock, and must not stop the backups.
-    let has_passed = |since_ms: u64, interval_ms| since_ms.abs_diff(now_ms) >= interval_ms;
-    let is_unserved = status.served != schedule.requested;
-    if status.destination.is_empty() {
-        // Requests from before its creation do not concern it.
-        let is_requested =
-            schedule.requested > schedule.served || schedule.last_attempt_at >= Some(created_at_ms);
-        return is_requested || has_passed(created_at_ms, soon_ms);
-    }
-    is_unserved
-        || status.destination != schedule.destination
-        || has_passed(
-            status.attempted_at_ms,
-            if status.error.is_some() {
-                soon_ms
-            } else {
-                schedule.every_ms
-            },
-        )
-}
-
 #[cfg(test)]
 mod tests {
+    use protocol::api::BackupStatus;
+
     use super::*;
+    use crate::schedule::is_due;
 
     #[test]
     fn backups_follow_schedule_requests_and_failures() {
@@ -260,13 +239,13 @@ mod tests {
             last_attempt_at: Some(MINUTE),
             ..BackupStatus::default()
         };
-        let taken = || Status {
+        let taken = || BackupState {
             destination: "/b".into(),
             attempted_at_ms: 100 * MINUTE,
             served: 2,
-            ..Status::default()
+            ..BackupState::default()
         };
-        let failed = || Status {
+        let failed = || BackupState {
             error: Some("full".into()),
             ..taken()
         };
@@ -277,7 +256,7 @@ mod tests {
             (failed(), 0, 104, false),
             (failed(), 0, 105, true),
             (
-                Status {
+                BackupState {
                     served: 1,
                     ..taken()
                 },
@@ -286,7 +265,7 @@ mod tests {
                 true,
             ),
             (
-                Status {
+                BackupState {
                     destination: "/a".into(),
                     ..taken()
                 },
@@ -294,9 +273,9 @@ mod tests {
                 101,
                 true,
             ),
-            (Status::default(), 0, 1, true),
-            (Status::default(), 2, 6, false),
-            (Status::default(), 2, 7, true),
+            (BackupState::default(), 0, 1, true),
+            (BackupState::default(), 2, 6, false),
+            (BackupState::default(), 2, 7, true),
         ] {
             assert_eq!(
                 is_due(&status, created * MINUTE, &schedule, now * MINUTE),

@@ -1,4 +1,4 @@
-//! Deletes a volume: a note in the store replaces its record, and tells its node to delete the disk.
+//! Deletes a volume: a tombstone in the store replaces its record, and tells its node to delete the disk.
 
 use std::time::Duration;
 
@@ -15,10 +15,11 @@ const TIMEOUT: Duration = Duration::from_secs(40);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 impl Volumes {
-    /// Deletes a volume and its data. Its backups stay. With `force`, a node that is away deletes the data when it returns.
+    /// Deletes a volume and its data, but keeps its backups. With `force`, a node that is down deletes the data when it
+    /// returns.
     ///
     /// # Errors
-    /// When a function has the volume, or its node is away.
+    /// Fails if a function uses the volume, or if its node is down and `force` is not set.
     pub async fn delete(&self, space: &Space, name: &VolumeName, force: bool) -> Result<(), Error> {
         let Some(volume) = self.delete_record(space, name, force).await? else {
             return Ok(());
@@ -30,7 +31,7 @@ impl Volumes {
             if outcome.is_ok()
                 || !Records::read(&*self.args.store)
                     .await?
-                    .notes
+                    .tombstones
                     .contains_key(&volume.disk)
             {
                 return Ok(());
@@ -39,7 +40,7 @@ impl Volumes {
                 && Instant::now() >= deadline
             {
                 return Err(Error::Conflict(format!(
-                    "volume {name} is deleted, but node {} still has its data, and keeps trying: {error}",
+                    "volume {name} is deleted, but node {} could not delete its data yet and will retry: {error}",
                     volume.node_name
                 )));
             }
@@ -47,7 +48,7 @@ impl Volumes {
         }
     }
 
-    /// Returns the record, unless its node is away.
+    /// Returns the deleted record, or `None` if the volume's node is down.
     async fn delete_record(
         &self,
         space: &Space,
@@ -66,12 +67,13 @@ impl Volumes {
             let is_reachable = self.report_of(&volume).await?.is_some();
             if !is_reachable && !force {
                 return Err(Error::Conflict(format!(
-                    "volume {name} is on node {}, which does not answer; with --force (?force=true), that node deletes the data if it returns",
+                    "volume {name} is on node {}, which is not responding; use --force (?force=true) to delete \
+                     it anyway, and the node will delete the data if it returns",
                     volume.node_name
                 )));
             }
             records.delete(&volume);
-            records.put_note(&volume, true);
+            records.put_tombstone(&volume, true);
             if records.commit(store).await? {
                 tracing::info!(%space, volume = %name, "volume deleted");
                 return Ok(is_reachable.then_some(volume));

@@ -1,16 +1,16 @@
-//! What each node does regularly. It asks the store nothing while the cluster has no volumes.
+//! Periodic tasks on each node. They do not query the store while the cluster has no volumes.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use support::clock::now_ms;
-use support::failure_log::{FailureLog, FailureSummary};
-use tokio::time::{Instant, sleep};
+use support::failure_log::FailureSummary;
+use support::{Pace, periodic};
 
-use crate::backup::is_due;
 use crate::meters::Meters;
-use crate::reconcile::is_settled;
-use crate::records::Status;
+use crate::reconcile::is_reconciled;
+use crate::records::BackupState;
+use crate::schedule::is_due;
 use crate::service::disk_of;
 use crate::{Error, Volumes};
 
@@ -18,7 +18,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const METERS_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Volumes {
-    /// Registers unknown disks, takes the backups that are due and sets the gauges, until it is dropped.
+    /// Registers unknown disks, takes due backups and updates the gauges until the future is dropped.
     pub async fn run(self: Arc<Self>) {
         let meters = Meters::default();
         tokio::join!(
@@ -35,7 +35,7 @@ impl Volumes {
     async fn reconcile_if_needed(&self) -> Result<(), Error> {
         let disks = self.local_disks().await?;
         let registered = self.registered();
-        if disks.iter().all(|disk| is_settled(disk, &registered)) {
+        if disks.iter().all(|disk| is_reconciled(disk, &registered)) {
             return Ok(());
         }
         self.reconcile().await
@@ -43,7 +43,7 @@ impl Volumes {
 
     async fn take_due_backups(&self) -> Result<(), Error> {
         let mut own = self.registered();
-        own.retain(|it| it.node_id == self.args.node_id);
+        own.retain(|volume| volume.node_id == self.args.node_id);
         if own.is_empty() {
             return Ok(());
         }
@@ -51,10 +51,12 @@ impl Volumes {
             return Ok(());
         };
         let disks = self.local_disks().await?;
-        let mut statuses = Status::read_all(&*self.args.store).await?;
-        own.sort_by_key(|it| self.function_of(it).is_none());
+        let mut statuses = BackupState::read_all(&*self.args.store).await?;
+        own.sort_by_key(|volume| self.function_of(volume).is_none());
         for volume in own {
-            let status = statuses.remove(&Status::key(&volume)).unwrap_or_default();
+            let status = statuses
+                .remove(&BackupState::key(&volume))
+                .unwrap_or_default();
             // The backups of other spaces must not wait for a long move.
             let is_busy = self
                 .operations
@@ -71,7 +73,7 @@ impl Volumes {
                 operation
                     .run(Box::pin(self.run_backup(&operation, false)))
                     .await;
-                statuses = Status::read_all(&*self.args.store).await?;
+                statuses = BackupState::read_all(&*self.args.store).await?;
             }
         }
         Ok(())
@@ -81,10 +83,10 @@ impl Volumes {
         let mut volumes = self.registered();
         let peers = self.live_peers();
         if !volumes.is_empty() {
-            // A node that has joined gets its copy. Backups report a password that is lost.
+            // Copies the password to a node that has just joined. If the password is lost, backups report the error.
             let _ = self.password().await;
         }
-        volumes.retain(|it| !peers.contains(&it.node_id));
+        volumes.retain(|volume| !peers.contains(&volume.node_id));
         meters.set(&self.views(volumes).await?);
         Ok(())
     }
@@ -95,15 +97,12 @@ async fn repeat<F: Future<Output = Result<(), Error>>>(
     interval: Duration,
     step: impl Fn() -> F,
 ) {
-    let mut failing = FailureLog::default();
-    loop {
-        if let Err(error) = step().await {
-            if let Some(FailureSummary { times, seconds }) = failing.record(Instant::now()) {
-                tracing::warn!(task, %error, times, seconds, "maintenance of volumes failed, retrying");
-            }
-        } else {
-            failing.reset(Instant::now());
-        }
-        sleep(interval).await;
-    }
+    periodic(
+        Pace::Pause(interval),
+        step,
+        |error, FailureSummary { times, seconds }| {
+            tracing::warn!(task, %error, times, seconds, "maintenance of volumes failed, retrying");
+        },
+    )
+    .await;
 }

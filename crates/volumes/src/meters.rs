@@ -1,4 +1,4 @@
-//! The gauges of the volumes of this node, and of nodes that are away.
+//! Gauges for the volumes on this node and on nodes that are down.
 
 use std::collections::BTreeMap;
 
@@ -16,18 +16,21 @@ impl Meters {
         for &check in CHECKS {
             let count = views
                 .iter()
-                .filter(|view| view.problems.iter().any(|it| it.check == check))
+                .filter(|view| view.problems.iter().any(|finding| finding.check == check))
                 .count();
             metrics::gauge!("hearth_volume_problems", "check" => check).set(count as f64);
         }
         let mut values = self.0.lock();
-        // A series cannot be removed, so that of a volume which has left becomes 0.
+        // The recorder cannot remove a series, so the series of a moved or deleted volume is set to 0.
         values.retain(|_, value| std::mem::take(value) != [0; 3]);
         for view in views {
             let Some(used_bytes) = view.used_bytes else {
                 continue;
             };
-            let taken_at = view.last_backup.as_ref().map_or(0, |it| it.taken_at / 1000);
+            let taken_at = view
+                .last_backup
+                .as_ref()
+                .map_or(0, |backup| backup.taken_at / 1000);
             values.insert(
                 (view.space.to_string(), view.name.to_string()),
                 [used_bytes, u64::from(view.size_mb) << 20, taken_at],

@@ -1,11 +1,11 @@
-//! The operations of one node, in memory. Those of a space run one after another.
+//! Tracks this node's operations in memory. Operations in the same space run one at a time.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
-use protocol::api::VolumeOperation;
+use protocol::api::{VolumeBackup, VolumeOperation};
 use protocol::{NodeId, Space, VolumeName};
 use providers::DiskArchive;
 use tokio::sync::Semaphore;
@@ -17,17 +17,17 @@ use crate::Error;
 pub(crate) const TIME_MAX: Duration = Duration::from_secs(24 * 3600);
 /// How many operations of a space may run or wait.
 const PENDING_MAX: usize = 4;
-/// How many ended operations of a space stay readable.
-const ENDED_MAX: usize = 32;
+/// How many finished operations of a space can still be queried.
+const FINISHED_MAX: usize = 32;
 
-/// Oldest first.
+/// The pending and recently finished operations, oldest first.
 #[derive(Default)]
 pub(crate) struct Operations(Mutex<Vec<Arc<Operation>>>);
 
 pub(crate) struct Operation {
     pub(crate) space: Space,
     pub(crate) name: VolumeName,
-    pub(crate) state: Mutex<VolumeOperation>,
+    state: Mutex<VolumeOperation>,
     /// Shared by the operations of a space.
     exclusive: Arc<Semaphore>,
 }
@@ -40,15 +40,19 @@ impl Operations {
         name: &VolumeName,
     ) -> Result<Arc<Operation>, Error> {
         let mut all = self.0.lock();
-        let of_space = all.iter().filter(|it| it.space == *space).cloned();
-        let (ended, pending): (Vec<_>, Vec<_>) = of_space.partition(|it| it.state.lock().has_ended);
+        let of_space = all
+            .iter()
+            .filter(|operation| operation.space == *space)
+            .cloned();
+        let (ended, pending): (Vec<_>, Vec<_>) =
+            of_space.partition(|operation| operation.state.lock().has_ended);
         if pending.len() >= PENDING_MAX {
             return Err(Error::Conflict(format!(
-                "{PENDING_MAX} operations on volumes of space {space} are pending on this node: try again when one has ended"
+                "{PENDING_MAX} operations on volumes of space {space} are pending on this node: try again when one has finished"
             )));
         }
-        if ended.len() >= ENDED_MAX {
-            all.retain(|it| !Arc::ptr_eq(it, &ended[0]));
+        if ended.len() >= FINISHED_MAX {
+            all.retain(|operation| !Arc::ptr_eq(operation, &ended[0]));
         }
         let operation = Arc::new(Operation {
             space: space.clone(),
@@ -65,7 +69,7 @@ impl Operations {
             }),
             exclusive: pending.first().map_or_else(
                 || Arc::new(Semaphore::new(1)),
-                |it| Arc::clone(&it.exclusive),
+                |operation| Arc::clone(&operation.exclusive),
             ),
         });
         all.push(Arc::clone(&operation));
@@ -75,16 +79,24 @@ impl Operations {
     pub(crate) fn find(&self, space: &Space, id: &str) -> Option<VolumeOperation> {
         let all = self.0.lock();
         all.iter()
-            .filter(|it| it.space == *space)
-            .map(|it| it.view())
-            .find(|it| it.id == id)
+            .filter(|operation| operation.space == *space)
+            .map(|operation| operation.view())
+            .find(|operation| operation.id == id)
     }
 
     pub(crate) fn pending(&self) -> Vec<(Space, VolumeName, VolumeOperation)> {
         let all = self.0.lock();
-        let pending = all.iter().filter(|it| !it.state.lock().has_ended);
+        let pending = all
+            .iter()
+            .filter(|operation| !operation.state.lock().has_ended);
         pending
-            .map(|it| (it.space.clone(), it.name.clone(), it.view()))
+            .map(|operation| {
+                (
+                    operation.space.clone(),
+                    operation.name.clone(),
+                    operation.view(),
+                )
+            })
             .collect()
     }
 }
@@ -94,13 +106,13 @@ impl Operation {
         self.state.lock().clone()
     }
 
-    /// Does the work after the earlier operations of the space, and records its end.
+    /// Waits for the space's earlier operations, runs `work`, and records the result.
     pub(crate) async fn run(&self, work: impl Future<Output = Result<(), Error>> + Unpin) {
         let _permit = self.exclusive.acquire().await;
         let outcome = timeout(TIME_MAX, work).await;
         let outcome = outcome.unwrap_or_else(|_| {
             Err(Error::Storage(
-                "the operation has not ended within a day".to_owned(),
+                "the operation timed out after 24 hours".to_owned(),
             ))
         });
         let mut state = self.state.lock();
@@ -120,7 +132,17 @@ impl Operation {
 
     pub(crate) fn step(&self, step: impl Into<String>, total_bytes: u64) {
         let mut state = self.state.lock();
-        (state.step, state.done_bytes, state.total_bytes) = (step.into(), 0, total_bytes);
+        state.step = step.into();
+        state.done_bytes = 0;
+        state.total_bytes = total_bytes;
+    }
+
+    /// Records the backup that was taken or restored. For a group, the first volume's backup is reported.
+    pub(crate) fn record_backup(&self, backup: &VolumeBackup) {
+        self.state
+            .lock()
+            .backup
+            .get_or_insert_with(|| backup.clone());
     }
 
     pub(crate) fn note(&self, note: String) {
@@ -131,7 +153,7 @@ impl Operation {
     pub(crate) fn count(self: &Arc<Self>, archive: DiskArchive) -> DiskArchive {
         let operation = Arc::clone(self);
         archive
-            .inspect_ok(move |piece| operation.state.lock().done_bytes += piece.len() as u64)
+            .inspect_ok(move |chunk| operation.state.lock().done_bytes += chunk.len() as u64)
             .boxed()
     }
 }

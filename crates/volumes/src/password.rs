@@ -1,24 +1,26 @@
-//! The password of the repositories. The store and the cluster's keys are in backups, so the store has only its hash. Each node keeps
-//! it in a file that no backup has, and gets it from a peer.
+//! The password of the restic repositories.
+//!
+//! Backups contain the store and the cluster's keys, so the store holds only a hash of the password. Each node fetches
+//! the password from a peer and saves it in a file that is never backed up.
 
 use std::io::{self, ErrorKind};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use config::retry_on_conflict;
 use config::settings::Secret;
-use config::store::{Error as StoreError, Precondition};
+use config::store::{Entry, Precondition, unless_conflict};
 use protocol::stored::encode;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::peers::Request;
-use crate::records::decode;
 use crate::{Error, Volumes};
 
 const KEY: &str = "volume-backups/password";
-/// In the data directory. A file has the fingerprint of its password as its name, so none is ever replaced.
+/// A subdirectory of the data directory. Files are named after their password's fingerprint, so no password is ever
+/// overwritten.
 const DIRECTORY: &str = "volume-passwords";
-/// Its hash is in backups, so it must withstand a search.
+/// The allowed password length. Backups contain the hash, so the password must resist a brute-force search.
 const LEN: std::ops::RangeInclusive<usize> = 32..=1024;
 
 #[derive(Serialize, Deserialize)]
@@ -30,20 +32,20 @@ pub(crate) struct PasswordRecord {
 }
 
 impl Volumes {
-    /// Returns the password for an admin to keep. Creates it if the cluster has none.
+    /// Returns the password for an admin to save, creating it if necessary.
     ///
     /// # Errors
-    /// When no running node has it, or the store fails.
+    /// Fails if no running node has the password, or the store is unavailable.
     pub async fn show_password(&self) -> Result<Secret, Error> {
         let password = self.password_or_new().await?;
         self.set_password(password.expose(), false).await?;
         Ok(password)
     }
 
-    /// Gives the cluster its password back, or with `replaces` another one.
+    /// Restores the cluster's password, or changes it if `replaces` is set.
     ///
     /// # Errors
-    /// When it is too short or not the cluster's, or the store fails.
+    /// Fails if the password is invalid or does not match the cluster's, or the store is unavailable.
     pub async fn set_password(&self, password: &str, replaces: bool) -> Result<(), Error> {
         if !LEN.contains(&password.len()) || !password.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(Error::Invalid(format!(
@@ -57,11 +59,14 @@ impl Volumes {
             let entry = self.args.store.get(KEY).await?;
             if let Some(entry) = &entry
                 && !replaces
-                && decode::<PasswordRecord>(entry)?.fingerprint != fingerprint(password)
+                && entry.decode::<PasswordRecord>()?.fingerprint != fingerprint(password)
             {
-                return Err(Error::Conflict("this is not the password of the cluster's backups; --force (?force=true) uses it from now on, but changes no existing repository".to_owned()));
+                return Err(Error::Conflict("this is not the password of the cluster's backups; pass --force (?force=true) to use it from \
+                 now on, but existing repositories will keep their old password".to_owned()));
             }
-            let unchanged = entry.map_or(Precondition::Absent, |it| Precondition::At(it.revision));
+            let unchanged = entry.map_or(Precondition::Absent, |entry| {
+                Precondition::At(entry.revision)
+            });
             if self.store_password(password, true, unchanged).await? {
                 return Ok(());
             }
@@ -69,29 +74,24 @@ impl Volumes {
     }
 
     pub(crate) async fn password_record(&self) -> Result<Option<PasswordRecord>, Error> {
-        self.args
-            .store
-            .get(KEY)
-            .await?
-            .as_ref()
-            .map(decode)
-            .transpose()
+        let entry = self.args.store.get(KEY).await?;
+        Ok(entry.as_ref().map(Entry::decode).transpose()?)
     }
 
-    /// The cluster's password, which this node has on its disk afterwards.
+    /// Returns the cluster's password. If this node has no copy, fetches one from a peer and saves it.
     pub(crate) async fn password(&self) -> Result<Secret, Error> {
         let lost = || {
-            Error::Conflict("no running node has the password of the volumes' backups: give it with `hearth volume password --set FILE`".to_owned())
+            Error::Conflict("no running node has the password for volume backups: provide it with `hearth volume password --set FILE`".to_owned())
         };
         // The store may have been wiped, or restored to a time before the first backup.
         if self.password_record().await?.is_none()
-            && let Some(password) = self.newest_local_password().await
+            && let Some(password) = self.password_files.newest().await
         {
             self.store_password(&password, false, Precondition::Absent)
                 .await?;
         }
         let wanted = self.password_record().await?.ok_or_else(lost)?.fingerprint;
-        if let Some(password) = self.local_password(&wanted).await? {
+        if let Some(password) = self.password_files.find(&wanted).await? {
             return Ok(Secret::new(password));
         }
         let answers: Vec<Option<String>> = self
@@ -105,14 +105,14 @@ impl Volumes {
         let password = answers
             .into_iter()
             .flatten()
-            .find(|it| fingerprint(it) == wanted)
+            .find(|password| fingerprint(password) == wanted)
             .ok_or_else(lost)?;
-        self.save_password(&password).await?;
+        self.password_files.save(&password).await?;
         Ok(Secret::new(password))
     }
 
     pub(crate) async fn password_or_new(&self) -> Result<Secret, Error> {
-        if self.password_record().await?.is_none() && self.newest_local_password().await.is_none() {
+        if self.password_record().await?.is_none() && self.password_files.newest().await.is_none() {
             self.store_password(
                 &hex::encode(rand::random::<[u8; 32]>()),
                 false,
@@ -123,11 +123,43 @@ impl Volumes {
         self.password().await
     }
 
-    pub(crate) async fn local_password(&self, wanted: &str) -> Result<Option<String>, Error> {
+    /// Returns `false` on a conflict with a concurrent change.
+    async fn store_password(
+        &self,
+        password: &str,
+        is_shown: bool,
+        unchanged: Precondition,
+    ) -> Result<bool, Error> {
+        self.password_files.save(password).await?;
+        let record = PasswordRecord {
+            fingerprint: fingerprint(password),
+            is_shown,
+        };
+        let put = self
+            .args
+            .store
+            .put(KEY, encode(&record).into(), Some(unchanged));
+        Ok(unless_conflict(put.await)?.is_some())
+    }
+}
+
+/// This node's copies of the current and earlier passwords.
+pub(crate) struct PasswordFiles {
+    directory: PathBuf,
+}
+
+impl PasswordFiles {
+    pub(crate) fn new(data_dir: &Path) -> Self {
+        Self {
+            directory: data_dir.join(DIRECTORY),
+        }
+    }
+
+    pub(crate) async fn find(&self, wanted: &str) -> Result<Option<String>, Error> {
         if !wanted.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Ok(None);
         }
-        let file = self.password_directory().join(wanted);
+        let file = self.directory.join(wanted);
         match tokio::fs::read_to_string(&file).await {
             Ok(password) => Ok((fingerprint(&password) == wanted).then_some(password)),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -138,14 +170,11 @@ impl Volumes {
         }
     }
 
-    async fn newest_local_password(&self) -> Option<String> {
-        let mut files = tokio::fs::read_dir(self.password_directory()).await.ok()?;
+    async fn newest(&self) -> Option<String> {
+        let mut files = tokio::fs::read_dir(&self.directory).await.ok()?;
         let mut newest = None;
         while let Some(file) = files.next_entry().await.ok()? {
-            if let Ok(Some(password)) = self
-                .local_password(&file.file_name().to_string_lossy())
-                .await
-            {
+            if let Ok(Some(password)) = self.find(&file.file_name().to_string_lossy()).await {
                 newest = newest.max(Some((
                     file.metadata().await.ok()?.modified().ok()?,
                     password,
@@ -155,32 +184,8 @@ impl Volumes {
         newest.map(|(_, password)| password)
     }
 
-    /// Returns false if another change came first.
-    async fn store_password(
-        &self,
-        password: &str,
-        is_shown: bool,
-        unchanged: Precondition,
-    ) -> Result<bool, Error> {
-        self.save_password(password).await?;
-        let record = PasswordRecord {
-            fingerprint: fingerprint(password),
-            is_shown,
-        };
-        match self
-            .args
-            .store
-            .put(KEY, encode(&record).into(), Some(unchanged))
-            .await
-        {
-            Ok(_) => Ok(true),
-            Err(StoreError::Precondition { .. }) => Ok(false),
-            Err(error) => Err(error.into()),
-        }
-    }
-
-    async fn save_password(&self, password: &str) -> Result<(), Error> {
-        let directory = self.password_directory();
+    async fn save(&self, password: &str) -> Result<(), Error> {
+        let directory = self.directory.clone();
         let password = password.to_owned();
         let save = move || {
             std::fs::create_dir_all(&directory)?;
@@ -192,19 +197,13 @@ impl Volumes {
             .map_err(io::Error::other)
             .flatten();
         saved.map_err(|error| {
-            Error::Storage(format!(
-                "writing to {}: {error}",
-                self.password_directory().display()
-            ))
+            Error::Storage(format!("writing to {}: {error}", self.directory.display()))
         })
-    }
-
-    fn password_directory(&self) -> PathBuf {
-        self.args.settings.node.data_dir.join(DIRECTORY)
     }
 }
 
-/// With a prefix, since HMAC, and so restic's key derivation, treats a long password and its plain hash alike.
+/// Hashes the password with a prefix. HMAC, and therefore restic's key derivation, would accept the plain hash in place
+/// of a long password.
 fn fingerprint(password: &str) -> String {
     hex::encode(Sha256::digest(format!("hearth volume password:{password}")))
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use protocol::api::Severity::{self, Error, Warning};
 use protocol::api::{Finding, VolumeState, VolumeView};
 
-use crate::records::Status;
+use crate::records::BackupState;
 
 const BACKUPS: &str = "volume_backups";
 const NODES: &str = "volume_nodes";
@@ -22,7 +22,7 @@ const TIME_MS_MAX: u64 = 253_402_300_799_000;
 /// `every_ms` is the interval of the schedule, if there is one.
 pub(crate) fn find(
     view: &VolumeView,
-    status: &Status,
+    status: &BackupState,
     every_ms: Option<u64>,
     created_at_ms: u64,
     now_ms: u64,
@@ -40,7 +40,7 @@ pub(crate) fn find(
         VolumeState::Away => add(
             NODES,
             Error,
-            &format!("is on node {node}, which does not answer"),
+            &format!("is on node {node}, which is not responding"),
             &format!(
                 "start that node; if its machine is lost, switch it off and run `{restore} --node-is-off {node}`"
             ),
@@ -75,7 +75,7 @@ pub(crate) fn find(
             BACKUPS,
             Error,
             &format!("was not backed up: {error}"),
-            &format!("correct that on node {node}, and {back_up}"),
+            &format!("fix the error on node {node}, then {back_up}"),
         ),
         (_, None, Some(_)) if created_at_ms.abs_diff(now_ms) < FIRST_BACKUP_MS => {}
         (_, None, _) => add(BACKUPS, Warning, "has no backup", &back_up),
@@ -104,23 +104,23 @@ pub(crate) fn find(
         add(
             BACKUPS,
             Warning,
-            &format!("keeps old backups: {error}"),
-            "correct that; the next backup tries again",
+            &format!("has old backups that could not be removed: {error}"),
+            "fix the error; the next backup will try to remove them again",
         );
     }
     found
 }
 
-/// The copy of a drill has neither disks nor a schedule.
+/// The checks for a recovery drill, which has neither disks nor a schedule.
 pub(crate) fn find_in_drill(view: &VolumeView) -> Vec<Finding> {
-    let problem = "had no backup when the store was saved";
+    let problem = "had no backup when the config store was backed up";
     Vec::from_iter(view.last_backup.is_none().then(|| {
         finding(
             view,
             BACKUPS,
             Warning,
             problem,
-            "check that the drill has named it as verified",
+            "check that `hearth cluster recover --drill` listed the volume as verified",
         )
     }))
 }
@@ -130,8 +130,8 @@ pub(crate) fn unsaved_password() -> Finding {
         severity: Warning,
         check: BACKUPS.to_owned(),
         node: None,
-        problem: "nobody has a copy of the password of the volumes' backups, which is in no backup".to_owned(),
-        remedy: "run `hearth volume password`, and keep its output away from the cluster and its backups".to_owned(),
+        problem: "nobody has saved the password for volume backups; it is not part of any backup, and volumes cannot be restored without it".to_owned(),
+        remedy: "run `hearth volume password`, and store the output outside the cluster and its backups".to_owned(),
     }
 }
 
@@ -168,7 +168,7 @@ mod tests {
         for (state, used_mb, status, expected) in [
             ("mounted", 79, json!({"last": backup(80)}), None),
             ("new", 0, json!({}), None),
-            // With 1 MiB, it was just created.
+            // The case with 1 MiB stands for a volume that was just created.
             ("idle", 1, json!({}), None),
             (
                 "mounted",
@@ -180,7 +180,7 @@ mod tests {
                 "away",
                 0,
                 json!({"last": backup(80)}),
-                Some("n1, which does not answer"),
+                Some("n1, which is not responding"),
             ),
             (
                 "missing",

@@ -1,4 +1,5 @@
-//! Compares the disks of this node with the store. Only a note deletes a disk; any other one without a record gets one.
+//! Reconciles this node's disks with the store. Disks with a tombstone for deletion are deleted, and other disks
+//! without a record are registered as volumes.
 
 use std::collections::BTreeSet;
 
@@ -12,37 +13,43 @@ use crate::{Error, Volumes};
 impl Volumes {
     pub(crate) async fn reconcile(&self) -> Result<(), Error> {
         let _permit = self.reconciling.acquire().await;
-        // The disks first: a record is older than its disk.
+        // List the disks first. A record is created before its disk, so a new disk cannot appear to lack one.
         let mut disks = self.local_disks().await?;
         let records = Records::read(&*self.args.store).await?;
-        let noted = records
-            .notes
+        let tombstones = records
+            .tombstones
             .iter()
-            .filter(|(_, note)| note.node_id == self.args.node_id);
-        let mut absent: BTreeSet<&DiskId> = noted.map(|(disk, _)| disk).collect();
+            .filter(|(_, tombstone)| tombstone.node_id == self.args.node_id);
+        let mut absent: BTreeSet<&DiskId> = tombstones.map(|(disk, _)| disk).collect();
         absent.retain(|id| disks.iter().all(|disk| disk.volume.disk != **id));
-        disks.retain(|disk| !is_settled(disk, &records.volumes));
+        disks.retain(|disk| !is_reconciled(disk, &records.volumes));
         disks.sort_by_key(|disk| std::cmp::Reverse(disk.volume.generation));
         let mut outcome = Ok(());
         for disk in &disks {
-            outcome = outcome.and(self.settle(&disk.volume.disk, Some(&disk.volume)).await);
+            outcome = outcome.and(
+                self.reconcile_disk(&disk.volume.disk, Some(&disk.volume))
+                    .await,
+            );
         }
         for disk in absent {
-            outcome = outcome.and(self.settle(disk, None).await);
+            outcome = outcome.and(self.reconcile_disk(disk, None).await);
         }
         outcome
     }
 
-    /// `label` is the record that the disk has; `None` if there is only a note.
-    async fn settle(&self, disk: &DiskId, label: Option<&Volume>) -> Result<(), Error> {
+    /// `label` is the record saved with the disk, or `None` if only a tombstone exists.
+    async fn reconcile_disk(&self, disk: &DiskId, label: Option<&Volume>) -> Result<(), Error> {
         let store = &*self.args.store;
         retry_on_conflict!("the volumes", {
             let mut records = Records::read(store).await?;
             let mut adopted = None;
-            let is_deleted = records.notes.get(disk).map(|note| note.is_deleted);
+            let is_deleted = records
+                .tombstones
+                .get(disk)
+                .map(|tombstone| tombstone.is_deleted);
             match (records.with_disk(disk), label) {
                 (Some(record), Some(label)) if record.generation > label.generation => {
-                    self.incoming.lock().remove(disk);
+                    self.transfers.finish_import(disk);
                     return Ok(self.disks()?.relabel(record).await?);
                 }
                 (Some(_), _) => return Ok(()),
@@ -65,12 +72,12 @@ impl Volumes {
                     records.put(&record);
                     adopted = Some(record);
                 }
-                // The note stays for a disk that turns up later.
+                // The tombstone stays for a disk that turns up later.
                 (None, None) => return Ok(()),
             }
-            records.delete_note(disk);
+            records.delete_tombstone(disk);
             if records.commit(store).await? {
-                self.incoming.lock().remove(disk);
+                self.transfers.finish_import(disk);
                 if let Some(record) = adopted {
                     tracing::warn!(space = %record.space, volume = %record.name, %disk, "disk without a record registered as a volume");
                     self.disks()?.relabel(&record).await?;
@@ -82,7 +89,7 @@ impl Volumes {
 
     /// Whether the operation that imported a disk may still commit it.
     async fn is_incoming(&self, label: &Volume) -> bool {
-        let Some(id) = self.incoming.lock().get(&label.disk).cloned() else {
+        let Some(id) = self.transfers.importing_operation(&label.disk) else {
             return false;
         };
         let is_alive =
@@ -95,18 +102,19 @@ impl Volumes {
     }
 }
 
-pub(crate) fn is_settled(disk: &DiskStatus, volumes: &[Volume]) -> bool {
-    volumes
-        .iter()
-        .any(|it| it.disk == disk.volume.disk && it.generation <= disk.volume.generation)
+pub(crate) fn is_reconciled(disk: &DiskStatus, volumes: &[Volume]) -> bool {
+    volumes.iter().any(|volume| {
+        volume.disk == disk.volume.disk && volume.generation <= disk.volume.generation
+    })
 }
 
-/// The record for a disk that has none. It takes its name back unless other data has a better right to it.
+/// Builds the record for an unregistered disk. The disk keeps its volume name unless it is outdated, or newer or
+/// unrelated data uses that name.
 fn record_for(label: Volume, volumes: &[Volume], is_outdated: bool) -> Volume {
     let holder = |wanted: &Volume| {
         volumes
             .iter()
-            .find(|it| it.space == wanted.space && it.name == wanted.name)
+            .find(|volume| volume.space == wanted.space && volume.name == wanted.name)
     };
     let is_successor = |other: &Volume| {
         other.created_at_ms == label.created_at_ms && other.generation < label.generation
@@ -190,8 +198,8 @@ mod tests {
                 (keeps_name, &label.disk),
                 "{case}"
             );
-            let is_apart =
-                record.function_id.is_none() && stored.iter().all(|it| it.name != record.name);
+            let is_apart = record.function_id.is_none()
+                && stored.iter().all(|volume| volume.name != record.name);
             assert!(keeps_name || is_apart, "{case}");
         }
     }

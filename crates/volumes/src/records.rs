@@ -1,70 +1,84 @@
-//! What the store has about volumes, and changes of several records at once.
+//! Reads volume records from the store, and changes them atomically.
 
 use std::collections::BTreeMap;
 
 use config::Store;
-use config::store::{Entry, Error as StoreError, Precondition, Transaction, Write};
+use config::store::{Entry, Precondition, Transaction, Write};
 use protocol::api::VolumeBackup;
 use protocol::stored::{encode, rewrite};
 use protocol::{DiskId, NodeId, Record, Space, Volume, VolumeName};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::Error;
 
 const DISKS_PREFIX: &str = "volume-disks/";
-const NOTES_PREFIX: &str = "volume-disks/notes/";
-/// Written by each change, so that no disk gets two records, and a delayed commit fails after any later one.
+const TOMBSTONES_PREFIX: &str = "volume-disks/notes/";
+/// Every transaction writes this key, so that no disk ends up with two records, and a delayed commit fails after any
+/// later one.
 const GUARD: &str = "volume-disks/guard";
 const STATUS_PREFIX: &str = "volume-backups/status/";
 
-/// The volumes of all spaces, and a change that requires them to be as they were read.
+/// The volumes of all spaces, and a transaction that commits only if the records it writes are unchanged.
 pub(crate) struct Records {
     pub(crate) volumes: Vec<Volume>,
-    pub(crate) notes: BTreeMap<DiskId, DiskTombstone>,
+    pub(crate) tombstones: BTreeMap<DiskId, DiskTombstone>,
     entries: Vec<Entry>,
     change: Transaction,
 }
 
-/// Why a disk has no record. Its node removes the note when it has acted on it.
+/// Why a disk has no record. Its node removes the tombstone when it has acted on it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct DiskTombstone {
     pub(crate) node_id: NodeId,
-    /// Whether the disk is to be deleted. Otherwise a restore replaced it while its node was away.
+    /// Whether the disk must be deleted. If not, a restore replaced it while its node was down.
     pub(crate) is_deleted: bool,
 }
 
-/// How the backups of a volume went.
+/// The stored results of a volume's backups.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(crate) struct Status {
+pub(crate) struct BackupState {
     /// Destination, time and request of the last scheduled attempt.
     pub(crate) destination: String,
     pub(crate) attempted_at_ms: u64,
     pub(crate) served: u64,
     pub(crate) error: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) failures: Option<FailureStreak>,
     pub(crate) last: Option<VolumeBackup>,
     /// Whether peers looked for the last backup, and none found it.
     pub(crate) is_unshared: bool,
     pub(crate) prune_error: Option<String>,
 }
 
+/// The backups that have failed since the last successful one.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct FailureStreak {
+    pub(crate) count: u32,
+    pub(crate) last_at_ms: u64,
+}
+
 impl Records {
     pub(crate) async fn read(store: &dyn Store) -> Result<Self, Error> {
-        let mut notes = BTreeMap::new();
+        let mut tombstones = BTreeMap::new();
         let mut guard = Precondition::Absent;
         for entry in store.list(DISKS_PREFIX).await?.entries {
             if entry.key == GUARD {
                 guard = Precondition::At(entry.revision);
-            } else if let Some(Ok(disk)) = entry.key.strip_prefix(NOTES_PREFIX).map(str::parse) {
-                notes.insert(disk, decode(&entry)?);
+            } else if let Some(Ok(disk)) = entry.key.strip_prefix(TOMBSTONES_PREFIX).map(str::parse)
+            {
+                tombstones.insert(disk, entry.decode()?);
             }
         }
         let entries = store.list(Volume::PREFIX).await?.entries;
         Ok(Self {
-            volumes: entries.iter().map(decode).collect::<Result<_, _>>()?,
-            notes,
+            volumes: entries
+                .iter()
+                .map(Entry::decode)
+                .collect::<Result<_, _>>()?,
+            tombstones,
             entries,
             change: Transaction {
                 preconditions: vec![(GUARD.to_owned(), guard)],
@@ -76,7 +90,7 @@ impl Records {
     pub(crate) fn find(&self, space: &Space, name: &VolumeName) -> Option<&Volume> {
         self.volumes
             .iter()
-            .find(|it| it.space == *space && it.name == *name)
+            .find(|volume| volume.space == *space && volume.name == *name)
     }
 
     pub(crate) fn require(&self, space: &Space, name: &VolumeName) -> Result<&Volume, Error> {
@@ -84,11 +98,11 @@ impl Records {
             let names: Vec<_> = self
                 .volumes
                 .iter()
-                .filter(|it| it.space == *space)
-                .map(|it| it.name.as_str())
+                .filter(|volume| volume.space == *space)
+                .map(|volume| volume.name.as_str())
                 .collect();
             let known = if names.is_empty() {
-                "nor any other".to_owned()
+                "and no other volumes".to_owned()
             } else {
                 format!("expected one of: {}", names.join(", "))
             };
@@ -97,15 +111,15 @@ impl Records {
     }
 
     pub(crate) fn with_disk(&self, disk: &DiskId) -> Option<&Volume> {
-        self.volumes.iter().find(|it| it.disk == *disk)
+        self.volumes.iter().find(|volume| volume.disk == *disk)
     }
 
     /// A volume, followed by the others of its function on its node.
     pub(crate) fn group(&self, volume: &Volume) -> Vec<Volume> {
-        let others = self.volumes.iter().filter(|it| {
-            it.function_id.is_some()
-                && it.name != volume.name
-                && (&it.space, &it.function_id, &it.node_id)
+        let others = self.volumes.iter().filter(|other| {
+            other.function_id.is_some()
+                && other.name != volume.name
+                && (&other.space, &other.function_id, &other.node_id)
                     == (&volume.space, &volume.function_id, &volume.node_id)
         });
         std::iter::once(volume).chain(others).cloned().collect()
@@ -122,25 +136,25 @@ impl Records {
         self.require_unchanged(volume);
         self.change
             .writes
-            .extend([volume.key(), Status::key(volume)].map(Write::Delete));
+            .extend([volume.key(), BackupState::key(volume)].map(Write::Delete));
     }
 
-    /// Notes that the disk of this record has none any more.
-    pub(crate) fn put_note(&mut self, volume: &Volume, is_deleted: bool) {
-        let note = DiskTombstone {
+    /// Records that this volume's disk no longer belongs to a record.
+    pub(crate) fn put_tombstone(&mut self, volume: &Volume, is_deleted: bool) {
+        let tombstone = DiskTombstone {
             node_id: volume.node_id.clone(),
             is_deleted,
         };
         self.change.writes.push(Write::Put(
-            format!("{NOTES_PREFIX}{}", volume.disk),
-            encode(&note).into(),
+            format!("{TOMBSTONES_PREFIX}{}", volume.disk),
+            encode(&tombstone).into(),
         ));
     }
 
-    pub(crate) fn delete_note(&mut self, disk: &DiskId) {
+    pub(crate) fn delete_tombstone(&mut self, disk: &DiskId) {
         self.change
             .writes
-            .push(Write::Delete(format!("{NOTES_PREFIX}{disk}")));
+            .push(Write::Delete(format!("{TOMBSTONES_PREFIX}{disk}")));
     }
 
     /// Adds the guards of the catalog.
@@ -149,13 +163,9 @@ impl Records {
         self.change.writes.extend(guards.writes);
     }
 
-    /// Returns false if another change came first.
+    /// Returns `false` on a conflict with a concurrent change.
     pub(crate) async fn commit(self, store: &dyn Store) -> Result<bool, Error> {
-        match store.commit(self.change).await {
-            Ok(_) => Ok(true),
-            Err(StoreError::Precondition { .. }) => Ok(false),
-            Err(error) => Err(error.into()),
-        }
+        Ok(store.try_commit(self.change).await?)
     }
 
     /// Returns the stored value, which is empty for a new record.
@@ -164,27 +174,29 @@ impl Records {
         let entry = self.entries.iter().find(|entry| entry.key == key);
         self.change.preconditions.push((
             key,
-            entry.map_or(Precondition::Absent, |it| Precondition::At(it.revision)),
+            entry.map_or(Precondition::Absent, |entry| {
+                Precondition::At(entry.revision)
+            }),
         ));
-        entry.map(|it| it.value.clone()).unwrap_or_default()
+        entry.map(|entry| entry.value.clone()).unwrap_or_default()
     }
 }
 
-impl Status {
+impl BackupState {
     pub(crate) fn key(volume: &Volume) -> String {
         format!("{STATUS_PREFIX}{}/{}", volume.space, volume.name)
     }
 
-    /// Those of all volumes, by key.
+    /// Returns the backup state of all volumes, by store key.
     pub(crate) async fn read_all(store: &dyn Store) -> Result<BTreeMap<String, Self>, Error> {
         let entries = store.list(STATUS_PREFIX).await?.entries;
         entries
             .iter()
-            .map(|entry| Ok((entry.key.clone(), decode(entry)?)))
+            .map(|entry| Ok((entry.key.clone(), entry.decode()?)))
             .collect()
     }
 
-    /// Only the volume's node calls it, within an operation.
+    /// Updates the state without checking its revision. Only the volume's node calls this, from within an operation.
     pub(crate) async fn update(
         store: &dyn Store,
         volume: &Volume,
@@ -202,28 +214,18 @@ impl Status {
             preconditions: vec![(volume.key(), Precondition::Present)],
             writes: vec![Write::Put(key, rewrite(&stored, &status).into())],
         };
-        match store.commit(transaction).await {
-            Ok(_) | Err(StoreError::Precondition { .. }) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
+        store.try_commit(transaction).await?;
+        Ok(())
     }
 }
 
-pub(crate) fn decode<T: DeserializeOwned>(entry: &Entry) -> Result<T, Error> {
-    serde_json::from_slice(&entry.value).map_err(|error| {
-        StoreError::Damaged {
-            why: format!("record {}: {error}", entry.key),
-        }
-        .into()
-    })
-}
-
-/// At least the time, so that the later of two changes also wins if a restored store knew nothing of the earlier.
+/// Returns a generation that is at least the current time, so that the later of two changes wins even if a restored
+/// store has lost the earlier one.
 pub(crate) fn next_generation(volume: &Volume) -> u64 {
     (volume.generation + 1).max(support::clock::now_ms())
 }
 
-/// The record of the same disk as a volume of no function, named like `data-replaced-1a2b3c4d`.
+/// Returns a record for the same disk as an unattached volume, with a name such as `data-replaced-1a2b3c4d`.
 pub(crate) fn set_aside(volume: &Volume, why: &str) -> Volume {
     let name = format!(
         "{:.44}-{why}-{:.8}",
@@ -233,7 +235,7 @@ pub(crate) fn set_aside(volume: &Volume, why: &str) -> Volume {
     Volume {
         name: name
             .parse()
-            .expect("it has the characters of a name, and at most 64"),
+            .expect("the name has only valid characters, and at most 64"),
         function_id: None,
         generation: next_generation(volume),
         created_at_ms: support::clock::now_ms(),

@@ -17,9 +17,9 @@ use providers::DiskArchive;
 use serde::{Deserialize, Serialize};
 
 use crate::Error;
-use crate::restic::Restic;
+use crate::restic::{Repack, Restic};
 
-/// The directory of the repositories, in that of a cluster.
+/// The subdirectory of a cluster's backups that contains the repositories.
 pub(crate) const ROOT: &str = "volumes";
 const MARKERS: &str = "hearth";
 const MARKER_BYTES_MAX: u64 = 1 << 20;
@@ -27,13 +27,13 @@ const MARKER_BYTES_MAX: u64 = 1 << 20;
 #[derive(Debug, Clone)]
 pub(crate) struct Repository(pub(crate) Location);
 
-/// Says that a snapshot is complete.
+/// The file that marks a snapshot as complete.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Marker {
     #[serde(flatten)]
     pub(crate) backup: VolumeBackup,
     pub(crate) volume: Volume,
-    /// The volumes that have a backup of the same instant, this one included.
+    /// All volumes that were captured at the same instant, including this one.
     pub(crate) group: Vec<VolumeName>,
 }
 
@@ -52,7 +52,7 @@ impl Repository {
             .iter()
             .any(|(name, _)| name == "config")
         {
-            // The key of an interrupted `init` would fail the next.
+            // A key left by an interrupted `restic init` would make the next one fail.
             if self.0.join("snapshots").list().await?.is_empty() {
                 let keys = self.0.join("keys");
                 for (name, _) in keys.list().await? {
@@ -84,25 +84,55 @@ impl Repository {
             .await?)
     }
 
-    /// Keeps the newest scheduled backups, and as many manual ones. A damaged marker ends that, since it may name any snapshot.
+    /// Applies the retention limit after a successful backup.
     pub(crate) async fn prune(&self, restic: &Restic, keep: u32) -> Result<(), Error> {
+        if let Some(kept) = self.remove_old_markers(keep, |_| true).await? {
+            restic.retain(&kept, Repack::Allowed).await?;
+        }
+        Ok(())
+    }
+
+    /// Keeps the newest `keep` scheduled backups, and as many manual ones. Only restorable backups count towards the limit.
+    /// Returns the snapshots to keep, or `None` if restic has nothing to remove.
+    ///
+    /// A damaged marker aborts pruning, because it could refer to any snapshot.
+    async fn remove_old_markers(
+        &self,
+        keep: u32,
+        is_restorable: impl Fn(&Marker) -> bool,
+    ) -> Result<Option<Vec<String>>, Error> {
         let mut counts = [0; 2];
         let mut kept = Vec::new();
         for (number, size) in self.numbers().await? {
-            let backup = self.read_marker(number, size).await?.backup;
-            let count = &mut counts[usize::from(backup.is_manual)];
-            *count += 1;
-            if *count <= keep.max(1) {
-                kept.push(backup.snapshot);
+            let marker = self.read_marker(number, size).await?;
+            let count = &mut counts[usize::from(marker.backup.is_manual)];
+            if *count < keep.max(1) {
+                *count += u32::from(is_restorable(&marker));
+                kept.push(marker.backup.snapshot);
             } else {
                 self.marker_file(number).remove().await?;
             }
         }
-        // An empty list is a fault of the destination: a backup was just taken.
-        if !kept.is_empty() && self.0.join("snapshots").list().await?.len() > kept.len() {
-            restic.retain(&kept).await?;
+        // A faulty destination may list no markers, which must not remove every snapshot.
+        let has_others =
+            counts != [0; 2] && self.0.join("snapshots").list().await?.len() > kept.len();
+        Ok(has_others.then_some(kept))
+    }
+
+    /// Returns the number and time of each backup that has both its marker and its snapshot.
+    async fn intact_backups(&self) -> Result<Vec<(u64, u64)>, Error> {
+        let snapshots = self.0.join("snapshots").list().await?;
+        let mut intact = Vec::new();
+        for (number, size) in self.numbers().await? {
+            let backup = self.read_marker(number, size).await?.backup;
+            if snapshots
+                .iter()
+                .any(|(id, _)| id.starts_with(&backup.snapshot))
+            {
+                intact.push((backup.number, backup.taken_at));
+            }
         }
-        Ok(())
+        Ok(intact)
     }
 
     /// The number and the size of each marker, newest first.
@@ -112,14 +142,14 @@ impl Repository {
             .iter()
             .filter_map(|(name, size)| Some((name.strip_suffix(".json")?.parse().ok()?, (*size)?)))
             .collect();
-        numbers.sort_by_key(|it| Reverse(*it));
+        numbers.sort_by_key(|marker| Reverse(*marker));
         Ok(numbers)
     }
 
     async fn read_marker(&self, number: u64, size: u64) -> Result<Marker, Error> {
         let file = self.marker_file(number);
-        let pieces: Result<Vec<_>, _> = file.read(size.min(MARKER_BYTES_MAX)).try_collect().await;
-        let json = pieces
+        let chunks: Result<Vec<_>, _> = file.read(size.min(MARKER_BYTES_MAX)).try_collect().await;
+        let json = chunks
             .map_err(|error| Error::Storage(format!("reading {file}: {error}")))?
             .concat();
         let mut marker: Marker = serde_json::from_slice(&json).map_err(|error| {
@@ -137,7 +167,43 @@ impl Repository {
     }
 }
 
-/// Up to `max` backups of a volume, newest first. `series` are the directories of a cluster and of those that it was recovered from.
+/// Applies the retention limit after a failed backup, so that lowering `keep` frees space in a full destination.
+///
+/// A failed attempt may have written markers for only some volumes of the group. Such a backup cannot be restored, so it must
+/// not displace an older, complete one.
+pub(crate) async fn prune_after_failure(
+    series: &Location,
+    group: &[Volume],
+    password: &Secret,
+    keep: u32,
+) -> Result<(), Error> {
+    let mut members = Vec::new();
+    for volume in group {
+        let repository = Repository::new(series, &volume.space, &volume.name);
+        members.push((&volume.name, repository.intact_backups().await?, repository));
+    }
+    let is_restorable = |marker: &Marker| {
+        let backup = (marker.backup.number, marker.backup.taken_at);
+        members
+            .iter()
+            .all(|(name, intact, _)| !marker.group.contains(name) || intact.contains(&backup))
+    };
+    let mut outcome = Ok(());
+    for (.., repository) in &members {
+        let prune = async {
+            if let Some(kept) = repository.remove_old_markers(keep, is_restorable).await? {
+                let restic = repository.open(password).await?;
+                restic.retain(&kept, Repack::Never).await?;
+            }
+            Ok(())
+        };
+        outcome = outcome.and(prune.await);
+    }
+    outcome
+}
+
+/// Returns up to `max` backups of a volume, newest first. `series` lists the directories of the cluster and of the
+/// clusters it was recovered from.
 pub(crate) async fn find_markers(
     series: &[Location],
     space: &Space,
@@ -151,7 +217,7 @@ pub(crate) async fn find_markers(
             if found.len() == max {
                 return Ok(found);
             }
-            // An original may have gone on beside its copy.
+            // The original cluster may have kept taking backups after the recovery.
             if found
                 .last()
                 .is_none_or(|(_, later)| number < later.backup.number)

@@ -1,4 +1,4 @@
-//! Restores the volumes of a function, or one under a new name. It runs on their node unless that is away.
+//! Restores a function's volumes, or one volume under a new name. Runs on the volumes' node unless it is down.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ impl Volumes {
     pub(crate) async fn run_restore(
         &self,
         operation: &Arc<Operation>,
-        wanted: &VolumeRestore,
+        options: &VolumeRestore,
         is_admin: bool,
     ) -> Result<(), Error> {
         let records = self.detach_unused(operation).await?;
@@ -37,7 +37,7 @@ impl Volumes {
             let catalog = &self.args.control.catalog;
             Box::pin(catalog.authorize_volume(space, &operation.name)).await?;
         }
-        let group = match (&wanted.new_name, records.find(space, &operation.name)) {
+        let group = match (&options.new_name, records.find(space, &operation.name)) {
             (Some(name), _) if records.find(space, name).is_some() => {
                 return Err(Error::Conflict(format!(
                     "space {space} has a volume {name} already, expected a new name"
@@ -46,11 +46,11 @@ impl Volumes {
             (None, Some(volume)) => records.group(volume),
             _ => Vec::new(),
         };
-        let is_away = self
-            .check_owner(group.first(), wanted.node_is_off.as_deref())
+        let is_node_down = self
+            .check_owner(group.first(), options.node_is_off.as_deref())
             .await?;
         let (mut switch, sources) =
-            Box::pin(self.plan_restore(operation, wanted, group, is_away)).await?;
+            Box::pin(self.plan_restore(operation, options, group, is_node_down)).await?;
         switch.checks_quota = !is_admin;
         // A member's copy belongs to members, even if the backup is from a time when the volume was privileged.
         for volume in &mut switch.after {
@@ -59,7 +59,7 @@ impl Volumes {
         self.args
             .control
             .catalog
-            .volume_quota_guards(space, &switch.charged())
+            .volume_quota_guards(space, &switch.counted_for_quota())
             .await?;
         let password = self.password().await?;
         let mut hold = None;
@@ -76,9 +76,9 @@ impl Volumes {
                 self.transfer(operation, repository.read(marker, &password).await?, volume)
                     .await?;
             }
-            if is_away {
-                // It may have returned during the copy.
-                self.check_owner(switch.before.first(), wanted.node_is_off.as_deref())
+            if is_node_down {
+                // The node may have come back during the copy.
+                self.check_owner(switch.before.first(), options.node_is_off.as_deref())
                     .await?;
                 Box::pin(self.remove_machine(operation, &switch.before[0])).await?;
             } else if !switch.before.is_empty() {
@@ -95,7 +95,7 @@ impl Volumes {
         Ok(())
     }
 
-    /// Returns whether the node of the volume that is replaced is away, which the operator must have confirmed.
+    /// Returns whether the replaced volume's node is down. If so, the operator must have confirmed that it is off.
     async fn check_owner(
         &self,
         volume: Option<&Volume>,
@@ -125,7 +125,9 @@ impl Volumes {
                     "volume {name} is on node {node}, which is running: leave out --node-is-off (nodeIsOff)"
                 ),
                 (None, _) => format!(
-                    "volume {name} is on node {node}, which does not answer but may still write to it: switch its machine off, and have an admin confirm that with --node-is-off {node} (nodeIsOff), which removes it from the cluster"
+                    "volume {name} is on node {node}, which is not responding but may still write to it: power \
+                     its machine off, then have an admin confirm with --node-is-off {node} (nodeIsOff), which \
+                     removes the node from the cluster"
                 ),
             },
         ))
@@ -135,15 +137,15 @@ impl Volumes {
     async fn plan_restore(
         &self,
         operation: &Operation,
-        wanted: &VolumeRestore,
+        options: &VolumeRestore,
         group: Vec<Volume>,
-        is_away: bool,
+        is_node_down: bool,
     ) -> Result<(Switch, Vec<Option<Source>>), Error> {
-        let own_node = (!is_away && !group.is_empty()).then(|| self.node_name());
-        let node = wanted.node.as_deref().or(own_node);
+        let own_node = (!is_node_down && !group.is_empty()).then(|| self.node_name());
+        let node = options.node.as_deref().or(own_node);
         let stays = own_node.is_some() && node == own_node;
         let found = self
-            .choose_backups(operation, wanted.backup, &group)
+            .choose_backups(operation, options.backup, &group)
             .await?;
         let disks = self.local_disks().await?;
         let mut volumes = Vec::new();
@@ -158,7 +160,7 @@ impl Volumes {
                 },
                 (None, Some((_, marker))) => Volume {
                     space: operation.space.clone(),
-                    name: wanted.new_name.as_ref().unwrap_or(&operation.name).clone(),
+                    name: options.new_name.as_ref().unwrap_or(&operation.name).clone(),
                     function_id: None,
                     is_initialized: true,
                     created_at_ms: now_ms(),
@@ -167,7 +169,8 @@ impl Volumes {
                 (Some(old), None) if !stays && !old.is_initialized => old.clone(),
                 (Some(old), None) if !stays => {
                     return Err(Error::Conflict(format!(
-                        "this backup lacks volume {}, which must stay with volume {}: choose another backup, or delete that volume",
+                        "this backup does not include volume {}, which must be on the same node as volume {}: \
+                         choose another backup, or delete the missing volume",
                         old.name, operation.name
                     )));
                 }
@@ -186,11 +189,11 @@ impl Volumes {
             volumes.push(volume);
             sources.push(source);
         }
-        // A new volume goes beside its original if it fits, so that one function can mount both.
+        // Prefer the original volume's node for a copy, so that one function can mount both.
         let original = self
             .registered()
             .into_iter()
-            .find(|it| it.space == operation.space && it.name == operation.name);
+            .find(|volume| volume.space == operation.space && volume.name == operation.name);
         let beside = original.as_ref().unwrap_or(&volumes[0]).node_name.as_str();
         let prefers_beside = node.is_none() && group.is_empty();
         let target = match self
@@ -202,7 +205,7 @@ impl Volumes {
         };
         if let Some(function) = self
             .function_of(&volumes[0])
-            .filter(|it| !it.may_run_on(&target.labels))
+            .filter(|function| !function.may_run_on(&target.labels))
         {
             operation.note(format!(
                 "node {} lacks the labels of function {}: change its placement, and deploy",
@@ -211,7 +214,7 @@ impl Volumes {
         }
         let after = volumes
             .iter()
-            .map(|it| with_new_disk(it, &target))
+            .map(|volume| with_new_disk(volume, &target))
             .collect();
         Ok((
             Switch {
@@ -224,7 +227,7 @@ impl Volumes {
         ))
     }
 
-    /// The backup of the operation's volume, followed by those of the same instant for the rest of its group.
+    /// Returns the backup of the operation's volume, followed by the matching backups of the rest of its group.
     async fn choose_backups(
         &self,
         operation: &Operation,
@@ -243,16 +246,17 @@ impl Volumes {
         for source in self.markers(space, name, usize::MAX).await? {
             let Marker { backup, group, .. } = &source.1;
             let mut sources = vec![Some(source.clone())];
-            let mut is_whole = true;
+            let mut is_complete = true;
             for (name, markers) in &others {
-                let same = markers.iter().find(|(_, it)| {
-                    (it.backup.number, it.backup.taken_at) == (backup.number, backup.taken_at)
+                let same = markers.iter().find(|(_, marker)| {
+                    (marker.backup.number, marker.backup.taken_at)
+                        == (backup.number, backup.taken_at)
                 });
-                // A node may have died between two markers.
-                is_whole &= same.is_some() || !group.contains(name);
+                // A node may have crashed after writing only some of the markers.
+                is_complete &= same.is_some() || !group.contains(name);
                 sources.push(same.cloned());
             }
-            if is_whole && number.is_none_or(|number| number == backup.number) {
+            if is_complete && number.is_none_or(|number| number == backup.number) {
                 return Ok(sources);
             }
         }
@@ -260,12 +264,12 @@ impl Volumes {
             .map(|number| format!(" {number}"))
             .unwrap_or_default();
         Err(Error::NotFound(format!(
-            "node {} finds no complete backup{number} of volume {name} in the scheduled destination",
+            "node {} found no complete backup{number} of volume {name} in the backup destination",
             self.node_name()
         )))
     }
 
-    /// Locks out the machine of a volume, unless it is no member any more.
+    /// Removes a volume's machine from the cluster, if it is still a member.
     async fn remove_machine(&self, operation: &Operation, volume: &Volume) -> Result<(), Error> {
         let name = &volume.node_name;
         if self.live_id(name).is_some_and(|id| id != volume.node_id) {
@@ -273,7 +277,7 @@ impl Volumes {
             return Ok(());
         }
         let Some(agent) = &self.args.agent else {
-            operation.note(format!("node {name} is not locked out, since this cluster manages no machines; after a boot it will not start the old data"));
+            operation.note(format!("node {name} is not locked out, because this cluster was set up manually; after a reboot it will not use the old data"));
             return Ok(());
         };
         match agent
@@ -281,7 +285,7 @@ impl Volumes {
             .await
             .machines
             .iter()
-            .find(|it| it.name == *name)
+            .find(|machine| machine.name == *name)
         {
             Some(machine) if machine.is_up => {
                 return Err(Error::Conflict(format!(
@@ -293,7 +297,7 @@ impl Volumes {
         }
         wait_for_rotation(agent).await;
         agent.remove(name).await.map_err(Failure::from)?;
-        operation.note(format!("removed machine {name}; the cluster has a new secret and a new authority, as after `hearth cluster remove`"));
+        operation.note(format!("removed machine {name}; the cluster has a new secret and a new CA, as after `hearth cluster remove`"));
         wait_for_rotation(agent).await;
         if let Err(error) = self.args.control.catalog.drains().unmark(name).await {
             tracing::warn!(%error, node = name, "drain mark of a removed machine not deleted; `hearth cluster undrain` deletes it");
@@ -314,11 +318,7 @@ fn describe(operation: &Operation, switch: &Switch, sources: &[Option<Source>]) 
         let Some((_, Marker { backup, .. })) = source else {
             continue;
         };
-        operation
-            .state
-            .lock()
-            .backup
-            .get_or_insert_with(|| backup.clone());
+        operation.record_backup(backup);
         operation.note(format!(
             "restored volume {} on node {} from backup {} of {}",
             volume.name,
@@ -328,7 +328,7 @@ fn describe(operation: &Operation, switch: &Switch, sources: &[Option<Source>]) 
         ));
     }
     for Volume { name, .. } in &switch.before {
-        if switch.after.iter().all(|it| it.name != *name) {
+        if switch.after.iter().all(|volume| volume.name != *name) {
             operation.note(format!(
                 "volume {name} is not in this backup, and stays as it is"
             ));

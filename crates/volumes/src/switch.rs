@@ -10,17 +10,17 @@ use protocol::{DiskId, ErrorCode, Volume};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::operations::Operation;
-use crate::peers::{Report, Request};
+use crate::peers::{NodeReport, Request};
 use crate::records::{Records, next_generation, set_aside};
 use crate::{Error, Volumes};
 
 /// Longer than an instance may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3700);
-/// How long a switch waits for a store that does not answer, as after the removal of a machine.
+/// How long a switch waits for an unavailable store, for example after a machine was removed.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// A change of records that happens whole or not at all.
+/// An atomic change that points volume records at new disks.
 pub(crate) struct Switch {
     /// The volumes of one function as they were read; none if the names are new.
     pub(crate) before: Vec<Volume>,
@@ -28,7 +28,7 @@ pub(crate) struct Switch {
     pub(crate) after: Vec<Volume>,
     /// The records whose disks are replaced.
     pub(crate) replaced: Vec<(Volume, Disposal)>,
-    /// Whether the space must have room for what is added.
+    /// Whether the added volumes must fit the space's quota.
     pub(crate) checks_quota: bool,
 }
 
@@ -36,15 +36,15 @@ pub(crate) struct Switch {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Disposal {
     Delete,
-    /// It becomes a volume of another name.
+    /// Keep the disk as a volume with another name.
     Keep,
-    /// The same, if it turns up again.
+    /// Like `Keep`, for a disk that is missing now but may reappear.
     KeepIfFound,
 }
 
 impl Switch {
-    /// The records that must fit the quota of its space.
-    pub(crate) fn charged(&self) -> Vec<Volume> {
+    /// The records that must fit the space's quota.
+    pub(crate) fn counted_for_quota(&self) -> Vec<Volume> {
         if !self.checks_quota {
             return Vec::new();
         }
@@ -58,10 +58,10 @@ impl Switch {
     }
 
     fn is_committed(&self, records: &Records) -> bool {
-        self.after.iter().any(|it| {
+        self.after.iter().any(|volume| {
             records
-                .with_disk(&it.disk)
-                .is_some_and(|stored| stored.name == it.name)
+                .with_disk(&volume.disk)
+                .is_some_and(|stored| stored.name == volume.name)
         })
     }
 
@@ -71,50 +71,56 @@ impl Switch {
             None => self
                 .after
                 .iter()
-                .all(|it| records.find(&it.space, &it.name).is_none()),
+                .all(|volume| records.find(&volume.space, &volume.name).is_none()),
         };
-        // A node that restarts makes a volume of a copy that it finds.
+        // If the target node restarted, it may have registered the imported copy as a separate volume.
         is_unchanged
-            && self.after.iter().all(|it| {
-                records.with_disk(&it.disk).is_none() && !records.notes.contains_key(&it.disk)
+            && self.after.iter().all(|volume| {
+                records.with_disk(&volume.disk).is_none()
+                    && !records.tombstones.contains_key(&volume.disk)
             })
     }
 }
 
 impl Volumes {
-    /// Checks the named node, or chooses the one with the most room, for new disks of these volumes.
+    /// Chooses the node for the volumes' new disks: the named node if it is suitable, or by default the one with the
+    /// most free space.
     pub(crate) async fn choose_node(
         &self,
         name: Option<&str>,
         volumes: &[Volume],
-    ) -> Result<Report, Error> {
-        let mut reports: Vec<Report> = self.ask_each(&self.live_nodes(), &Request::Report).await;
-        // No deploy can change a placement while the volume's node is away, so it must not block the operator's choice.
-        let checks_labels = name.is_none() || reports.iter().any(|it| it.id == volumes[0].node_id);
+    ) -> Result<NodeReport, Error> {
+        let mut reports: Vec<NodeReport> =
+            self.ask_each(&self.live_nodes(), &Request::Report).await;
+        // A deploy cannot change the placement while the volume's node is down, so labels must not block the
+        // operator's choice.
+        let checks_labels =
+            name.is_none() || reports.iter().any(|report| report.id == volumes[0].node_id);
         if let Some(name) = name {
             let names = reports
                 .iter()
-                .map(|it| it.name.as_str())
+                .map(|report| report.name.as_str())
                 .collect::<Vec<_>>()
                 .join(", ");
-            reports.retain(|it| it.name == name);
+            reports.retain(|report| report.name == name);
             if reports.is_empty() {
                 return Err(Error::NotFound(format!(
                     "node is {name:?}, expected one of the running nodes: {names}"
                 )));
             }
         }
-        reports.sort_by_key(|it| std::cmp::Reverse(it.available_bytes.as_ref().ok().copied()));
+        reports
+            .sort_by_key(|report| std::cmp::Reverse(report.available_bytes.as_ref().ok().copied()));
         let drained = self.args.control.catalog.drains().marks().await?.names;
         let function = self.function_of(&volumes[0]);
         let needed = total_mb(volumes) << 20;
-        let mut refusals = Vec::new();
+        let mut rejections = Vec::new();
         for report in reports {
             let is_other = report.id != volumes[0].node_id;
             let why = match (&report.available_bytes, &function) {
-                (Err(error), _) => format!("keeps no volumes: {error}"),
+                (Err(error), _) => format!("cannot store volumes: {error}"),
                 (Ok(bytes), _) if *bytes < needed => format!(
-                    "has room for {}, expected {}",
+                    "has room for {}, but the data needs {}",
                     ByteSize(*bytes),
                     ByteSize(needed)
                 ),
@@ -129,16 +135,17 @@ impl Volumes {
                 _ if is_other && drained.contains(&report.name) => "is drained".to_owned(),
                 _ => return Ok(report),
             };
-            refusals.push(format!("node {} {why}", report.name));
+            rejections.push(format!("node {} {why}", report.name));
         }
         Err(Error::Conflict(format!(
             "cannot place volume {}: {}",
             volumes[0].name,
-            refusals.join("; ")
+            rejections.join("; ")
         )))
     }
 
-    /// Stops what writes to these volumes of this node. Once the hold is dropped, only the store can allow another start.
+    /// Stops the instance that writes to these local volumes. After the hold is dropped, a new start needs the store's
+    /// confirmation.
     pub(crate) async fn stop_writer(
         &self,
         operation: &Operation,
@@ -151,20 +158,22 @@ impl Volumes {
             operation.step(format!("stopping function {function}"), 0);
             hold = Some(local.hold(&group[0].space, function, reason)?);
         }
-        let stopped =
-            async {
-                if let Some(hold) = &hold {
-                    hold.stopped().await;
-                }
-                while self.local_disks().await?.iter().any(|disk| {
-                    disk.is_in_use && group.iter().any(|it| it.disk == disk.volume.disk)
-                }) {
-                    sleep(RETRY_PAUSE).await;
-                }
-                Ok::<_, Error>(())
-            };
+        let stopped = async {
+            if let Some(hold) = &hold {
+                hold.stopped().await;
+            }
+            while self.local_disks().await?.iter().any(|disk| {
+                disk.is_in_use && group.iter().any(|volume| volume.disk == disk.volume.disk)
+            }) {
+                sleep(RETRY_PAUSE).await;
+            }
+            Ok::<_, Error>(())
+        };
         timeout(STOP_TIMEOUT, stopped).await.map_err(|_| {
-            Error::Conflict(format!("a container still has volume {}", group[0].name))
+            Error::Conflict(format!(
+                "a container is still using volume {}",
+                group[0].name
+            ))
         })??;
         for volume in group {
             local.revoke(&volume.disk).await?;
@@ -172,7 +181,8 @@ impl Volumes {
         Ok(hold)
     }
 
-    /// Commits a switch whose disks were `prepared`, or else deletes these. The caller keeps its hold until this returns.
+    /// Commits the switch if `prepared` is `Ok`, and otherwise deletes the new disks. The caller must keep its hold
+    /// until this returns.
     pub(crate) async fn finish_switch(
         &self,
         operation: &Operation,
@@ -193,7 +203,8 @@ impl Volumes {
                 outcome = self.commit_switch(switch).await;
             }
         }
-        // A commit without an answer may still arrive, so the old writer stays stopped until the store has decided.
+        // A commit whose response was lost may still be applied, so the old writer stays stopped until the outcome is
+        // known.
         while outcome.is_err() {
             match self.abort_switch(switch).await {
                 Ok(true) => break,
@@ -204,7 +215,7 @@ impl Volumes {
                 }
             }
         }
-        // A node that misses this does it by itself.
+        // A node that misses this request reconciles in its next periodic run.
         let nodes = BTreeSet::from([switch.after[0].node_id.clone(), self.args.node_id.clone()]);
         self.ask_each::<()>(&Vec::from_iter(nodes), &Request::Reconcile)
             .await;
@@ -219,7 +230,7 @@ impl Volumes {
                 .args
                 .control
                 .catalog
-                .volume_quota_guards(&first.space, &switch.charged())
+                .volume_quota_guards(&first.space, &switch.counted_for_quota())
                 .await;
             let mut records = Records::read(store).await?;
             if switch.is_committed(&records) {
@@ -227,7 +238,7 @@ impl Volumes {
             }
             if !switch.is_current(&records) {
                 return Err(Error::Conflict(format!(
-                    "volume {} was changed meanwhile: try again",
+                    "volume {} changed during the operation: try again",
                     first.name
                 )));
             }
@@ -240,7 +251,7 @@ impl Volumes {
                 if *disposal == Disposal::Keep && records.find(&kept.space, &kept.name).is_none() {
                     records.put(&kept);
                 } else {
-                    records.put_note(volume, *disposal == Disposal::Delete);
+                    records.put_tombstone(volume, *disposal == Disposal::Delete);
                 }
             }
             if records.commit(store).await? {
@@ -259,7 +270,7 @@ impl Volumes {
             }
             for volume in &switch.after {
                 if records.with_disk(&volume.disk).is_none() {
-                    records.put_note(volume, true);
+                    records.put_tombstone(volume, true);
                 }
             }
             if records.commit(store).await? {
@@ -270,7 +281,7 @@ impl Volumes {
 }
 
 /// The record of a volume with a new disk on a node.
-pub(crate) fn with_new_disk(volume: &Volume, node: &Report) -> Volume {
+pub(crate) fn with_new_disk(volume: &Volume, node: &NodeReport) -> Volume {
     Volume {
         node_id: node.id.clone(),
         node_name: node.name.clone(),
@@ -281,5 +292,5 @@ pub(crate) fn with_new_disk(volume: &Volume, node: &Report) -> Volume {
 }
 
 fn total_mb(volumes: &[Volume]) -> u64 {
-    volumes.iter().map(|it| u64::from(it.size_mb)).sum()
+    volumes.iter().map(|volume| u64::from(volume.size_mb)).sum()
 }

@@ -1,45 +1,104 @@
-//! Makes a new disk of an archive, on any node. That node reads the archive piece by piece from the node of the operation.
+//! Creates a disk from an archive on any node. The target node pulls the archive in chunks from the operation's node.
 
+use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
 use protocol::{DiskId, Volume};
 use providers::DiskArchive;
 
 use crate::operations::{Operation, node_of};
 use crate::peers::Request;
 use crate::records::set_aside;
-use crate::service::Outgoing;
 use crate::{Error, Volumes};
 
-const PIECE_BYTES: usize = 4 << 20;
+const CHUNK_BYTES: usize = 4 << 20;
+
+/// The transfers that this node takes part in, keyed by the disk that each creates.
+#[derive(Default)]
+pub(crate) struct Transfers {
+    outgoing: Mutex<HashMap<DiskId, Arc<tokio::sync::Mutex<Outgoing>>>>,
+    /// The ID of the operation that imports each disk.
+    incoming: Mutex<HashMap<DiskId, String>>,
+}
+
+struct Outgoing {
+    archive: DiskArchive,
+    /// The number of bytes read so far.
+    offset: u64,
+}
+
+impl Transfers {
+    /// Keeps reconciliation from registering `disk` as an unknown disk while `operation` runs.
+    pub(crate) fn begin_import(&self, disk: DiskId, operation: String) {
+        self.incoming.lock().insert(disk, operation);
+    }
+
+    pub(crate) fn finish_import(&self, disk: &DiskId) {
+        self.incoming.lock().remove(disk);
+    }
+
+    pub(crate) fn importing_operation(&self, disk: &DiskId) -> Option<String> {
+        self.incoming.lock().get(disk).cloned()
+    }
+
+    pub(crate) async fn read_chunk(&self, disk: &DiskId, offset: u64) -> Result<Vec<u8>, Error> {
+        let interrupted =
+            || Error::Conflict("the transfer of the volume was interrupted".to_owned());
+        let outgoing = self
+            .outgoing
+            .lock()
+            .get(disk)
+            .cloned()
+            .ok_or_else(interrupted)?;
+        let mut outgoing = outgoing.lock().await;
+        // If this read fails or is dropped, no later one may succeed.
+        if std::mem::replace(&mut outgoing.offset, u64::MAX) != offset {
+            return Err(interrupted());
+        }
+        let mut chunk = Vec::new();
+        while chunk.len() < CHUNK_BYTES
+            && let Some(bytes) = outgoing.archive.try_next().await?
+        {
+            chunk.extend_from_slice(&bytes);
+        }
+        outgoing.offset = offset + chunk.len() as u64;
+        Ok(chunk)
+    }
+
+    /// Lets the target node read `archive` until the guard is dropped.
+    fn serve<'a>(&'a self, disk: &'a DiskId, archive: DiskArchive) -> TransferGuard<'a> {
+        let outgoing = Outgoing {
+            archive: archive.fuse().boxed(),
+            offset: 0,
+        };
+        self.outgoing
+            .lock()
+            .insert(disk.clone(), Arc::new(outgoing.into()));
+        TransferGuard(self, disk)
+    }
+}
 
 /// Drops an archive at the end of its transfer.
-struct Offer<'a>(&'a Volumes, &'a DiskId);
+struct TransferGuard<'a>(&'a Transfers, &'a DiskId);
 
-impl Drop for Offer<'_> {
+impl Drop for TransferGuard<'_> {
     fn drop(&mut self) {
         self.0.outgoing.lock().remove(self.1);
     }
 }
 
 impl Volumes {
-    /// Creates the disk that a record will name. Until the store has that record, the disk is labelled as a copy.
+    /// Creates the disk for a new record. The disk is labelled as a copy until that record is committed.
     pub(crate) async fn transfer(
         &self,
         operation: &Arc<Operation>,
         archive: DiskArchive,
         volume: &Volume,
     ) -> Result<(), Error> {
-        let outgoing = Outgoing {
-            archive: operation.count(archive).fuse().boxed(),
-            offset: 0,
-        };
-        self.outgoing
-            .lock()
-            .insert(volume.disk.clone(), Arc::new(outgoing.into()));
-        let _offer = Offer(self, &volume.disk);
+        let _guard = self.transfers.serve(&volume.disk, operation.count(archive));
         self.ask(
             &volume.node_id,
             &Request::Import {
@@ -55,9 +114,12 @@ impl Volumes {
         label: &Volume,
         operation: String,
     ) -> Result<(), Error> {
-        let source = node_of(&operation)
-            .ok_or_else(|| Error::Invalid(format!("operation {operation:?} names no node")))?;
-        self.incoming.lock().insert(label.disk.clone(), operation);
+        let source = node_of(&operation).ok_or_else(|| {
+            Error::Invalid(format!(
+                "operation ID {operation:?} does not contain a node ID"
+            ))
+        })?;
+        self.transfers.begin_import(label.disk.clone(), operation);
         let this = Arc::clone(self);
         let disk = label.disk.clone();
         let archive = stream::try_unfold(0, move |offset| {
@@ -65,39 +127,15 @@ impl Volumes {
             let source = source.clone();
             let disk = disk.clone();
             async move {
-                let piece = this
+                let chunk = this
                     .ask_bytes(&source, &Request::Read { disk, offset })
                     .await
                     .map_err(io::Error::other)?;
-                let end = offset + piece.len() as u64;
-                Ok((end > offset).then_some((piece, end)))
+                let end = offset + chunk.len() as u64;
+                Ok((end > offset).then_some((chunk, end)))
             }
         });
         Ok(self.disks()?.import(label, archive.boxed()).await?)
-    }
-
-    pub(crate) async fn read_piece(&self, disk: &DiskId, offset: u64) -> Result<Vec<u8>, Error> {
-        let interrupted =
-            || Error::Conflict("the transfer of the volume was interrupted".to_owned());
-        let outgoing = self
-            .outgoing
-            .lock()
-            .get(disk)
-            .cloned()
-            .ok_or_else(interrupted)?;
-        let mut outgoing = outgoing.lock().await;
-        // If this read fails or is dropped, no later one may succeed.
-        if std::mem::replace(&mut outgoing.offset, u64::MAX) != offset {
-            return Err(interrupted());
-        }
-        let mut piece = Vec::new();
-        while piece.len() < PIECE_BYTES
-            && let Some(bytes) = outgoing.archive.try_next().await?
-        {
-            piece.extend_from_slice(&bytes);
-        }
-        outgoing.offset = offset + piece.len() as u64;
-        Ok(piece)
     }
 }
 

@@ -1,6 +1,7 @@
-//! What one machine decides for all: who becomes a voter, and when the credentials take their next step.
+//! The coordinator decides which machines become voters, and when a credential rotation advances.
 //!
-//! That is the first machine of the roster that answers. Two may believe it at once, since each decision is a conditional write.
+//! The first healthy machine in the roster is the coordinator. Two machines can safely act as coordinator at once,
+//! because every decision is a conditional write.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -17,17 +18,18 @@ use crate::messages::{Request, Status};
 use crate::roster::{Machine, Roster};
 use crate::state::State;
 
-/// A learner that is silent for this long makes room for another, since etcd takes one at a time.
+/// A learner that does not respond for this long is replaced, because etcd allows only one learner at a time.
 const LEARNER_SILENCE_MAX: Duration = Duration::from_secs(10);
-/// The same for a learner that answers, but gets no vote. Copying etcd's 8 GiB takes about this long.
+/// A learner that responds but is not promoted is replaced after this time, which is about enough to copy etcd's 8 GiB.
 const LEARNER_TIME_MAX: Duration = Duration::from_secs(10 * 60);
-/// How long a step of a rotation waits for a machine that answers, but does not take it, as with a full disk.
+/// How long a rotation step waits for a machine that responds but does not complete it, for example because its disk is
+/// full.
 const STEP_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// What the coordinator has been waiting for. The next one begins to count again.
+/// The coordinator's timers. They restart when another machine becomes coordinator.
 #[derive(Debug, Default)]
-struct Waits {
-    /// When each learner got its role, and when it last answered, by its key.
+struct CoordinatorTimers {
+    /// When each learner was assigned its role and when it last responded, by machine key.
     learners: HashMap<String, (Instant, Instant)>,
     /// The keys of the machines that did not become voters.
     failed: HashSet<String>,
@@ -36,7 +38,7 @@ struct Waits {
 
 pub(super) async fn run(agent: Arc<Agent>) {
     let mut failures = TaskLog::new("change of the cluster not finished");
-    let mut waits = Waits::default();
+    let mut waits = CoordinatorTimers::default();
     loop {
         sleep(TICK).await;
         let state = agent.state();
@@ -52,7 +54,7 @@ pub(super) async fn run(agent: Arc<Agent>) {
             let roles = agent.assign_roles(roster, &mut waits).await;
             failures.record(roles.and(agent.advance_rotation(&state, &mut waits).await));
         } else {
-            waits = Waits::default();
+            waits = CoordinatorTimers::default();
         }
     }
 }
@@ -74,7 +76,11 @@ impl Agent {
         false
     }
 
-    async fn assign_roles(&self, roster: &Roster, waits: &mut Waits) -> Result<(), Error> {
+    async fn assign_roles(
+        &self,
+        roster: &Roster,
+        waits: &mut CoordinatorTimers,
+    ) -> Result<(), Error> {
         let learners: Vec<_> = roster.with_role(EtcdRole::Learner).collect();
         for (learner, status) in self.statuses(learners).await {
             let now = Instant::now();
@@ -88,16 +94,16 @@ impl Agent {
             if now - *answered_at >= LEARNER_SILENCE_MAX || now - *since >= LEARNER_TIME_MAX {
                 waits.learners.remove(&learner.key);
                 waits.failed.insert(learner.key.clone());
-                self.give_up_on(learner).await?;
+                self.expire_learner(learner).await?;
             }
         }
-        // A rotation restarts the members, so a new one waits for its end.
+        // A rotation restarts the members, so no member is added until it finishes.
         if !roster.lacks_voter() || roster.is_rotating() {
             return Ok(());
         }
         let mut clients: Vec<_> = roster.with_role(EtcdRole::Client).collect();
         clients.sort_by_key(|machine| waits.failed.contains(&machine.key));
-        // etcd refuses a member that is older than all its voters.
+        // etcd rejects a member whose version is older than every voter's.
         let voters: Vec<_> = roster.with_role(EtcdRole::Voter).collect();
         let statuses = self.statuses(voters).await;
         let oldest = statuses
@@ -106,11 +112,15 @@ impl Agent {
             .min();
         let mut outcome = Ok(());
         for machine in clients {
-            let Some(status) = self.status_of(machine).await.filter(|it| it.is_healthy) else {
+            let Some(status) = self
+                .status_of(machine)
+                .await
+                .filter(|status| status.is_healthy)
+            else {
                 continue;
             };
             if let Some((major, minor)) =
-                oldest.filter(|it| status.etcd_version.is_some_and(|own| own < *it))
+                oldest.filter(|oldest| status.etcd_version.is_some_and(|own| own < *oldest))
             {
                 outcome = Err(Error::conflict(
                     format!(
@@ -132,7 +142,7 @@ impl Agent {
         outcome
     }
 
-    async fn give_up_on(&self, learner: &Machine) -> Result<(), Error> {
+    async fn expire_learner(&self, learner: &Machine) -> Result<(), Error> {
         let listed = members::list(&self.store.members).await?;
         let has_vote = listed
             .iter()
@@ -154,7 +164,11 @@ impl Agent {
         .await
     }
 
-    async fn advance_rotation(&self, state: &State, waits: &mut Waits) -> Result<(), Error> {
+    async fn advance_rotation(
+        &self,
+        state: &State,
+        waits: &mut CoordinatorTimers,
+    ) -> Result<(), Error> {
         let roster = state.roster();
         if roster.needs_rotation {
             return self.propose_credentials(state).await;
@@ -177,7 +191,7 @@ impl Agent {
         for (machine, status) in &statuses {
             if status
                 .as_ref()
-                .is_some_and(|it| it.generation < roster.generation && !it.is_healthy)
+                .is_some_and(|status| status.generation < roster.generation && !status.is_healthy)
             {
                 let request = Request::CatchUp(Box::new(self.machine.clone()));
                 // The next round repeats it.
@@ -224,7 +238,7 @@ impl Agent {
 
     async fn propose_credentials(&self, state: &State) -> Result<(), Error> {
         let roster = state.roster();
-        // The removed member goes first, since the others restart.
+        // Wait until the removed member has left etcd, because the rotation restarts the others.
         if !roster.is_etcd_shared
             && !super::member::strays(roster, &members::list(&self.store.members).await?).is_empty()
         {
@@ -243,7 +257,8 @@ impl Agent {
         .await
     }
 
-    /// Replaces credentials that only a lost machine has, which made them just before. Nobody relies on them in their first step.
+    /// Replaces new credentials whose only copy was on a machine that is now lost. This is safe, because nothing relies
+    /// on them during the first rotation step.
     pub(super) async fn request_other_credentials(&self, roster: &Roster) -> Result<(), Error> {
         let statuses = self.statuses(&roster.machines).await;
         let first = statuses.iter().find(|(_, status)| status.is_some());

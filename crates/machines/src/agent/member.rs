@@ -11,29 +11,30 @@ use tokio_util::sync::CancellationToken;
 use super::{Agent, TICK, TaskLog, blocking};
 use crate::Error;
 use crate::credentials::Step;
-use crate::etcd::members::{self, Change, Listed};
+use crate::etcd::members::{self, Change, EtcdMember};
 use crate::etcd::process::{Launcher, Origin, Process};
 use crate::messages::Status;
 use crate::roster::Roster;
 use crate::state::{Bootstrap, State};
 
-/// The pauses before a member that exits is started again.
+/// The backoff for restarting a member that exited.
 const RESTART_BACKOFF: Backoff =
     Backoff::capped(Duration::from_millis(200), Duration::from_secs(30));
-/// A member that ran for this long is started again without the pauses of earlier exits.
+/// The restart backoff is reset after a member has run for this long.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
 /// How often a voter lists the members while the roster stays the same.
 const LIST_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a removed machine keeps a member that no quorum lists.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a restart for a new authority waits for each voter before this one, whose member may be broken.
+/// How long a restart for a new CA waits for each preceding voter, whose member may be broken.
 const RESTART_WAIT_MAX: Duration = Duration::from_secs(60);
-/// How long a member must seem to be down before a restart ignores it. The restart of another one makes it seem so for a moment.
+/// How long a member must appear down before a restart ignores it. Restarting one member briefly makes others appear
+/// down.
 const DOWN_AFTER: Duration = Duration::from_secs(10);
 
-/// After this many exits in a row that point to its data, a member is rebuilt from the others.
+/// After this many consecutive exits that suggest damaged data, a member is rebuilt from the others.
 const DAMAGED_EXITS_MIN: u32 = 3;
-/// Causes of an exit for which new data is no remedy.
+/// Exit messages for problems that rebuilding the data would not fix.
 const OTHER_CAUSES: [&str; 11] = [
     "address already in use",
     "cannot assign requested address",
@@ -51,7 +52,7 @@ const OTHER_CAUSES: [&str; 11] = [
 struct Supervisor {
     agent: Arc<Agent>,
     launcher: Launcher,
-    running: Option<Running>,
+    running: Option<RunningMember>,
     backoff: Backoff,
     start_at: Instant,
     damaged_exits: u32,
@@ -59,14 +60,14 @@ struct Supervisor {
     checked: Option<(Instant, u64)>,
     /// When the member of a removed machine was last listed.
     listed_at: Option<Instant>,
-    /// Since when a restart for a new authority has waited only for members that seem to be down.
-    doubted_since: Option<Instant>,
+    /// Since when a restart for a new CA has been waiting only for members that appear to be down.
+    suspected_down_since: Option<Instant>,
 }
 
-struct Running {
+struct RunningMember {
     process: Process,
     since: Instant,
-    /// Whether it started with data.
+    /// Whether the member started with existing data.
     is_resumed: bool,
     trusts: String,
 }
@@ -81,7 +82,7 @@ pub(super) async fn run(agent: Arc<Agent>, launcher: Launcher, stop: Cancellatio
         damaged_exits: 0,
         checked: None,
         listed_at: None,
-        doubted_since: None,
+        suspected_down_since: None,
     };
     let mut failures = TaskLog::new("member of etcd not checked");
     let supervise = async {
@@ -94,9 +95,9 @@ pub(super) async fn run(agent: Arc<Agent>, launcher: Launcher, stop: Cancellatio
     supervisor.stop().await;
 }
 
-/// The members that belong to no machine that should run one.
-pub(super) fn strays(roster: &Roster, listed: &[Listed]) -> Vec<Listed> {
-    let is_stray = |member: &&Listed| {
+/// Returns the etcd members that the roster does not account for.
+pub(super) fn strays(roster: &Roster, listed: &[EtcdMember]) -> Vec<EtcdMember> {
+    let is_stray = |member: &&EtcdMember| {
         // A voter with a new address changes the URL of its member itself.
         !roster.etcd_machines().any(|machine| {
             machine.etcd_peer_url() == member.peer_url
@@ -108,7 +109,7 @@ pub(super) fn strays(roster: &Roster, listed: &[Listed]) -> Vec<Listed> {
 
 impl Supervisor {
     async fn step(&mut self) -> Result<(), Error> {
-        // etcd reads the files, so it follows the state that they have.
+        // etcd reads the derived files, so use the state that they were written from.
         let Some((state, since)) = self.agent.progress.lock().files.clone() else {
             return Ok(());
         };
@@ -131,7 +132,7 @@ impl Supervisor {
             tracing::info!("restarting etcd, which must trust the new authority");
             self.stop().await;
         }
-        // Without waiting for a quorum, of which this member may be a part.
+        // Start without waiting for a quorum, because the quorum may need this member.
         match state.bootstrap {
             Some(Bootstrap::New) => return self.start(&state, Origin::Own).await,
             Some(Bootstrap::ForceNew) => return self.start(&state, Origin::Alone).await,
@@ -155,7 +156,8 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Only while the other voters have a quorum, and with it all that was committed. The member then joins them anew.
+    /// Sets damaged data aside so that the member can rejoin. Does nothing unless the other voters form a quorum, which
+    /// guarantees that they have every committed entry.
     async fn set_damaged_data_aside(&mut self, roster: &Roster) -> Result<(), Error> {
         let voters: Vec<_> = roster.with_role(EtcdRole::Voter).collect();
         let statuses = self.agent.statuses(voters).await;
@@ -174,7 +176,8 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Keeps the member of a removed machine for as long as the others list it, since they may need its vote. Its removal ends it.
+    /// Keeps a removed machine's member running while the others still list it, because they may need its vote. etcd
+    /// exits when its member is removed.
     async fn leave(&mut self) {
         // Two voters that missed a recovery would list each other for ever.
         let is_locked_out = self.agent.progress.lock().is_locked_out;
@@ -191,11 +194,12 @@ impl Supervisor {
         }
     }
 
-    /// Takes one step towards the members that the roster names. Returns whether none was needed.
+    /// Makes one change to bring etcd's members in line with the roster. Returns `true` if they already match.
     async fn reconcile(&mut self, state: &State) -> Result<bool, Error> {
         let agent = Arc::clone(&self.agent);
         let etcd = &agent.store.members;
-        // In this order: a machine has its role before it adds its member, so no new member counts as a stray.
+        // List the members before reading the roster. A machine is assigned its role before it adds its member, so a
+        // new member is never mistaken for a stray.
         let listed = members::list(etcd).await?;
         let roster = agent.change_roster(|roster| Ok(roster.clone())).await?;
         let Some(role) = agent.role(&roster) else {
@@ -207,7 +211,7 @@ impl Supervisor {
             member.name == agent.machine.name && role == EtcdRole::Voter && has_data
         });
         let change = match listed.iter().find(|member| member.peer_url == url) {
-            // It has started at a new address.
+            // The member has started at a new address.
             None if moved.is_some() => moved.map(|own| Change::Update(own.id, url)),
             None => {
                 self.discard_data().await?;
@@ -220,9 +224,9 @@ impl Supervisor {
                     .await?;
                 None
             }
-            // It has lost its data, and with it what it has promised to the others.
+            // The member lost its data, including its Raft votes and acknowledged entries, so it must rejoin.
             Some(own) if !has_data => self.running.is_none().then_some(Change::Remove(own.id)),
-            // A learner that was killed may not even know its peers. Beginning again costs nobody a vote.
+            // A learner that was killed may not even know its peers. Learners do not vote, so starting over is safe.
             Some(own)
                 if own.is_learner
                     && self
@@ -253,9 +257,9 @@ impl Supervisor {
         Ok(false)
     }
 
-    fn initial_members(&self, listed: &[Listed]) -> Vec<(String, String)> {
+    fn initial_members(&self, listed: &[EtcdMember]) -> Vec<(String, String)> {
         let own = &self.agent.machine;
-        let name = |member: &Listed| match member.name.as_str() {
+        let name = |member: &EtcdMember| match member.name.as_str() {
             _ if member.peer_url == own.etcd_peer_url() => own.name.clone(),
             "" => format!("{:x}", member.id),
             name => name.to_owned(),
@@ -278,7 +282,8 @@ impl Supervisor {
         agent.change_roster(change).await
     }
 
-    /// Three members restart one after another, so that two keep the quorum. Two lose it anyway, and for less time if both go at once.
+    /// Three members restart one at a time to keep the quorum. Two members lose it either way, so they restart together
+    /// to shorten the outage.
     async fn may_restart(&mut self, state: &State, since: Instant) -> bool {
         let roster = state.roster();
         let voters: Vec<_> = roster.with_role(EtcdRole::Voter).collect();
@@ -291,13 +296,16 @@ impl Supervisor {
         let earlier = self.agent.statuses(voters[..place].to_vec()).await;
         let earlier: Vec<_> = earlier.into_iter().map(|(_, status)| status).collect();
         let is_healthy = self.agent.status().is_healthy;
-        let turn = turn_to_restart(&earlier, is_healthy, roster.generation, since.elapsed());
-        let doubted_since = self.doubted_since.take().unwrap_or_else(Instant::now);
-        if turn == Turn::IfDown && doubted_since.elapsed() < DOWN_AFTER {
-            self.doubted_since = Some(doubted_since);
+        let turn = decide_restart(&earlier, is_healthy, roster.generation, since.elapsed());
+        let suspected_down_since = self
+            .suspected_down_since
+            .take()
+            .unwrap_or_else(Instant::now);
+        if turn == RestartDecision::IfDown && suspected_down_since.elapsed() < DOWN_AFTER {
+            self.suspected_down_since = Some(suspected_down_since);
             return false;
         }
-        turn != Turn::Later
+        turn != RestartDecision::Later
     }
 
     async fn start(&mut self, state: &State, origin: Origin) -> Result<(), Error> {
@@ -312,7 +320,7 @@ impl Supervisor {
         );
         let trusts = state.trusted().to_owned();
         self.agent.progress.lock().etcd_trusts = Some(trusts.clone());
-        self.running = Some(Running {
+        self.running = Some(RunningMember {
             process,
             since: Instant::now(),
             is_resumed,
@@ -358,7 +366,7 @@ impl Supervisor {
         (progress.etcd_trusts, progress.member_answered_at) = (None, None);
     }
 
-    /// Gives up the data of a member that a quorum no longer lists.
+    /// Discards the data of a member that a quorum no longer lists.
     async fn discard_data(&mut self) -> Result<(), Error> {
         self.stop().await;
         let layout = self.launcher.layout.clone();
@@ -366,7 +374,7 @@ impl Supervisor {
     }
 }
 
-/// Whether a member that gave up by itself may have done so because of its data.
+/// Returns whether an exit of etcd may have been caused by damaged data.
 fn is_damage(exit: &str) -> bool {
     let has_failed = exit.starts_with("exit status") && !exit.starts_with("exit status: 0");
     has_failed && !OTHER_CAUSES.iter().any(|cause| exit.contains(cause))
@@ -374,20 +382,20 @@ fn is_damage(exit: &str) -> bool {
 
 /// When a voter restarts its member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Turn {
+enum RestartDecision {
     Now,
-    /// Once its own member, or each earlier one that has not restarted, is known to be down.
+    /// Restart once this member, or every preceding member that has not restarted, is known to be down.
     IfDown,
     Later,
 }
 
-/// It is a voter's turn when those before it have restarted, or have had their time.
-fn turn_to_restart(
+/// A voter may restart once the preceding voters have restarted or timed out.
+fn decide_restart(
     earlier: &[Option<Status>],
     is_healthy: bool,
     generation: u64,
     waited: Duration,
-) -> Turn {
+) -> RestartDecision {
     let has_restarted = |status: &Status| {
         status.generation == generation && status.step >= Some(Step::Switch) && status.is_healthy
     };
@@ -397,11 +405,11 @@ fn turn_to_restart(
             .iter()
             .all(|status| status.as_ref().is_some_and(has_restarted))
     {
-        Turn::Now
+        RestartDecision::Now
     } else if !is_healthy || earlier.iter().flatten().all(has_restarted) {
-        Turn::IfDown
+        RestartDecision::IfDown
     } else {
-        Turn::Later
+        RestartDecision::Later
     }
 }
 
@@ -434,15 +442,25 @@ mod tests {
             })
         };
         for (earlier, is_healthy, seconds, expected) in [
-            (vec![voter(true)], true, 0, Turn::Now),
-            (vec![voter(true), None], true, 0, Turn::IfDown),
-            (vec![voter(false)], false, 0, Turn::IfDown),
-            (vec![voter(false)], true, 59, Turn::Later),
-            (vec![voter(false)], true, 60, Turn::Now),
-            (vec![voter(false), voter(true)], true, 60, Turn::Later),
-            (vec![voter(false), voter(true)], true, 120, Turn::Now),
+            (vec![voter(true)], true, 0, RestartDecision::Now),
+            (vec![voter(true), None], true, 0, RestartDecision::IfDown),
+            (vec![voter(false)], false, 0, RestartDecision::IfDown),
+            (vec![voter(false)], true, 59, RestartDecision::Later),
+            (vec![voter(false)], true, 60, RestartDecision::Now),
+            (
+                vec![voter(false), voter(true)],
+                true,
+                60,
+                RestartDecision::Later,
+            ),
+            (
+                vec![voter(false), voter(true)],
+                true,
+                120,
+                RestartDecision::Now,
+            ),
         ] {
-            let turn = turn_to_restart(&earlier, is_healthy, 2, Duration::from_secs(seconds));
+            let turn = decide_restart(&earlier, is_healthy, 2, Duration::from_secs(seconds));
             assert_eq!(turn, expected, "{earlier:?} after {seconds} s");
         }
     }

@@ -17,7 +17,7 @@ use crate::roster::{Machine, Roster};
 /// The pause between two attempts: on the first day, and later.
 const INTERVALS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
 const DAY_MS: u64 = 24 * 3600 * 1000;
-/// Most such machines never return.
+/// Notices expire after this time, because most lost machines never return.
 const AGE_MAX_MS: u64 = 365 * DAY_MS;
 /// How many machines send the notices.
 const SENDERS_MAX: usize = 3;
@@ -28,13 +28,13 @@ pub(super) async fn run(agent: Arc<Agent>) {
         let state = agent.state();
         let roster = state.roster();
         let mut senders = roster.machines.iter().take(SENDERS_MAX);
-        if !roster.notices.is_empty() && senders.any(|it| it.key == agent.machine.key) {
+        if !roster.notices.is_empty() && senders.any(|sender| sender.key == agent.machine.key) {
             failures.record(agent.send_notices(roster).await);
         }
         let is_recent = roster
             .notices
             .iter()
-            .any(|it| now_ms().abs_diff(it.made_at_ms) < DAY_MS);
+            .any(|pending| now_ms().abs_diff(pending.made_at_ms) < DAY_MS);
         sleep(if is_recent { INTERVALS.0 } else { INTERVALS.1 }).await;
     }
 }
@@ -43,7 +43,11 @@ impl Agent {
     async fn send_notices(&self, roster: &Roster) -> Result<(), Error> {
         let is_open = |made_at_ms: u64| now_ms().abs_diff(made_at_ms) < AGE_MAX_MS;
         let mut sent = Vec::new();
-        for pending in roster.notices.iter().filter(|it| is_open(it.made_at_ms)) {
+        for pending in roster
+            .notices
+            .iter()
+            .filter(|pending| is_open(pending.made_at_ms))
+        {
             for machine in &pending.machines {
                 sent.push(self.send_notice(machine, &pending.notice));
             }
@@ -64,7 +68,7 @@ impl Agent {
         .await
     }
 
-    /// Returns the machine if it has answered.
+    /// Returns the machine if it responded.
     async fn send_notice<'a>(&self, machine: &'a Machine, notice: &Notice) -> Option<&'a Machine> {
         match self
             .client
@@ -90,7 +94,7 @@ impl Agent {
         {
             return Err(Error::new(
                 ErrorCode::Forbidden,
-                "it has newer keys than the recovered data, or was told to go on",
+                "the machine has newer keys than the recovered data, or `hearth cluster recover --undo` was run on it",
                 "stop its node, or both clusters run the same schedules and jobs",
             ));
         }

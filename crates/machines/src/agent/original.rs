@@ -11,8 +11,8 @@ use crate::{Error, link};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Fails if another process with this machine's key answers at its address.
-pub(crate) async fn refuse_copy(
+/// Fails if another process with this machine's key responds at its address.
+pub(crate) async fn reject_clone(
     client: &link::Client,
     machine: &Machine,
     process: u64,
@@ -29,7 +29,7 @@ pub(crate) async fn refuse_copy(
             "this machine is a copy of {}, which runs at {}",
             machine.name, machine.host
         ),
-        "to make it a machine of its own, move its data directory and its settings away, and run `hearth cluster join`",
+        "to add it as a separate machine, move its data directory and settings file elsewhere, then run `hearth cluster join`",
     ))
 }
 
@@ -37,7 +37,7 @@ pub(crate) async fn refuse_copy(
 pub(super) async fn watch(agent: Arc<Agent>) {
     loop {
         sleep(CHECK_INTERVAL).await;
-        if let Err(error) = refuse_copy(&agent.client, &agent.machine, agent.process).await {
+        if let Err(error) = reject_clone(&agent.client, &agent.machine, agent.process).await {
             return agent.stop_node(&error);
         }
     }

@@ -1,4 +1,4 @@
-//! The steps that all commands share: getting the machine for themselves, and writing and starting what the state describes.
+//! The steps shared by all setup commands: stopping the node, writing the derived files, and starting the service.
 
 use std::fs::File;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use protocol::api::{EtcdRole, MachineSetup};
 use rcgen::KeyPair;
 use tokio::time::{Instant, sleep};
 
-use super::draft::Draft;
+use super::draft::SettingsDraft;
 use super::service;
 use crate::authority::{key_hash, random_hex};
 use crate::messages::{Request, Response};
@@ -17,19 +17,19 @@ use crate::roster::{Machine, host_and_port};
 use crate::state::State;
 use crate::{Error, layout, link};
 
-/// A learner of a large etcd needs longer. The node goes on after the command has given up.
+/// A learner can need longer for a large etcd. The node keeps trying after the command times out.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A machine on which no node runs.
 #[derive(Debug)]
-pub(super) struct Stopped {
+pub(super) struct StoppedNode {
     was_running: bool,
 }
 
-impl Stopped {
+impl StoppedNode {
     /// Stops the service. A node that the user runs must be stopped already.
-    pub(super) async fn ensure(draft: &Draft) -> Result<Self, Error> {
+    pub(super) async fn ensure(draft: &SettingsDraft) -> Result<Self, Error> {
         let stopped = Self {
             was_running: draft.is_service && service::stop().await?,
         };
@@ -49,10 +49,10 @@ impl Stopped {
     }
 }
 
-/// A saved state, with all else that is needed to finish.
+/// A saved state, and everything else needed to finish the setup.
 #[derive(Debug)]
-pub(super) struct Prepared {
-    pub(super) draft: Draft,
+pub(super) struct PreparedSetup {
+    pub(super) draft: SettingsDraft,
     pub(super) key: KeyPair,
     pub(super) state: State,
     /// `None` if the node is running, and keeps the files current.
@@ -62,10 +62,10 @@ pub(super) struct Prepared {
     pub(super) waits_for_etcd: bool,
 }
 
-impl Prepared {
+impl PreparedSetup {
     /// Continues with the state of an earlier run, which must be for the same machine.
     pub(super) async fn resume(
-        mut draft: Draft,
+        mut draft: SettingsDraft,
         state: State,
         target: &super::SetupOptions,
     ) -> Result<Self, Error> {
@@ -74,7 +74,7 @@ impl Prepared {
             return Err(Error::file(
                 "use",
                 &draft.layout.state,
-                "it is not for the key beside it",
+                "it does not match node.key in the same directory",
             ));
         };
         if target.name.is_none() {
@@ -93,7 +93,7 @@ impl Prepared {
             if (&machine.name, machine.address(), machine.etcd_peer_url())
                 == (&known.name, known.address(), known.etcd_peer_url())
             {
-                // The agent of a node has this lock.
+                // A running node's agent holds this lock.
                 let lock = match draft.layout.lock() {
                     Err(error)
                         if error.code() == ErrorCode::Conflict && draft.before.machine.managed =>
@@ -121,7 +121,7 @@ impl Prepared {
             cause,
             format!(
                 "repeat the command with those options, or give it a new address with `hearth cluster recover --advertise ADDRESS`; to begin again, {}",
-                leave(&draft)
+                leave_instructions(&draft)
             ),
         ))
     }
@@ -200,7 +200,7 @@ impl Prepared {
         Ok(())
     }
 
-    /// This machine, at an address that needs no translation.
+    /// Returns this machine with a local address, which also works behind NAT.
     pub(super) fn local_machine(&self, settings: &Settings) -> Machine {
         let mut own = Machine::new(settings, key_hash(&self.key));
         let bound = settings.listen.peer.ip();
@@ -212,7 +212,7 @@ impl Prepared {
         own
     }
 
-    /// Waits until the node reads from etcd, and has its vote if the cluster needs it.
+    /// Waits until the node can read from etcd and, if the cluster needs another voter, has become one.
     async fn wait_until_settled(&mut self, settings: &Settings) -> Result<(), Error> {
         let client = link::Client::new(&self.key)?;
         let own = self.local_machine(settings);
@@ -238,8 +238,9 @@ impl Prepared {
             }
             sleep(POLL_INTERVAL).await;
         }
-        let cause =
-            format!("the node runs, but has not taken its place in etcd within {SETTLE_TIMEOUT:?}");
+        let cause = format!(
+            "the node is running, but did not finish joining etcd within {SETTLE_TIMEOUT:?}"
+        );
         Err(Error::new(
             ErrorCode::DeadlineExceeded,
             cause,
@@ -248,8 +249,8 @@ impl Prepared {
     }
 }
 
-/// How a machine leaves its cluster.
-pub(super) fn leave(draft: &Draft) -> String {
+/// Returns the instructions for leaving a cluster.
+pub(super) fn leave_instructions(draft: &SettingsDraft) -> String {
     format!(
         "run `hearth cluster remove NODE` on another machine if there is one, stop the node, and move {} and {} away",
         draft.settings_file.display(),

@@ -10,14 +10,14 @@ use protocol::time::duration_ms;
 use support::clock::now_ms;
 
 use super::SetupOptions;
-use super::draft::Draft;
-use super::finish::{Prepared, Stopped, leave};
+use super::draft::SettingsDraft;
+use super::finish::{PreparedSetup, StoppedNode, leave_instructions};
 use crate::authority::{key_hash, random_hex};
 use crate::credentials::{Credentials, Step};
 use crate::etcd::program::Program;
 use crate::etcd::store::RosterStore;
 use crate::messages::Request;
-use crate::ports::Bound;
+use crate::ports::BoundPorts;
 use crate::roster::{AdminTokenHash, Machine, Roster};
 use crate::state::{Bootstrap, Membership, State};
 use crate::token::Token;
@@ -28,23 +28,23 @@ const FIRST_TOKEN_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 /// Checks that a node with these settings can move its data to etcd.
 type MoveCheck = fn(Settings) -> BoxFuture<'static, Result<(), Error>>;
 
-/// The options that only `init` has.
+/// The options specific to `init`.
 #[derive(Debug, Clone, Default)]
 pub struct InitOptions {
     /// The URLs of a shared etcd.
     pub etcd: Vec<String>,
-    /// Further names in the certificates of all nodes.
+    /// Additional names for the certificates of all nodes.
     pub tls_names: Vec<String>,
     /// Runs on a single node while it is stopped, before anything is written.
     pub check_move: Option<MoveCheck>,
 }
 
-/// Sets up the first machine, or finishes an earlier attempt.
+/// Sets up the first machine, or resumes an earlier attempt.
 ///
 /// # Errors
-/// When an option is wrong, a port or etcd is unavailable, or the machine is in another cluster.
+/// Fails if an option is invalid, a port or etcd is unavailable, or the machine belongs to another cluster.
 pub async fn init(target: &SetupOptions, options: &InitOptions) -> Result<MachineSetup, Error> {
-    let draft = Draft::open(target)?;
+    let draft = SettingsDraft::open(target)?;
     let own_key = key_hash(&draft.layout.key_or_new()?);
     let is_first = |state: &State| {
         state
@@ -62,14 +62,14 @@ pub async fn init(target: &SetupOptions, options: &InitOptions) -> Result<Machin
             };
             return Err(Error::conflict(
                 cause,
-                format!("to make a new cluster, {}", leave(&draft)),
+                format!("to create a new cluster, {}", leave_instructions(&draft)),
             ));
         }
         Some(state) => {
             if !draft.before.machine.managed {
-                Stopped::ensure(&draft).await?;
+                StoppedNode::ensure(&draft).await?;
             }
-            let mut prepared = Box::pin(Prepared::resume(draft, state, target)).await?;
+            let mut prepared = Box::pin(PreparedSetup::resume(draft, state, target)).await?;
             add_tls_names(&mut prepared, &options.tls_names).await?;
             prepared
         }
@@ -91,11 +91,11 @@ pub async fn init(target: &SetupOptions, options: &InitOptions) -> Result<Machin
 }
 
 async fn create(
-    mut draft: Draft,
+    mut draft: SettingsDraft,
     target: &SetupOptions,
     options: &InitOptions,
-) -> Result<Prepared, Error> {
-    draft.refuse_manual_cluster()?;
+) -> Result<PreparedSetup, Error> {
+    draft.reject_manual_cluster()?;
     if !options.etcd.is_empty() {
         draft.set("store.etcd.endpoints", options.etcd.clone());
     }
@@ -135,9 +135,9 @@ async fn create(
     } else {
         Program::find(&settings.machine.etcd_program).await?;
     }
-    let stopped = Stopped::ensure(&draft).await?;
+    let stopped = StoppedNode::ensure(&draft).await?;
     stopped
-        .undo_on_error(Bound::bind(&settings, !is_etcd_shared).await)
+        .undo_on_error(BoundPorts::bind(&settings, !is_etcd_shared).await)
         .await?;
     if let Some(check) = options.check_move
         && draft.layout.embedded_store.exists()
@@ -197,7 +197,7 @@ async fn create(
     }
     draft.layout.save_key(&key)?;
     state.save(&draft.layout)?;
-    Ok(Prepared {
+    Ok(PreparedSetup {
         draft,
         key,
         state,
@@ -208,7 +208,7 @@ async fn create(
 }
 
 /// Adds names to a cluster that exists.
-async fn add_tls_names(prepared: &mut Prepared, names: &[String]) -> Result<(), Error> {
+async fn add_tls_names(prepared: &mut PreparedSetup, names: &[String]) -> Result<(), Error> {
     names.iter().try_for_each(|name| check_tls_name(name))?;
     let roster = prepared.state.roster();
     if names.iter().all(|name| roster.tls_names.contains(name)) {
@@ -229,7 +229,7 @@ async fn add_tls_names(prepared: &mut Prepared, names: &[String]) -> Result<(), 
         prepared.state.save(&prepared.draft.layout)?;
     } else {
         return Err(Error::conflict(
-            "--tls-name has a new name, and the node that would tell the other machines does not run",
+            "cannot add a --tls-name while this node is stopped, because it must notify the other machines",
             "start the node, and repeat the command",
         ));
     }
@@ -237,7 +237,8 @@ async fn add_tls_names(prepared: &mut Prepared, names: &[String]) -> Result<(), 
     if reserved != settings.domains.reserved {
         if !is_alone {
             prepared.notes.push(format!(
-                "Set domains.reserved = {reserved:?} on the other machines, and restart them. Until then, a member can make that name a domain."
+                "Set domains.reserved = {reserved:?} on the other machines, and restart them. Until then, any \
+                 member of a space can register that name as a domain."
             ));
         }
         prepared.draft.set("domains.reserved", reserved);
@@ -245,7 +246,8 @@ async fn add_tls_names(prepared: &mut Prepared, names: &[String]) -> Result<(), 
     Ok(())
 }
 
-/// Adds the host names of `--tls-name`: a domain with one would get the requests for the events API, with their credentials.
+/// Reserves the host names of `--tls-name`. A domain with such a name would receive events API requests, including
+/// their credentials.
 fn reserved_hosts(mut reserved: Vec<String>, tls_names: &[String]) -> Vec<String> {
     for name in tls_names {
         if let Ok(parsed) = name.parse::<protocol::DomainName>()
@@ -258,7 +260,7 @@ fn reserved_hosts(mut reserved: Vec<String>, tls_names: &[String]) -> Vec<String
 }
 
 /// The secret with which a single node has sealed its data.
-fn existing_secret(draft: &Draft) -> Result<Option<String>, Error> {
+fn existing_secret(draft: &SettingsDraft) -> Result<Option<String>, Error> {
     let mut cluster = draft.before.cluster.clone();
     let own = draft.layout.data_dir.join("secret");
     let named = draft
@@ -272,8 +274,8 @@ fn existing_secret(draft: &Draft) -> Result<Option<String>, Error> {
         .map(|secret| secret.expose().to_owned()))
 }
 
-/// The token that the node has accepted so far, that of an interrupted attempt, or a new one.
-fn admin_token(draft: &Draft) -> Result<String, Error> {
+/// Returns the node's existing admin token, the token from an interrupted attempt, or a new one.
+fn admin_token(draft: &SettingsDraft) -> Result<String, Error> {
     let mut auth = draft.before.auth.clone();
     let named = draft
         .text("auth.admin_token_file")
@@ -301,7 +303,7 @@ fn check_tls_name(name: &str) -> Result<(), Error> {
 }
 
 async fn check_shared_etcd(settings: &Settings) -> Result<(), Error> {
-    let remedy = "check --etcd; --set store.etcd.ca_file=FILE and the other settings of [store.etcd] give certificates or a user";
+    let remedy = "check --etcd; if etcd needs certificates or a user, pass --set store.etcd.ca_file=FILE and the other [store.etcd] settings";
     let has_cluster = async { RosterStore::new(settings).await?.has_cluster().await };
     if has_cluster
         .await

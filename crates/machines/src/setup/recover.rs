@@ -1,6 +1,6 @@
-//! `hearth cluster recover`: makes a cluster of this machine, from its own member of etcd, a snapshot or a backup.
+//! `hearth cluster recover`: rebuilds a cluster on this machine from its own etcd member, a snapshot or a backup.
 //!
-//! The credentials are replaced, so that a machine which returns cannot disturb the new cluster.
+//! The credentials are rotated, so that a returning machine cannot interfere with the new cluster.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -11,8 +11,8 @@ use futures_util::future::join_all;
 use protocol::api::{EtcdRole, MachineSetup};
 use rcgen::KeyPair;
 
-use super::draft::Draft;
-use super::finish::{Prepared, Stopped};
+use super::draft::SettingsDraft;
+use super::finish::{PreparedSetup, StoppedNode};
 use super::relocate::relocate;
 use super::{SetupOptions, drill};
 use crate::authority::key_hash;
@@ -20,7 +20,7 @@ use crate::etcd::program::Program;
 use crate::etcd::store::RosterStore;
 use crate::messages::{Request, Response, Status};
 use crate::notice::{Notice, PendingNotice};
-use crate::ports::Bound;
+use crate::ports::BoundPorts;
 use crate::roster::{Machine, Roster};
 use crate::state::{Bootstrap, Membership, State};
 use crate::{Error, layout, link};
@@ -28,65 +28,65 @@ use crate::{Error, layout, link};
 /// A recovery that has checked the machine.
 #[derive(Debug)]
 pub struct Recovery {
-    draft: Draft,
+    draft: SettingsDraft,
     settings: Settings,
     key: KeyPair,
     state: Option<State>,
     options: RecoverOptions,
 }
 
-/// The options that only `recover` has.
+/// The options specific to `recover`.
 #[derive(Debug, Clone, Copy)]
 pub struct RecoverOptions {
     /// Whether a backup or a snapshot replaces the machine's own data.
     pub has_source: bool,
-    /// Whether a machine with a new address may go on without voters that could have a quorum.
+    /// Whether a machine with a new address may proceed even though the unreachable voters could form a quorum.
     pub is_forced: bool,
-    /// Whether to make a copy that only serves its records, beside the original.
+    /// Whether to create an isolated copy that only serves its records, while the original keeps running.
     pub is_drill: bool,
 }
 
-/// What replaces the machine's own data.
+/// The backup or snapshot that replaces the machine's data.
 #[derive(Debug)]
 pub struct RestoreSource {
     /// A snapshot of etcd, or the directory with the files of a single node.
     pub snapshot: PathBuf,
-    /// Where the user finds that snapshot.
+    /// The snapshot's original location, for messages.
     pub origin: String,
     /// When the backup began, in milliseconds since 1970, if that is known.
     pub taken_at_ms: Option<u64>,
     /// The `state.json` of a backup. Without it, the state is looked for beside the snapshot.
     pub state: Option<Vec<u8>>,
-    /// The number of files of code in a backup.
+    /// The number of code files in a backup.
     pub code_count: Option<usize>,
 }
 
 impl Recovery {
-    /// Checks that the machine's cluster, if it has one, needs a recovery. Changes nothing.
+    /// Checks that the machine's cluster, if any, needs a recovery. Changes nothing.
     ///
     /// # Errors
-    /// When an option is wrong, or etcd has a quorum.
+    /// Fails if an option is invalid or etcd still has a quorum.
     pub async fn begin(target: &SetupOptions, options: RecoverOptions) -> Result<Self, Error> {
         let has_source = options.has_source;
-        let mut draft = Draft::open(target)?;
-        draft.refuse_manual_cluster()?;
+        let mut draft = SettingsDraft::open(target)?;
+        draft.reject_manual_cluster()?;
         let key = draft.layout.key_or_new()?;
         let state = State::load(&draft.layout)?;
         let state = drill::check_machine(&draft, state, options.is_drill)?;
         if state.is_none() && !has_source {
             let cause = format!(
-                "this machine is in no cluster: {} does not exist",
+                "this machine is not in a cluster: {} does not exist",
                 draft.layout.state.display()
             );
             return Err(Error::invalid(
                 cause,
-                "run the command on a machine that is left, or name a backup with --from",
+                "run the command on a surviving machine, or specify a backup with --from",
             ));
         }
         if state.as_ref().is_some_and(|state| state.is_removed) && !has_source {
             return Err(Error::conflict(
-                "this machine was removed from its cluster, so its data is old",
-                "run the command on a machine that is left, or name a backup with --from",
+                "this machine was removed from its cluster, so its data is out of date",
+                "run the command on a surviving machine, or specify a backup with --from",
             ));
         }
         draft.describe_machine(target).await?;
@@ -114,10 +114,10 @@ impl Recovery {
         &self.settings
     }
 
-    /// Writes the new state, and starts the service.
+    /// Writes the new state and starts the service.
     ///
     /// # Errors
-    /// When the machine has no usable data, the snapshot is damaged, or a shared etcd has no records of the cluster.
+    /// Fails if the machine has no usable data, the snapshot is damaged, or a shared etcd lacks the cluster's records.
     pub async fn finish(mut self, restored: Option<RestoreSource>) -> Result<MachineSetup, Error> {
         if restored.is_none()
             && self.has_moved()
@@ -135,7 +135,7 @@ impl Recovery {
         let mut old = match (&self.state, &saved) {
             (Some(known), _) | (None, Some(known)) => known.membership.clone(),
             (None, None) => {
-                let remedy = "run the command on a machine of that cluster, or name a scheduled backup of a cluster that `hearth cluster init` made";
+                let remedy = "run the command on a machine of that cluster, or use a scheduled backup of a cluster created with `hearth cluster init`";
                 return Err(Error::invalid(
                     "this is a snapshot of etcd without the keys of its cluster",
                     remedy,
@@ -160,7 +160,7 @@ impl Recovery {
         } else {
             EtcdRole::Voter
         };
-        let stopped = Stopped::ensure(&self.draft).await?;
+        let stopped = StoppedNode::ensure(&self.draft).await?;
         let (lock, bootstrap) = stopped
             .undo_on_error(self.prepare_etcd(&old, &machine, restored.as_ref()).await)
             .await?;
@@ -192,11 +192,11 @@ impl Recovery {
             Some(restored) if self.options.is_drill => drill::notes(restored),
             _ => notes(&names, roster.is_etcd_shared, restored.as_ref()),
         };
-        // Machines ask the voters that they know, and so learn of a recovery on one of these.
+        // Machines poll the voters that they know, so a recovery on one of those needs no notice.
         let is_known = old
             .roster
             .with_role(EtcdRole::Voter)
-            .any(|it| it.key == machine.key && it.is_at(&machine));
+            .any(|voter| voter.key == machine.key && voter.is_at(&machine));
         if !lost.is_empty() && !is_known {
             roster.notices.push(PendingNotice {
                 notice: Notice::new(&old, &machine.host),
@@ -221,7 +221,7 @@ impl Recovery {
             layout::move_directory(&self.restoring(), &layout.etcd)?;
         }
         state.save(layout)?;
-        let prepared = Prepared {
+        let prepared = PreparedSetup {
             draft: self.draft,
             key: self.key,
             state,
@@ -242,7 +242,7 @@ impl Recovery {
         known.is_some_and(|known| !known.is_at(&machine))
     }
 
-    /// Refuses a shared etcd without the cluster's records, since a recovery does not restore them.
+    /// Rejects a shared etcd that lacks the cluster's records, because a recovery does not restore them.
     async fn check_shared_etcd(
         &self,
         old: &Membership,
@@ -256,7 +256,8 @@ impl Recovery {
         let has_cluster = Box::pin(has_cluster).await;
         layout::remove_directory(&scratch)?;
         let has_cluster = has_cluster.map_err(|error| {
-            let remedy = "start the shared etcd; on a new machine, --set store.etcd.endpoints=URL and the other settings of [store.etcd] name another";
+            let remedy = "start the shared etcd; on a new machine, you can select another etcd with --set \
+             store.etcd.endpoints=URL and the other [store.etcd] settings";
             Error::unreachable(error.cause(), remedy)
         })?;
         if has_cluster {
@@ -283,8 +284,8 @@ impl Recovery {
         };
         let saved: State = serde_json::from_slice(&bytes).map_err(|error| {
             Error::invalid(
-                format!("the state of the backup is damaged: {error}"),
-                "try an earlier one",
+                format!("the backup's state file is damaged: {error}"),
+                "try an earlier backup",
             )
         })?;
         let has_other_data = match &self.state {
@@ -298,14 +299,15 @@ impl Recovery {
                 self.draft.layout.data_dir.display()
             );
             return Err(Error::conflict(
-                "this machine has other data than the backup's cluster",
+                "this machine contains data that does not belong to the backup's cluster",
                 remedy,
             ));
         }
         Ok(Some(saved))
     }
 
-    /// The other machines that run. Refuses if one of them shows that the cluster needs no recovery, or has newer data than a backup.
+    /// Returns the other running machines. Fails if one of them shows that no recovery is needed, or has newer data
+    /// than the backup.
     async fn find_survivors(
         &self,
         roster: &Roster,
@@ -325,7 +327,7 @@ impl Recovery {
             let name = &machine.name;
             let cause = match answer {
                 Ok(Response::Status(status)) if status.is_healthy && !has_source => {
-                    format!("the cluster works: {name} reads from etcd")
+                    format!("the cluster works and needs no recovery: {name} can read from etcd")
                 }
                 Ok(Response::Status(_)) if machine.key == own_key => continue,
                 Ok(Response::Status(status))
@@ -358,7 +360,7 @@ impl Recovery {
         restored: Option<&RestoreSource>,
     ) -> Result<(File, Bootstrap), Error> {
         let layout = &self.draft.layout;
-        Bound::bind(&self.draft.settings()?, !old.roster.is_etcd_shared).await?;
+        BoundPorts::bind(&self.draft.settings()?, !old.roster.is_etcd_shared).await?;
         let lock = layout.lock()?;
         layout::remove_directory(&self.restoring())?;
         if old.roster.is_etcd_shared {
@@ -382,7 +384,7 @@ impl Recovery {
                 .map(|voter| voter.name.as_str())
                 .collect();
             let remedy = format!(
-                "run the command on one of the voters ({}), or name a backup with --from",
+                "run the command on one of the voters ({}), or specify a backup with --from",
                 voters.join(", ")
             );
             return Err(Error::conflict(
@@ -400,21 +402,21 @@ impl Recovery {
     }
 }
 
-/// `hearth cluster recover --undo`: lets a machine run again that a recovery elsewhere has stopped.
+/// `hearth cluster recover --undo`: re-enables a machine that was stopped by a recovery elsewhere.
 ///
 /// # Errors
-/// When no recovery has stopped it.
+/// Fails if no recovery has stopped this machine.
 pub async fn undo_recovery(target: &SetupOptions) -> Result<MachineSetup, Error> {
-    let draft = Draft::open(target)?;
+    let draft = SettingsDraft::open(target)?;
     let state = State::load(&draft.layout)?;
     let Some(mut state) = state.filter(|state| state.replaced_by.is_some()) else {
         return Err(Error::conflict(
-            "no recovery on another machine has stopped this one",
+            "there is nothing to undo: no recovery on another machine has stopped this one",
             "run the command on each former machine whose node refuses to start",
         ));
     };
     state.ignored_notice = state.replaced_by.take();
-    let mut prepared = Box::pin(Prepared::resume(draft, state, target)).await?;
+    let mut prepared = Box::pin(PreparedSetup::resume(draft, state, target)).await?;
     if prepared.lock.is_none() {
         return Err(prepared.draft.layout.in_use());
     }
@@ -425,7 +427,8 @@ pub async fn undo_recovery(target: &SetupOptions) -> Result<MachineSetup, Error>
 }
 
 fn notes(lost: &[&str], is_etcd_shared: bool, restored: Option<&RestoreSource>) -> Vec<String> {
-    let mut notes = vec!["The cluster has a new secret and a new authority. Give clients the new ca.pem. An old one still works if the recovered data is from its time or later.".to_owned()];
+    let mut notes = vec!["The cluster has a new secret and a new CA. Give clients the new ca.pem. An old ca.pem still works if it \
+     is not newer than the recovered data.".to_owned()];
     if !lost.is_empty() {
         notes.push(format!(
             "These machines are no longer members. They stop if they return, and can join again with a new token: {}. If one was stolen, it knew all stored secrets: replace them.",
@@ -434,7 +437,7 @@ fn notes(lost: &[&str], is_etcd_shared: bool, restored: Option<&RestoreSource>) 
     }
     if is_etcd_shared {
         notes.push(match restored {
-            Some(restored) => format!("No records were restored: the cluster has those of the shared etcd. To go back in time, restore that from {}.", restored.origin),
+            Some(restored) => format!("No records were restored: the cluster uses the records in the shared etcd. To roll them back, restore that etcd from {}.", restored.origin),
             None => "The shared etcd was not changed. If it has lost its data, restore it with its own tools before the node starts.".to_owned(),
         });
     } else if let Some(taken_at_ms) = restored.and_then(|restored| restored.taken_at_ms) {
@@ -446,7 +449,7 @@ fn notes(lost: &[&str], is_etcd_shared: bool, restored: Option<&RestoreSource>) 
 pub(super) fn time_note(taken_at_ms: u64) -> String {
     let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(taken_at_ms));
     format!(
-        "The backup is of {time}. Later changes and events are lost, and events that were waiting then are delivered again."
+        "The backup was taken at {time}. Later changes and events are lost, and events that were queued at that time are delivered again."
     )
 }
 
@@ -465,9 +468,9 @@ mod tests {
             code_count: None,
         };
         let own = notes(&[], false, Some(&restored));
-        assert!(own[0].starts_with("The backup is of 1970-01-01T00:00:01Z"));
+        assert!(own[0].starts_with("The backup was taken at 1970-01-01T00:00:01Z"));
         let shared = notes(&[], true, Some(&restored)).concat();
-        assert!(!shared.contains("The backup is of") && shared.contains(&restored.origin));
+        assert!(!shared.contains("The backup was taken at") && shared.contains(&restored.origin));
     }
 
     #[test]
@@ -477,7 +480,7 @@ mod tests {
             dir: Some(dir.path().to_owned()),
             ..SetupOptions::default()
         };
-        let mut draft = Draft::open(&target).unwrap();
+        let mut draft = SettingsDraft::open(&target).unwrap();
         let mut shared = SharedSettings::default();
         let endpoints = vec!["https://etcd.test:2379"];
         shared

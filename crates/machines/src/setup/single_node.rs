@@ -1,4 +1,4 @@
-//! `hearth cluster recover --from` with the backup of a node that had the embedded store. It becomes such a node again.
+//! `hearth cluster recover --from` for the backup of a node with the embedded store. The result is again a single node.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -8,22 +8,23 @@ use config::Settings;
 use config::settings::Origin;
 use protocol::api::MachineSetup;
 
-use super::draft::Draft;
-use super::finish::Stopped;
+use super::draft::SettingsDraft;
+use super::finish::StoppedNode;
 use super::recover::{RestoreSource, time_note};
 use super::settings_file::{self, Values};
 use super::{SetupOptions, drill, service};
 use crate::{Error, layout};
 
-/// The names of files in the snapshot. A file that a setting names has that setting as its name.
+/// The file names in the snapshot. A file that a setting refers to is named after that setting.
 const SETTINGS: &str = "node.toml";
 const SECRET: &str = "secret";
 const FILES: &str = "files";
 
-/// In the data directory, it makes the node a copy that runs and sends nothing.
+/// A file in the data directory that keeps the node from running functions or sending requests.
 const DRILL_MARKER: &str = "drill";
 
-/// What a restore replaces in the data directory, or outdates. The store is last, since it completes the restore.
+/// The entries of the data directory that a restore replaces or invalidates. The store comes last, because it completes
+/// the restore.
 const DATA: [&str; 9] = [
     "store-id",
     "functions.snapshot",
@@ -49,7 +50,7 @@ pub fn node_files(settings: &Settings, settings_file: Option<&Path>) -> Vec<(Str
     files
 }
 
-/// Whether the data directory has the copy of a single node's backup for a drill.
+/// Returns whether the data directory was restored from a single node's backup as a drill.
 pub fn is_single_node_drill(data_dir: &Path) -> bool {
     data_dir.join(DRILL_MARKER).exists()
 }
@@ -57,19 +58,19 @@ pub fn is_single_node_drill(data_dir: &Path) -> bool {
 /// The restore of a single node on this machine.
 #[derive(Debug)]
 pub struct NodeRestore {
-    draft: Draft,
+    draft: SettingsDraft,
     settings: Settings,
     target: SetupOptions,
     is_drill: bool,
 }
 
 impl NodeRestore {
-    /// Reads the machine's settings. Changes nothing.
+    /// Reads the machine's settings without changing anything.
     ///
     /// # Errors
-    /// When an option or the file is wrong.
+    /// Fails if an option or the settings file is invalid.
     pub fn open(target: &SetupOptions, is_drill: bool) -> Result<Self, Error> {
-        let draft = Draft::open(target)?;
+        let draft = SettingsDraft::open(target)?;
         let mut settings = draft.before.clone();
         settings.aws = draft.aws(target)?;
         settings.node.data_dir.clone_from(&draft.layout.data_dir);
@@ -86,10 +87,10 @@ impl NodeRestore {
         &self.settings
     }
 
-    /// Checks that the machine can take the backup of a single node.
+    /// Checks that a single node's backup can be restored on this machine.
     ///
     /// # Errors
-    /// When it is in a cluster or its node runs, or a drill would replace its data.
+    /// Fails if the machine is in a cluster, its node is running, or a drill would replace its data.
     pub fn check(&self) -> Result<(), Error> {
         let layout = &self.draft.layout;
         let has_own_data =
@@ -106,10 +107,10 @@ impl NodeRestore {
         Err(drill::occupied(&self.draft, cause))
     }
 
-    /// Replaces the machine's settings and data, which are kept aside, and starts the service.
+    /// Replaces the machine's settings and data, keeping a copy, and starts the service.
     ///
     /// # Errors
-    /// When the settings are invalid, or a file cannot be written.
+    /// Fails if the settings are invalid or a file cannot be written.
     pub async fn finish(
         self,
         restored: &RestoreSource,
@@ -119,7 +120,7 @@ impl NodeRestore {
         let source = &restored.snapshot;
         let text = settings_file::render_lines(&self.merge_settings(source, cluster)?);
         let settings = Settings::parse(&text, Origin::Flag)?;
-        Stopped::ensure(draft).await?;
+        StoppedNode::ensure(draft).await?;
         let kept = self.replace_data(source, &text)?;
         let mut notes = if self.is_drill {
             drill::notes(restored)
@@ -132,7 +133,7 @@ impl NodeRestore {
                 kept.display()
             )
         }));
-        notes.push("A backup lacks the settings that the node got from flags and environment variables: give those again.".to_owned());
+        notes.push("Backups do not include settings from flags and environment variables, so set those again.".to_owned());
         if self.is_drill {
             notes.push("The copy has the ports and logins of its original. On the same machine, give it another address with --listen.".to_owned());
         }
@@ -178,7 +179,8 @@ impl NodeRestore {
             let named = named
                 .map(Path::new)
                 .filter(|named| !named.starts_with(data_dir));
-            // Another program may renew a certificate. Other files elsewhere may be those of the original.
+            // Keep the paths of TLS files, because another program may renew them. Other files outside the data
+            // directory may belong to the original node.
             let is_kept = named.is_some_and(|named| match fs::read(named) {
                 Ok(_) if key.starts_with("tls.") => true,
                 Ok(own) => {
@@ -202,7 +204,9 @@ impl NodeRestore {
                 ("listen.config", defaults.config),
                 ("listen.peer", defaults.peer),
             ] {
-                let saved = values.get(key).and_then(|it| it.as_str()?.parse().ok());
+                let saved = values
+                    .get(key)
+                    .and_then(|value| value.as_str()?.parse().ok());
                 let address = SocketAddr::new(host, saved.unwrap_or(default).port());
                 values.insert(key.to_owned(), address.to_string().into());
             }
@@ -211,7 +215,7 @@ impl NodeRestore {
             ("node.name", &target.name),
             ("node.advertise", &target.advertise),
         ] {
-            values.extend(value.as_deref().map(|it| (key.to_owned(), it.into())));
+            values.extend(value.as_deref().map(|value| (key.to_owned(), value.into())));
         }
         for (key, text) in &target.settings {
             values.extend(Settings::parse_flag(key, text).map(settings_file::flatten)?);
@@ -219,7 +223,7 @@ impl NodeRestore {
         Ok(values)
     }
 
-    /// Returns the directory with what the machine had before, if it had anything.
+    /// Returns the directory to which the previous settings and data were moved, if there were any.
     fn replace_data(&self, source: &Path, settings: &str) -> Result<Option<PathBuf>, Error> {
         let data_dir = &self.draft.layout.data_dir;
         let settings_file = &self.draft.settings_file;

@@ -100,16 +100,18 @@ pub(super) fn apply(facts: &Facts<'_>) -> Findings {
             continue;
         };
         report.checks.push(check.to_owned());
-        let findings = problems.into_iter().map(|it| it.into_finding(check));
+        let findings = problems
+            .into_iter()
+            .map(|problem| problem.into_finding(check));
         report.findings.extend(findings);
     }
     report
 }
 
-/// The finding about a live node that did not send its own.
+/// Returns the finding for a live node that did not report its checks.
 pub(super) fn unreported(missing: &MissingNode) -> Finding {
     let text = format!("the node was not checked: {}", missing.error);
-    let remedy = "upgrade it if `hearth cluster` shows an earlier version; otherwise run `hearth doctor` on its machine";
+    let remedy = "if `hearth cluster` shows that the node runs an older version, upgrade it; otherwise run `hearth doctor` on its machine";
     let problem = Problem::new(Severity::Warning, text, remedy);
     problem.on(&missing.node).into_finding("nodes")
 }
@@ -125,13 +127,13 @@ impl Problem {
         }
     }
 
-    /// Makes it the problem of one node.
+    /// Attributes the problem to a node.
     fn on(mut self, node: &str) -> Self {
         self.node = Some(node.to_owned());
         self
     }
 
-    /// Makes it the problem of the node that has these facts.
+    /// Attributes the problem to the node that gathered the facts.
     fn here(self, facts: &Facts<'_>) -> Self {
         self.on(&facts.settings.node.name)
     }
@@ -155,6 +157,6 @@ fn format_time(ms: u64) -> String {
 /// How to replace a managed machine.
 fn replace_machine(name: &str) -> String {
     format!(
-        "run `hearth cluster remove {name}`, and then `hearth cluster join` on a new machine with a token of `hearth cluster token`"
+        "run `hearth cluster remove {name}`, then run `hearth cluster join` on a new machine with a token from `hearth cluster token`"
     )
 }

@@ -9,7 +9,7 @@ use protocol::certificate::{CertificateSource, CertificateState, CertificateStat
 use support::Disk;
 
 use super::*;
-use crate::doctor::facts::Reach::{Open, Refused, Silent};
+use crate::doctor::facts::Reachability::{Open, Refused, Silent};
 use crate::doctor::facts::{Backup, Certificate, DeadPeer, Etcd, LivePeer, WorkflowQuota};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
@@ -220,7 +220,7 @@ fn order_that_waits_for_a_limit_is_not_reported_as_failed() {
         status.next_attempt_at_ms = Some(NOW_MS + 2 * DAY_MS);
     };
     for text in [
-        "shop.dev waits for a limit: a space may make 75 orders",
+        "shop.dev is delayed by a rate limit: a space may make 75 orders",
         "wait until 2024-10-06T00:00:00Z",
     ] {
         check(&by_hand(), wait, "warning domain_certificates -", text);
@@ -252,7 +252,9 @@ fn dead_nodes_and_closed_ports_are_told_apart() {
     let hand = &by_hand();
     let managed = &managed();
     let dead = |has_drained, accepts_tcp| vec![DeadPeer { name: "d".into(), address: address(), has_drained, accepts_tcp }];
-    check(hand, |f| f.dead = dead(false, false), "error nodes d", "cluster.seeds");
+    check(hand, |f| f.dead = dead(false, false), "error nodes d", "set up a replacement node");
+    let report = apply(&Facts { dead: dead(false, false), ..healthy(hand) });
+    assert!(!report.findings[0].remedy.contains("cluster.seeds"));
     check(managed, |f| f.dead = dead(false, false), "error nodes d", "hearth cluster remove d");
     check(hand, |f| f.dead = dead(true, false), "warning nodes d", "was stopped");
     check(hand, |f| f.dead = dead(false, true), "error ports d", "over UDP");
@@ -374,7 +376,7 @@ fn etcd_members_get_the_remedy_of_their_set_up() {
     check(hand, |f| f.etcd = Etcd::Unreachable, "error etcd_members a", "etcdctl snapshot restore");
     check(managed, |f| f.etcd = Etcd::Unreachable, "error etcd_members a", "hearth cluster recover");
     let two_down = format!("error etcd_members a, {error}, {error}");
-    check(hand, |f| for (it, _) in &mut members(f)[1..] { it.status = None; }, &two_down, "no quorum");
+    check(hand, |f| for (member, _) in &mut members(f)[1..] { member.status = None; }, &two_down, "no quorum");
     check(hand, |f| status(f).errors = vec!["alarm:CORRUPT ".into()], error, "CORRUPT");
     check(hand, |f| members(f).truncate(2), warning, "two voters");
     check(managed, |f| { members(f).truncate(1); f.machines = 2; }, warning, "third machine");

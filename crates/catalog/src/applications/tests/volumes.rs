@@ -147,3 +147,41 @@ async fn size_of_a_failed_release_is_undone_with_a_restart() {
     }
     assert_eq!(shop.volume().await.size_mb, 64);
 }
+
+#[tokio::test(start_paused = true)]
+async fn secret_is_not_tried_on_workloads_with_volumes() {
+    let shop = Shop::with_images(Arc::default());
+    let catalog = &shop.node.catalog;
+    let space = Space::default_space();
+    let name = "key".parse().unwrap();
+    let value = b"value".to_vec().into();
+    let secret = catalog.set_secret(&space, &name, &value).await.unwrap();
+    let mut functions = json!({});
+    for (id, mut record, has_volume, has_domain) in [
+        ("stateless", json!({"health": "/up"}), false, false),
+        ("health", json!({"health": "/up"}), true, false),
+        ("both", json!({"health": "/up"}), true, true),
+        ("domain", json!({}), true, true),
+        ("plain", json!({}), true, false),
+        ("database", json!({"worker": true}), true, false),
+    ] {
+        record["type"] = json!("container");
+        record["provider"] = json!({"image": "app", "secrets": [{"name": "key"}]});
+        if has_volume {
+            record["volumes"] = json!({id: {"path": "/data", "sizeMb": 64}});
+        }
+        let domains = Vec::from_iter(has_domain.then(|| format!("{id}.example")));
+        functions[id] = json!({"function": record, "domains": domains});
+    }
+    assert_eq!(
+        shop.apply(deploy(functions)).await.status,
+        ReleaseStatus::Live
+    );
+
+    let tried = catalog.functions_to_check(&[Arc::unwrap_or_clone(secret.stored.record)]);
+    let ids: Vec<_> = tried
+        .iter()
+        .map(|function| function.function_id.as_str())
+        .collect();
+    assert_eq!(ids, ["stateless"]);
+}

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use config::store::Entry;
 use config::{Revision, retry_on_conflict};
-use protocol::function::Contract;
 use protocol::{
     Domain, Function, FunctionId, PublishedVersion, Record, SecretName, SecretRecord, Space,
+    Workload,
 };
 use support::clock::now_ms;
 use vault::Plaintext;
@@ -273,13 +273,11 @@ impl Catalog {
     }
 }
 
-/// Whether a function has `health`, or is a server with a domain. A second copy of a worker could do harm.
+/// Whether a new secret value must be tried on an extra instance of the function.
 fn needs_trial(function: &Function, registry: &Registry) -> bool {
-    let is_server =
-        !function.worker && !function.has_volumes() && function.contract() == Some(Contract::Http);
     let mut domains = registry.table::<Domain>().of_space(function.space.as_str());
-    function.health.is_some()
-        || (is_server && domains.any(|it| it.record.function_id == function.function_id))
+    let has_domain = domains.any(|domain| domain.record.function_id == function.function_id);
+    Workload::with_domain(function, has_domain).needs_secret_trial()
 }
 
 fn refuse_if_used(name: &str, users: &[String]) -> Result<(), Error> {

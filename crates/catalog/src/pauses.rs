@@ -1,7 +1,7 @@
 //! Pauses and resumes the background work of functions.
 
 use config::retry_on_conflict;
-use protocol::{Function, Record};
+use protocol::{Function, Record, Workload};
 use support::clock::now_ms;
 
 use crate::records::{describe, known_record};
@@ -25,7 +25,7 @@ impl Catalog {
             let mut function = known_record(&previous)?.clone();
             let revision = if function.is_paused() == is_paused {
                 Some(previous.entry.revision)
-            } else if is_paused && function.worker {
+            } else if is_paused && !Workload::of(&function).takes_calls() {
                 return Err(Error::WorkerPause(id.to_owned()));
             } else {
                 function.set_paused(is_paused, now_ms());

@@ -226,7 +226,7 @@ impl Catalog {
         let mut ids = self.functions_with_secret(secret);
         ids.retain(|id| {
             let live = registry.in_service(&secret.space, id);
-            live.is_some_and(|it| it.function.worker || it.function.has_volumes())
+            live.is_some_and(|it| Workload::of(&it.function).is_resident())
         });
         ids
     }

@@ -9,10 +9,12 @@ use protocol::application::{
     Application, ApplicationClaim, ApplicationSpec, RecordChange, Release, ReleasePlan,
     ReleasedFunction,
 };
-use protocol::function::{Contract, Provider};
+use protocol::function::Provider;
 use protocol::stored::encode;
 use protocol::workflow::running_prefix;
-use protocol::{ApplicationName, ErrorCode, Feature, Function, FunctionId, Space, Version};
+use protocol::{
+    ApplicationName, ErrorCode, Feature, Function, FunctionId, Space, Version, Workload,
+};
 use support::clock::now_ms;
 
 use super::deploy::Deploy;
@@ -22,7 +24,7 @@ use super::verify::{drop_default_job_check, invoked_functions};
 use super::{in_field, refused};
 use crate::records::describe;
 use crate::versions::is_unchanged;
-use crate::{Catalog, Change, Error, Rules};
+use crate::{Catalog, Change, Error};
 
 const APPLICATIONS_PER_SPACE_MAX: usize = 50;
 
@@ -306,9 +308,8 @@ impl Catalog {
         let has_stop_timeout = self.require_features([Feature::StopTimeout]).is_ok();
         for (id, function) in functions {
             let record = &mut function.record;
-            let is_server =
-                !function.domains.is_empty() && record.contract() == Some(Contract::Http);
-            let is_program = is_server || record.worker || record.has_volumes();
+            let is_program =
+                Workload::with_domain(record, !function.domains.is_empty()).gets_server_defaults();
             let is_container = matches!(record.provider, Provider::Container(_));
             if !is_program && !is_container && !record.has_attempts() {
                 continue;

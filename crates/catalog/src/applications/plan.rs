@@ -12,7 +12,7 @@ use protocol::application::{
 use protocol::version::Target;
 use protocol::{
     Alias, ApplicationName, Domain, ErrorCode, Feature, Function, FunctionId, PublishedVersion,
-    Record, ScheduleRecord, Space, Subscription, Version,
+    Record, ScheduleRecord, Space, Subscription, Version, Workload,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -236,7 +236,7 @@ impl Catalog {
         for (id, wanted) in &release.functions {
             let record = &wanted.record;
             let at_field = |error| in_field(id, "function", error);
-            if !record.has_volumes() {
+            if !Workload::of(record).is_pinned() {
                 continue;
             }
 

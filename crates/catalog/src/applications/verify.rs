@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use protocol::application::{Application, Release, ReleaseId, ReleasedFunction, VersionCheck};
-use protocol::{Function, FunctionId, Version};
+use protocol::workload::Kind;
+use protocol::{Function, FunctionId, Version, Workload};
 
 use super::Deploy;
 use super::needs::start_order;
@@ -81,7 +82,7 @@ impl Deploy {
         let mut rest: Vec<FunctionId> = release.functions.keys().cloned().collect();
         rest.retain(|id| !needed.contains(id));
         // A function with volumes is down from its command or its check on, so these come as late as they can.
-        rest.sort_by_key(|id| release.functions[id].record.has_volumes());
+        rest.sort_by_key(|id| Workload::of(&release.functions[id].record).is_pinned());
         for id in &rest {
             self.run_command(verifier, id, &mut release).await?;
         }
@@ -91,9 +92,11 @@ impl Deploy {
         let candidates = rest
             .iter()
             .filter_map(|id| self.candidate(&release.functions[id]));
-        let (workers, others): (Vec<_>, Vec<_>) = candidates.partition(|it| it.function.worker);
-        let (with_volumes, others): (Vec<_>, Vec<_>) =
-            others.into_iter().partition(|it| it.function.has_volumes());
+        let (workers, others): (Vec<_>, Vec<_>) =
+            candidates.partition(|it| !Workload::of(&it.function).takes_calls());
+        let (with_volumes, others): (Vec<_>, Vec<_>) = others
+            .into_iter()
+            .partition(|it| Workload::of(&it.function).is_pinned());
         self.check_all(verifier, "checking", &others).await?;
         self.check_all(verifier, "starting", &with_volumes).await?;
         // A worker takes real work as soon as it runs, so it comes last.
@@ -122,7 +125,7 @@ impl Deploy {
                 ..wanted.record.clone()
             };
             // `check_all` does this for a function with volumes.
-            if !worker.has_volumes() {
+            if !Workload::of(&worker).is_pinned() {
                 self.mark_started(&worker).await?;
             }
             return self
@@ -165,7 +168,7 @@ impl Deploy {
         self.lease
             .set_step(&format!("running the release command of {id}"))
             .await?;
-        if function.has_volumes() {
+        if Workload::of(&function).is_pinned() {
             self.mark_started(&function).await?;
         }
         let ran = verifier.run_command(release.release_id(), &function).await;
@@ -184,7 +187,7 @@ impl Deploy {
         let mut names = Vec::new();
         let mut checks = Vec::new();
         for candidate in candidates {
-            if candidate.function.has_volumes() {
+            if Workload::of(&candidate.function).is_pinned() {
                 self.mark_started(&candidate.function).await?;
             }
             names.push(candidate.function.function_id.as_str());
@@ -241,10 +244,10 @@ impl Deploy {
     /// The check that a version starts.
     fn start_check(&self, function: Function) -> Candidate {
         Candidate {
-            check: if function.worker {
-                VersionCheck::Invoke(serde_json::Value::Null)
-            } else {
+            check: if Workload::of(&function).takes_calls() {
                 VersionCheck::Responds("/".to_owned())
+            } else {
+                VersionCheck::Invoke(serde_json::Value::Null)
             },
             accepts_any_status: true,
             function,
@@ -261,7 +264,7 @@ pub(super) fn invoked_functions(
     rechecked: &BTreeSet<FunctionId>,
 ) -> Vec<FunctionId> {
     let invoked = release.functions.iter().filter(|(_, wanted)| {
-        !wanted.record.worker
+        Workload::of(&wanted.record).takes_calls()
             && (wanted.check.is_some() || needs_start_check(wanted))
             && is_changed(wanted, in_service, rechecked)
     });
@@ -296,15 +299,21 @@ fn is_changed(
 /// Without a check, nothing would show that a worker does not stay up, or that the only instance of a server does not start.
 /// A scheduled job is exempt, because any request may run it.
 fn needs_start_check(wanted: &ReleasedFunction) -> bool {
-    wanted.record.worker || (wanted.record.has_volumes() && !wanted.is_scheduled_job())
+    let workload = Workload::of(&wanted.record);
+    match workload.kind {
+        Kind::Worker => true,
+        Kind::Function { .. } | Kind::Server { .. } => {
+            workload.stops_first() && !wanted.is_scheduled_job()
+        }
+    }
 }
 
 async fn check<V: Verifier>(verifier: &V, candidate: &Candidate) -> Result<(), Rejection> {
     let checked = verifier.check(candidate).await;
-    let field = if candidate.function.worker {
-        "function.worker"
-    } else {
+    let field = if Workload::of(&candidate.function).takes_calls() {
         "check"
+    } else {
+        "function.worker"
     };
     checked.map_err(|rejection| rejection.in_field(&candidate.function.function_id, field))
 }

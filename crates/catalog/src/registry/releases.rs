@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use protocol::application::{Application, LIVE_ALIAS, ReleaseId};
 use protocol::version::Target;
-use protocol::{Alias, AliasName, Function, FunctionId, Space, Version};
+use protocol::{Alias, AliasName, Function, FunctionId, Space, Version, Workload};
 
 use super::{RegisteredFunction, Registry};
 use crate::Versioned;
@@ -142,7 +142,8 @@ impl Registry {
             )
         });
         successor.is_some_and(|it| {
-            it.function.version != worker.version && it.function.is_single_worker()
+            it.function.version != worker.version
+                && Workload::of(&it.function).is_exclusive_worker()
         })
     }
 

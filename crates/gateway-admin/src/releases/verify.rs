@@ -11,7 +11,7 @@ use gateway_core::GatewayState;
 use protocol::application::{ReleaseId, VersionCheck};
 use protocol::function::{Contract, EventFormat};
 use protocol::invocation::{AnswerRule, Body, Call, Chain, Outcome, TraceContext};
-use protocol::{Component, Effect, ErrorCode, Failure, Function, InvocationId, Reply};
+use protocol::{Component, Effect, ErrorCode, Failure, Function, InvocationId, Reply, Workload};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use support::Backoff;
@@ -121,7 +121,7 @@ impl NodeVerifier {
         let registry = self.0.node.registry();
         let records = registry
             .records_of(function)
-            .filter(|_| function.is_single_worker() || function.has_volumes());
+            .filter(|_| Workload::of(function).stops_first());
         records
             .filter_map(|it| it.function.stop_timeout())
             .max()

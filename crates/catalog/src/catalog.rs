@@ -4,17 +4,15 @@
 //! revision moves with all records that they guard. A change reads the guard, and then the guarded records as of that revision.
 //! When the guard has moved since, the store refuses the transaction and the change is retried. See docs/adr/0011.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use blob_store::Packages;
 use config::settings::{SchedulesSettings, SecretsSettings, VersionsSettings};
-use config::store::claim::ClaimTimer;
 use config::store::retry::STORE_TIMEOUT;
 use config::store::{Entry, Error as StoreError, Listing};
 use config::{Revision, Store};
-use parking_lot::Mutex;
 use protocol::Space;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -55,8 +53,6 @@ pub struct Catalog {
     pub(crate) is_staged: bool,
     /// The key of a lease that every change requires.
     pub(crate) lease: Option<Arc<str>>,
-    /// The leases of applications that this node has read, by key.
-    pub(crate) lease_timers: Arc<Mutex<BTreeMap<String, ClaimTimer>>>,
 }
 
 impl Catalog {
@@ -86,7 +82,6 @@ impl Catalog {
             exclusive_changes: Arc::new(Semaphore::new(1)),
             is_staged: false,
             lease: None,
-            lease_timers: Arc::default(),
         }
     }
 

@@ -3,7 +3,7 @@
 use config::store::Error as StoreError;
 use config::store::retry::ContentionError;
 use protocol::path::PathConflict;
-use protocol::{ErrorCode, Failure, Function, Record, Space};
+use protocol::{Component, Effect, ErrorCode, Failure, Function, Record, Space};
 
 use crate::VersionError;
 use crate::access::Privilege;
@@ -230,4 +230,16 @@ impl Error {
             Self::Store(error) => error.code(),
         }
     }
+}
+
+/// Builds the error for a rejected change to an application or a volume.
+pub(crate) fn refused(code: ErrorCode, message: impl Into<String>) -> Error {
+    let failure = Failure::new(code, Component::Gateway, Effect::Refused, message);
+    Error::Application(failure)
+}
+
+/// Builds the error for a write whose required lease no longer exists.
+pub(crate) fn lost_lease() -> Error {
+    let why = "this node's claim of the application has expired, or a rollback has taken it";
+    refused(ErrorCode::Conflict, why)
 }

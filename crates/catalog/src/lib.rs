@@ -19,6 +19,7 @@ mod capabilities;
 mod certificates;
 mod change;
 mod cors;
+mod diff;
 mod domains;
 mod error;
 mod event_sources;
@@ -48,6 +49,7 @@ pub mod testing;
 mod tests;
 
 pub use aliases::AliasPrecondition;
+pub use applications::Releases;
 pub use backup::Backup;
 pub use capabilities::{Capabilities, VolumeNode};
 use catalog::CATCH_UP;

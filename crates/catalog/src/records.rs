@@ -1,11 +1,14 @@
 //! Reads and changes records of any kind.
 
 use std::borrow::Borrow;
+use std::sync::Arc;
 
 use config::store::{Error as StoreError, Precondition};
 use config::{Revision, retry_on_conflict};
+use futures_util::FutureExt;
 use protocol::{Record, Space};
 
+use crate::error::lost_lease;
 use crate::registry::{Indexed, Registry, Table};
 use crate::rules::{Previous, Rules};
 use crate::{CATCH_UP, Catalog, Change, Error, Versioned, guards};
@@ -196,6 +199,26 @@ impl Catalog {
         }
     }
 
+    /// Reads a record from the store, without falling back to the registry.
+    pub(crate) async fn read<R: Record>(&self, space: &str, id: &str) -> Result<Option<R>, Error> {
+        let entry = self.store.get(&R::key_of(space, id)).await?;
+        let stored = entry.as_ref().map(Versioned::<R>::expect).transpose()?;
+        let stored = stored.filter(|stored| stored.is(id));
+        Ok(stored.map(|stored| Arc::unwrap_or_clone(stored.record)))
+    }
+
+    /// Deletes a record if it exists.
+    pub(crate) async fn delete_if_present<R: Rules>(
+        &self,
+        space: &str,
+        id: &str,
+    ) -> Result<(), Error> {
+        match self.delete::<R>(space, id, None).boxed().await {
+            Err(Error::NotFound { .. }) => Ok(()),
+            result => result,
+        }
+    }
+
     /// Reads the records of a space that a change depends on: always from the store.
     pub(crate) async fn list_stored<R: Record>(
         &self,
@@ -247,7 +270,7 @@ impl Catalog {
     /// Commits one attempt; `None` when a concurrent change came first, so that the change must be retried.
     pub(crate) async fn commit(&self, mut change: Change) -> Result<Option<Revision>, Error> {
         if let Some(lease) = &self.lease {
-            change.require(lease.to_string(), crate::applications::lost_lease());
+            change.require(lease.to_string(), lost_lease());
         }
         match self.store.commit(change.transaction).await {
             Ok(revision) => Ok(Some(revision)),

@@ -12,6 +12,7 @@ use protocol::{
 };
 use tokio::time::Instant;
 
+mod applications;
 mod changes;
 mod cors;
 mod disk;

@@ -110,7 +110,7 @@ async fn empty(shared: &GatewayState, space: &Space) -> Result<(), Unfinished> {
     Box::pin(shared.emitter.executions().delete_delayed(space)).await?;
     let catalog = shared.catalog();
     let space = space.as_str();
-    catalog.forget_applications(space).await?;
+    shared.releases().forget_applications(space).await?;
     delete_all::<Subscription>(catalog, space).await?;
     delete_all::<ScheduleRecord>(catalog, space).await?;
     delete_all::<EventSourceMapping>(catalog, space).await?;

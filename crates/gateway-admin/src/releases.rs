@@ -6,8 +6,8 @@ mod verify;
 use std::sync::Arc;
 use std::time::Duration;
 
+use accounts::Caller;
 use boxed_async::boxed_async;
-use catalog::Catalog;
 use catalog::applications::{Deploy, ReleaseRequest};
 use futures_util::FutureExt;
 use gateway_core::{Error, GatewayState};
@@ -29,10 +29,10 @@ pub async fn sweep(shared: Arc<GatewayState>) {
     let mut open = OpenReleases::default();
     for round in (0..RETAINED_EVERY).cycle() {
         tokio::time::sleep(SWEEP_INTERVAL).await;
-        let catalog = shared.catalog();
-        for (space, name) in catalog.claimed_applications() {
+        let releases = shared.releases();
+        for (space, name) in releases.claimed_applications() {
             open.add(&shared, &space, &name).boxed().await;
-            let recovered = catalog.recover_application(space.as_str(), name.as_str());
+            let recovered = releases.recover_application(space.as_str(), name.as_str());
             if let Err(error) = recovered.boxed().await {
                 tracing::debug!(%space, application = %name, %error, "claim of application not checked or not ended, retrying");
             }
@@ -41,8 +41,8 @@ pub async fn sweep(shared: Arc<GatewayState>) {
         if round > 0 {
             continue;
         }
-        for (space, name) in catalog.applications_with_retained() {
-            if let Err(error) = catalog.delete_retained(&space, &name).boxed().await {
+        for (space, name) in releases.applications_with_retained() {
+            if let Err(error) = releases.delete_retained(&space, &name).boxed().await {
                 tracing::debug!(%space, application = %name, %error, "function of an earlier release not deleted, retrying");
             }
         }
@@ -53,10 +53,11 @@ pub async fn sweep(shared: Arc<GatewayState>) {
 /// that disconnect leave no work behind. Then it goes on in a task.
 pub(crate) async fn start(
     shared: &Arc<GatewayState>,
-    catalog: &Catalog,
+    caller: &Caller,
     request: ReleaseRequest,
 ) -> Result<ReleasePlan, Error> {
-    let (plan, deploy) = catalog.begin_release(&request).boxed().await?;
+    let releases = shared.releases().on_behalf_of(caller);
+    let (plan, deploy) = releases.begin(&request).boxed().await?;
     if let Some((deploy, release)) = deploy.zip(plan.release.as_ref()) {
         let id = ReleaseId {
             space: request.space,

@@ -2,7 +2,7 @@
 
 use protocol::Function;
 
-use crate::applications::changed_fields;
+use crate::diff::changed_fields;
 
 /// These fields decide when a function is called and how many resources it gets. A field does not belong here if it affects the
 /// code or files of an instance, the machines that it runs on (`placement`), or whether it accepts calls at all (`worker`).

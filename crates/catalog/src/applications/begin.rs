@@ -19,12 +19,14 @@ use support::clock::now_ms;
 
 use super::deploy::Deploy;
 use super::lease::Lease;
-use super::plan::{Owners, dropped_functions, has_new_check, has_new_command, record_change};
+use super::plan::{Owners, Planner, dropped_functions, has_new_check, has_new_command};
 use super::verify::{drop_default_job_check, invoked_functions};
-use super::{in_field, refused};
+use super::{Releases, in_field};
+use crate::diff::record_change;
+use crate::error::refused;
 use crate::records::describe;
 use crate::versions::is_unchanged;
-use crate::{Catalog, Change, Error};
+use crate::{Change, Error, Rules};
 
 const APPLICATIONS_PER_SPACE_MAX: usize = 50;
 
@@ -81,18 +83,18 @@ struct Prepared {
     rechecked: BTreeSet<FunctionId>,
 }
 
-impl Catalog {
+impl Releases {
     /// Checks a release, and claims its application unless nothing differs or it is a dry run. The caller runs the [`Deploy`].
     ///
     /// # Errors
     /// When a record is refused or another release is under way; nothing is stored then.
-    pub async fn begin_release(
+    pub async fn begin(
         &self,
         request: &ReleaseRequest,
     ) -> Result<(ReleasePlan, Option<Deploy>), Error> {
         let space = &request.space;
         let name = &request.name;
-        self.require_features([Feature::Applications])?;
+        self.catalog.require_features([Feature::Applications])?;
         let mut of_spec = None;
         if let ReleaseSource::Spec(spec) = &request.source {
             of_spec = Some(self.release_of_spec(request, spec).boxed().await?);
@@ -117,7 +119,7 @@ impl Catalog {
         }
         let replace = matches!(&request.source, ReleaseSource::Spec(spec) if spec.replace);
         retry_on_conflict!(describe::<Application>(name.as_str()), {
-            let owners = Owners::read(self, (space, name), replace).await?;
+            let owners = Owners::read(&self.catalog, (space, name), replace).await?;
             let application = &owners.application;
             let would_cancel = is_rollback && application.deploying().is_some();
             if request.mode == ReleaseMode::Apply
@@ -183,7 +185,7 @@ impl Catalog {
         let space = &request.space;
         let name = &request.name;
         retry_on_conflict!(describe::<Application>(name.as_str()), {
-            let owners = Owners::read(self, (space, name), false).await?;
+            let owners = Owners::read(&self.catalog, (space, name), false).await?;
             let (Some(entry), Some(number)) = (&owners.entry, owners.application.deploying())
             else {
                 return Ok(());
@@ -205,13 +207,13 @@ impl Catalog {
         let space = &request.space;
         let name = &request.name;
         retry_on_conflict!(describe::<Application>(name.as_str()), {
-            let owners = Owners::read(self, (space, name), false).await?;
+            let owners = Owners::read(&self.catalog, (space, name), false).await?;
             let (Some(entry), Some(number)) = (&owners.entry, owners.application.deploying())
             else {
                 return Ok(None);
             };
             let id = Release::id_of(name.as_str(), number);
-            let release = self.read::<Release>(space.as_str(), &id).await?;
+            let release = self.catalog.read::<Release>(space.as_str(), &id).await?;
             // Cancelling only a rollback would keep the release that both want to leave.
             if release.is_none_or(|release| release.has_served || release.restores.is_some()) {
                 return Ok(None);
@@ -272,7 +274,7 @@ impl Catalog {
         for (id, function) in &mut functions {
             let resolved = match request.mode {
                 ReleaseMode::Unbuilt => self.reuse_digest(&mut function.record).await,
-                _ => function.record.prepare(self).boxed().await,
+                _ => function.record.prepare(&self.catalog).boxed().await,
             };
             resolved.map_err(|error| in_field(id, "function", error))?;
         }
@@ -301,11 +303,14 @@ impl Catalog {
         functions: &mut BTreeMap<FunctionId, ReleasedFunction>,
     ) -> Result<(), Error> {
         let space = request.space.as_str();
-        let mut live = match self.read(space, request.name.as_str()).await? {
+        let mut live = match self.catalog.read(space, request.name.as_str()).await? {
             Some(application) => self.live_functions(&application).await?,
             None => BTreeMap::new(),
         };
-        let has_stop_timeout = self.require_features([Feature::StopTimeout]).is_ok();
+        let has_stop_timeout = self
+            .catalog
+            .require_features([Feature::StopTimeout])
+            .is_ok();
         for (id, function) in functions {
             let record = &mut function.record;
             let is_program =
@@ -316,14 +321,16 @@ impl Catalog {
             }
             let previous = match live.remove(id) {
                 Some(live) => Some(live.record),
-                None => self.read::<Function>(space, id.as_str()).await?,
+                None => self.catalog.read::<Function>(space, id.as_str()).await?,
             };
             let previous = previous.as_ref();
-            record.fill_unstaged_defaults(previous, self);
+            record.fill_unstaged_defaults(previous, &self.catalog);
             if !is_program {
                 continue;
             }
-            record.fill_server_defaults(previous, |name| self.access.is_member_capability(name));
+            record.fill_server_defaults(previous, |name| {
+                self.catalog.access.is_member_capability(name)
+            });
             if has_stop_timeout {
                 record.fill_stop_timeout(previous);
             }
@@ -336,7 +343,7 @@ impl Catalog {
     async fn reuse_digest(&self, function: &mut Function) -> Result<(), Error> {
         let space = function.space.as_str();
         let id = function.function_id.as_str();
-        let stored = self.read::<Function>(space, id).await?;
+        let stored = self.catalog.read::<Function>(space, id).await?;
         if let Some(Provider::Container(stored)) = stored.map(|stored| stored.provider)
             && let Provider::Container(container) = &mut function.provider
             && (container.image == stored.image || container.image.ends_with(UNBUILT_TAG))
@@ -385,9 +392,16 @@ impl Catalog {
             // A version that is gone is published again, and the space may no longer use its image. A function that was deleted
             // since then may have another version with that number.
             let version = function.version.map_or(0, Version::number);
-            let stored = self.stored_version(space, id.as_str(), version).await?;
+            let stored = self
+                .catalog
+                .stored_version(space, id.as_str(), version)
+                .await?;
             if stored.is_none_or(|stored| !is_unchanged(&stored.record, &function.record)) {
-                let checked = function.record.check_adjusted(None, self).boxed().await;
+                let checked = function
+                    .record
+                    .check_adjusted(None, &self.catalog)
+                    .boxed()
+                    .await;
                 checked.map_err(|error| in_field(id, "function", error))?;
             }
         }
@@ -404,6 +418,7 @@ impl Catalog {
         };
         let id = Release::id_of(application.name.as_str(), number);
         let live = self
+            .catalog
             .read::<Release>(application.space.as_str(), &id)
             .await?;
         Ok(live.map(|live| live.functions).unwrap_or_default())
@@ -415,17 +430,17 @@ impl Catalog {
         owners: &Owners,
         release: &mut Release,
     ) -> Result<Prepared, Error> {
-        let (staged, staging) = self.stage();
+        let planner = Planner::new(&self.catalog);
         let mut claim = ApplicationClaim {
             release: Some(release.number),
             ..ApplicationClaim::default()
         };
         self.check_needs(&owners.application, release).await?;
-        let mut changes: Vec<RecordChange> = staged.stage_volumes(release).boxed().await?;
+        let mut changes: Vec<RecordChange> = planner.stage_volumes(release).boxed().await?;
         let mut commands = BTreeMap::new();
         let live = self.live_functions(&owners.application).await?;
         for (id, wanted) in &mut release.functions {
-            let change = staged
+            let change = planner
                 .stage_function(owners, live.get(id), wanted, &mut claim)
                 .await;
             changes.extend(change.map_err(|error| in_field(id, "function", error))?);
@@ -448,21 +463,25 @@ impl Catalog {
                 && (wanted.version.is_none() || is_new_command)
                 && let Some(record) = wanted.command_record()
             {
-                let version = staged.publish_for(release.number, &record).boxed().await;
+                let version = planner
+                    .catalog
+                    .publish_for(release.number, &record)
+                    .boxed()
+                    .await;
                 let version = version.map_err(|error| in_field(id, "function", error))?;
                 commands.insert(id.clone(), version);
             }
         }
-        let change = self.bounded(staging.transaction())?;
+        let change = self.check_size(planner.transaction())?;
 
-        let (staged, staging) = staged.stage();
+        let planner = Planner::new(&planner.catalog);
         let mut trial = release.clone();
-        staged.stage_versions(&mut trial, None).await?;
-        self.bounded(staging.transaction())?;
+        planner.stage_versions(&mut trial, None).await?;
+        self.check_size(planner.transaction())?;
 
-        let (staged, staging) = staged.stage();
-        changes.extend(staged.stage_switch(owners, &trial).boxed().await?);
-        self.bounded(staging.transaction())?;
+        let planner = Planner::new(&planner.catalog);
+        changes.extend(planner.stage_switch(owners, &trial).boxed().await?);
+        self.check_size(planner.transaction())?;
 
         for id in dropped_functions(&owners.application, release) {
             // Nothing may block a rollback, and workflows block no deploy: the function is retained for them.
@@ -470,10 +489,14 @@ impl Catalog {
             let is_rollback = release.restores.is_some();
             if !is_rollback
                 && !self
+                    .catalog
                     .has_workflows(&running_prefix(space, id.as_str()))
                     .await?
             {
-                let removed = staged.remove::<Function>(space, id.as_str()).await;
+                let removed = planner
+                    .catalog
+                    .delete_if_present::<Function>(space, id.as_str())
+                    .await;
                 removed.map_err(|error| in_field(&id, "function", error))?;
             }
             changes.push(record_change("delete", "function", id.as_str(), Vec::new()));

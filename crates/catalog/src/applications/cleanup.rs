@@ -11,10 +11,12 @@ use protocol::{
     ApplicationName, Domain, Function, FunctionId, Record, ScheduleRecord, Space, Subscription,
 };
 
+use super::Releases;
 use super::begin::require_unclaimed;
 use super::lease::{Lease, lease_key};
-use super::plan::{Owners, Trigger};
+use super::plan::{Owners, Trigger, live_target};
 use super::retained::is_held;
+use crate::error::lost_lease;
 use crate::records::describe;
 use crate::{Catalog, Change, Error, VersionError, Versioned};
 
@@ -22,10 +24,10 @@ use crate::{Catalog, Change, Error, VersionError, Versioned};
 const SERVED_KEPT: usize = 10;
 const FAILED_KEPT: usize = 3;
 
-impl Catalog {
+impl Releases {
     /// The applications with a release or a deletion under way, by this node's registry.
     pub fn claimed_applications(&self) -> Vec<(Space, ApplicationName)> {
-        let registry = self.registry.load();
+        let registry = self.catalog.registry.load();
         let all = registry.table::<Application>().iter();
         let claimed = all.filter(|stored| stored.record.claim.is_some());
         claimed
@@ -58,7 +60,7 @@ impl Catalog {
         let recovered = self.recover_application(space.as_str(), name.as_str());
         recovered.await?;
         retry_on_conflict!(describe::<Application>(name.as_str()), {
-            let owners = Owners::read(self, (space, name), false).await?;
+            let owners = Owners::read(&self.catalog, (space, name), false).await?;
             if owners.entry.is_none() {
                 return Err(Error::not_found::<Application>(name));
             }
@@ -70,10 +72,10 @@ impl Catalog {
                 .chain(&next.retained)
                 .cloned()
                 .collect();
-            let (staged, _) = self.stage();
-            staged.remove_triggers(&next).await?;
+            let (staged, _) = self.catalog.stage();
+            remove_triggers(&staged, &next).await?;
             for id in &leftovers {
-                let removed = staged.remove::<Function>(space.as_str(), id.as_str());
+                let removed = staged.delete_if_present::<Function>(space.as_str(), id.as_str());
                 removed.await?;
             }
             next.claim = Some(ApplicationClaim {
@@ -83,7 +85,7 @@ impl Catalog {
             let mut change = Change::default();
             let lease = Lease::grant(self, &mut next, &mut change);
             owners.store(&next, &mut change);
-            if self.commit(change).await?.is_some() {
+            if self.catalog.commit(change).await?.is_some() {
                 return lease.end().boxed().await;
             }
         })
@@ -94,26 +96,13 @@ impl Catalog {
     /// # Errors
     /// When the store does not answer.
     pub async fn forget_applications(&self, space: &str) -> Result<(), Error> {
-        for stored in self.list_stored::<Application>(space).await? {
+        for stored in self.catalog.list_stored::<Application>(space).await? {
             let application = &stored.record;
             if let Some(key) = lease_key(application) {
-                self.store.delete(&key, None).await?;
+                self.catalog.store.delete(&key, None).await?;
             }
             self.delete_releases(application).await?;
-            self.store.delete(&application.key(), None).await?;
-        }
-        Ok(())
-    }
-
-    async fn remove_triggers(&self, application: &Application) -> Result<(), Error> {
-        self.remove_owned::<Domain>(application).await?;
-        self.remove_owned::<Subscription>(application).await?;
-        self.remove_owned::<ScheduleRecord>(application).await
-    }
-
-    async fn remove_owned<R: Trigger>(&self, application: &Application) -> Result<(), Error> {
-        for id in R::owned(application) {
-            self.remove::<R>(application.space.as_str(), id).await?;
+            self.catalog.store.delete(&application.key(), None).await?;
         }
         Ok(())
     }
@@ -130,7 +119,7 @@ impl Catalog {
     async fn delete_release(&self, release: &Release) -> Result<(), Error> {
         let mut change = Change::default();
         change.delete(release.key());
-        self.commit(change).await.map(drop)
+        self.catalog.commit(change).await.map(drop)
     }
 
     /// Deletes the oldest releases, and forgets the versions that only those ran. Returns the numbers of those that are kept.
@@ -158,13 +147,13 @@ impl Catalog {
     async fn prune_versions(&self, application: &Application, id: &str) -> Result<(), Error> {
         let space = application.space.as_str();
         let kept = application.versions.get(id);
-        for stored in self.versions(space, id).await? {
+        for stored in self.catalog.versions(space, id).await? {
             let version = stored.record.version;
             let mut releases = application.releases.values();
             let is_kept = kept.is_some_and(|kept| kept.contains_key(&version))
                 || releases.any(|versions| versions.get(id) == Some(&version));
             if stored.record.release.is_some() && !is_kept {
-                skip_refused(self.delete_version(space, id, version).await)?;
+                skip_refused(self.catalog.delete_version(space, id, version).await)?;
             }
         }
         Ok(())
@@ -173,15 +162,18 @@ impl Catalog {
     /// Deletes the alias `live` of a function that a failed release was taking over, if that release has created it.
     async fn undo_alias(&self, application: &Application, id: &str) -> Result<(), Error> {
         let space = application.space.as_str();
-        if let Some(target) = self.live_target(space, id).await?
+        if let Some(target) = live_target(&self.catalog, space, id).await?
             && self
+                .catalog
                 .version(space, id, target.version)
                 .await?
                 .record
                 .release
                 == application.deploying()
         {
-            self.delete_alias(space, id, LIVE_ALIAS, None).await?;
+            self.catalog
+                .delete_alias(space, id, LIVE_ALIAS, None)
+                .await?;
         }
         Ok(())
     }
@@ -190,7 +182,7 @@ impl Catalog {
 impl Lease {
     /// Removes what the application no longer needs, and ends its claim.
     pub(super) async fn end(&self) -> Result<(), Error> {
-        let catalog = &self.catalog;
+        let catalog = self.catalog();
         let name = self.name.as_str();
         let key = Application::key_of(self.space.as_str(), name);
         let entry = catalog.store.get(&key).await?;
@@ -205,28 +197,32 @@ impl Lease {
         } else {
             change.delete(key);
         }
-        if catalog.commit_applied(change).await? {
+        if self.releases.commit_applied(change).await? {
             return Ok(());
         }
         Err(ContentionError(describe::<Application>(name)).into())
     }
 
     async fn clean_up(&self, application: &mut Application) -> Result<(), Error> {
-        let catalog = &self.catalog;
+        let catalog = self.catalog();
         let space = self.space.as_str();
         let Some(claim) = application.claim.clone() else {
-            return Err(super::lost_lease());
+            return Err(lost_lease());
         };
         if claim.release.is_none() {
-            catalog.remove_triggers(application).await?;
+            remove_triggers(catalog, application).await?;
             for id in &claim.leftovers {
-                skip_refused(catalog.remove::<Function>(space, id.as_str()).await)?;
+                skip_refused(
+                    catalog
+                        .delete_if_present::<Function>(space, id.as_str())
+                        .await,
+                )?;
             }
-            return catalog.delete_releases(application).await;
+            return self.releases.delete_releases(application).await;
         }
-        let kept = catalog.prune_releases(application).await?;
-        let held = catalog.held_releases(application).await?;
-        let mut resumable = catalog.resumable_releases(application, &held).await?;
+        let kept = self.releases.prune_releases(application).await?;
+        let held = self.releases.held_releases(application).await?;
+        let mut resumable = self.releases.resumable_releases(application, &held).await?;
         // A failed check does not keep its release.
         resumable.retain(|number| Some(*number) != claim.release);
         (application.releases).retain(|number, _| {
@@ -236,7 +232,7 @@ impl Lease {
         for id in &claim.leftovers | &application.retained {
             let name = id.as_str();
             if !is_held(application, &held, name) {
-                skip_refused(catalog.remove::<Function>(space, name).await)?;
+                skip_refused(catalog.delete_if_present::<Function>(space, name).await)?;
             }
             if catalog.read::<Function>(space, name).await?.is_none() {
                 application.retained.remove(name);
@@ -247,11 +243,11 @@ impl Lease {
             application.retained.insert(id);
         }
         for id in &claim.adopting {
-            skip_refused(catalog.undo_alias(application, id.as_str()).await)?;
-            skip_refused(catalog.prune_versions(application, id.as_str()).await)?;
+            skip_refused(self.releases.undo_alias(application, id.as_str()).await)?;
+            skip_refused(self.releases.prune_versions(application, id.as_str()).await)?;
         }
         for id in application.functions.keys() {
-            skip_refused(catalog.prune_versions(application, id.as_str()).await)?;
+            skip_refused(self.releases.prune_versions(application, id.as_str()).await)?;
         }
         Ok(())
     }
@@ -279,4 +275,22 @@ fn skip_refused(result: Result<(), Error>) -> Result<(), Error> {
             Ok(())
         }
     }
+}
+
+async fn remove_triggers(catalog: &Catalog, application: &Application) -> Result<(), Error> {
+    remove_owned::<Domain>(catalog, application).await?;
+    remove_owned::<Subscription>(catalog, application).await?;
+    remove_owned::<ScheduleRecord>(catalog, application).await
+}
+
+async fn remove_owned<R: Trigger>(
+    catalog: &Catalog,
+    application: &Application,
+) -> Result<(), Error> {
+    for id in R::owned(application) {
+        catalog
+            .delete_if_present::<R>(application.space.as_str(), id)
+            .await?;
+    }
+    Ok(())
 }

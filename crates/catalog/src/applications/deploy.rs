@@ -11,12 +11,14 @@ use protocol::{
     Subscription, Version,
 };
 
-use super::lease::{Lease, lost_lease};
-use super::plan::{Owners, dropped_functions, ids_of};
+use super::Releases;
+use super::lease::Lease;
+use super::plan::{Owners, Planner, dropped_functions, ids_of, set_live};
 use super::verify::{Rejection, Verifier};
+use crate::error::lost_lease;
 use crate::records::describe;
 use crate::registry::Registry;
-use crate::{Catalog, Change, Error, Rules};
+use crate::{Change, Error, Rules};
 
 /// How long functions stay after the switch that removed their routes, for nodes that see it later.
 const REMOVAL_DELAY: Duration = Duration::from_secs(1);
@@ -84,12 +86,12 @@ impl Deploy {
         release: &Release,
         only: Option<&FunctionId>,
     ) -> Result<Release, Error> {
-        let catalog = &self.lease.catalog;
+        let catalog = self.lease.catalog();
         retry_on_conflict!(describe::<Application>(self.lease.name.as_str()), {
             let mut release = release.clone();
-            let (staged, staging) = catalog.stage();
-            staged.stage_versions(&mut release, only).await?;
-            let mut change = catalog.bounded(staging.transaction())?;
+            let planner = Planner::new(catalog);
+            planner.stage_versions(&mut release, only).await?;
+            let mut change = self.lease.releases.check_size(planner.transaction())?;
             if catalog.require_features([Feature::ReleaseVersions]).is_ok() {
                 let owners =
                     Owners::read(catalog, (&release.space, &release.application), false).await?;
@@ -100,7 +102,9 @@ impl Deploy {
                 next.releases.insert(release.number, release.versions());
                 change.replace(owners.entry.as_ref(), &next);
             }
-            if change.transaction.writes.is_empty() || catalog.commit_applied(change).await? {
+            if change.transaction.writes.is_empty()
+                || self.lease.releases.commit_applied(change).await?
+            {
                 return Ok(release);
             }
         })
@@ -109,14 +113,14 @@ impl Deploy {
     /// Creates the aliases that nothing calls yet. Nodes watch each kind of record separately, and must know an alias before a
     /// route that names it.
     async fn create_aliases(&self, release: &Release) -> Result<(), Error> {
-        let catalog = &self.lease.catalog;
+        let catalog = self.lease.catalog();
         let space = &release.space;
         for (id, version) in release.versions() {
             let alias_id = Alias::id_of(id.as_str(), LIVE_ALIAS);
             if !self.in_service.contains_key(&id)
                 && (catalog.read::<Alias>(space.as_str(), &alias_id).await?).is_none()
             {
-                catalog.set_live(space, &id, version).await?;
+                set_live(catalog, space, &id, version).await?;
             }
         }
         Ok(())
@@ -124,7 +128,7 @@ impl Deploy {
 
     /// Puts the release into service with one transaction. Returns whether functions are left to delete.
     async fn switch(&self, release: &Release) -> Result<bool, Error> {
-        let catalog = &self.lease.catalog;
+        let catalog = self.lease.catalog();
         let place = (&release.space, &release.application);
         let served = Release {
             has_served: true,
@@ -134,26 +138,26 @@ impl Deploy {
             let owners = Owners::read(catalog, place, self.replace).await?;
             let entry = catalog.store.get(&release.key()).await?;
             let entry = entry.ok_or_else(lost_lease)?;
-            let (staged, staging) = catalog.stage();
-            staged.stage_switch(&owners, release).boxed().await?;
-            let mut change = catalog.bounded(staging.transaction())?;
+            let planner = Planner::new(catalog);
+            planner.stage_switch(&owners, release).boxed().await?;
+            let mut change = self.lease.releases.check_size(planner.transaction())?;
             owners.store(&switched(&owners.application, release), &mut change);
             change.replace(Some(&entry), &served);
-            if catalog.commit_applied(change).await? {
+            if self.lease.releases.commit_applied(change).await? {
                 return Ok(!dropped_functions(&owners.application, release).is_empty());
             }
         })
     }
 }
 
-impl Catalog {
+impl Releases {
     /// Commits a change of several kinds of records, and waits until this node's registry has all of it. False when a concurrent
     /// change came first.
     pub(super) async fn commit_applied(&self, change: Change) -> Result<bool, Error> {
         let keys = change.transaction.writes.iter().map(|write| write.key());
         let kinds = keys.filter_map(|key| key.split_inclusive('/').next());
         let kinds: BTreeSet<String> = kinds.map(str::to_owned).collect();
-        let Some(revision) = self.commit(change).await? else {
+        let Some(revision) = self.catalog.commit(change).await? else {
             return Ok(false);
         };
         let is_known = |registry: &Registry| {
@@ -170,7 +174,7 @@ impl Catalog {
             .into_iter();
             known.all(|(prefix, reached)| reached >= revision || !kinds.contains(prefix))
         };
-        self.applied_as(revision, is_known).await;
+        self.catalog.applied_as(revision, is_known).await;
         Ok(true)
     }
 }

@@ -10,11 +10,12 @@ use parking_lot::Mutex;
 use protocol::application::Application;
 use protocol::stored::encode;
 use protocol::time::duration_ms;
-use protocol::{ApplicationName, ErrorCode, Record, Space};
+use protocol::{ApplicationName, Record, Space};
 use serde::{Deserialize, Serialize};
 use support::clock::now_ms;
 
-use super::refused;
+use super::Releases;
+use crate::error::lost_lease;
 use crate::records::describe;
 use crate::versioned::parse;
 use crate::{Catalog, Change, Error, Versioned};
@@ -34,7 +35,7 @@ struct StoredLease {
 #[derive(Debug)]
 pub(super) struct Lease {
     /// Changes records only while the lease exists.
-    pub(super) catalog: Catalog,
+    pub(super) releases: Releases,
     pub(super) space: Space,
     pub(super) name: ApplicationName,
     pub(super) key: String,
@@ -44,7 +45,7 @@ pub(super) struct Lease {
 impl Lease {
     /// Gives the claim of an application a new lease, and adds that to the change that stores the application.
     pub(super) fn grant(
-        catalog: &Catalog,
+        releases: &Releases,
         application: &mut Application,
         change: &mut Change,
     ) -> Self {
@@ -52,10 +53,10 @@ impl Lease {
         let key = key_of(application, &id);
         application.claim.get_or_insert_default().lease = id;
         let lease = Self {
-            catalog: Catalog {
+            releases: releases.with_catalog(Catalog {
                 lease: Some(key.as_str().into()),
-                ..catalog.clone()
-            },
+                ..releases.catalog.clone()
+            }),
             space: application.space.clone(),
             name: application.name.clone(),
             key,
@@ -63,6 +64,10 @@ impl Lease {
         };
         change.put(lease.key.clone(), lease.value());
         lease
+    }
+
+    pub(super) fn catalog(&self) -> &Catalog {
+        &self.releases.catalog
     }
 
     /// Renews the lease while `work` runs, and drops that if the lease is gone.
@@ -90,13 +95,13 @@ impl Lease {
     ) -> Result<(), Error> {
         let key = R::key_of(self.space.as_str(), id);
         retry_on_conflict!(describe::<R>(id), {
-            let entry = self.catalog.store.get(&key).await?;
+            let entry = self.catalog().store.get(&key).await?;
             let entry = entry.ok_or_else(|| Error::not_found::<R>(id))?;
             let mut record = Arc::unwrap_or_clone(Versioned::<R>::expect(&entry)?.record);
             edit(&mut record);
             let mut change = Change::default();
             change.replace(Some(&entry), &record);
-            if self.catalog.commit(change).await?.is_some() {
+            if self.catalog().commit(change).await?.is_some() {
                 return Ok(());
             }
         })
@@ -106,7 +111,7 @@ impl Lease {
     async fn renew(&self) -> bool {
         let value = self.value().into();
         let present = Some(Precondition::Present);
-        let renewed = self.catalog.store.put(&self.key, value, present).await;
+        let renewed = self.catalog().store.put(&self.key, value, present).await;
         !matches!(renewed, Err(StoreError::Precondition { .. }))
     }
 
@@ -118,20 +123,25 @@ impl Lease {
     }
 }
 
-impl Catalog {
+impl Releases {
     /// Takes over the claim of an application if its lease has expired.
     pub(super) async fn take_expired(
         &self,
         space: &str,
         name: &str,
     ) -> Result<Option<Lease>, Error> {
-        let Some(entry) = self.store.get(&Application::key_of(space, name)).await? else {
+        let Some(entry) = self
+            .catalog
+            .store
+            .get(&Application::key_of(space, name))
+            .await?
+        else {
             return Ok(None);
         };
         let Some(key) = lease_key(&Versioned::<Application>::expect(&entry)?.record) else {
             return Ok(None);
         };
-        let old = self.store.get(&key).await?;
+        let old = self.catalog.store.get(&key).await?;
         if self.is_valid_lease(old.as_ref()) {
             return Ok(None);
         }
@@ -152,7 +162,7 @@ impl Catalog {
         }
         let lease = Lease::grant(self, &mut application, &mut change);
         change.replace(Some(entry), &application);
-        Ok(self.commit(change).await?.map(|_| lease))
+        Ok(self.catalog.commit(change).await?.map(|_| lease))
     }
 
     /// Whether an application has a claim whose lease is valid.
@@ -178,16 +188,10 @@ impl Catalog {
 
     async fn lease_entry(&self, application: &Application) -> Result<Option<Entry>, Error> {
         match lease_key(application) {
-            Some(key) => Ok(self.store.get(&key).await?),
+            Some(key) => Ok(self.catalog.store.get(&key).await?),
             None => Ok(None),
         }
     }
-}
-
-/// The error of a write whose lease is gone.
-pub(crate) fn lost_lease() -> Error {
-    let why = "this node's claim of the application has expired, or a rollback has taken it";
-    refused(ErrorCode::Conflict, why)
 }
 
 /// The key of the lease of an application's claim.

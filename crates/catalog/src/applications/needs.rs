@@ -3,10 +3,11 @@
 use protocol::application::{Application, Release};
 use protocol::{ErrorCode, Function, FunctionId};
 
-use super::{in_field, refused};
-use crate::{Catalog, Error};
+use super::{Releases, in_field};
+use crate::Error;
+use crate::error::refused;
 
-impl Catalog {
+impl Releases {
     /// Checks that functions need only workers with a port, of the release or elsewhere in the space, and not each other.
     pub(super) async fn check_needs(
         &self,
@@ -22,7 +23,8 @@ impl Catalog {
                     Some(own) => Some(own.record.clone()),
                     None if application.has_function(needed.as_str()) => None,
                     None => {
-                        self.read::<Function>(release.space.as_str(), needed.as_str())
+                        self.catalog
+                            .read::<Function>(release.space.as_str(), needed.as_str())
                             .await?
                     }
                 };

@@ -2,6 +2,7 @@
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use config::store::retry::ContentionError;
 use config::store::{Entry, Transaction};
@@ -14,10 +15,11 @@ use protocol::{
     Alias, ApplicationName, Domain, ErrorCode, Feature, Function, FunctionId, PublishedVersion,
     Record, ScheduleRecord, Space, Subscription, Version, Workload,
 };
-use serde::Serialize;
-use serde_json::{Value, json};
 
-use super::{in_field, refused};
+use super::{Releases, in_field};
+use crate::diff::{changed_fields, record_change};
+use crate::error::refused;
+use crate::staging::Staging;
 use crate::versions::is_unchanged;
 use crate::volumes::Resize;
 use crate::{AliasPrecondition, Catalog, Change, Error, Rules, Versioned, guards};
@@ -163,8 +165,24 @@ impl Owners {
     }
 }
 
-/// These methods are for a staged catalog, unless they say otherwise.
-impl Catalog {
+/// Stages one step of a release in memory, without writing to the store.
+pub(super) struct Planner {
+    /// A staged catalog, which sees the changes made so far.
+    pub(super) catalog: Catalog,
+    staging: Arc<Staging>,
+}
+
+impl Planner {
+    /// Starts a step on top of `base`, which may be the catalog of the previous step.
+    pub(super) fn new(base: &Catalog) -> Self {
+        let (catalog, staging) = base.stage();
+        Self { catalog, staging }
+    }
+
+    pub(super) fn transaction(&self) -> Transaction {
+        self.staging.transaction()
+    }
+
     /// Creates a function if it is missing, since only then its versions run. Sets the version to a stored one with the wanted record,
     /// or else to `None`. Returns how the function differs from what is in service, where it is `before`.
     pub(super) async fn stage_function(
@@ -177,7 +195,7 @@ impl Catalog {
         let function_id = wanted.record.function_id.clone();
         let space = owners.application.space.as_str();
         let id = function_id.as_str();
-        let current = self.read::<Function>(space, id).await?;
+        let current = self.catalog.read::<Function>(space, id).await?;
         let is_own = owners.require_free::<Function>(id, current.is_some(), |application| {
             application.has_function(id)
         })?;
@@ -186,7 +204,7 @@ impl Catalog {
             // Its destinations may not exist yet.
             let mut record = wanted.current_record();
             record.delivery = None;
-            self.create(record).boxed().await?;
+            self.catalog.create(record).boxed().await?;
             claim.leftovers.insert(function_id.clone());
             return Ok(Some(record_change("create", "function", id, Vec::new())));
         };
@@ -198,7 +216,10 @@ impl Catalog {
         for version in [live, restored] {
             let Some(version) = version else { continue };
             let version_id = PublishedVersion::id_of(id, version);
-            let Some(mut published) = self.read::<PublishedVersion>(space, &version_id).await?
+            let Some(mut published) = self
+                .catalog
+                .read::<PublishedVersion>(space, &version_id)
+                .await?
             else {
                 continue;
             };
@@ -212,7 +233,8 @@ impl Catalog {
             }
         }
         let is_in_service = wanted.version.is_some() && wanted.version == live;
-        if is_in_service && self.live_target(space, id).await? != live.map(Target::all_to) {
+        if is_in_service && live_target(&self.catalog, space, id).await? != live.map(Target::all_to)
+        {
             fields.insert("alias".to_owned());
         }
         if has_new_command(before, wanted) {
@@ -249,15 +271,18 @@ impl Catalog {
                 }
             }
             let before = self
+                .catalog
                 .read::<Function>(release.space.as_str(), id.as_str())
                 .await?;
             let mut change = Change::default();
             changes.extend(
-                self.claim_volumes(record, before.as_ref(), resize, &mut change)
+                self.catalog
+                    .claim_volumes(record, before.as_ref(), resize, &mut change)
                     .await
                     .map_err(at_field)?,
             );
-            self.commit(change)
+            self.catalog
+                .commit(change)
                 .await?
                 .ok_or_else(|| ContentionError(format!("the volumes of function {id}")))?;
         }
@@ -272,7 +297,10 @@ impl Catalog {
     ) -> Result<(), Error> {
         for (id, wanted) in &mut release.functions {
             if wanted.version.is_none() && only.is_none_or(|only| only == id) {
-                let published = self.publish_for(release.number, &wanted.record).boxed();
+                let published = self
+                    .catalog
+                    .publish_for(release.number, &wanted.record)
+                    .boxed();
                 let published = published.await;
                 wanted.version = Some(published.map_err(|error| in_field(id, "function", error))?);
             }
@@ -288,14 +316,17 @@ impl Catalog {
     ) -> Result<Vec<RecordChange>, Error> {
         let space = &release.space;
         for (id, version) in release.versions() {
-            let set = self.set_live(space, &id, version).boxed().await;
+            let set = set_live(&self.catalog, space, &id, version).boxed().await;
             set.map_err(|error| in_field(&id, "function", error))?;
         }
         for (id, wanted) in &release.functions {
             let record = wanted.current_record();
-            let current = self.read::<Function>(space.as_str(), id.as_str()).await?;
+            let current = self
+                .catalog
+                .read::<Function>(space.as_str(), id.as_str())
+                .await?;
             if current.map(Function::without_pause).as_ref() != Some(&record) {
-                let updated = self.update(record, None).boxed().await;
+                let updated = self.catalog.update(record, None).boxed().await;
                 updated.map_err(|error| in_field(id, "function", error))?;
             }
         }
@@ -308,43 +339,6 @@ impl Catalog {
         Ok(changes)
     }
 
-    /// Sends all calls of a function's alias `live` to a version. For any catalog.
-    pub(super) async fn set_live(
-        &self,
-        space: &Space,
-        id: &FunctionId,
-        version: Version,
-    ) -> Result<(), Error> {
-        let target = Some(Target::all_to(version));
-        if self.live_target(space.as_str(), id.as_str()).await? != target {
-            let alias = Alias {
-                space: space.clone(),
-                function_id: id.clone(),
-                name: live_alias(),
-                description: None,
-                target,
-                previous: None,
-            };
-            self.set_alias(alias, AliasPrecondition::Any).await?;
-        }
-        Ok(())
-    }
-
-    /// Where a function's alias `live` sends its calls. For any catalog.
-    pub(super) async fn live_target(&self, space: &str, id: &str) -> Result<Option<Target>, Error> {
-        let alias_id = Alias::id_of(id, LIVE_ALIAS);
-        let alias = self.read::<Alias>(space, &alias_id).await?;
-        Ok(alias.and_then(|alias| alias.target))
-    }
-
-    /// Deletes a record unless it is gone. For any catalog.
-    pub(super) async fn remove<R: Rules>(&self, space: &str, id: &str) -> Result<(), Error> {
-        match self.delete::<R>(space, id, None).boxed().await {
-            Err(Error::NotFound { .. }) => Ok(()),
-            result => result,
-        }
-    }
-
     /// Deletions come first, since their paths may conflict with new ones.
     async fn stage_triggers<R: Trigger>(
         &self,
@@ -355,9 +349,9 @@ impl Catalog {
         let kept = ids_of::<R>(release);
         let mut changes = Vec::new();
         for id in R::owned(&owners.application).difference(&kept) {
-            let stored = self.read::<R>(space, id).await?;
+            let stored = self.catalog.read::<R>(space, id).await?;
             let label = stored.map_or_else(|| id.clone(), |record| record.label());
-            self.remove::<R>(space, id).await?;
+            self.catalog.delete_if_present::<R>(space, id).await?;
             changes.push(record_change("delete", R::KIND, &label, Vec::new()));
         }
         let field = format!("{}s", R::KIND);
@@ -379,12 +373,12 @@ impl Catalog {
         let record_id = wanted.id();
         let label = wanted.label();
         let id: &str = record_id.borrow();
-        let stored = self.read::<R>(space, id).await?;
+        let stored = self.catalog.read::<R>(space, id).await?;
         let is_own = owners.require_free::<R>(&label, stored.is_some(), |application| {
             R::owned(application).contains(id)
         })?;
         let Some(stored) = stored else {
-            self.create(wanted.clone()).boxed().await?;
+            self.catalog.create(wanted.clone()).boxed().await?;
             return Ok(Some(record_change("create", R::KIND, &label, Vec::new())));
         };
         let mut before = stored.clone();
@@ -393,11 +387,11 @@ impl Catalog {
         wanted.inherit(&stored);
         let fields = changed_fields(&before, &wanted);
         if !fields.is_empty() {
-            let updated = self.update(wanted.clone(), None).boxed().await;
+            let updated = self.catalog.update(wanted.clone(), None).boxed().await;
             // A route that moves to another function.
             if matches!(updated, Err(Error::Identity { .. })) {
-                self.remove::<R>(space, id).await?;
-                self.create(wanted).boxed().await?;
+                self.catalog.delete_if_present::<R>(space, id).await?;
+                self.catalog.create(wanted).boxed().await?;
             } else {
                 updated?;
             }
@@ -432,11 +426,48 @@ pub(super) fn dropped_functions(application: &Application, release: &Release) ->
     dropped.cloned().collect()
 }
 
-impl Catalog {
+/// Sends all calls of a function's alias `live` to a version. For any catalog.
+pub(super) async fn set_live(
+    catalog: &Catalog,
+    space: &Space,
+    id: &FunctionId,
+    version: Version,
+) -> Result<(), Error> {
+    let target = Some(Target::all_to(version));
+    if live_target(catalog, space.as_str(), id.as_str()).await? != target {
+        let alias = Alias {
+            space: space.clone(),
+            function_id: id.clone(),
+            name: live_alias(),
+            description: None,
+            target,
+            previous: None,
+        };
+        catalog.set_alias(alias, AliasPrecondition::Any).await?;
+    }
+    Ok(())
+}
+
+/// Where a function's alias `live` sends its calls. For any catalog.
+pub(super) async fn live_target(
+    catalog: &Catalog,
+    space: &str,
+    id: &str,
+) -> Result<Option<Target>, Error> {
+    let alias_id = Alias::id_of(id, LIVE_ALIAS);
+    let alias = catalog.read::<Alias>(space, &alias_id).await?;
+    Ok(alias.and_then(|alias| alias.target))
+}
+
+impl Releases {
     /// Turns what was staged into a change, if the store takes it.
-    pub(super) fn bounded(&self, transaction: Transaction) -> Result<Change, Error> {
-        let is_own = self.store.etcd().is_none()
-            || (self.has_managed_etcd && self.require_features([Feature::LargeReleases]).is_ok());
+    pub(super) fn check_size(&self, transaction: Transaction) -> Result<Change, Error> {
+        let is_own = self.catalog.store.etcd().is_none()
+            || (self.catalog.has_managed_etcd
+                && self
+                    .catalog
+                    .require_features([Feature::LargeReleases])
+                    .is_ok());
         let max = if is_own {
             OWN_STORE_OPERATIONS_MAX
         } else {
@@ -454,45 +485,4 @@ impl Catalog {
             ..Change::default()
         })
     }
-}
-
-pub(crate) fn record_change(
-    action: &str,
-    kind: &str,
-    name: &str,
-    fields: impl IntoIterator<Item = String>,
-) -> RecordChange {
-    RecordChange {
-        action: action.to_owned(),
-        kind: kind.to_owned(),
-        name: name.to_owned(),
-        fields: fields.into_iter().collect(),
-    }
-}
-
-/// The paths of the fields in which two records differ, two levels deep.
-pub(crate) fn changed_fields<R: Serialize>(before: &R, after: &R) -> BTreeSet<String> {
-    let before = json!(before);
-    let after = json!(after);
-    let mut fields = BTreeSet::new();
-    for outer in changed_keys(&before, &after) {
-        let inner = changed_keys(&before[outer.as_str()], &after[outer.as_str()]);
-        // Otherwise opening a route to everybody would read like guarding it.
-        if ["jwt", "authorizerId"].contains(&outer.as_str()) && after.get(&outer).is_none() {
-            fields.insert(format!("{outer} removed"));
-        }
-        if inner.is_empty() {
-            fields.insert(outer);
-        } else {
-            fields.extend(inner.iter().map(|inner| format!("{outer}.{inner}")));
-        }
-    }
-    fields
-}
-
-fn changed_keys(before: &Value, after: &Value) -> Vec<String> {
-    let objects = [before, after].into_iter().filter_map(Value::as_object);
-    let keys = objects.flat_map(serde_json::Map::keys);
-    let changed = keys.filter(|key| before.get(key.as_str()) != after.get(key.as_str()));
-    changed.cloned().collect()
 }

@@ -7,17 +7,18 @@ use protocol::workflow::{release_prefix, resumable_prefix, resumable_until};
 use protocol::{ApplicationName, Function, Space};
 use support::clock::now_ms;
 
+use super::Releases;
 use super::plan::Owners;
-use crate::{Catalog, Error};
+use crate::Error;
 
 /// The most versions that an application lists for its workflows, so that its record stays within 1 MiB. The calls of workflows of
 /// still older releases go to the release in service.
 const HELD_VERSIONS_MAX: usize = 6000;
 
-impl Catalog {
+impl Releases {
     /// The applications that have functions of earlier releases, by this node's registry.
     pub fn applications_with_retained(&self) -> Vec<(Space, ApplicationName)> {
-        let registry = self.registry.load();
+        let registry = self.catalog.registry.load();
         let all = registry
             .table::<Application>()
             .iter()
@@ -37,7 +38,7 @@ impl Catalog {
         space: &Space,
         name: &ApplicationName,
     ) -> Result<(), Error> {
-        let owners = Owners::read(self, (space, name), false).await?;
+        let owners = Owners::read(&self.catalog, (space, name), false).await?;
         let application = &owners.application;
         let held = self.held_releases(application).await?;
         for id in application
@@ -45,22 +46,22 @@ impl Catalog {
             .iter()
             .filter(|_| application.claim.is_none())
         {
-            let (staged, staging) = self.stage();
+            let (staged, staging) = self.catalog.stage();
             // A node that does not know `retained` leaves a function there when it puts it back into service.
             if !application.functions.contains_key(id)
                 && (is_held(application, &held, id.as_str())
                     || staged
-                        .remove::<Function>(space.as_str(), id.as_str())
+                        .delete_if_present::<Function>(space.as_str(), id.as_str())
                         .await
                         .is_err())
             {
                 continue;
             }
             let mut next = application.clone();
-            let mut change = self.bounded(staging.transaction())?;
+            let mut change = self.check_size(staging.transaction())?;
             next.retained.remove(id);
             owners.store(&next, &mut change);
-            return self.commit(change).await.map(drop);
+            return self.catalog.commit(change).await.map(drop);
         }
         Ok(())
     }
@@ -74,7 +75,7 @@ impl Catalog {
         let mut count = 0;
         for (number, versions) in application.releases.iter().rev() {
             let prefix = release_prefix(&application.release_id(*number));
-            if count < HELD_VERSIONS_MAX && self.has_workflows(&prefix).await? {
+            if count < HELD_VERSIONS_MAX && self.catalog.has_workflows(&prefix).await? {
                 held.insert(*number);
                 count += versions.len();
             }
@@ -98,7 +99,11 @@ impl Catalog {
             let release = application.release_id(*number);
             let prefix = resumable_prefix(&release);
             let after = resumable_until(&release, now_ms());
-            let first = self.store.list_page(&prefix, Some(&after), 1).await?;
+            let first = self
+                .catalog
+                .store
+                .list_page(&prefix, Some(&after), 1)
+                .await?;
             if !first.is_empty() {
                 resumable.insert(*number);
                 count += versions.len();

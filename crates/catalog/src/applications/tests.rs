@@ -4,12 +4,15 @@ use config::Store;
 use config::store::MemoryStore;
 use parking_lot::Mutex;
 use protocol::application::{ReleasePlan, ReleaseStatus};
-use protocol::{Alias, Domain, Feature, Function, ScheduleRecord, Space, Subscription};
+use protocol::{
+    Alias, Component, Domain, Effect, ErrorCode, Failure, Feature, Function, Record,
+    ScheduleRecord, Space, Subscription, Version,
+};
 use serde_json::{Value, json};
 
 use super::*;
 use crate::testing::TestCatalog;
-use crate::{AliasPrecondition, Backup, Capabilities};
+use crate::{AliasPrecondition, Backup, Capabilities, Rules};
 
 mod privileges;
 mod retention;
@@ -99,6 +102,7 @@ impl Capabilities for Images {
 
 struct Shop {
     node: TestCatalog,
+    releases: Releases,
     store: Arc<dyn Store>,
     runs: Runs,
 }
@@ -106,8 +110,10 @@ struct Shop {
 impl Shop {
     fn start() -> Self {
         let store: Arc<dyn Store> = Arc::new(MemoryStore::new());
+        let node = TestCatalog::start(Arc::clone(&store));
         Self {
-            node: TestCatalog::start(Arc::clone(&store)),
+            releases: Releases::new(node.catalog.clone()),
+            node,
             store,
             runs: Runs::default(),
         }
@@ -115,15 +121,17 @@ impl Shop {
 
     fn with_images(images: Arc<Images>) -> Self {
         let store: Arc<dyn Store> = Arc::new(MemoryStore::new());
+        let node = TestCatalog::start_with(Arc::clone(&store), images);
         Self {
-            node: TestCatalog::start_with(Arc::clone(&store), images),
+            releases: Releases::new(node.catalog.clone()),
+            node,
             store,
             runs: Runs::default(),
         }
     }
 
     async fn begin(&self, request: ReleaseRequest) -> Result<(ReleasePlan, Option<Deploy>), Error> {
-        Box::pin(self.node.catalog.begin_release(&request)).await
+        Box::pin(self.releases.begin(&request)).await
     }
 
     async fn refusal(&self, request: ReleaseRequest) -> String {
@@ -141,7 +149,7 @@ impl Shop {
     }
 
     async fn release(&self, number: u64) -> ReleaseView {
-        let release = self.node.catalog.release("default", "shop", number);
+        let release = self.releases.get("default", "shop", number);
         release.await.unwrap()
     }
 
@@ -351,13 +359,13 @@ async fn member_runs_no_release_command_of_a_process() {
     shop.apply(migrating("first")).await;
     shop.apply(migrating("second")).await;
     let caller = accounts::Caller::instance(Space::default_space());
-    let member = shop.node.catalog.on_behalf_of(&caller);
+    let member = shop.releases.on_behalf_of(&caller);
     let back = request(ReleaseSource::Rollback(None));
-    let (_, begun) = Box::pin(member.begin_release(&back)).await.unwrap();
+    let (_, begun) = Box::pin(member.begin(&back)).await.unwrap();
     begun.unwrap().run(&shop.runs).await.unwrap();
     for command in ["second", "own"] {
         let request = migrating(command);
-        let refused = Box::pin(member.begin_release(&request)).await;
+        let refused = Box::pin(member.begin(&request)).await;
         assert_eq!(refused.unwrap_err().code(), ErrorCode::Forbidden);
     }
     assert_eq!(*shop.runs.0.lock(), ["run first", "run second"]);
@@ -409,12 +417,9 @@ async fn refused_release_names_its_field_and_stores_nothing() {
 
     let replacing = spec(json!({"functions": {"web": serving("one", "/")}, "replace": true}));
     let member = shop
-        .node
-        .catalog
+        .releases
         .on_behalf_of(&accounts::Caller::instance(Space::default_space()));
-    let refused = Box::pin(member.begin_release(&replacing))
-        .await
-        .unwrap_err();
+    let refused = Box::pin(member.begin(&replacing)).await.unwrap_err();
     assert_eq!(
         refused.code(),
         ErrorCode::Forbidden,
@@ -438,7 +443,7 @@ async fn release_of_a_lost_node_blocks_others_until_its_lease_ends_and_then_stor
         .unwrap();
     let lost = lost.unwrap();
     let next = deploy(json!({"web": serving("one", "/")}));
-    assert_eq!(shop.node.catalog.claimed_applications().len(), 1);
+    assert_eq!(shop.releases.claimed_applications().len(), 1);
     assert!(shop.refusal(next.clone()).await.contains("is under way"));
 
     let by_wrong_clock = r#"{"expiresAtMs":1}"#.into();
@@ -476,7 +481,12 @@ async fn imported_application_is_deleted_with_its_own_records_only() {
     catalog.create(unowned("other")).await.unwrap();
     let own = Subscription::parse("default", br#"{"event":"a","functionId":"web"}"#).unwrap();
     catalog.create(own).await.unwrap();
-    let delete = || Box::pin(catalog.delete_application(&request.space, &request.name));
+    let delete = || {
+        Box::pin(
+            shop.releases
+                .delete_application(&request.space, &request.name),
+        )
+    };
     assert_eq!(delete().await.unwrap_err().code(), ErrorCode::Conflict);
     assert_eq!(shop.ids::<Subscription>().await.len(), 2);
     let deleted = catalog.delete::<Subscription>("default", "a,web,%2F", None);

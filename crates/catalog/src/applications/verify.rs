@@ -136,7 +136,7 @@ impl Deploy {
             .functions
             .iter()
             .any(|(user, it)| it.record.needs.contains(id) && self.is_changed(user));
-        let registry = self.lease.catalog.registry.get();
+        let registry = self.lease.catalog().registry.get();
         // A database that is down must not block a rollback.
         if is_awaited
             && release.restores.is_none()
@@ -159,7 +159,7 @@ impl Deploy {
         release: &mut Release,
     ) -> Result<(), Rejection> {
         let wanted = &self.release.functions[id];
-        wanted.record.wait_until_usable(&self.lease.catalog).await;
+        wanted.record.wait_until_usable(self.lease.catalog()).await;
         let (Some(version), Some(mut function)) = (self.commands.get(id), wanted.command_record())
         else {
             return Ok(());

@@ -8,7 +8,7 @@ use support::clock::now_ms;
 
 use super::conflict;
 use super::room::Room;
-use crate::applications::record_change;
+use crate::diff::record_change;
 use crate::{Catalog, Change, Error, Versioned};
 
 /// How the size of an existing volume follows its function's record.

@@ -57,7 +57,7 @@ async fn delete(catalog: &Catalog, id: &str) {
 }
 
 async fn release(catalog: &Catalog, request: ReleaseRequest) -> Result<(), Error> {
-    let (_, begun) = Box::pin(catalog.begin_release(&request)).await?;
+    let (_, begun) = Box::pin(Releases::new(catalog.clone()).begin(&request)).await?;
     begun.unwrap().run(&Runs::default()).await
 }
 

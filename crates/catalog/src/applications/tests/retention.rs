@@ -22,7 +22,7 @@ async fn function_in_service_is_kept_though_an_earlier_node_left_it_in_retained(
         if is_sweep {
             let space = Space::default_space();
             let name = "shop".parse().unwrap();
-            let swept = shop.node.catalog.delete_retained(&space, &name);
+            let swept = shop.releases.delete_retained(&space, &name);
             Box::pin(swept).await.unwrap();
         } else {
             shop.apply(release("broken")).await;
@@ -51,7 +51,7 @@ async fn pruning_keeps_ten_releases_and_the_versions_of_users() {
                 .unwrap();
         }
     }
-    let releases = catalog.releases("default", "shop").await.unwrap();
+    let releases = shop.releases.list("default", "shop").await.unwrap();
     let numbers: Vec<_> = releases.iter().map(|release| release.number).collect();
     assert_eq!(numbers, Vec::from_iter((4..=13).rev()));
     let expected = Vec::from_iter([1, 2].into_iter().chain(5..=14));

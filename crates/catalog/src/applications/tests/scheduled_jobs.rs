@@ -55,7 +55,7 @@ async fn rollback_invokes_a_job_only_if_its_deploy_asked_for_it() {
             release.functions.get_mut("job").unwrap().has_job_trial = false;
             let mut change = crate::Change::default();
             change.replace(Some(entry), &release);
-            assert!(shop.node.catalog.commit_applied(change).await.unwrap());
+            assert!(shop.releases.commit_applied(change).await.unwrap());
         }
         let rollback = request(ReleaseSource::Rollback(None));
         assert_eq!(plan_and_apply(&shop, rollback).await, *expected, "{check}");

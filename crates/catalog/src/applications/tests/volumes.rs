@@ -86,7 +86,6 @@ async fn invalid_needs_and_shared_volumes_store_nothing() {
 #[tokio::test(start_paused = true)]
 async fn volume_outlives_releases_and_its_application() {
     let shop = Shop::with_images(Arc::default());
-    let catalog = &shop.node.catalog;
     assert_eq!(
         shop.apply(deploy(json!({"db": database("broken", 64)})))
             .await
@@ -108,7 +107,7 @@ async fn volume_outlives_releases_and_its_application() {
     );
     let space = Space::default_space();
     let name = "shop".parse().unwrap();
-    Box::pin(catalog.delete_application(&space, &name))
+    Box::pin(shop.releases.delete_application(&space, &name))
         .await
         .unwrap();
     shop.apply(renamed()).await;

@@ -22,7 +22,7 @@ use crate::access::{AccessRules, ImageChecks};
 use crate::quotas::Quotas;
 use crate::registry::Registry;
 use crate::snapshot::Reader;
-use crate::{Capabilities, Rules};
+use crate::{Capabilities, Images, Layers, Rules, Secrets, VolumeRecords};
 
 /// How long to wait until this node's registry reaches the revision of a guard. After that, the guarded records are read from the
 /// store.
@@ -104,6 +104,26 @@ impl Catalog {
             has_managed_etcd,
             ..self
         }
+    }
+
+    /// Encrypts and stores secrets, and finds the functions that use them.
+    pub fn secrets(&self) -> Secrets<'_> {
+        Secrets { catalog: self }
+    }
+
+    /// Stores, shares and resolves container images.
+    pub fn images(&self) -> Images<'_> {
+        Images { catalog: self }
+    }
+
+    /// Assigns volumes to functions, and enforces their quotas and access rules.
+    pub fn volumes(&self) -> VolumeRecords<'_> {
+        VolumeRecords { catalog: self }
+    }
+
+    /// Publishes, reads and deletes the versions of Lambda layers.
+    pub fn layers(&self) -> Layers<'_> {
+        Layers { catalog: self }
     }
 
     /// Reads a record that this node's registry has as well, so it does not wait long for an unreachable store.

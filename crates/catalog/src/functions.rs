@@ -36,7 +36,9 @@ impl Rules for Function {
         }
         let is_privileged = catalog.access.is_privileged(self);
         if let Provider::Container(container) = &mut self.provider {
-            let digest = catalog.resolve_image(&self.space, &container.image, is_privileged);
+            let digest = catalog
+                .images()
+                .resolve(&self.space, &container.image, is_privileged);
             container.digest = Some(digest.await?);
         }
         Ok(())
@@ -52,14 +54,17 @@ impl Rules for Function {
             Provider::Container(container)
                 if previous.is_none_or(|previous| previous.provider != self.provider) =>
             {
-                let sent = catalog.sent_digests(&self.space).await?;
+                let sent = catalog.images().uploaded_digests(&self.space).await?;
                 if self
                     .image_digest()
                     .is_some_and(|digest| sent.contains(digest))
                 {
                     return Ok(());
                 }
-                catalog.check_image(&self.space, &container.image).await
+                catalog
+                    .images()
+                    .check_access(&self.space, &container.image)
+                    .await
             }
             _ => Ok(()),
         }
@@ -141,7 +146,11 @@ impl Rules for Function {
             change.require(SecretRecord::key_of(space, name.as_str()), unknown);
         }
         catalog.require_package(self, before, change).await?;
-        catalog.check_volumes(self, before, change).boxed().await?;
+        catalog
+            .volumes()
+            .check_function(self, before, change)
+            .boxed()
+            .await?;
         if previous.is_none() {
             catalog.require_no_versions(space, id, change).await?;
             if let Some(quotas) = &catalog.quotas
@@ -223,7 +232,8 @@ impl Rules for Function {
         catalog.require_no_domain((space, id), None, change).await?;
         if let Some(stored) = own.as_ref().and_then(Versioned::<Self>::read) {
             catalog
-                .mark_dropped_volumes(&stored.record, None, change)
+                .volumes()
+                .mark_dropped(&stored.record, None, change)
                 .boxed()
                 .await?;
         }

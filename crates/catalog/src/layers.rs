@@ -20,15 +20,21 @@ struct Numbers {
 
 impl Guarded for LayerVersion {}
 
-impl Catalog {
+/// Publishes, reads and deletes the versions of Lambda layers.
+#[derive(Debug, Clone, Copy)]
+pub struct Layers<'a> {
+    pub(crate) catalog: &'a Catalog,
+}
+
+impl Layers<'_> {
     /// Stores a layer under its next number, which replaces `layer.version`.
     ///
     /// # Errors
     /// [`Error`]; nothing is stored then.
-    pub async fn publish_layer(&self, mut layer: LayerVersion) -> Result<LayerVersion, Error> {
+    pub async fn publish(self, mut layer: LayerVersion) -> Result<LayerVersion, Error> {
         let numbers_key = format!("{NUMBERS_PREFIX}{}/{}", layer.space, layer.name);
         retry_on_conflict!(describe::<LayerVersion>(&layer.name), {
-            let numbers = self.store.get(&numbers_key).await?;
+            let numbers = self.catalog.store.get(&numbers_key).await?;
             layer.version = match &numbers {
                 None => 1,
                 Some(entry) => parse(entry)
@@ -43,17 +49,19 @@ impl Catalog {
                 json!({"last": layer.version}).to_string(),
             );
             change.put(layer.key(), json!(layer).to_string());
-            self.require_archive(&layer.space, &layer.content, &mut change)
+            self.catalog
+                .require_archive(&layer.space, &layer.content, &mut change)
                 .await?;
-            if let Some(packages) = self.packages() {
+            if let Some(packages) = self.catalog.packages() {
                 let limit = (
                     packages.settings().layer_versions_max,
                     "packages.layer_versions_max",
                 );
-                self.require_room::<LayerVersion>(&layer.space, limit, &mut change)
+                self.catalog
+                    .require_room::<LayerVersion>(&layer.space, limit, &mut change)
                     .await?;
             }
-            if self.commit(change).await?.is_some() {
+            if self.catalog.commit(change).await?.is_some() {
                 return Ok(layer);
             }
         })
@@ -63,13 +71,13 @@ impl Catalog {
     ///
     /// # Errors
     /// When the store fails.
-    pub async fn layer(
-        &self,
+    pub async fn get(
+        self,
         space: &str,
         name: &str,
         version: u32,
     ) -> Result<Option<Versioned<LayerVersion>>, Error> {
-        let entry = self.store.get(&key(space, name, version)).await?;
+        let entry = self.catalog.store.get(&key(space, name, version)).await?;
         Ok(entry.as_ref().map(Versioned::expect).transpose()?)
     }
 
@@ -77,13 +85,13 @@ impl Catalog {
     ///
     /// # Errors
     /// When the store fails.
-    pub async fn set_layer_policy(
-        &self,
+    pub async fn set_policy(
+        self,
         stored: &Versioned<LayerVersion>,
         policy: Vec<String>,
     ) -> Result<Option<Revision>, Error> {
         let key = stored.record.key();
-        let entry = self.store.get(&key).await?;
+        let entry = self.catalog.store.get(&key).await?;
         let Some(entry) = entry.filter(|entry| entry.revision == stored.revision) else {
             return Ok(None);
         };
@@ -92,23 +100,26 @@ impl Catalog {
         let mut change = Change::default();
         change.require_unchanged(key.clone(), Some(&entry));
         change.rewrite::<LayerVersion>(key, Some(&entry), json!(layer).to_string());
-        self.commit(change).await
+        self.catalog.commit(change).await
     }
 
     /// Reads the versions of all layers of a space; those of one layer follow each other, oldest first.
     ///
     /// # Errors
     /// When the store fails.
-    pub async fn layers(&self, space: &str) -> Result<Vec<Versioned<LayerVersion>>, Error> {
-        self.list_stored(space).await
+    pub async fn list(self, space: &str) -> Result<Vec<Versioned<LayerVersion>>, Error> {
+        self.catalog.list_stored(space).await
     }
 
     /// Deletes a version of a layer, if it exists. Functions that have it keep it.
     ///
     /// # Errors
     /// When the store fails.
-    pub async fn delete_layer(&self, space: &str, name: &str, version: u32) -> Result<(), Error> {
-        self.store.delete(&key(space, name, version), None).await?;
+    pub async fn delete(self, space: &str, name: &str, version: u32) -> Result<(), Error> {
+        self.catalog
+            .store
+            .delete(&key(space, name, version), None)
+            .await?;
         Ok(())
     }
 
@@ -116,10 +127,16 @@ impl Catalog {
     ///
     /// # Errors
     /// When the store fails; some may be left then.
-    pub async fn delete_layers(&self, space: &str) -> Result<(), Error> {
+    pub async fn delete_all(self, space: &str) -> Result<(), Error> {
         for prefix in [LayerVersion::PREFIX, NUMBERS_PREFIX] {
-            for entry in self.store.list(&format!("{prefix}{space}/")).await?.entries {
-                self.store.delete(&entry.key, None).await?;
+            for entry in self
+                .catalog
+                .store
+                .list(&format!("{prefix}{space}/"))
+                .await?
+                .entries
+            {
+                self.catalog.store.delete(&entry.key, None).await?;
             }
         }
         Ok(())

@@ -36,11 +36,15 @@ impl Rules for SecretRecord {
         let (needs, pins) =
             tokio::try_join!(catalog.store.get(&needs_key), catalog.store.get(&pins_key))?;
         if let Some(needs) = &needs {
-            let functions = catalog.functions_naming(space, name, needs.revision);
+            let functions = catalog
+                .secrets()
+                .functions_naming(space, name, needs.revision);
             refuse_if_used(name, &functions.await?)?;
         }
         if let Some(pins) = &pins {
-            let versions = catalog.versions_naming(space, name, pins.revision);
+            let versions = catalog
+                .secrets()
+                .versions_naming(space, name, pins.revision);
             refuse_if_used(name, &versions.await?)?;
         }
         let guards: [(String, Option<Entry>); 2] = [(needs_key, needs), (pins_key, pins)];
@@ -52,34 +56,26 @@ impl Rules for SecretRecord {
     }
 }
 
-impl Catalog {
-    /// Creates a secret, if its space may have one more, or changes its value. Every function that uses it gets new instances.
-    ///
-    /// # Errors
-    /// [`Error`]; nothing is stored then.
-    pub async fn set_secret(
-        &self,
-        space: &Space,
-        name: &SecretName,
-        value: &Plaintext,
-    ) -> Result<WrittenRecord<SecretRecord>, Error> {
-        let sealed = self.seal_secret(space, name, value).await?;
-        Ok(self.store_secrets(space, &[sealed]).await?.remove(0))
-    }
+/// Encrypts and stores secrets, and finds the functions that use them.
+#[derive(Debug, Clone, Copy)]
+pub struct Secrets<'a> {
+    pub(crate) catalog: &'a Catalog,
+}
 
+impl Secrets<'_> {
     /// Checks that the caller may set a secret to a value, and returns its record. Stores nothing.
     ///
     /// # Errors
     /// When the value has a wrong size, or only admins set the secret.
-    pub async fn seal_secret(
-        &self,
+    pub async fn seal(
+        self,
         space: &Space,
         name: &SecretName,
         value: &Plaintext,
     ) -> Result<SecretRecord, Error> {
-        self.authorize_secret(space, name)?;
+        self.catalog.authorize_secret(space, name)?;
         let bytes = value.expose().len();
-        let max = self.secrets.value_max.as_u64();
+        let max = self.catalog.secrets.value_max.as_u64();
         if bytes == 0 || bytes as u64 > max {
             return Err(Error::SecretSize { bytes, max });
         }
@@ -92,13 +88,20 @@ impl Catalog {
             created_at_ms: 0,
             updated_at_ms: 0,
         };
-        secret.set_sealed(&self.vault.key().await?.seal(&secret.key(), value.expose()));
+        secret.set_sealed(
+            &self
+                .catalog
+                .vault
+                .key()
+                .await?
+                .seal(&secret.key(), value.expose()),
+        );
         Ok(secret)
     }
 
     /// Lets servers and workers with the current values run until their replacements have these.
-    pub fn allow_gradual_change(&self, secrets: &mut [SecretRecord]) {
-        let registry = self.registry.load();
+    pub fn allow_gradual_change(self, secrets: &mut [SecretRecord]) {
+        let registry = self.catalog.registry.load();
         let known = registry.table::<SecretRecord>();
         for secret in secrets {
             let current = known.get(secret.space.as_str(), secret.name.as_str());
@@ -110,8 +113,8 @@ impl Catalog {
     ///
     /// # Errors
     /// [`Error`]; nothing is stored then.
-    pub async fn store_secrets(
-        &self,
+    pub async fn save(
+        self,
         space: &Space,
         secrets: &[SecretRecord],
     ) -> Result<Vec<WrittenRecord<SecretRecord>>, Error> {
@@ -122,9 +125,9 @@ impl Catalog {
             let now_ms = now_ms();
             for secret in secrets {
                 // A privileged function may have begun to use it while the value was checked.
-                self.authorize_secret(space, &secret.name)?;
+                self.catalog.authorize_secret(space, &secret.name)?;
                 let key = secret.key();
-                let before = self.store.get(&key).await?;
+                let before = self.catalog.store.get(&key).await?;
                 let previous = before.as_ref().and_then(Versioned::<SecretRecord>::read);
                 let secret = SecretRecord {
                     created_at_ms: previous
@@ -137,10 +140,9 @@ impl Catalog {
                 written.push((secret, before.is_none()));
             }
             let new = written.iter().filter(|(_, is_new)| *is_new).count();
-            self.require_room_for_secrets(space, new, &mut change)
-                .await?;
-            if let Some(revision) = self.commit(change).await? {
-                self.applied::<SecretRecord>(revision).await;
+            self.require_quota(space, new, &mut change).await?;
+            if let Some(revision) = self.catalog.commit(change).await? {
+                self.catalog.applied::<SecretRecord>(revision).await;
                 let written = written.into_iter().map(|(secret, is_new)| WrittenRecord {
                     stored: Versioned::new(secret, revision),
                     is_new,
@@ -150,8 +152,8 @@ impl Catalog {
         })
     }
 
-    async fn require_room_for_secrets(
-        &self,
+    async fn require_quota(
+        self,
         space: &Space,
         new: usize,
         change: &mut Change,
@@ -159,9 +161,12 @@ impl Catalog {
         let Some(others) = new.checked_sub(1) else {
             return Ok(());
         };
-        let limit = self.secrets.per_space_max;
+        let limit = self.catalog.secrets.per_space_max;
         let room = (limit.saturating_sub(others), "secrets.per_space_max");
-        let mut outcome = self.require_room::<SecretRecord>(space, room, change).await;
+        let mut outcome = self
+            .catalog
+            .require_room::<SecretRecord>(space, room, change)
+            .await;
         if let Err(Error::Full { max, .. }) = &mut outcome {
             *max = limit;
         }
@@ -169,8 +174,8 @@ impl Catalog {
     }
 
     /// The records in service that use one of these secrets and get a trial instance, by this node's registry.
-    pub fn functions_to_check(&self, secrets: &[SecretRecord]) -> Vec<Arc<Function>> {
-        let registry = self.registry.load();
+    pub fn functions_to_check(self, secrets: &[SecretRecord]) -> Vec<Arc<Function>> {
+        let registry = self.catalog.registry.load();
         let mut found = BTreeMap::new();
         for secret in secrets {
             let space = secret.space.as_str();
@@ -192,8 +197,8 @@ impl Catalog {
     ///
     /// # Errors
     /// When the store fails.
-    pub async fn secret_names(&self) -> Result<Vec<String>, Error> {
-        let entries = self.store.list(SecretRecord::PREFIX).await?.entries;
+    pub async fn names(self) -> Result<Vec<String>, Error> {
+        let entries = self.catalog.store.list(SecretRecord::PREFIX).await?.entries;
         let names = entries
             .iter()
             .filter_map(|entry| entry.key.strip_prefix(SecretRecord::PREFIX));
@@ -204,14 +209,15 @@ impl Catalog {
     ///
     /// # Errors
     /// When a node is of an earlier version, the cluster's secret is being replaced, or the store fails.
-    pub async fn rotate_data_key(&self) -> Result<(), Error> {
-        self.require_features([protocol::Feature::KeyRotation])?;
-        Ok(self.vault.rotate().await?)
+    pub async fn rotate_data_key(self) -> Result<(), Error> {
+        self.catalog
+            .require_features([protocol::Feature::KeyRotation])?;
+        Ok(self.catalog.vault.rotate().await?)
     }
 
     /// The functions that use a secret, by this node's registry.
-    pub fn functions_with_secret(&self, secret: &SecretRecord) -> Vec<FunctionId> {
-        let registry = self.registry.load();
+    pub fn functions_using(self, secret: &SecretRecord) -> Vec<FunctionId> {
+        let registry = self.catalog.registry.load();
         let space = secret.space.as_str();
         let name = secret.name.as_str();
         let functions = registry.functions.naming(space, name).into_iter();
@@ -221,9 +227,9 @@ impl Catalog {
     }
 
     /// The workers that use a secret, by this node's registry.
-    pub fn workers_with_secret(&self, secret: &SecretRecord) -> Vec<FunctionId> {
-        let registry = self.registry.load();
-        let mut ids = self.functions_with_secret(secret);
+    pub fn residents_using(self, secret: &SecretRecord) -> Vec<FunctionId> {
+        let registry = self.catalog.registry.load();
+        let mut ids = self.functions_using(secret);
         ids.retain(|id| {
             let live = registry.in_service(&secret.space, id);
             live.is_some_and(|it| Workload::of(&it.function).is_resident())
@@ -233,12 +239,14 @@ impl Catalog {
 
     /// The functions that name a secret, as of the revision of its guard or later.
     async fn functions_naming(
-        &self,
+        self,
         space: &str,
         name: &str,
         guard: Revision,
     ) -> Result<Vec<String>, Error> {
-        let naming = self.naming::<Function>(space, name, guard, |registry| &registry.functions);
+        let naming = self
+            .catalog
+            .naming::<Function>(space, name, guard, |registry| &registry.functions);
         Ok(naming
             .await?
             .iter()
@@ -248,7 +256,7 @@ impl Catalog {
 
     /// The versions that name a secret, as `function:version`, as of the revision of their guard or later.
     async fn versions_naming(
-        &self,
+        self,
         space: &str,
         name: &str,
         guard: Revision,
@@ -257,8 +265,8 @@ impl Catalog {
             let version = function.version.filter(|_| function.has_secret(name))?;
             Some(format!("{}:{version}", function.function_id))
         };
-        if self.reaches_versions(guard).await {
-            let registry = self.registry.load();
+        if self.catalog.reaches_versions(guard).await {
+            let registry = self.catalog.registry.load();
             let versions = registry.versions.naming(space, name).into_iter();
             let versions = versions.map(|found| &*found.function);
             let of_registered = versions.filter(|function| {
@@ -267,7 +275,7 @@ impl Catalog {
             });
             return Ok(of_registered.filter_map(shown).collect());
         }
-        let all = self.list_stored::<PublishedVersion>(space).await?;
+        let all = self.catalog.list_stored::<PublishedVersion>(space).await?;
         let shown = all.iter().filter_map(|found| shown(&found.record.function));
         Ok(shown.collect())
     }

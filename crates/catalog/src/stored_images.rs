@@ -25,14 +25,20 @@ pub struct ListedImage {
     pub users: Vec<String>,
 }
 
-impl Catalog {
-    /// Makes an image of the blobs that a space has uploaded. `sha256` is that of its configuration. Unless `keep` is set, the image
-    /// is removed once no function uses it.
+/// Stores, shares and resolves container images.
+#[derive(Debug, Clone, Copy)]
+pub struct Images<'a> {
+    pub(crate) catalog: &'a Catalog,
+}
+
+impl<'a> Images<'a> {
+    /// Creates an image from a space's uploaded blobs. `sha256` is the digest of its configuration. Unless `keep` is
+    /// set, the image is removed once no function uses it.
     ///
     /// # Errors
     /// When the name is invalid, a blob is missing, or the image is not stored durably.
-    pub async fn put_image(
-        &self,
+    pub async fn put(
+        self,
         space: &Space,
         name: &str,
         sha256: Digest,
@@ -48,7 +54,7 @@ impl Catalog {
             sha256,
             set_at_ms: support::clock::now_ms(),
             keep,
-            by_admin: self.has_admin_rights(),
+            by_admin: self.catalog.has_admin_rights(),
         };
         let published = Box::pin(self.blobs()?.publish_upload(&name)).await;
         published.map_err(failure)?;
@@ -59,7 +65,7 @@ impl Catalog {
     ///
     /// # Errors
     /// When the store does not answer.
-    pub async fn list_images(&self, space: Option<&Space>) -> Result<Vec<ListedImage>, Failure> {
+    pub async fn list(self, space: Option<&Space>) -> Result<Vec<ListedImage>, Failure> {
         let mut listed = self.list_owned(space, space).await?;
         if let Some(own) = space {
             let is_trusted = self.uses_private_images(own).await;
@@ -75,7 +81,7 @@ impl Catalog {
     ///
     /// # Errors
     /// When there is no such image, or it would be left in use without a name.
-    pub async fn delete_image(&self, space: Option<&Space>, image: &str) -> Result<(), Failure> {
+    pub async fn delete(self, space: Option<&Space>, image: &str) -> Result<(), Failure> {
         let reference = parse_reference(image)?;
         let is_selected = |name: &str| match &reference {
             Reference::Name(selected) => name == selected,
@@ -108,8 +114,8 @@ impl Catalog {
     ///
     /// # Errors
     /// When the store does not answer.
-    pub async fn delete_image_names(&self, space: &str) -> Result<(), Error> {
-        let (Some(packages), Ok(space)) = (self.packages(), space.parse::<Space>()) else {
+    pub async fn delete_names(self, space: &str) -> Result<(), Error> {
+        let (Some(packages), Ok(space)) = (self.catalog.packages(), space.parse::<Space>()) else {
             return Ok(());
         };
         for name in packages.image_names(Some(&space)).await? {
@@ -120,11 +126,15 @@ impl Catalog {
 
     /// Gives the cluster the images that this node has imported, by name. While a node of an earlier version is there, they stay here.
     pub(crate) async fn publish_imports(
-        &self,
+        self,
         images: &BTreeMap<String, String>,
     ) -> Result<(), Failure> {
-        let is_supported = self.cluster.nodes_without(Feature::StoredImages).is_empty();
-        let (Some(packages), true) = (self.packages(), is_supported) else {
+        let is_supported = self
+            .catalog
+            .cluster
+            .nodes_without(Feature::StoredImages)
+            .is_empty();
+        let (Some(packages), true) = (self.catalog.packages(), is_supported) else {
             return Ok(());
         };
         let mut names = BTreeMap::<_, Vec<String>>::new();
@@ -142,18 +152,18 @@ impl Catalog {
                 ),
                 ..Failure::from(&error)
             })?;
-            self.cluster.release_tags(names).await;
+            self.catalog.cluster.release_tags(names).await;
         }
         Ok(())
     }
 
     /// Resolves a reference with the imported images. An image that this node's engine has built or tagged since then counts instead.
-    pub(crate) async fn resolve_imported(&self, image: &str) -> Result<Option<String>, Error> {
+    pub(crate) async fn resolve_imported(self, image: &str) -> Result<Option<String>, Error> {
         let Some(found) = self.find_stored(None, image).await? else {
             return Ok(None);
         };
         if let Some(name) = &found.name
-            && let Some((digest, tagged_at)) = self.cluster.resolve_tag_here(image).await
+            && let Some((digest, tagged_at)) = self.catalog.cluster.resolve_tag_here(image).await
             && tagged_at > SystemTime::UNIX_EPOCH + Duration::from_millis(name.set_at_ms)
         {
             return Ok(Some(digest));
@@ -162,8 +172,8 @@ impl Catalog {
     }
 
     /// Resolves a reference with the images of a space. A member must not choose, by a name, what a privileged function runs.
-    pub(crate) async fn resolve_sent(
-        &self,
+    pub(crate) async fn resolve_uploaded(
+        self,
         space: &Space,
         image: &str,
         is_privileged: bool,
@@ -175,8 +185,8 @@ impl Catalog {
     }
 
     /// The digests of the images of a space.
-    pub(crate) async fn sent_digests(&self, space: &Space) -> Result<BTreeSet<String>, Error> {
-        let Some(packages) = self.packages() else {
+    pub(crate) async fn uploaded_digests(self, space: &Space) -> Result<BTreeSet<String>, Error> {
+        let Some(packages) = self.catalog.packages() else {
             return Ok(BTreeSet::new());
         };
         let images = packages.images(Some(space)).await?.into_iter();
@@ -184,11 +194,12 @@ impl Catalog {
     }
 
     async fn find_stored(
-        &self,
+        self,
         space: Option<&Space>,
         image: &str,
     ) -> Result<Option<FoundImage>, Error> {
-        let (Some(packages), Ok(reference)) = (self.packages(), image.parse::<Reference>()) else {
+        let (Some(packages), Ok(reference)) = (self.catalog.packages(), image.parse::<Reference>())
+        else {
             return Ok(None);
         };
         Ok(Box::pin(packages.find_image(space, &reference)).await?)
@@ -196,7 +207,7 @@ impl Catalog {
 
     /// The images of an owner, with their users in one space or in all.
     async fn list_owned(
-        &self,
+        self,
         owner: Option<&Space>,
         users_of: Option<&Space>,
     ) -> Result<Vec<ListedImage>, Failure> {
@@ -222,7 +233,7 @@ impl Catalog {
                 image.names.push(name.name);
             }
         }
-        let registry = self.registry.get();
+        let registry = self.catalog.registry.get();
         let mut users = BTreeMap::<Digest, Vec<String>>::new();
         for found in registry.iter().chain(registry.published()) {
             let function = &*found.function;
@@ -247,9 +258,9 @@ impl Catalog {
         Ok(listed)
     }
 
-    fn blobs(&self) -> Result<&Packages, Failure> {
+    fn blobs(self) -> Result<&'a Packages, Failure> {
         let missing = || refused(ErrorCode::InvalidRequest, "this node stores no images");
-        self.packages().ok_or_else(missing)
+        self.catalog.packages().ok_or_else(missing)
     }
 }
 

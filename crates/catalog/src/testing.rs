@@ -7,16 +7,18 @@ use std::time::Duration;
 use boxed_async::boxed_async;
 use config::settings::{SchedulesSettings, SecretsSettings};
 use config::{Keyring, Revision, Store};
-use protocol::{Component, Effect, ErrorCode, Failure, Function, Subscription};
+use protocol::{
+    Component, Effect, ErrorCode, Failure, Function, SecretName, SecretRecord, Space, Subscription,
+};
 use tokio::sync::{mpsc, watch};
 use tokio_util::task::TaskTracker;
-use vault::Vault;
+use vault::{Plaintext, Vault};
 
 use crate::registry::follow::{Source, Updater, follow};
 use crate::registry::subscriptions::GroupKey;
 use crate::registry::{RegisteredFunction, Registry, Subscribed};
 use crate::snapshot::{Publisher, Reader};
-use crate::{Capabilities, Catalog};
+use crate::{Capabilities, Catalog, Error, WrittenRecord};
 
 /// A catalog and the registry that it waits for. Functions of type `process` are allowed, and no image is found.
 #[derive(Debug)]
@@ -169,4 +171,20 @@ pub fn registry(
     }
     registry.revision = revision();
     registry
+}
+
+impl Catalog {
+    /// Sets a secret without a trial.
+    ///
+    /// # Errors
+    /// Fails if the secret cannot be encrypted or stored.
+    pub async fn set_secret(
+        &self,
+        space: &Space,
+        name: &SecretName,
+        value: &Plaintext,
+    ) -> Result<WrittenRecord<SecretRecord>, Error> {
+        let sealed = self.secrets().seal(space, name, value).await?;
+        Ok(self.secrets().save(space, &[sealed]).await?.remove(0))
+    }
 }

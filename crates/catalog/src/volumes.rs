@@ -46,7 +46,8 @@ impl Rules for Volume {
         catalog: &Catalog,
     ) -> Result<(), Error> {
         catalog
-            .require_volume_quota(&self.space, std::slice::from_ref(self), change)
+            .volumes()
+            .require_quota(&self.space, std::slice::from_ref(self), change)
             .await
     }
 
@@ -56,7 +57,7 @@ impl Rules for Volume {
         catalog: &Catalog,
     ) -> Result<(), Error> {
         if let Some(volume) = catalog.read::<Self>(space, name).await?
-            && let Some(id) = catalog.user_of_volume(&volume).await?
+            && let Some(id) = catalog.volumes().user_of(&volume).await?
         {
             return Err(Error::in_use::<Self>(format!(
                 "Volume {name} cannot be deleted because function {id} uses it: remove it from the function first."
@@ -66,36 +67,39 @@ impl Rules for Volume {
     }
 }
 
-impl Catalog {
+/// Assigns volumes to functions, and enforces their quotas and access rules.
+#[derive(Debug, Clone, Copy)]
+pub struct VolumeRecords<'a> {
+    pub(crate) catalog: &'a Catalog,
+}
+
+impl VolumeRecords<'_> {
     /// The function that names a volume, in its current record or in a release that is under way. The volume's record changes
     /// whenever a function begins to name it.
     ///
     /// # Errors
     /// When the store does not answer.
-    pub async fn user_of_volume(&self, volume: &Volume) -> Result<Option<FunctionId>, Error> {
+    pub async fn user_of(self, volume: &Volume) -> Result<Option<FunctionId>, Error> {
         let mut records = self.records_with_volume(volume).await?;
         Ok(records.pop().map(|record| record.function_id))
     }
 
     /// The records of [`Catalog::user_of_volume`] that name the volume.
-    pub(crate) async fn records_with_volume(
-        &self,
-        volume: &Volume,
-    ) -> Result<Vec<Function>, Error> {
+    pub(crate) async fn records_with_volume(self, volume: &Volume) -> Result<Vec<Function>, Error> {
         let Some(id) = &volume.function_id else {
             return Ok(Vec::new());
         };
         let space = volume.space.as_str();
         let mut records = Vec::new();
         // Releases come first, since a switch moves the name from a release to the current record.
-        for application in self.list_stored::<Application>(space).await? {
+        for application in self.catalog.list_stored::<Application>(space).await? {
             if let Some(number) = application.record.checking() {
                 let release = Release::id_of(application.record.name.as_str(), number);
-                let release = self.read::<Release>(space, &release).await?;
+                let release = self.catalog.read::<Release>(space, &release).await?;
                 records.extend(release.and_then(|mut it| Some(it.functions.remove(id)?.record)));
             }
         }
-        records.extend(self.read::<Function>(space, id.as_str()).await?);
+        records.extend(self.catalog.read::<Function>(space, id.as_str()).await?);
         records.retain(|record| record.volumes.contains_key(&volume.name));
         Ok(records)
     }
@@ -104,27 +108,26 @@ impl Catalog {
     ///
     /// # Errors
     /// When they add to the space's volumes, and these would exceed a limit.
-    pub async fn volume_quota_guards(
-        &self,
+    pub async fn quota_guards(
+        self,
         space: &Space,
         changed: &[Volume],
     ) -> Result<Transaction, Error> {
         let mut change = Change::default();
-        self.require_volume_quota(space, changed, &mut change)
-            .await?;
+        self.require_quota(space, changed, &mut change).await?;
         Ok(change.transaction)
     }
 
     /// Requires that a space has room for these new or changed volumes when the change is stored.
-    async fn require_volume_quota(
-        &self,
+    async fn require_quota(
+        self,
         space: &Space,
         changed: &[Volume],
         change: &mut Change,
     ) -> Result<(), Error> {
         let guard = guards::count::<Volume>(space.as_str());
-        let entry = self.store.get(&guard).await?;
-        let stored = self.list_stored::<Volume>(space.as_str()).await?;
+        let entry = self.catalog.store.get(&guard).await?;
+        let stored = self.catalog.list_stored::<Volume>(space.as_str()).await?;
         let before: Vec<&Volume> = stored.iter().map(|it| &*it.record).collect();
         let mut after = before.clone();
         after.retain(|it| changed.iter().all(|other| other.name != it.name));
@@ -136,7 +139,7 @@ impl Catalog {
         }
         let total_mb = sum_mb(after);
         if total_mb > sum_mb(before)
-            && let Some(quotas) = &self.quotas
+            && let Some(quotas) = &self.catalog.quotas
             && let Some((max_mb, setting)) = quotas.volumes_mb_max(space).await?
             && total_mb > u64::from(max_mb)
         {
@@ -152,21 +155,21 @@ impl Catalog {
 
     /// Checks the volumes of a record that is stored outside a release, and adds their records to the change. Within a release,
     /// it only marks the volumes that the record drops.
-    pub(crate) async fn check_volumes(
-        &self,
+    pub(crate) async fn check_function(
+        self,
         function: &Function,
         before: Option<&Function>,
         change: &mut Change,
     ) -> Result<(), Error> {
         if let Some(before) = before {
-            self.mark_dropped_volumes(before, Some(function), change)
-                .await?;
+            self.mark_dropped(before, Some(function), change).await?;
         }
-        if self.is_staged || !(function.has_volumes() || before.is_some_and(Function::has_volumes))
+        if self.catalog.is_staged
+            || !(function.has_volumes() || before.is_some_and(Function::has_volumes))
         {
             return Ok(());
         }
-        let registry = self.registry.get();
+        let registry = self.catalog.registry.get();
         let id = &function.function_id;
         let Some(application) = registry.application_of(&function.space, id) else {
             if function.has_volumes()
@@ -181,7 +184,7 @@ impl Catalog {
                 )));
             }
             return self
-                .claim_volumes(function, before, Resize::Exact, change)
+                .claim(function, before, Resize::Exact, change)
                 .await
                 .map(drop);
         };

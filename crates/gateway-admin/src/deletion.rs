@@ -118,8 +118,8 @@ async fn empty(shared: &GatewayState, space: &Space) -> Result<(), Unfinished> {
     delete_all::<CorsRecord>(catalog, space).await?;
     delete_all::<Domain>(catalog, space).await?;
     delete_all::<Function>(catalog, space).await?;
-    catalog.delete_layers(space).await?;
-    catalog.delete_image_names(space).await?;
+    catalog.layers().delete_all(space).await?;
+    catalog.images().delete_names(space).await?;
     catalog.delete_certificates(space).await?;
     Ok(delete_all::<SecretRecord>(catalog, space).await?)
 }

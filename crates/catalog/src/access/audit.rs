@@ -91,11 +91,14 @@ impl Catalog {
                 continue;
             };
             if !is_trusted.contains_key(space) {
-                is_trusted.insert(space.clone(), self.uses_private_images(space).await?);
+                is_trusted.insert(
+                    space.clone(),
+                    self.images().uses_private_images(space).await?,
+                );
             }
             if !is_trusted[space] {
                 if !sent.contains_key(space) {
-                    let digests = self.sent_digests(space).await?;
+                    let digests = self.images().uploaded_digests(space).await?;
                     sent.insert(space.clone(), digests);
                 }
                 let digest = container.digest.as_ref();
@@ -133,13 +136,13 @@ impl Catalog {
     /// Whether a space that is not in `docker.spaces` may use an image. The result is the same for all such spaces.
     async fn is_usable(&self, space: &Space, image: &str) -> Result<bool, Error> {
         let known = self.image_checks.0.lock().get(image).map(|(is, _)| *is);
-        if known == Some(true) || self.name_for_all(image).await?.is_some() {
+        if known == Some(true) || self.images().shared_reference(image).await?.is_some() {
             return Ok(true);
         }
         if known == Some(false) {
             return Ok(false);
         }
-        let (is_usable, ttl) = match self.resolve_unrestricted(space, image).await {
+        let (is_usable, ttl) = match self.images().resolve_unrestricted(space, image).await {
             Ok(_) => (true, USABLE_TTL),
             Err(error) if error.code() == ErrorCode::ImageNotFound => (false, REFUSED_TTL),
             Err(error) => return Err(error),

@@ -11,7 +11,7 @@ use futures_util::stream::BoxStream;
 use protocol::{ErrorCode, Failure, Space};
 use serde::Deserialize;
 
-use crate::{Catalog, Change, Error};
+use crate::{Change, Error, Images};
 
 /// The prefix of all entries about images. The values of the two kinds below are empty objects.
 pub(crate) const IMAGES_PREFIX: &str = "images/";
@@ -27,17 +27,17 @@ struct Owner {
     role: Role,
 }
 
-impl Catalog {
+impl Images<'_> {
     /// Imports the images of an archive, has peers copy them, and returns their digests by tag. `name` is one more tag.
     ///
     /// # Errors
     /// When the archive or the name is invalid, this node or too many peers cannot store images, or the store does not answer.
-    pub async fn import_image(
-        &self,
+    pub async fn import(
+        self,
         archive: BoxStream<'static, io::Result<Bytes>>,
         name: Option<&str>,
     ) -> Result<BTreeMap<String, String>, Failure> {
-        let images = self.cluster.import_image(archive, name).await?;
+        let images = self.catalog.cluster.import_image(archive, name).await?;
         for (name, digest) in &images {
             let marked = self.mark_imported(name, digest).await;
             marked.map_err(|failure| Failure {
@@ -56,8 +56,8 @@ impl Catalog {
     ///
     /// # Errors
     /// When the store does not answer.
-    pub async fn shared_images(&self) -> Result<Vec<String>, Error> {
-        let entries = self.entries(SHARED_PREFIX).await?.entries;
+    pub async fn list_shared(self) -> Result<Vec<String>, Error> {
+        let entries = self.catalog.entries(SHARED_PREFIX).await?.entries;
         let keys = entries.iter().map(|entry| &entry.key);
         let names = keys.filter_map(|key| key.strip_prefix(SHARED_PREFIX));
         Ok(names.map(str::to_owned).collect())
@@ -67,9 +67,10 @@ impl Catalog {
     ///
     /// # Errors
     /// When the store does not answer.
-    pub async fn share_image(&self, image: &str) -> Result<String, Error> {
+    pub async fn share(self, image: &str) -> Result<String, Error> {
         let image = with_tag(image);
-        self.store
+        self.catalog
+            .store
             .put(&shared_key(&image), "{}".into(), None)
             .await?;
         Ok(image)
@@ -79,30 +80,31 @@ impl Catalog {
     ///
     /// # Errors
     /// [`Error::NotFound`] when it is not shared.
-    pub async fn unshare_image(&self, image: &str) -> Result<(), Error> {
+    pub async fn unshare(self, image: &str) -> Result<(), Error> {
         let noun = "Shared image";
         let id = with_tag(image);
         let key = shared_key(&id);
         let mut change = Change::default();
         change.require(key.clone(), Error::NotFound { noun, id });
         change.delete(key);
-        self.commit(change).await.map(drop)
+        self.catalog.commit(change).await.map(drop)
     }
 
     /// Resolves an image reference to the digest that a function of a space runs.
-    pub(crate) async fn resolve_image(
-        &self,
+    pub(crate) async fn resolve(
+        self,
         space: &Space,
         image: &str,
         is_privileged: bool,
     ) -> Result<String, Error> {
-        let is_base = self.access.base_images.contains(image);
-        if !is_base && let Some(digest) = self.resolve_sent(space, image, is_privileged).await? {
+        let is_base = self.catalog.access.base_images.contains(image);
+        if !is_base && let Some(digest) = self.resolve_uploaded(space, image, is_privileged).await?
+        {
             return Ok(digest);
         }
         let name = if is_base || self.uses_private_images(space).await? {
             image.to_owned()
-        } else if let Some(name) = self.name_for_all(image).await? {
+        } else if let Some(name) = self.shared_reference(image).await? {
             name
         } else {
             return self.resolve_unrestricted(space, image).await;
@@ -111,64 +113,76 @@ impl Catalog {
             return Ok(digest);
         }
         let resolved = if is_base {
-            self.cluster.resolve_base_image(&name).await
+            self.catalog.cluster.resolve_base_image(&name).await
         } else {
-            self.cluster.resolve_image(&name).await
+            self.catalog.cluster.resolve_image(&name).await
         };
         resolved.map_err(Error::Image)
     }
 
     /// Checks that a space may use an image reference.
-    pub(crate) async fn check_image(&self, space: &Space, image: &str) -> Result<(), Error> {
-        if self.uses_private_images(space).await? || self.name_for_all(image).await?.is_some() {
+    pub(crate) async fn check_access(self, space: &Space, image: &str) -> Result<(), Error> {
+        if self.uses_private_images(space).await? || self.shared_reference(image).await?.is_some() {
             return Ok(());
         }
         self.resolve_unrestricted(space, image).await.map(drop)
     }
 
     /// Whether a space may use imported images and the node's credentials.
-    pub(crate) async fn uses_private_images(&self, space: &Space) -> Result<bool, Error> {
-        let named = &self.access.image_spaces;
-        if self.access.is_open || !named.is_empty() {
+    pub(crate) async fn uses_private_images(self, space: &Space) -> Result<bool, Error> {
+        let named = &self.catalog.access.image_spaces;
+        if self.catalog.access.is_open || !named.is_empty() {
             let is_named = |name: &String| name == "*" || name == space.as_str();
-            return Ok(self.access.is_open || named.iter().any(is_named));
+            return Ok(self.catalog.access.is_open || named.iter().any(is_named));
         }
         let Some(owner) = UserId::of_own_space(space) else {
             return Ok(true);
         };
-        let entry = self.entry(&format!("{}{owner}", user::PREFIX)).await?;
+        let entry = self
+            .catalog
+            .entry(&format!("{}{owner}", user::PREFIX))
+            .await?;
         let owner = entry.and_then(|entry| serde_json::from_slice::<Owner>(&entry.value).ok());
         Ok(owner.is_some_and(|owner| owner.role == Role::Admin))
     }
 
     /// The reference to resolve, if it is a base image or shared. The whole reference must be equal: a digest beside a shared name
     /// would find any image that is present.
-    pub(super) async fn name_for_all(&self, image: &str) -> Result<Option<String>, Error> {
-        if self.access.base_images.contains(image) {
+    pub(super) async fn shared_reference(self, image: &str) -> Result<Option<String>, Error> {
+        if self.catalog.access.base_images.contains(image) {
             return Ok(Some(image.to_owned()));
         }
         let image = with_tag(image);
-        Ok(self.entry(&shared_key(&image)).await?.map(|_| image))
+        Ok(self
+            .catalog
+            .entry(&shared_key(&image))
+            .await?
+            .map(|_| image))
     }
 
     /// Resolves a reference to a local image of an engine, or else to a public one. The error is the same for a private image and
     /// for a missing one.
     pub(super) async fn resolve_unrestricted(
-        &self,
+        self,
         space: &Space,
         image: &str,
     ) -> Result<String, Error> {
-        let here = self.cluster.resolve_local_image(image).await;
+        let here = self.catalog.cluster.resolve_local_image(image).await;
         let digests = match &here {
             Ok(digests) if !digests.is_empty() => digests.clone(),
-            _ => self.cluster.resolve_local_image_at_peers(image).await,
+            _ => {
+                self.catalog
+                    .cluster
+                    .resolve_local_image_at_peers(image)
+                    .await
+            }
         };
         if let Some(digest) = digests.first()
             && !self.is_imported(&digests).await?
         {
             return Ok(digest.clone());
         }
-        let mut failure = match self.cluster.resolve_public_image(image).await {
+        let mut failure = match self.catalog.cluster.resolve_public_image(image).await {
             Ok(digest) => return Ok(digest),
             // An engine that does not answer may have the image.
             Err(failure) => here.err().unwrap_or(failure),
@@ -185,9 +199,9 @@ impl Catalog {
         Err(Error::Image(failure))
     }
 
-    async fn is_imported(&self, digests: &[String]) -> Result<bool, Error> {
+    async fn is_imported(self, digests: &[String]) -> Result<bool, Error> {
         for digest in digests {
-            if self.entry(&imported_key(digest)).await?.is_some() {
+            if self.catalog.entry(&imported_key(digest)).await?.is_some() {
                 return Ok(true);
             }
         }
@@ -195,11 +209,11 @@ impl Catalog {
     }
 
     /// Marks an imported image, if it would otherwise count as a local image of the engine.
-    async fn mark_imported(&self, name: &str, digest: &str) -> Result<(), Failure> {
-        let digests = self.cluster.resolve_local_image(name).await?;
+    async fn mark_imported(self, name: &str, digest: &str) -> Result<(), Failure> {
+        let digests = self.catalog.cluster.resolve_local_image(name).await?;
         if digests.iter().any(|local| local == digest) {
             let key = imported_key(digest);
-            let stored = self.store.put(&key, "{}".into(), None).await;
+            let stored = self.catalog.store.put(&key, "{}".into(), None).await;
             stored.map_err(|error| Failure::from(&error))?;
         }
         Ok(())

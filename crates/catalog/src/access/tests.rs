@@ -334,9 +334,11 @@ async fn every_space_uses_public_local_base_and_shared_images() {
     let scene = Scene::start(|settings| settings.packages.image_prefix = "base/".into());
     let admin = &scene.admin;
     let space = scene.user("member").await;
-    let imported = admin.import_image(stream::empty().boxed(), Some("loaded"));
+    let imported = admin
+        .images()
+        .import(stream::empty().boxed(), Some("loaded"));
     imported.await.unwrap();
-    assert_eq!(admin.share_image("tool").await.unwrap(), "tool:latest");
+    assert_eq!(admin.images().share("tool").await.unwrap(), "tool:latest");
     for (image, expected) in [
         ("public", true),
         ("built", true),
@@ -352,10 +354,10 @@ async fn every_space_uses_public_local_base_and_shared_images() {
     ] {
         assert_eq!(scene.may_use(&space, image).await, expected, "{image}");
     }
-    assert_eq!(admin.shared_images().await.unwrap(), ["tool:latest"]);
-    admin.unshare_image("tool").await.unwrap();
+    assert_eq!(admin.images().list_shared().await.unwrap(), ["tool:latest"]);
+    admin.images().unshare("tool").await.unwrap();
     assert!(!scene.may_use(&space, "tool").await);
-    let again = admin.unshare_image("tool").await.unwrap_err();
+    let again = admin.images().unshare("tool").await.unwrap_err();
     assert_eq!(again.code(), ErrorCode::NotFound);
 }
 
@@ -364,9 +366,9 @@ async fn stored_function_keeps_private_image_until_its_provider_changes() {
     let scene = Scene::start(|_| {});
     let space = scene.user("member").await;
     let function = container(&space, "f", json!({"image": "private"}), &[]);
-    scene.admin.share_image("private").await.unwrap();
+    scene.admin.images().share("private").await.unwrap();
     let stored = scene.member.create(function).await.unwrap();
-    scene.admin.unshare_image("private").await.unwrap();
+    scene.admin.images().unshare("private").await.unwrap();
 
     let mut function = Function::clone(&stored.record);
     function.scaling.get_or_insert_default().max = Some(3);
@@ -414,7 +416,7 @@ async fn audit_lists_what_would_be_refused() {
     };
     let expected = ["f:0 SYS_ADMIN", "f:1 SYS_ADMIN", "team", "h:0 private"];
     assert_eq!(findings().await, expected);
-    scene.admin.share_image("private").await.unwrap();
+    scene.admin.images().share("private").await.unwrap();
     assert_eq!(findings().await, expected[..3]);
 }
 

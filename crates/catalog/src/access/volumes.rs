@@ -3,18 +3,22 @@
 use protocol::{Function, Record, Space, Volume, VolumeName};
 
 use super::Privilege;
-use crate::{Catalog, Change, Error, Rules, Versioned};
+use crate::{Change, Error, Rules, Versioned, VolumeRecords};
 
-impl Catalog {
+impl VolumeRecords<'_> {
     /// Checks that the caller may restore or delete a volume, or mount it in a function without privileges.
     ///
     /// # Errors
     /// When only admins may, or the store is unavailable.
-    pub async fn authorize_volume(&self, space: &Space, name: &VolumeName) -> Result<(), Error> {
-        if self.has_admin_rights() {
+    pub async fn authorize(self, space: &Space, name: &VolumeName) -> Result<(), Error> {
+        if self.catalog.has_admin_rights() {
             return Ok(());
         }
-        match self.read::<Volume>(space.as_str(), name.as_str()).await? {
+        match self
+            .catalog
+            .read::<Volume>(space.as_str(), name.as_str())
+            .await?
+        {
             Some(volume) => self.require_unprivileged(&volume).await,
             None => Ok(()),
         }
@@ -22,18 +26,19 @@ impl Catalog {
 
     /// Checks that the caller may give these existing volumes to a function. `before` is its current record.
     pub(crate) async fn authorize_mounts(
-        &self,
+        self,
         function: &Function,
         before: Option<&Function>,
         volumes: &[Volume],
     ) -> Result<(), Error> {
-        if self.has_admin_rights() {
+        if self.catalog.has_admin_rights() {
             return Ok(());
         }
         // A release claims its volumes before it checks its functions.
-        self.require_admin_for(function.grants(before, &self.access))?;
+        self.catalog
+            .require_admin_for(function.grants(before, &self.catalog.access))?;
         for volume in volumes {
-            if !self.access.is_privileged(function) {
+            if !self.catalog.access.is_privileged(function) {
                 self.require_unprivileged(volume).await?;
             } else if volume.function_id.as_ref() != Some(&function.function_id) {
                 // The name is the one that an admin chose, but the data is not.
@@ -45,13 +50,13 @@ impl Catalog {
 
     /// Marks the volumes that a privileged function gives up when it is replaced by `after`, or deleted. They lack the mark if an
     /// earlier version of Hearth created them, or if a release that would have removed the privileges has failed.
-    pub(crate) async fn mark_dropped_volumes(
-        &self,
+    pub(crate) async fn mark_dropped(
+        self,
         before: &Function,
         after: Option<&Function>,
         change: &mut Change,
     ) -> Result<(), Error> {
-        if !self.access.is_privileged(before) {
+        if !self.catalog.access.is_privileged(before) {
             return Ok(());
         }
         for name in before.volumes.keys() {
@@ -59,7 +64,7 @@ impl Catalog {
                 continue;
             }
             let key = Volume::key_of(before.space.as_str(), name.as_str());
-            let entry = self.store.get(&key).await?;
+            let entry = self.catalog.store.get(&key).await?;
             if let Some(stored) = entry.as_ref().and_then(Versioned::<Volume>::read)
                 && !stored.record.is_privileged
             {
@@ -74,13 +79,16 @@ impl Catalog {
     }
 
     /// While a function names a volume, its records decide. Afterwards the mark does, since an admin may deploy the function again.
-    async fn require_unprivileged(&self, volume: &Volume) -> Result<(), Error> {
+    async fn require_unprivileged(self, volume: &Volume) -> Result<(), Error> {
         let users = self.records_with_volume(volume).await?;
         let is_privileged = if users.is_empty() {
             volume.is_privileged
         } else {
-            users.iter().any(|user| self.access.is_privileged(user))
+            users
+                .iter()
+                .any(|user| self.catalog.access.is_privileged(user))
         };
-        self.require_admin_for(is_privileged.then(|| Privilege::Volume(volume.name.clone())))
+        self.catalog
+            .require_admin_for(is_privileged.then(|| Privilege::Volume(volume.name.clone())))
     }
 }

@@ -277,7 +277,8 @@ impl Planner {
             let mut change = Change::default();
             changes.extend(
                 self.catalog
-                    .claim_volumes(record, before.as_ref(), resize, &mut change)
+                    .volumes()
+                    .claim(record, before.as_ref(), resize, &mut change)
                     .await
                     .map_err(at_field)?,
             );

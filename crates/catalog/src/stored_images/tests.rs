@@ -120,6 +120,7 @@ async fn upload(catalog: &Catalog, content: String) -> Digest {
     let space = team();
     let body = stream::iter([Ok(Bytes::from(content))]).boxed();
     let uploading = catalog
+        .images()
         .blobs()
         .unwrap()
         .upload_blob(Some(&space), sha256, body);
@@ -132,7 +133,8 @@ async fn send(catalog: &Catalog, name: &str) -> String {
     let config = json!({"rootfs": {"diff_ids": [layer]}}).to_string();
     let sha256 = upload(catalog, config).await;
     catalog
-        .put_image(&team(), name, sha256, true)
+        .images()
+        .put(&team(), name, sha256, true)
         .await
         .unwrap();
     format_digest(sha256)
@@ -179,23 +181,27 @@ async fn last_name_of_an_image_in_use_is_not_deleted() {
     send(member, "app:1").await;
     let digest = send(member, "app:2").await;
     member.create(function("team", "app:1", &[])).await.unwrap();
-    member.delete_image(Some(&space), "app:2").await.unwrap();
+    member.images().delete(Some(&space), "app:2").await.unwrap();
     for (image, code) in [
         ("app:2", ErrorCode::NotFound),
         ("app:1", ErrorCode::Conflict),
         (digest.as_str(), ErrorCode::Conflict),
         ("App", ErrorCode::InvalidRequest),
     ] {
-        let refused = member.delete_image(Some(&space), image).await.unwrap_err();
+        let refused = member
+            .images()
+            .delete(Some(&space), image)
+            .await
+            .unwrap_err();
         assert_eq!(refused.code, code, "{image}");
     }
-    let listed = member.list_images(Some(&space)).await.unwrap();
+    let listed = member.images().list(Some(&space)).await.unwrap();
     assert_eq!(listed[0].names, ["app:1"]);
     assert_eq!(listed[0].users, ["team/f"]);
 
     member.delete::<Function>("team", "f", None).await.unwrap();
-    member.delete_image(Some(&space), &digest).await.unwrap();
-    let listed = member.list_images(Some(&space)).await.unwrap();
+    member.images().delete(Some(&space), &digest).await.unwrap();
+    let listed = member.images().list(Some(&space)).await.unwrap();
     assert!(listed[0].names.is_empty());
 }
 
@@ -214,7 +220,7 @@ fn exported_image_must_be_at_its_key() {
 #[tokio::test]
 async fn use_of_an_alias_keeps_the_name_of_an_image() {
     let Scene { admin, .. } = &Scene::start();
-    let packages = admin.blobs().unwrap();
+    let packages = admin.images().blobs().unwrap();
     let own = Digest([1; 32]);
     let alias = Digest([2; 32]);
     let import = async |sha256: Digest, aliases: Vec<Digest>, name: &str| {
@@ -228,6 +234,6 @@ async fn use_of_an_alias_keeps_the_name_of_an_image() {
     let record = function("trusted", "built:1", &[]);
     admin.create(record).await.unwrap();
     import(own, vec![alias], "app:1").await;
-    let refused = admin.delete_image(None, "app:1").await.unwrap_err();
+    let refused = admin.images().delete(None, "app:1").await.unwrap_err();
     assert_eq!(refused.code, ErrorCode::Conflict, "{}", refused.message);
 }

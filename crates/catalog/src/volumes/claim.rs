@@ -9,7 +9,7 @@ use support::clock::now_ms;
 use super::conflict;
 use super::room::Room;
 use crate::diff::record_change;
-use crate::{Catalog, Change, Error, Versioned};
+use crate::{Change, Error, Versioned, VolumeRecords};
 
 /// How the size of an existing volume follows its function's record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,10 +19,10 @@ pub(crate) enum Resize {
     Never,
 }
 
-impl Catalog {
+impl VolumeRecords<'_> {
     /// Adds the records of a function's volumes to a change, and returns how they differ. `before` is its current record.
-    pub(crate) async fn claim_volumes(
-        &self,
+    pub(crate) async fn claim(
+        self,
         function: &Function,
         before: Option<&Function>,
         resize: Resize,
@@ -34,6 +34,7 @@ impl Catalog {
         let space = &function.space;
         let id = &function.function_id;
         let entries = self
+            .catalog
             .store
             .list(&Volume::prefix_of(space.as_str()))
             .await?
@@ -48,7 +49,7 @@ impl Catalog {
         own.retain(|it| function.volumes.contains_key(&it.name));
         self.require_unshared(function, &own).await?;
         self.authorize_mounts(function, before, &own).await?;
-        let is_privileged = self.access.is_privileged(function);
+        let is_privileged = self.catalog.access.is_privileged(function);
         let size_mb = |volume: &Volume| match resize {
             Resize::Exact => function.volumes[&volume.name].size_mb,
             Resize::Never => volume.size_mb,
@@ -63,8 +64,8 @@ impl Catalog {
             }
             _ => {
                 let room = Room::new(
-                    self.cluster.volume_nodes().await,
-                    &self.registry.load(),
+                    self.catalog.cluster.volume_nodes().await,
+                    &self.catalog.registry.load(),
                     &of_space,
                 );
                 room.place(function, &own, size_mb).map_err(conflict)?
@@ -103,18 +104,18 @@ impl Catalog {
             }
         }
         if !written.is_empty() {
-            self.require_volume_quota(space, &written, change).await?;
+            self.require_quota(space, &written, change).await?;
         }
         Ok(changes)
     }
 
     /// Requires that existing volumes are on one node, and that no other function names them.
-    async fn require_unshared(&self, function: &Function, volumes: &[Volume]) -> Result<(), Error> {
+    async fn require_unshared(self, function: &Function, volumes: &[Volume]) -> Result<(), Error> {
         for volume in volumes {
             let name = &volume.name;
             let first = &volumes[0];
             if volume.function_id.as_ref() != Some(&function.function_id)
-                && let Some(other) = self.user_of_volume(volume).await?
+                && let Some(other) = self.user_of(volume).await?
             {
                 return Err(conflict(format!(
                     "volumes.{name} belongs to function {other}, expected a name that no other function of the space uses"

@@ -75,7 +75,8 @@ pub(super) async fn import(
     let (sender, archive) = body_channel();
     let import = shared
         .catalog()
-        .import_image(archive, query.name.as_deref());
+        .images()
+        .import(archive, query.name.as_deref());
     let imported = feed(&shared, request, sender, import.err_into::<Error>().boxed()).await?;
     let images = imported.into_iter().map(|(name, digest)| {
         tracing::info!(image = name, digest, "image imported");

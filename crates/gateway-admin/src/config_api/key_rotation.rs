@@ -40,7 +40,7 @@ pub(super) async fn rotate(
 ) -> Result<JsonLine<KeyRotation>, Error> {
     let affected = affected(&shared).await?;
     // First, since it seals the other new keys.
-    Box::pin(shared.catalog().rotate_data_key()).await?;
+    Box::pin(shared.catalog().secrets().rotate_data_key()).await?;
     if let Some(accounts) = &shared.accounts {
         Box::pin(accounts.revoke_signing_keys()).await?;
         accounts.revoke_access_keys().await?;
@@ -54,7 +54,7 @@ pub(super) async fn rotate(
 
 async fn affected(shared: &GatewayState) -> Result<KeyRotation, Error> {
     let mut affected = KeyRotation {
-        secrets: shared.catalog().secret_names().await?,
+        secrets: shared.catalog().secrets().names().await?,
         ..KeyRotation::default()
     };
     if let Some(accounts) = &shared.accounts {

@@ -151,15 +151,15 @@ async fn store(
     let catalog = shared.catalog().on_behalf_of(caller);
     let mut secrets = Vec::new();
     for (name, value) in values {
-        secrets.push(catalog.seal_secret(space, &name, &value).await?);
+        secrets.push(catalog.secrets().seal(space, &name, &value).await?);
     }
     if !is_forced {
-        for function in catalog.functions_to_check(&secrets) {
+        for function in catalog.secrets().functions_to_check(&secrets) {
             check(shared, &function, &secrets).await?;
         }
-        catalog.allow_gradual_change(&mut secrets);
+        catalog.secrets().allow_gradual_change(&mut secrets);
     }
-    Ok(catalog.store_secrets(space, &secrets).await?)
+    Ok(catalog.secrets().save(space, &secrets).await?)
 }
 
 /// Starts an instance with new values, which takes no calls.
@@ -291,8 +291,8 @@ fn shown(shared: &GatewayState, stored: &Versioned<SecretRecord>) -> api::Secret
         version: secret.version.clone(),
         created_at: rfc3339(secret.created_at_ms),
         updated_at: rfc3339(secret.updated_at_ms),
-        functions: shared.catalog().functions_with_secret(secret),
-        workers: shared.catalog().workers_with_secret(secret),
+        functions: shared.catalog().secrets().functions_using(secret),
+        workers: shared.catalog().secrets().residents_using(secret),
     }
 }
 

@@ -58,7 +58,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     responses((status = 200, description = "The images", body = SharedImages)),
 )]
 async fn list(State(shared): State<Arc<GatewayState>>) -> Result<JsonLine<SharedImages>, Error> {
-    let names = shared.catalog().shared_images().await?.into_iter();
+    let names = shared.catalog().images().list_shared().await?.into_iter();
     let images = names.map(|name| SharedImage { name }).collect();
     Ok(JsonLine(SharedImages { images }))
 }
@@ -81,7 +81,11 @@ async fn share(
     State(shared): State<Arc<GatewayState>>,
     Query(image): Query<SharedImage>,
 ) -> Result<JsonLine<SharedImage>, Error> {
-    let name = shared.catalog().share_image(image.checked_name()?).await?;
+    let name = shared
+        .catalog()
+        .images()
+        .share(image.checked_name()?)
+        .await?;
     tracing::info!(image = name, "image shared with all spaces");
     Ok(JsonLine(SharedImage { name }))
 }
@@ -106,7 +110,7 @@ async fn unshare(
     Query(image): Query<SharedImage>,
 ) -> Result<Response, Error> {
     let name = image.checked_name()?;
-    shared.catalog().unshare_image(name).await?;
+    shared.catalog().images().unshare(name).await?;
     tracing::info!(image = name, "image no longer shared");
     Ok(gone())
 }

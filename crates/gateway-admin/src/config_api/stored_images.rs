@@ -103,7 +103,10 @@ async fn put(
     let catalog = shared.catalog().on_behalf_of(&caller);
     catalog.require_features([Feature::StoredImages])?;
     let keep = image.keep.unwrap_or(true);
-    let name = catalog.put_image(&space, &query.name, sha256, keep).await?;
+    let name = catalog
+        .images()
+        .put(&space, &query.name, sha256, keep)
+        .await?;
     let digest = format_digest(sha256);
     tracing::info!(%space, image = name, digest, "image received");
     Ok(JsonLine(SentImage { name, digest }))
@@ -123,7 +126,7 @@ async fn list(
     PathParams(space): PathParams<String>,
 ) -> Result<JsonLine<StoredImages>, Error> {
     let space = parse_space(&space)?;
-    Ok(shown(shared.catalog().list_images(Some(&space)).await?))
+    Ok(shown(shared.catalog().images().list(Some(&space)).await?))
 }
 
 /// Delete a name of an image of a space, or all its names by its digest.
@@ -146,7 +149,7 @@ async fn delete(
 ) -> Result<Response, Error> {
     let space = parse_space(&space)?;
     let catalog = shared.catalog();
-    catalog.delete_image(Some(&space), &query.name).await?;
+    catalog.images().delete(Some(&space), &query.name).await?;
     tracing::info!(%space, image = query.name, "image deleted");
     Ok(gone())
 }
@@ -162,7 +165,7 @@ async fn delete(
 pub(super) async fn list_imported(
     State(shared): State<Arc<GatewayState>>,
 ) -> Result<JsonLine<StoredImages>, Error> {
-    Ok(shown(shared.catalog().list_images(None).await?))
+    Ok(shown(shared.catalog().images().list(None).await?))
 }
 
 /// Delete a name of an imported image, or all its names by its digest.
@@ -182,7 +185,7 @@ pub(super) async fn delete_imported(
     State(shared): State<Arc<GatewayState>>,
     Query(query): Query<NameQuery>,
 ) -> Result<Response, Error> {
-    shared.catalog().delete_image(None, &query.name).await?;
+    shared.catalog().images().delete(None, &query.name).await?;
     tracing::info!(image = query.name, "image deleted");
     Ok(gone())
 }

@@ -103,7 +103,7 @@ async fn delete(
         require_admin(&caller)?;
     }
     let catalog = shared.catalog().on_behalf_of(&caller);
-    catalog.authorize_volume(&space, &name).await?;
+    catalog.volumes().authorize(&space, &name).await?;
     shared.volumes()?.delete(&space, &name, force).await?;
     Ok(gone())
 }
@@ -189,7 +189,7 @@ async fn restore(
         require_admin(&caller)?;
     }
     let catalog = shared.catalog().on_behalf_of(&caller);
-    catalog.authorize_volume(&space, &name).await?;
+    catalog.volumes().authorize(&space, &name).await?;
     let volumes = shared.volumes()?;
     Ok(accepted(
         &shared,

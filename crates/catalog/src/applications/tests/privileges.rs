@@ -63,7 +63,8 @@ async fn release(catalog: &Catalog, request: ReleaseRequest) -> Result<(), Error
 
 async fn authorize_data(catalog: &Catalog) -> Result<(), Error> {
     catalog
-        .authorize_volume(&Space::default_space(), &"data".parse().unwrap())
+        .volumes()
+        .authorize(&Space::default_space(), &"data".parse().unwrap())
         .await
 }
 

@@ -177,7 +177,9 @@ async fn secret_is_not_tried_on_workloads_with_volumes() {
         ReleaseStatus::Live
     );
 
-    let tried = catalog.functions_to_check(&[Arc::unwrap_or_clone(secret.stored.record)]);
+    let tried = catalog
+        .secrets()
+        .functions_to_check(&[Arc::unwrap_or_clone(secret.stored.record)]);
     let ids: Vec<_> = tried
         .iter()
         .map(|function| function.function_id.as_str())

@@ -8,7 +8,10 @@ use protocol::{Alias, Function, FunctionUrl, PublishedVersion, Record, Version};
 
 use crate::registry::Registry;
 use crate::versions::{describe_versions, keys_of};
-use crate::{Catalog, Change, Error, Guarded, VersionError, Versioned, WrittenRecord, guards};
+use crate::{
+    Catalog, Change, Error, Guarded, VersionError, Versioned, WrittenRecord, alias_targets,
+    domains, guards,
+};
 
 /// The precondition for setting an alias.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -129,10 +132,9 @@ impl Catalog {
         retry_on_conflict!(describe_versions(id), {
             let (before, _, mut change) = self.alias_before(space, id, name).await?;
             let before = expect_at(before, id, name, at)?;
-            self.check_alias_unused(&before.record).await?;
+            alias_targets::check_alias_unused(self, &before.record).await?;
             change.delete(before.record.key());
-            self.require_no_domain((space, id), Some(name), &mut change)
-                .await?;
+            domains::require_no_domain(self, (space, id), Some(name), &mut change).await?;
             let url = FunctionUrl::id_of(id, Some(name));
             change.delete(FunctionUrl::key_of(space, &url));
             if let Some(revision) = self.commit(change).await? {

@@ -72,33 +72,6 @@ impl Catalog {
         }
     }
 
-    /// Requires the archives that a function did not have before.
-    pub(crate) async fn require_package(
-        &self,
-        function: &Function,
-        previous: Option<&Function>,
-        change: &mut Change,
-    ) -> Result<(), Error> {
-        let previous = previous.and_then(Function::package);
-        let Some(package) = function
-            .package()
-            .filter(|package| Some(*package) != previous)
-        else {
-            return Ok(());
-        };
-        self.check_package_size(function)?;
-        let mut known: Vec<_> = previous.into_iter().flat_map(Package::archives).collect();
-        let archives: Vec<_> = package.archives().collect();
-        for archive in archives {
-            if !known.contains(&archive) {
-                self.require_archive(&function.space, archive, change)
-                    .await?;
-                known.push(archive);
-            }
-        }
-        Ok(())
-    }
-
     /// Requires an archive, and moves the revision of its record, so that a concurrent sweep does not remove it.
     pub(crate) async fn require_archive(
         &self,
@@ -128,4 +101,32 @@ pub(crate) fn missing(space: &Space, archive: &Archive) -> String {
     format!(
         "space {space} has no archive {sha256} of {size} bytes, {unpacked_size} unpacked: upload it first, with PUT /v1/spaces/{space}/archives/{sha256}"
     )
+}
+
+/// Requires the archives that a function did not have before.
+pub(crate) async fn require_package(
+    catalog: &Catalog,
+    function: &Function,
+    previous: Option<&Function>,
+    change: &mut Change,
+) -> Result<(), Error> {
+    let previous = previous.and_then(Function::package);
+    let Some(package) = function
+        .package()
+        .filter(|package| Some(*package) != previous)
+    else {
+        return Ok(());
+    };
+    catalog.check_package_size(function)?;
+    let mut known: Vec<_> = previous.into_iter().flat_map(Package::archives).collect();
+    let archives: Vec<_> = package.archives().collect();
+    for archive in archives {
+        if !known.contains(&archive) {
+            catalog
+                .require_archive(&function.space, archive, change)
+                .await?;
+            known.push(archive);
+        }
+    }
+    Ok(())
 }

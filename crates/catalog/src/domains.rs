@@ -137,8 +137,8 @@ impl Rules for Domain {
     ) -> Result<(), Error> {
         if previous.is_none() {
             let host = self.name.host();
-            catalog.refuse_reserved_host(host)?;
-            catalog.claim_host(&self.space, host, change).await?;
+            refuse_reserved_host(catalog, host)?;
+            claim_host(catalog, &self.space, host, change).await?;
             let max = catalog.access.domains.per_space_max;
             let limit = (max, "domains.per_space_max");
             catalog
@@ -162,7 +162,7 @@ impl Rules for Domain {
         change.require_unchanged(key.clone(), entry.as_ref());
         let claim = entry.as_ref().and_then(parse::<Claim>);
         if let Some(claim) = claim.filter(|claim| claim.space.as_str() == space) {
-            if catalog.count_on_host(space, host).await? > 1 {
+            if count_on_host(catalog, space, host).await? > 1 {
                 change.put(key, encode(&claim));
             } else {
                 change.delete(key);
@@ -203,123 +203,121 @@ fn require_targets(domain: &Domain, change: &mut Change) {
     }
 }
 
-impl Catalog {
-    /// Requires that no domain names a function, or this alias of it.
-    pub(crate) async fn require_no_domain(
-        &self,
-        (space, id): (&str, &str),
-        alias: Option<&str>,
-        change: &mut Change,
-    ) -> Result<(), Error> {
-        let key = guards::serves(space);
-        let guard = self.store.get(&key).await?;
-        change.require_unchanged(key, guard.as_ref());
-        if guard.is_none() {
-            return Ok(());
-        }
-        for stored in self.list_stored::<Domain>(space).await? {
-            let domain = &*stored.record;
-            let is_target = domain.function_id.as_str() == id;
-            let is_authorizer = domain.authorizer_id.as_ref().map(FunctionId::as_str) == Some(id);
-            let why = |what: &str| {
-                format!(
-                    "{what} cannot be deleted because domain {} uses it.",
-                    domain.name
-                )
-            };
-            match (alias, &domain.alias) {
-                (None, _) if is_target || is_authorizer => {
-                    return Err(Error::in_use::<Function>(why(&format!("Function {id}"))));
-                }
-                (Some(alias), Some(named)) if is_target && named.as_str() == alias => {
-                    return Err(Error::in_use::<Alias>(why("Alias")));
-                }
-                _ => {}
-            }
-        }
-        Ok(())
+/// Requires that no domain names a function, or this alias of it.
+pub(crate) async fn require_no_domain(
+    catalog: &Catalog,
+    (space, id): (&str, &str),
+    alias: Option<&str>,
+    change: &mut Change,
+) -> Result<(), Error> {
+    let key = guards::serves(space);
+    let guard = catalog.store.get(&key).await?;
+    change.require_unchanged(key, guard.as_ref());
+    if guard.is_none() {
+        return Ok(());
     }
-
-    fn refuse_reserved_host(&self, host: &str) -> Result<(), DomainError> {
-        let peers = self.cluster.peer_hosts();
-        let mut reserved = self.access.domains.reserved.iter();
-        let purpose = match reserved.find(|(reserved, _)| pattern::matches(reserved, host)) {
-            Some((_, purpose)) => *purpose,
-            None if peers.iter().any(|peer| peer.eq_ignore_ascii_case(host)) => NODE_NAME,
-            None if hosted::label(host).is_some() => "Event Gateway's hosted domains",
-            None => return Ok(()),
+    for stored in catalog.list_stored::<Domain>(space).await? {
+        let domain = &*stored.record;
+        let is_target = domain.function_id.as_str() == id;
+        let is_authorizer = domain.authorizer_id.as_ref().map(FunctionId::as_str) == Some(id);
+        let why = |what: &str| {
+            format!(
+                "{what} cannot be deleted because domain {} uses it.",
+                domain.name
+            )
         };
-        let host = host.to_owned();
-        Err(DomainError::Reserved { host, purpose })
-    }
-
-    /// Gives a host to a space. A space that has it needs no permission for further paths.
-    async fn claim_host(
-        &self,
-        space: &Space,
-        host: &str,
-        change: &mut Change,
-    ) -> Result<(), Error> {
-        let key = format!("{HOSTS_PREFIX}{host}");
-        let entry = self.store.get(&key).await?;
-        let owner = entry
-            .as_ref()
-            .and_then(parse::<Claim>)
-            .map(|claim| claim.space);
-        if owner.as_ref() != Some(space) {
-            self.require_allowed_host(space, host, change).await?;
-            // An import can bring a claim without its domains.
-            if let Some(owner) = owner
-                && self.count_on_host(owner.as_str(), host).await? > 0
-            {
-                return Err(DomainError::Taken(host.to_owned()).into());
+        match (alias, &domain.alias) {
+            (None, _) if is_target || is_authorizer => {
+                return Err(Error::in_use::<Function>(why(&format!("Function {id}"))));
             }
-        }
-        change.require_unchanged(key.clone(), entry.as_ref());
-        let space = space.clone();
-        change.put(key, encode(&Claim { space }));
-        Ok(())
-    }
-
-    async fn require_allowed_host(
-        &self,
-        space: &Space,
-        host: &str,
-        change: &mut Change,
-    ) -> Result<(), Error> {
-        if self.has_admin_rights() {
-            return Ok(());
-        }
-        let key = format!("{}{space}", accounts::records::space::PREFIX);
-        let entry = self.store.get(&key).await?;
-        let mut allowed = match &entry {
-            Some(entry) => {
-                parse::<SpaceSettings>(entry)
-                    .ok_or_else(|| damaged(entry))?
-                    .domains
+            (Some(alias), Some(named)) if is_target && named.as_str() == alias => {
+                return Err(Error::in_use::<Alias>(why("Alias")));
             }
-            None => Vec::new(),
-        };
-        if allowed
-            .iter()
-            .any(|allowed| pattern::matches(allowed, host))
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+fn refuse_reserved_host(catalog: &Catalog, host: &str) -> Result<(), DomainError> {
+    let peers = catalog.cluster.peer_hosts();
+    let mut reserved = catalog.access.domains.reserved.iter();
+    let purpose = match reserved.find(|(reserved, _)| pattern::matches(reserved, host)) {
+        Some((_, purpose)) => *purpose,
+        None if peers.iter().any(|peer| peer.eq_ignore_ascii_case(host)) => NODE_NAME,
+        None if hosted::label(host).is_some() => "Event Gateway's hosted domains",
+        None => return Ok(()),
+    };
+    let host = host.to_owned();
+    Err(DomainError::Reserved { host, purpose })
+}
+
+/// Gives a host to a space. A space that has it needs no permission for further paths.
+async fn claim_host(
+    catalog: &Catalog,
+    space: &Space,
+    host: &str,
+    change: &mut Change,
+) -> Result<(), Error> {
+    let key = format!("{HOSTS_PREFIX}{host}");
+    let entry = catalog.store.get(&key).await?;
+    let owner = entry
+        .as_ref()
+        .and_then(parse::<Claim>)
+        .map(|claim| claim.space);
+    if owner.as_ref() != Some(space) {
+        require_allowed_host(catalog, space, host, change).await?;
+        // An import can bring a claim without its domains.
+        if let Some(owner) = owner
+            && count_on_host(catalog, owner.as_str(), host).await? > 0
         {
-            change.require_unchanged(key, entry.as_ref());
-            return Ok(());
+            return Err(DomainError::Taken(host.to_owned()).into());
         }
-        allowed.push(host.to_owned());
-        Err(Error::from(DomainError::NotAllowed {
-            host: host.to_owned(),
-            space: space.clone(),
-            with_host: allowed.join(","),
-        }))
     }
+    change.require_unchanged(key.clone(), entry.as_ref());
+    let space = space.clone();
+    change.put(key, encode(&Claim { space }));
+    Ok(())
+}
 
-    /// The number of domains that a space has with a host.
-    async fn count_on_host(&self, space: &str, host: &str) -> Result<usize, Error> {
-        let key = Domain::key_of(space, host);
-        let whole = self.store.get(&key).await?;
-        let prefix = format!("{key}/");
-        Ok(usize::from(whole.is_some()) + self.store.count(&prefix).await?)
+async fn require_allowed_host(
+    catalog: &Catalog,
+    space: &Space,
+    host: &str,
+    change: &mut Change,
+) -> Result<(), Error> {
+    if catalog.has_admin_rights() {
+        return Ok(());
     }
+    let key = format!("{}{space}", accounts::records::space::PREFIX);
+    let entry = catalog.store.get(&key).await?;
+    let mut allowed = match &entry {
+        Some(entry) => {
+            parse::<SpaceSettings>(entry)
+                .ok_or_else(|| damaged(entry))?
+                .domains
+        }
+        None => Vec::new(),
+    };
+    if allowed
+        .iter()
+        .any(|allowed| pattern::matches(allowed, host))
+    {
+        change.require_unchanged(key, entry.as_ref());
+        return Ok(());
+    }
+    allowed.push(host.to_owned());
+    Err(Error::from(DomainError::NotAllowed {
+        host: host.to_owned(),
+        space: space.clone(),
+        with_host: allowed.join(","),
+    }))
+}
+
+/// The number of domains that a space has with a host.
+async fn count_on_host(catalog: &Catalog, space: &str, host: &str) -> Result<usize, Error> {
+    let key = Domain::key_of(space, host);
+    let whole = catalog.store.get(&key).await?;
+    let prefix = format!("{key}/");
+    Ok(usize::from(whole.is_some()) + catalog.store.count(&prefix).await?)
 }

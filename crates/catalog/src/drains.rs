@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use config::etcd::MemberHealth;
-use config::store::{Error as StoreError, Precondition, Transaction, Write};
+use config::store::{Precondition, Transaction, Write, unless_conflict};
 use config::{Revision, Store};
 
 use crate::{Catalog, Error};
@@ -70,11 +70,7 @@ impl Drains<'_> {
                 Write::Put(mark_key(node_name), Bytes::from_static(b"{}")),
             ],
         };
-        match self.0.commit(transaction).await {
-            Ok(revision) => Ok(Some(revision)),
-            Err(StoreError::Precondition { .. }) => Ok(None),
-            Err(error) => Err(error.into()),
-        }
+        Ok(unless_conflict(self.0.commit(transaction).await)?)
     }
 
     /// Deletes the mark of a node, if it has one.

@@ -47,7 +47,7 @@ impl Rules for EventSourceMapping {
             Function::key_of(space, id),
             Error::UnknownFunction(id.to_owned()),
         );
-        let mut others = catalog.mappings_of(space, id, change).await?;
+        let mut others = mappings_of(catalog, space, id, change).await?;
         others.retain(|other| other.record.uuid != self.uuid);
         let mut records = others.iter().map(|other| &other.record);
         if let Some(same) =
@@ -69,36 +69,34 @@ impl Rules for EventSourceMapping {
     }
 }
 
-impl Catalog {
-    /// Adds the deletion of a function's mappings to that of the function.
-    pub(crate) async fn delete_mappings_with(
-        &self,
-        space: &str,
-        id: &str,
-        change: &mut Change,
-    ) -> Result<(), Error> {
-        for mapping in self.mappings_of(space, id, change).await? {
-            change.delete(mapping.record.key());
-        }
-        change.delete(guards::feeds(space, id));
-        Ok(())
+/// Adds the deletion of a function's mappings to that of the function.
+pub(crate) async fn delete_mappings_with(
+    catalog: &Catalog,
+    space: &str,
+    id: &str,
+    change: &mut Change,
+) -> Result<(), Error> {
+    for mapping in mappings_of(catalog, space, id, change).await? {
+        change.delete(mapping.record.key());
     }
+    change.delete(guards::feeds(space, id));
+    Ok(())
+}
 
-    /// Reads the mappings of a function, and requires that they are the same when the change is stored.
-    async fn mappings_of(
-        &self,
-        space: &str,
-        id: &str,
-        change: &mut Change,
-    ) -> Result<Vec<Versioned<EventSourceMapping>>, Error> {
-        let key = guards::feeds(space, id);
-        let guard = self.store.get(&key).await?;
-        change.require_unchanged(key, guard.as_ref());
-        if guard.is_none() {
-            return Ok(Vec::new());
-        }
-        let mut all = self.list_stored::<EventSourceMapping>(space).await?;
-        all.retain(|stored| stored.record.function_id.as_str() == id);
-        Ok(all)
+/// Reads the mappings of a function, and requires that they are the same when the change is stored.
+async fn mappings_of(
+    catalog: &Catalog,
+    space: &str,
+    id: &str,
+    change: &mut Change,
+) -> Result<Vec<Versioned<EventSourceMapping>>, Error> {
+    let key = guards::feeds(space, id);
+    let guard = catalog.store.get(&key).await?;
+    change.require_unchanged(key, guard.as_ref());
+    if guard.is_none() {
+        return Ok(Vec::new());
     }
+    let mut all = catalog.list_stored::<EventSourceMapping>(space).await?;
+    all.retain(|stored| stored.record.function_id.as_str() == id);
+    Ok(all)
 }

@@ -46,7 +46,7 @@ impl Rules for EventTypeRecord {
         let guard_key = guards::types(space, name);
         let guard = catalog.store.get(&guard_key).await?;
         if let Some(guard) = &guard {
-            if catalog.is_type_used(space, name, guard.revision).await? {
+            if is_type_used(catalog, space, name, guard.revision).await? {
                 return Err(Error::in_use::<Self>(
                     "Event type cannot be deleted because there are subscriptions using it.",
                 ));
@@ -58,35 +58,38 @@ impl Rules for EventTypeRecord {
     }
 }
 
-impl Catalog {
-    /// Whether a typed subscription is for an event type, as of the revision of its guard or later.
-    async fn is_type_used(&self, space: &str, name: &str, guard: Revision) -> Result<bool, Error> {
-        if self.reaches::<Subscription>(guard, CATCH_UP).await {
-            let (Ok(space), Ok(name)) = (space.parse(), name.parse()) else {
-                return Ok(false);
-            };
-            let registry = self.registry.load();
-            return Ok(registry.subscriptions.uses_event_type(&space, &name));
-        }
-        let all = self.list_stored::<Subscription>(space).await?;
-        let mut all = all.iter().map(|stored| &stored.record);
-        Ok(all.any(|subscription| subscription.is_typed() && subscription.event.as_str() == name))
+/// Whether a typed subscription is for an event type, as of the revision of its guard or later.
+async fn is_type_used(
+    catalog: &Catalog,
+    space: &str,
+    name: &str,
+    guard: Revision,
+) -> Result<bool, Error> {
+    if catalog.reaches::<Subscription>(guard, CATCH_UP).await {
+        let (Ok(space), Ok(name)) = (space.parse(), name.parse()) else {
+            return Ok(false);
+        };
+        let registry = catalog.registry.load();
+        return Ok(registry.subscriptions.uses_event_type(&space, &name));
     }
+    let all = catalog.list_stored::<Subscription>(space).await?;
+    let mut all = all.iter().map(|stored| &stored.record);
+    Ok(all.any(|subscription| subscription.is_typed() && subscription.event.as_str() == name))
+}
 
-    /// The event type that a function authorizes, as of the revision of its guard or later.
-    pub(crate) async fn authorized_type(
-        &self,
-        space: &str,
-        function_id: &str,
-        guard: Revision,
-    ) -> Result<Option<String>, Error> {
-        let naming = self.naming(
-            space,
-            function_id,
-            guard,
-            Registry::table::<EventTypeRecord>,
-        );
-        let event_type = naming.await?.into_iter().next();
-        Ok(event_type.map(|stored| stored.record.name.to_string()))
-    }
+/// The event type that a function authorizes, as of the revision of its guard or later.
+pub(crate) async fn authorized_type(
+    catalog: &Catalog,
+    space: &str,
+    function_id: &str,
+    guard: Revision,
+) -> Result<Option<String>, Error> {
+    let naming = catalog.naming(
+        space,
+        function_id,
+        guard,
+        Registry::table::<EventTypeRecord>,
+    );
+    let event_type = naming.await?.into_iter().next();
+    Ok(event_type.map(|stored| stored.record.name.to_string()))
 }

@@ -13,7 +13,10 @@ use tokio::time::Instant;
 
 use crate::access::{AccessRules, Privilege};
 use crate::registry::Registry;
-use crate::{Catalog, Change, Error, Guarded, Index, Previous, Rules, Versioned, guards};
+use crate::{
+    Catalog, Change, Error, Guarded, Index, Previous, Rules, Versioned, alias_targets, archives,
+    domains, event_sources, event_types, guards, schedules, subscriptions,
+};
 
 impl Guarded for Function {
     fn guards(&self) -> Vec<String> {
@@ -134,9 +137,7 @@ impl Rules for Function {
         let aliases: Vec<_> = self.destination_aliases().collect();
         for (field, named, alias) in aliases {
             let field = format!("{field}.alias");
-            catalog
-                .require_alias(space, (named, alias), &field, change)
-                .await?;
+            alias_targets::require_alias(catalog, space, (named, alias), &field, change).await?;
         }
         for (field, name) in secret_fields(self) {
             let unknown = Error::UnknownSecret {
@@ -145,7 +146,7 @@ impl Rules for Function {
             };
             change.require(SecretRecord::key_of(space, name.as_str()), unknown);
         }
-        catalog.require_package(self, before, change).await?;
+        archives::require_package(catalog, self, before, change).await?;
         catalog
             .volumes()
             .check_function(self, before, change)
@@ -200,21 +201,22 @@ impl Rules for Function {
             catalog.store.get(fires),
         )?;
         if let Some(uses) = &uses
-            && let Some(user) = catalog.user_of_function(space, id, uses.revision).await?
+            && let Some(user) =
+                subscriptions::user_of_function(catalog, space, id, uses.revision).await?
         {
             return Err(Error::in_use::<Self>(why_subscribed(id, &user)));
         }
         if let Some(authorizes) = &authorizes
-            && let Some(event_type) = catalog
-                .authorized_type(space, id, authorizes.revision)
-                .await?
+            && let Some(event_type) =
+                event_types::authorized_type(catalog, space, id, authorizes.revision).await?
         {
             return Err(Error::in_use::<Self>(format!(
                 "Function {id} cannot be deleted because is used as an authorizer for {event_type} event type."
             )));
         }
         if let Some(fires) = &fires
-            && let Some(schedule) = catalog.schedule_for(space, id, fires.revision).await?
+            && let Some(schedule) =
+                schedules::schedule_for(catalog, space, id, fires.revision).await?
         {
             return Err(Error::in_use::<Self>(format!(
                 "Function cannot be deleted because schedule {schedule} is for it."
@@ -229,7 +231,7 @@ impl Rules for Function {
             change.require_unchanged(key.clone(), guard.as_ref());
             change.delete(key);
         }
-        catalog.require_no_domain((space, id), None, change).await?;
+        domains::require_no_domain(catalog, (space, id), None, change).await?;
         if let Some(stored) = own.as_ref().and_then(Versioned::<Self>::read) {
             catalog
                 .volumes()
@@ -238,7 +240,7 @@ impl Rules for Function {
                 .await?;
         }
         change.delete(FunctionUrl::key_of(space, id));
-        catalog.delete_mappings_with(space, id, change).await?;
+        event_sources::delete_mappings_with(catalog, space, id, change).await?;
         catalog.delete_versions_with(space, id, change).await
     }
 

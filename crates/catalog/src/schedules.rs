@@ -11,7 +11,7 @@ use support::clock::now_ms;
 
 use crate::progress::{Progress, progress_key, progress_prefix, run_key};
 use crate::registry::Registry;
-use crate::{Catalog, Change, Error, Guarded, Index, Previous, Rules, guards};
+use crate::{Catalog, Change, Error, Guarded, Index, Previous, Rules, alias_targets, guards};
 
 /// Slots that are checked to find the shortest time between two.
 const SLOTS_CHECKED: usize = 64;
@@ -37,7 +37,7 @@ impl Rules for ScheduleRecord {
         change: &mut Change,
         catalog: &Catalog,
     ) -> Result<(), Error> {
-        catalog.check_schedule(self)?;
+        check_schedule(catalog, self)?;
         let space = self.space.as_str();
         let id = self.schedule_id.as_str();
         if previous.is_none() {
@@ -61,9 +61,7 @@ impl Rules for ScheduleRecord {
             change.require(Function::key_of(space, function_id.as_str()), unknown);
             if let Some(alias) = &self.alias {
                 let target = (function_id, alias);
-                catalog
-                    .require_alias(space, target, "alias", change)
-                    .await?;
+                alias_targets::require_alias(catalog, space, target, "alias", change).await?;
             }
         }
         Ok(())
@@ -117,53 +115,52 @@ impl Catalog {
         });
         Ok(progress.collect())
     }
+}
 
-    /// Finds a schedule that is for a function, as of the revision of its guard or later.
-    pub(crate) async fn schedule_for(
-        &self,
-        space: &str,
-        function_id: &str,
-        guard: config::Revision,
-    ) -> Result<Option<String>, Error> {
-        let naming = self.naming(space, function_id, guard, Registry::table::<ScheduleRecord>);
-        let schedule = naming.await?.into_iter().next();
-        Ok(schedule.map(|stored| stored.record.schedule_id.to_string()))
-    }
+/// Finds a schedule that is for a function, as of the revision of its guard or later.
+pub(crate) async fn schedule_for(
+    catalog: &Catalog,
+    space: &str,
+    function_id: &str,
+    guard: config::Revision,
+) -> Result<Option<String>, Error> {
+    let naming = catalog.naming(space, function_id, guard, Registry::table::<ScheduleRecord>);
+    let schedule = naming.await?.into_iter().next();
+    Ok(schedule.map(|stored| stored.record.schedule_id.to_string()))
+}
 
-    /// Checks what depends on this node's settings and clock.
-    fn check_schedule(&self, schedule: &ScheduleRecord) -> Result<(), Error> {
-        let refused = |why: Invalid| Error::ScheduleLimit(why.to_string());
-        let data_max = self.schedules.data_max;
-        if let Some(data) = &schedule.data
-            && data.get().len() as u64 > data_max.as_u64()
-        {
-            let bytes = data.get().len();
-            let max = data_max.as_u64();
-            let why =
-                format!("data has {bytes} bytes, expected at most {max} (schedules.data_max)");
-            return Err(Error::ScheduleLimit(why));
-        }
-        let now_ms = now_ms();
-        let plan = schedule.plan().map_err(refused)?;
-        if plan.next_after(now_ms).is_none() {
-            let why = Invalid::new("cron", &schedule.cron, "one that comes once more");
-            return Err(refused(why));
-        }
-        let min = self.schedules.interval_min;
-        // Cron expressions and intervals have a resolution of a second.
-        if min > Duration::from_secs(1)
-            && let Some(gap) = plan.shortest_interval(now_ms, SLOTS_CHECKED)
-            && gap < min
-        {
-            let expected = format!("at least {min:?} from slot to slot (schedules.interval_min)");
-            return Err(refused(match (&schedule.cron, schedule.every) {
-                (Some(cron), _) => Invalid::new("cron", cron, expected),
-                (None, every) => {
-                    let every = every.map(|every| format!("{every:?}"));
-                    Invalid::new("every", &every, expected)
-                }
-            }));
-        }
-        Ok(())
+/// Checks what depends on this node's settings and clock.
+fn check_schedule(catalog: &Catalog, schedule: &ScheduleRecord) -> Result<(), Error> {
+    let refused = |why: Invalid| Error::ScheduleLimit(why.to_string());
+    let data_max = catalog.schedules.data_max;
+    if let Some(data) = &schedule.data
+        && data.get().len() as u64 > data_max.as_u64()
+    {
+        let bytes = data.get().len();
+        let max = data_max.as_u64();
+        let why = format!("data has {bytes} bytes, expected at most {max} (schedules.data_max)");
+        return Err(Error::ScheduleLimit(why));
     }
+    let now_ms = now_ms();
+    let plan = schedule.plan().map_err(refused)?;
+    if plan.next_after(now_ms).is_none() {
+        let why = Invalid::new("cron", &schedule.cron, "one that comes once more");
+        return Err(refused(why));
+    }
+    let min = catalog.schedules.interval_min;
+    // Cron expressions and intervals have a resolution of a second.
+    if min > Duration::from_secs(1)
+        && let Some(gap) = plan.shortest_interval(now_ms, SLOTS_CHECKED)
+        && gap < min
+    {
+        let expected = format!("at least {min:?} from slot to slot (schedules.interval_min)");
+        return Err(refused(match (&schedule.cron, schedule.every) {
+            (Some(cron), _) => Invalid::new("cron", cron, expected),
+            (None, every) => {
+                let every = every.map(|every| format!("{every:?}"));
+                Invalid::new("every", &every, expected)
+            }
+        }));
+    }
+    Ok(())
 }

@@ -15,7 +15,10 @@ use crate::access::{AccessRules, Privilege};
 use crate::records::known_record;
 use crate::registry::Registry;
 use crate::registry::subscriptions::{created_at, find_user};
-use crate::{CATCH_UP, Catalog, Change, Error, Guarded, Index, Previous, Rules, Versioned, guards};
+use crate::{
+    CATCH_UP, Catalog, Change, Error, Guarded, Index, Previous, Rules, Versioned, alias_targets,
+    guards,
+};
 
 /// A subscription as it is stored, with a field that no API shows.
 #[derive(Serialize)]
@@ -93,7 +96,7 @@ impl Rules for Subscription {
                 catalog
                     .require_subscription_quota::<Self>(&self.space, change)
                     .await?;
-                catalog.require_path(self, change).await?;
+                require_path(catalog, self, change).await?;
                 if self.is_typed() {
                     let name = self.event.as_str();
                     let unknown = Error::UnknownEventType(name.to_owned());
@@ -106,85 +109,13 @@ impl Rules for Subscription {
         change.require(Function::key_of(space, function_id), unknown);
         if let Some(alias) = &self.alias {
             let target = (&self.function_id, alias);
-            catalog
-                .require_alias(space, target, "alias", change)
-                .await?;
+            alias_targets::require_alias(catalog, space, target, "alias", change).await?;
         }
         if let Some(authorizer) = &self.authorizer_id {
             let unknown = Error::UnknownSubscriptionAuthorizer(authorizer.to_string());
             change.require(Function::key_of(space, authorizer.as_str()), unknown);
         }
         Ok(())
-    }
-}
-
-impl Catalog {
-    /// Requires that the path of a new subscription does not conflict with another one when it is stored.
-    async fn require_path(
-        &self,
-        subscription: &Subscription,
-        change: &mut Change,
-    ) -> Result<(), Error> {
-        let Some(guard_key) = path_guard(subscription) else {
-            return Ok(());
-        };
-        let guard = self.store.get(&guard_key).await?;
-        let checked = match &guard {
-            Some(guard) => self.check_path(subscription, guard.revision).await?,
-            None => PathTree::<()>::default().check(&subscription.path),
-        };
-        checked.map_err(Error::path::<Subscription>)?;
-        change.require_unchanged(guard_key, guard.as_ref());
-        Ok(())
-    }
-
-    /// Whether a path conflicts with those of its space and method, and event, as of the revision of their guard or later.
-    async fn check_path(
-        &self,
-        subscription: &Subscription,
-        guard: Revision,
-    ) -> Result<Result<(), PathConflict>, Error> {
-        let path = &subscription.path;
-        if self.reaches::<Subscription>(guard, CATCH_UP).await {
-            let registry = self.registry.load();
-            return Ok(match registry.subscriptions.beside(subscription) {
-                Some(tree) => tree.check(path),
-                None => PathTree::<()>::default().check(path),
-            });
-        }
-        let key = subscription.key();
-        let all_paths = key.rfind(',').map_or("", |comma| &key[..=comma]);
-        let listing = self.store.list(all_paths).await?;
-        let mut tree = PathTree::default();
-        // Stored paths should not conflict. If two do, checking against the first is enough.
-        for other in listing
-            .entries
-            .iter()
-            .filter_map(Versioned::<Subscription>::read)
-        {
-            let _ = tree.add(&other.record.path, ());
-        }
-        Ok(tree.check(path))
-    }
-
-    /// Finds a subscription that needs a function, as of the revision of its guard or later.
-    pub(crate) async fn user_of_function(
-        &self,
-        space: &str,
-        function_id: &str,
-        guard: Revision,
-    ) -> Result<Option<Arc<Subscription>>, Error> {
-        let (Ok(in_space), Ok(function_id)) = (space.parse(), function_id.parse()) else {
-            return Ok(None);
-        };
-        if self.reaches::<Subscription>(guard, CATCH_UP).await {
-            let registry = self.registry.load();
-            let user = registry.subscriptions.uses(&in_space, &function_id);
-            return Ok(user.cloned());
-        }
-        let all = self.list_stored::<Subscription>(space).await?;
-        let all = all.iter().map(|stored| &stored.record);
-        Ok(find_user(all, &function_id).cloned())
     }
 }
 
@@ -221,4 +152,72 @@ fn check_identity(before: &Subscription, after: &Subscription) -> Result<(), Err
         }),
         None => Ok(()),
     }
+}
+
+/// Requires that the path of a new subscription does not conflict with another one when it is stored.
+async fn require_path(
+    catalog: &Catalog,
+    subscription: &Subscription,
+    change: &mut Change,
+) -> Result<(), Error> {
+    let Some(guard_key) = path_guard(subscription) else {
+        return Ok(());
+    };
+    let guard = catalog.store.get(&guard_key).await?;
+    let checked = match &guard {
+        Some(guard) => check_path(catalog, subscription, guard.revision).await?,
+        None => PathTree::<()>::default().check(&subscription.path),
+    };
+    checked.map_err(Error::path::<Subscription>)?;
+    change.require_unchanged(guard_key, guard.as_ref());
+    Ok(())
+}
+
+/// Whether a path conflicts with those of its space and method, and event, as of the revision of their guard or later.
+async fn check_path(
+    catalog: &Catalog,
+    subscription: &Subscription,
+    guard: Revision,
+) -> Result<Result<(), PathConflict>, Error> {
+    let path = &subscription.path;
+    if catalog.reaches::<Subscription>(guard, CATCH_UP).await {
+        let registry = catalog.registry.load();
+        return Ok(match registry.subscriptions.beside(subscription) {
+            Some(tree) => tree.check(path),
+            None => PathTree::<()>::default().check(path),
+        });
+    }
+    let key = subscription.key();
+    let all_paths = key.rfind(',').map_or("", |comma| &key[..=comma]);
+    let listing = catalog.store.list(all_paths).await?;
+    let mut tree = PathTree::default();
+    // Stored paths should not conflict. If two do, checking against the first is enough.
+    for other in listing
+        .entries
+        .iter()
+        .filter_map(Versioned::<Subscription>::read)
+    {
+        let _ = tree.add(&other.record.path, ());
+    }
+    Ok(tree.check(path))
+}
+
+/// Finds a subscription that needs a function, as of the revision of its guard or later.
+pub(crate) async fn user_of_function(
+    catalog: &Catalog,
+    space: &str,
+    function_id: &str,
+    guard: Revision,
+) -> Result<Option<Arc<Subscription>>, Error> {
+    let (Ok(in_space), Ok(function_id)) = (space.parse(), function_id.parse()) else {
+        return Ok(None);
+    };
+    if catalog.reaches::<Subscription>(guard, CATCH_UP).await {
+        let registry = catalog.registry.load();
+        let user = registry.subscriptions.uses(&in_space, &function_id);
+        return Ok(user.cloned());
+    }
+    let all = catalog.list_stored::<Subscription>(space).await?;
+    let all = all.iter().map(|stored| &stored.record);
+    Ok(find_user(all, &function_id).cloned())
 }

@@ -73,83 +73,8 @@ impl Catalog {
                 audit.findings.push(finding);
             }
         }
-        self.audit_images(functions, &mut audit).await?;
+        audit_images(self, functions, &mut audit).await?;
         Ok(audit)
-    }
-
-    async fn audit_images(
-        &self,
-        functions: Vec<Arc<Function>>,
-        audit: &mut Audit,
-    ) -> Result<(), Error> {
-        let mut is_trusted = BTreeMap::new();
-        let mut sent: BTreeMap<Space, BTreeSet<String>> = BTreeMap::new();
-        let mut users: BTreeMap<String, Vec<Arc<Function>>> = BTreeMap::new();
-        for function in functions {
-            let (Provider::Container(container), space) = (&function.provider, &function.space)
-            else {
-                continue;
-            };
-            if !is_trusted.contains_key(space) {
-                is_trusted.insert(
-                    space.clone(),
-                    self.images().uses_private_images(space).await?,
-                );
-            }
-            if !is_trusted[space] {
-                if !sent.contains_key(space) {
-                    let digests = self.images().uploaded_digests(space).await?;
-                    sent.insert(space.clone(), digests);
-                }
-                let digest = container.digest.as_ref();
-                if digest.is_some_and(|digest| sent[space].contains(digest)) {
-                    continue;
-                }
-                let image = container.image.clone();
-                users.entry(image).or_default().push(function);
-            }
-        }
-        let now = Instant::now();
-        self.image_checks
-            .0
-            .lock()
-            .retain(|image, (_, until)| now < *until && users.contains_key(image));
-        let lookups = stream::iter(users).map(|(image, functions)| async move {
-            let lookup = Box::pin(self.is_usable(&functions[0].space, &image));
-            let is_usable = timeout_at(now + LOOKUPS_TIMEOUT, lookup).await;
-            (image, functions, is_usable)
-        });
-        let lookups: Vec<_> = lookups.buffered(LOOKUPS_MAX).collect().await;
-        for (image, functions, is_usable) in lookups {
-            match is_usable {
-                Ok(Ok(true)) => {}
-                Ok(Ok(false)) => {
-                    let finding = |function| Finding::Image(function, image.clone());
-                    audit.findings.extend(functions.into_iter().map(finding));
-                }
-                Ok(Err(_)) | Err(_) => audit.unchecked_images += 1,
-            }
-        }
-        Ok(())
-    }
-
-    /// Whether a space that is not in `docker.spaces` may use an image. The result is the same for all such spaces.
-    async fn is_usable(&self, space: &Space, image: &str) -> Result<bool, Error> {
-        let known = self.image_checks.0.lock().get(image).map(|(is, _)| *is);
-        if known == Some(true) || self.images().shared_reference(image).await?.is_some() {
-            return Ok(true);
-        }
-        if known == Some(false) {
-            return Ok(false);
-        }
-        let (is_usable, ttl) = match self.images().resolve_unrestricted(space, image).await {
-            Ok(_) => (true, USABLE_TTL),
-            Err(error) if error.code() == ErrorCode::ImageNotFound => (false, REFUSED_TTL),
-            Err(error) => return Err(error),
-        };
-        let check = (is_usable, Instant::now() + ttl);
-        self.image_checks.0.lock().insert(image.to_owned(), check);
-        Ok(is_usable)
     }
 }
 
@@ -159,4 +84,83 @@ fn all_functions(registry: &Registry) -> Vec<Arc<Function>> {
     let mut all: Vec<_> = all.map(|found| Arc::clone(&found.function)).collect();
     all.sort_by_cached_key(|it| (it.space.clone(), it.function_id.clone(), it.version));
     all
+}
+
+async fn audit_images(
+    catalog: &Catalog,
+    functions: Vec<Arc<Function>>,
+    audit: &mut Audit,
+) -> Result<(), Error> {
+    let mut is_trusted = BTreeMap::new();
+    let mut sent: BTreeMap<Space, BTreeSet<String>> = BTreeMap::new();
+    let mut users: BTreeMap<String, Vec<Arc<Function>>> = BTreeMap::new();
+    for function in functions {
+        let (Provider::Container(container), space) = (&function.provider, &function.space) else {
+            continue;
+        };
+        if !is_trusted.contains_key(space) {
+            is_trusted.insert(
+                space.clone(),
+                catalog.images().uses_private_images(space).await?,
+            );
+        }
+        if !is_trusted[space] {
+            if !sent.contains_key(space) {
+                let digests = catalog.images().uploaded_digests(space).await?;
+                sent.insert(space.clone(), digests);
+            }
+            let digest = container.digest.as_ref();
+            if digest.is_some_and(|digest| sent[space].contains(digest)) {
+                continue;
+            }
+            let image = container.image.clone();
+            users.entry(image).or_default().push(function);
+        }
+    }
+    let now = Instant::now();
+    catalog
+        .image_checks
+        .0
+        .lock()
+        .retain(|image, (_, until)| now < *until && users.contains_key(image));
+    let lookups = stream::iter(users).map(|(image, functions)| async move {
+        let lookup = Box::pin(is_usable(catalog, &functions[0].space, &image));
+        let is_usable = timeout_at(now + LOOKUPS_TIMEOUT, lookup).await;
+        (image, functions, is_usable)
+    });
+    let lookups: Vec<_> = lookups.buffered(LOOKUPS_MAX).collect().await;
+    for (image, functions, is_usable) in lookups {
+        match is_usable {
+            Ok(Ok(true)) => {}
+            Ok(Ok(false)) => {
+                let finding = |function| Finding::Image(function, image.clone());
+                audit.findings.extend(functions.into_iter().map(finding));
+            }
+            Ok(Err(_)) | Err(_) => audit.unchecked_images += 1,
+        }
+    }
+    Ok(())
+}
+
+/// Whether a space that is not in `docker.spaces` may use an image. The result is the same for all such spaces.
+async fn is_usable(catalog: &Catalog, space: &Space, image: &str) -> Result<bool, Error> {
+    let known = catalog.image_checks.0.lock().get(image).map(|(is, _)| *is);
+    if known == Some(true) || catalog.images().shared_reference(image).await?.is_some() {
+        return Ok(true);
+    }
+    if known == Some(false) {
+        return Ok(false);
+    }
+    let (is_usable, ttl) = match catalog.images().resolve_unrestricted(space, image).await {
+        Ok(_) => (true, USABLE_TTL),
+        Err(error) if error.code() == ErrorCode::ImageNotFound => (false, REFUSED_TTL),
+        Err(error) => return Err(error),
+    };
+    let check = (is_usable, Instant::now() + ttl);
+    catalog
+        .image_checks
+        .0
+        .lock()
+        .insert(image.to_owned(), check);
+    Ok(is_usable)
 }

@@ -142,7 +142,7 @@ impl Images<'_> {
             .catalog
             .entry(&format!("{}{owner}", user::PREFIX))
             .await?;
-        let owner = entry.and_then(|entry| serde_json::from_slice::<Owner>(&entry.value).ok());
+        let owner = entry.and_then(|entry| entry.decode::<Owner>().ok());
         Ok(owner.is_some_and(|owner| owner.role == Role::Admin))
     }
 

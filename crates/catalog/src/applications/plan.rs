@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use config::store::retry::ContentionError;
-use config::store::{Entry, Transaction};
+use config::store::{ETCD_OPERATIONS_MAX, Entry, Transaction};
 use futures_util::FutureExt;
 use protocol::application::{
     Application, ApplicationClaim, LIVE_ALIAS, RecordChange, Release, ReleasedFunction, live_alias,
@@ -26,7 +26,7 @@ use crate::{AliasPrecondition, Catalog, Change, Error, Rules, Versioned, guards}
 
 /// The most writes, and the most preconditions, of one step of a release. etcd takes 128; the rest is for the application's own
 /// records, and for the store's.
-const OPERATIONS_MAX: usize = 120;
+const OPERATIONS_MAX: usize = ETCD_OPERATIONS_MAX - 8;
 
 /// The same for the embedded store, and for a managed etcd, which is started with a limit of 2,048.
 const OWN_STORE_OPERATIONS_MAX: usize = 2000;

@@ -2,6 +2,7 @@
 
 pub mod config_api;
 pub mod deletion;
+mod http_check;
 mod ignored_input;
 pub mod join_tokens;
 pub mod releases;

@@ -9,14 +9,16 @@ use catalog::applications::{Candidate, Rejection, Verifier};
 use futures_util::StreamExt;
 use gateway_core::GatewayState;
 use protocol::application::{ReleaseId, VersionCheck};
-use protocol::function::{Contract, EventFormat};
+use protocol::event::AwsAccount;
 use protocol::invocation::{AnswerRule, Body, Call, Chain, Outcome, TraceContext};
 use protocol::{Component, Effect, ErrorCode, Failure, Function, InvocationId, Reply, Workload};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 use support::Backoff;
 use support::clock::now_ms;
 use tokio::time::Instant;
+
+use crate::http_check::HttpCheck;
 
 /// How long a call is repeated while nodes have no room for it, or the version says that it is not ready.
 const WARM_UP: Duration = Duration::from_secs(60);
@@ -71,7 +73,8 @@ impl Verifier for NodeVerifier {
     async fn check(&self, candidate: &Candidate) -> Result<(), Rejection> {
         let function = &candidate.function;
         let since_ms = now_ms();
-        let request = in_release(check_request(candidate), candidate.release.clone());
+        let request = check_request(candidate, self.0.emitter.aws_account());
+        let request = in_release(request, candidate.release.clone());
         let Err(mut rejection) = self.probe(candidate, &request).await else {
             return Ok(());
         };
@@ -93,7 +96,7 @@ impl NodeVerifier {
                 why: format!("the new version failed: {failure}"),
                 output: None,
             })?;
-            let status = status_of(&candidate.function, &reply);
+            let status = http_check(candidate).status(&reply);
             let (path, expected) = match &candidate.check {
                 _ if candidate.accepts_any_status => return Ok(()),
                 VersionCheck::Health(path) if !(200..300).contains(&status) => (path, "2xx"),
@@ -217,59 +220,33 @@ fn in_release(mut request: Request, release: ReleaseId) -> Request {
     request
 }
 
-fn check_request(candidate: &Candidate) -> Request {
+fn http_check(candidate: &Candidate) -> HttpCheck<'_> {
+    HttpCheck {
+        function: &candidate.function,
+        host: candidate.host.as_deref(),
+    }
+}
+
+fn check_request(candidate: &Candidate, account: &AwsAccount) -> Request {
     let function = &candidate.function;
     let target = match &candidate.check {
         VersionCheck::Invoke(payload) => return request(function, None, Some(payload)),
         VersionCheck::Health(target) | VersionCheck::Responds(target) => target,
     };
-    if takes_requests_as_events(function) {
-        let event = request_event(target, candidate.host.as_deref().unwrap_or("localhost"));
-        return request(function, None, Some(&event));
+    let base = request(function, None, None);
+    if let Some(payload) = http_check(candidate).event(target, &base.id, account) {
+        return Request {
+            payload,
+            content_type: "application/json".to_owned(),
+            ..base
+        };
     }
     // A webhook has a host of its own.
     let host = candidate.host.as_deref().filter(|_| function.is_pooled());
-    let call = Call::check(target, host);
-    request(function, Some(call), None)
-}
-
-fn takes_requests_as_events(function: &Function) -> bool {
-    function.contract() == Some(Contract::Lambda)
-        || matches!(
-            function.event_format(),
-            EventFormat::ApigatewayV2
-                | EventFormat::ApigatewayV1
-                | EventFormat::Alb
-                | EventFormat::AlbMultiValue
-        )
-}
-
-/// A `GET` in the payload format 2.0 of AWS, with the fields by which handlers of the earlier formats route.
-fn request_event(target: &str, host: &str) -> Value {
-    let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    let http = json!({"method": "GET", "path": path, "protocol": "HTTP/1.1", "sourceIp": "127.0.0.1", "userAgent": "hearth"});
-    json!({
-        "version": "2.0",
-        "routeKey": "$default",
-        "rawPath": path,
-        "rawQueryString": query,
-        "httpMethod": "GET",
-        "path": path,
-        "headers": {"host": host, "x-forwarded-proto": "https", "x-forwarded-for": "127.0.0.1"},
-        "requestContext": {"http": http, "domainName": host, "routeKey": "$default", "stage": "$default", "timeEpoch": now_ms()},
-        "isBase64Encoded": false,
-    })
-}
-
-fn status_of(function: &Function, reply: &Reply) -> u64 {
-    let in_body = match &reply.body {
-        Body::Whole(body) if takes_requests_as_events(function) => {
-            serde_json::from_slice::<Value>(body).ok()
-        }
-        _ => None,
-    };
-    let status = in_body.and_then(|answer| answer["statusCode"].as_u64());
-    status.unwrap_or_else(|| reply.status.into())
+    Request {
+        call: Some(Arc::new(Call::check(target, host))),
+        ..base
+    }
 }
 
 /// The last output of the instances that got an invocation or, if none printed anything for it, of those that are new since a time.
@@ -301,6 +278,8 @@ fn tail(output: &[u8]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

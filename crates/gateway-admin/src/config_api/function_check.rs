@@ -13,6 +13,7 @@ use protocol::subscription::PATH_BYTES_MAX;
 use protocol::{ErrorCode, FunctionId, InvocationId, Space};
 
 use super::{JsonLine, read_json};
+use crate::http_check::HttpCheck;
 
 /// Send `GET` of a path to a function, and report the status of its answer.
 #[utoipa::path(
@@ -38,21 +39,48 @@ pub(super) async fn check(
     };
     let CheckFunction { path } = read_json(&shared, request, "an object with a path").await?;
     let not_found = |_: InvalidId| Error::function_not_found(&id);
-    let request = invoker::Request {
+    let mut request = invoker::Request {
         id: InvocationId::random(),
         space: space.parse::<Space>().map_err(not_found)?,
         function_id: id.parse::<FunctionId>().map_err(not_found)?,
         version: None,
         payload: Bytes::new(),
         content_type: String::new(),
-        call: Some(Arc::new(get_call(path)?)),
+        call: Some(Arc::new(get_call(path.clone())?)),
         trace: TraceContext::default(),
         begun: None,
     };
+    let registered = shared
+        .node
+        .registry()
+        .function(&request.space, &request.function_id)
+        .cloned();
+    // A server with `health` serves plain requests whatever its event format, because periodic checks require that.
+    let check = registered
+        .as_ref()
+        .map(|registered| &*registered.function)
+        .filter(|function| function.health.is_none())
+        .map(|function| HttpCheck {
+            function,
+            host: None,
+        });
+    if let Some(check) = &check
+        && let Some(payload) = check.event(&path, &request.id, shared.emitter.aws_account())
+    {
+        request.payload = payload;
+        request.content_type = "application/json".to_owned();
+        request.call = None;
+    }
     let outcome = shared.node.invoke(request).await;
     shared.invocations.record(&outcome);
     let (status, error) = match outcome {
-        Ok(completed) => (Some(completed.reply.status), None),
+        Ok(completed) => {
+            let reply = &completed.reply;
+            (
+                Some(check.map_or(reply.status, |check| check.status(reply))),
+                None,
+            )
+        }
         Err(failed) if failed.failure.code == ErrorCode::FunctionNotFound => {
             return Err(Error::from(failed.failure));
         }

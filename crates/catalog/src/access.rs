@@ -194,7 +194,8 @@ impl Privilege {
     pub(crate) fn of_timeouts(function: &Function, previous: Option<&Function>) -> Option<Self> {
         let raised = |field: &'static str, read: fn(&Function) -> Option<Duration>| {
             let before = previous.and_then(read).unwrap_or_default();
-            let timeout = read(function).filter(|it| *it > before.max(MEMBER_TIMEOUT_MAX))?;
+            let timeout =
+                read(function).filter(|timeout| *timeout > before.max(MEMBER_TIMEOUT_MAX))?;
             Some(Self::Timeout {
                 field,
                 seconds: timeout.as_secs(),

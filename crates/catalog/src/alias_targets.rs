@@ -24,7 +24,7 @@ pub(crate) async fn require_alias(
     let mut writes = change.transaction.writes.iter();
     if writes.all(|write| write.key() != guard) {
         let numbers = catalog.store.get(&guard).await?;
-        change.move_numbers(guard, numbers.as_ref());
+        change.touch_version_counter(guard, numbers.as_ref());
     }
     Ok(())
 }

@@ -46,7 +46,7 @@ impl Catalog {
         let id = alias.function_id.as_str();
         let name = alias.name.as_str();
         retry_on_conflict!(describe_versions(id), {
-            let (before, entry, change) = self.alias_before(space, id, name).await?;
+            let (before, entry, change) = self.begin_alias_change(space, id, name).await?;
             match (&before, expected) {
                 (Some(_), AliasPrecondition::Absent) => {
                     let function = id.to_owned();
@@ -57,7 +57,7 @@ impl Catalog {
                 (Some(before), AliasPrecondition::At(at)) if at != before.revision => {
                     return Err(changed(id, name));
                 }
-                (None, _) => self.check_room_for_alias(space, id).await?,
+                (None, _) => self.check_alias_limit(space, id).await?,
                 _ => {}
             }
             self.require_new_features(&alias, before.as_ref().map(|before| &*before.record))?;
@@ -99,15 +99,15 @@ impl Catalog {
         at: Option<Revision>,
     ) -> Result<Versioned<Alias>, Error> {
         retry_on_conflict!(describe_versions(id), {
-            let (before, entry, change) = self.alias_before(space, id, name).await?;
+            let (before, entry, change) = self.begin_alias_change(space, id, name).await?;
             let before = expect_at(before, id, name, at)?;
             let mut next = Alias::clone(&before.record);
             let function = id.to_owned();
             let name = next.name.clone();
             if !next.roll_back() {
-                return Err(VersionError::NothingBefore { function, name }.into());
+                return Err(VersionError::NoPreviousVersion { function, name }.into());
             }
-            let gone = |version| VersionError::BeforeIsGone {
+            let gone = |version| VersionError::PreviousVersionDeleted {
                 function: function.clone(),
                 name: name.clone(),
                 version,
@@ -130,7 +130,7 @@ impl Catalog {
         at: Option<Revision>,
     ) -> Result<(), Error> {
         retry_on_conflict!(describe_versions(id), {
-            let (before, _, mut change) = self.alias_before(space, id, name).await?;
+            let (before, _, mut change) = self.begin_alias_change(space, id, name).await?;
             let before = expect_at(before, id, name, at)?;
             alias_targets::check_alias_unused(self, &before.record).await?;
             change.delete(before.record.key());
@@ -139,7 +139,7 @@ impl Catalog {
             change.delete(FunctionUrl::key_of(space, &url));
             if let Some(revision) = self.commit(change).await? {
                 let is_known = |registry: &Registry| registry.aliases_revision >= revision;
-                self.applied_as(revision, is_known).await;
+                self.wait_until_applied(revision, is_known).await;
                 return Ok(());
             }
         })
@@ -206,7 +206,7 @@ impl Catalog {
 
     /// Reads an alias and begins its change. The store refuses the change if the function is gone by then, or if this alias, or
     /// any version or alias of the function, has changed since.
-    async fn alias_before(
+    async fn begin_alias_change(
         &self,
         space: &str,
         id: &str,
@@ -227,11 +227,11 @@ impl Catalog {
         let mut change = Change::default();
         change.expect(function_key, Precondition::Present);
         change.require_unchanged(key, entry.as_ref());
-        change.move_numbers(numbers_key, numbers.as_ref());
+        change.touch_version_counter(numbers_key, numbers.as_ref());
         Ok((stored, entry, change))
     }
 
-    async fn check_room_for_alias(&self, space: &str, id: &str) -> Result<(), Error> {
+    async fn check_alias_limit(&self, space: &str, id: &str) -> Result<(), Error> {
         let max = self.versions.aliases_per_function_max;
         let prefix = keys_of::<Alias>(space, id);
         if self.store.count(&prefix).await? < max {
@@ -263,7 +263,7 @@ impl Catalog {
             let known = registry.alias(&alias.space, &alias.function_id, &alias.name);
             known.is_some_and(|known| known.revision >= revision)
         };
-        self.applied_as(revision, is_known).await;
+        self.wait_until_applied(revision, is_known).await;
         Ok(Some(Versioned::new(alias, revision)))
     }
 }

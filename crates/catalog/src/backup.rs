@@ -29,10 +29,10 @@ use kinds::{check, features_of, guards_of, is_of_user};
 use seal::is_sealed;
 
 /// Records that are read or written at once; etcd takes 128 in a transaction.
-const AT_ONCE: usize = 100;
+const BATCH_LEN: usize = 100;
 
 /// Bytes that are written at once; by default, etcd takes 1.5 MiB in a request.
-const BYTES_AT_ONCE: usize = 1 << 20;
+const BATCH_BYTES: usize = 1 << 20;
 
 /// The most records that an error names.
 const NAMED_MAX: usize = 5;
@@ -94,7 +94,7 @@ pub enum Error {
     },
     /// The store did not answer.
     #[error("{source}; {written} of {all} records were written: import the same document again")]
-    Broken {
+    Interrupted {
         /// The store's error.
         source: store::Error,
         /// How many records were written before.
@@ -122,7 +122,9 @@ impl From<Error> for Failure {
             | Error::Email(EmailConflict::NotAdmin { .. }) => {
                 (ErrorCode::Conflict, Component::Gateway, Effect::Refused)
             }
-            Error::Broken { source, .. } => (source.code(), Component::Store, Effect::Interrupted),
+            Error::Interrupted { source, .. } => {
+                (source.code(), Component::Store, Effect::Interrupted)
+            }
             Error::Store(error) => (error.code(), Component::Store, error.effect()),
         };
         Self::new(code, component, effect, message)
@@ -194,7 +196,7 @@ impl Backup {
             loop {
                 let page = self
                     .store
-                    .list_page(kind.prefix, after.as_deref(), AT_ONCE)
+                    .list_page(kind.prefix, after.as_deref(), BATCH_LEN)
                     .await?;
                 let Some(last) = page.last() else { break };
                 after = Some(last.key.clone());
@@ -270,7 +272,7 @@ impl Backup {
             Ok(())
         };
         let result: Result<(), store::Error> = result.await;
-        result.map_err(|source| Error::Broken {
+        result.map_err(|source| Error::Interrupted {
             source,
             written: imported.written,
             all,
@@ -300,7 +302,7 @@ impl Backup {
         // included.
         let guards: BTreeSet<String> = records.iter().flat_map(guards_of).collect();
         let guards: Vec<_> = guards.into_iter().collect();
-        for batch in guards.chunks(AT_ONCE) {
+        for batch in guards.chunks(BATCH_LEN) {
             let keys = batch.iter().cloned();
             let transaction = Transaction {
                 writes: keys.map(|key| Write::Put(key, "{}".into())).collect(),
@@ -349,10 +351,13 @@ type Encoded<'a> = (&'a String, Vec<u8>);
 /// left.
 fn next_batch<'a>(records: &mut VecDeque<Encoded<'a>>) -> Option<Vec<Encoded<'a>>> {
     let mut bytes = 0;
-    let fitting = records.iter().take(AT_ONCE / 2).take_while(|(key, value)| {
-        bytes += key.len() + value.len();
-        bytes <= BYTES_AT_ONCE
-    });
+    let fitting = records
+        .iter()
+        .take(BATCH_LEN / 2)
+        .take_while(|(key, value)| {
+            bytes += key.len() + value.len();
+            bytes <= BATCH_BYTES
+        });
     let len = fitting.count().max(1).min(records.len());
     (len > 0).then(|| records.drain(..len).collect())
 }

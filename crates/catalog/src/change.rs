@@ -16,7 +16,7 @@ pub struct Change {
     /// The errors for keys whose precondition fails. When the precondition of any other key fails, the change is retried.
     pub(crate) refusals: Vec<(String, Error)>,
     /// Whether records are left to delete afterwards, as one transaction has no room for all.
-    pub(crate) leaves_rest: bool,
+    pub(crate) has_remaining_deletes: bool,
 }
 
 impl Change {

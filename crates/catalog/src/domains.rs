@@ -92,13 +92,13 @@ impl DomainRules {
 
 /// The owner of a host. Each new or deleted domain of the host writes it, so it is their guard too.
 #[derive(Serialize, Deserialize)]
-struct Claim {
+struct HostClaim {
     space: Space,
 }
 
 /// Checks a claim that is imported.
 pub(crate) fn check_claim(_: &str, value: &mut Value) -> Result<(), String> {
-    read_exported::<Claim>(value).map(drop)
+    read_exported::<HostClaim>(value).map(drop)
 }
 
 impl Indexed for Domain {
@@ -142,7 +142,7 @@ impl Rules for Domain {
             let max = catalog.access.domains.per_space_max;
             let limit = (max, "domains.per_space_max");
             catalog
-                .require_room::<Self>(&self.space, limit, change)
+                .require_capacity::<Self>(&self.space, limit, change)
                 .await?;
         }
         require_targets(self, change);
@@ -160,7 +160,7 @@ impl Rules for Domain {
         let key = format!("{HOSTS_PREFIX}{host}");
         let entry = catalog.store.get(&key).await?;
         change.require_unchanged(key.clone(), entry.as_ref());
-        let claim = entry.as_ref().and_then(parse::<Claim>);
+        let claim = entry.as_ref().and_then(parse::<HostClaim>);
         if let Some(claim) = claim.filter(|claim| claim.space.as_str() == space) {
             if count_on_host(catalog, space, host).await? > 1 {
                 change.put(key, encode(&claim));
@@ -263,7 +263,7 @@ async fn claim_host(
     let entry = catalog.store.get(&key).await?;
     let owner = entry
         .as_ref()
-        .and_then(parse::<Claim>)
+        .and_then(parse::<HostClaim>)
         .map(|claim| claim.space);
     if owner.as_ref() != Some(space) {
         require_allowed_host(catalog, space, host, change).await?;
@@ -276,7 +276,7 @@ async fn claim_host(
     }
     change.require_unchanged(key.clone(), entry.as_ref());
     let space = space.clone();
-    change.put(key, encode(&Claim { space }));
+    change.put(key, encode(&HostClaim { space }));
     Ok(())
 }
 

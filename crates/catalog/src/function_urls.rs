@@ -47,7 +47,7 @@ impl Rules for FunctionUrl {
             // A concurrent deletion of the function lists the URLs of its aliases again.
             let guard = guards::numbers(space, id);
             let numbers = catalog.store.get(&guard).await?;
-            change.move_numbers(guard, numbers.as_ref());
+            change.touch_version_counter(guard, numbers.as_ref());
         }
         Ok(())
     }

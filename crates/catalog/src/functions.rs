@@ -160,7 +160,7 @@ impl Rules for Function {
                 let max = usize::try_from(max).unwrap_or(usize::MAX);
                 let limit = (max, setting);
                 catalog
-                    .require_room::<Self>(&self.space, limit, change)
+                    .require_capacity::<Self>(&self.space, limit, change)
                     .await?;
             }
         }
@@ -244,8 +244,8 @@ impl Rules for Function {
         catalog.delete_versions_with(space, id, change).await
     }
 
-    async fn delete_rest((space, id): (&str, &str), catalog: &Catalog) -> Result<(), Error> {
-        catalog.delete_left_versions(space, id).await
+    async fn delete_remaining((space, id): (&str, &str), catalog: &Catalog) -> Result<(), Error> {
+        catalog.delete_orphaned_versions(space, id).await
     }
 }
 

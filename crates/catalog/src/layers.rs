@@ -14,7 +14,7 @@ use crate::{Catalog, Change, Error, Guarded, Versioned};
 pub(crate) const NUMBERS_PREFIX: &str = "layernumbers/";
 
 #[derive(Serialize, Deserialize)]
-struct Numbers {
+struct VersionCounter {
     last: u32,
 }
 
@@ -38,12 +38,12 @@ impl Layers<'_> {
             layer.version = match &numbers {
                 None => 1,
                 Some(entry) => parse(entry)
-                    .and_then(|Numbers { last }| last.checked_add(1))
+                    .and_then(|VersionCounter { last }| last.checked_add(1))
                     .ok_or_else(|| damaged(entry))?,
             };
             let mut change = Change::default();
             change.require_unchanged(numbers_key.clone(), numbers.as_ref());
-            change.rewrite::<Numbers>(
+            change.rewrite::<VersionCounter>(
                 numbers_key.clone(),
                 numbers.as_ref(),
                 json!({"last": layer.version}).to_string(),
@@ -58,7 +58,7 @@ impl Layers<'_> {
                     "packages.layer_versions_max",
                 );
                 self.catalog
-                    .require_room::<LayerVersion>(&layer.space, limit, &mut change)
+                    .require_capacity::<LayerVersion>(&layer.space, limit, &mut change)
                     .await?;
             }
             if self.catalog.commit(change).await?.is_some() {

@@ -129,7 +129,7 @@ impl crate::Catalog {
             return Ok(());
         };
         let limit = (max as usize, "quotas.space_subscriptions");
-        self.require_room::<R>(space, limit, change).await
+        self.require_capacity::<R>(space, limit, change).await
     }
 }
 

@@ -139,10 +139,12 @@ impl Catalog {
             // An unreadable record was in no registry, so it moves no guard.
             change.touch(previous.record().map(R::guards).unwrap_or_default());
             R::check_delete((space, id), &mut change, self).await?;
-            let leaves_rest = change.leaves_rest;
+            let has_remaining_deletes = change.has_remaining_deletes;
             if let Some(revision) = self.commit(change).await? {
                 self.applied::<R>(revision).await;
-                if leaves_rest && let Err(error) = R::delete_rest((space, id), self).await {
+                if has_remaining_deletes
+                    && let Err(error) = R::delete_remaining((space, id), self).await
+                {
                     tracing::warn!(%space, %id, %error, "record deleted, but not its dependent records: they are deleted before the id is reused");
                 }
                 return Ok(());
@@ -292,7 +294,7 @@ impl Catalog {
     }
 
     /// Requires that a space has room for one more record of a kind when the change is stored.
-    pub(crate) async fn require_room<R: Record>(
+    pub(crate) async fn require_capacity<R: Record>(
         &self,
         space: &Space,
         (max, setting): (usize, &'static str),

@@ -123,7 +123,7 @@ pub trait Rules: Guarded {
     }
 
     /// Deletes the records for which one transaction had no room.
-    fn delete_rest(
+    fn delete_remaining(
         _place: (&str, &str),
         _catalog: &Catalog,
     ) -> impl Future<Output = Result<(), Error>> + Send {

@@ -43,7 +43,7 @@ impl Rules for ScheduleRecord {
         if previous.is_none() {
             let limit = (catalog.schedules.per_space_max, "schedules.per_space_max");
             catalog
-                .require_room::<Self>(&self.space, limit, change)
+                .require_capacity::<Self>(&self.space, limit, change)
                 .await?;
         }
         let keeps_progress = previous.and_then(Previous::record).is_some_and(|before| {

@@ -105,7 +105,7 @@ impl Secrets<'_> {
         let known = registry.table::<SecretRecord>();
         for secret in secrets {
             let current = known.get(secret.space.as_str(), secret.name.as_str());
-            secret.follows = current.map(|it| it.record.version.clone());
+            secret.follows = current.map(|current| current.record.version.clone());
         }
     }
 
@@ -165,7 +165,7 @@ impl Secrets<'_> {
         let room = (limit.saturating_sub(others), "secrets.per_space_max");
         let mut outcome = self
             .catalog
-            .require_room::<SecretRecord>(space, room, change)
+            .require_capacity::<SecretRecord>(space, room, change)
             .await;
         if let Err(Error::Full { max, .. }) = &mut outcome {
             *max = limit;
@@ -186,9 +186,11 @@ impl Secrets<'_> {
                 .into_iter()
                 .filter_map(|user| registry.in_service(&secret.space, &user.function.function_id));
             let checked = live
-                .map(|it| &it.function)
-                .filter(|it| it.has_secret(name) && needs_trial(it, &registry));
-            found.extend(checked.map(|it| (it.function_id.clone(), Arc::clone(it))));
+                .map(|registered| &registered.function)
+                .filter(|function| function.has_secret(name) && needs_trial(function, &registry));
+            found.extend(
+                checked.map(|function| (function.function_id.clone(), Arc::clone(function))),
+            );
         }
         found.into_values().collect()
     }
@@ -232,7 +234,7 @@ impl Secrets<'_> {
         let mut ids = self.functions_using(secret);
         ids.retain(|id| {
             let live = registry.in_service(&secret.space, id);
-            live.is_some_and(|it| Workload::of(&it.function).is_resident())
+            live.is_some_and(|registered| Workload::of(&registered.function).is_resident())
         });
         ids
     }

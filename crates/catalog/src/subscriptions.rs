@@ -22,7 +22,7 @@ use crate::{
 
 /// A subscription as it is stored, with a field that no API shows.
 #[derive(Serialize)]
-struct Stored<'a> {
+struct StoredSubscription<'a> {
     #[serde(flatten)]
     subscription: &'a Subscription,
     /// The revision at which it was created; set from the first update on.
@@ -63,7 +63,7 @@ impl Rules for Subscription {
     }
 
     fn encode(&self, previous: Option<&Previous<Self>>) -> Bytes {
-        let stored = Stored {
+        let stored = StoredSubscription {
             subscription: self,
             created: previous.map(|previous| created_at(&previous.entry)),
         };
@@ -182,7 +182,7 @@ async fn check_path(
     let path = &subscription.path;
     if catalog.reaches::<Subscription>(guard, CATCH_UP).await {
         let registry = catalog.registry.load();
-        return Ok(match registry.subscriptions.beside(subscription) {
+        return Ok(match registry.subscriptions.sibling_paths(subscription) {
             Some(tree) => tree.check(path),
             None => PathTree::<()>::default().check(path),
         });

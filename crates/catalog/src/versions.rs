@@ -19,19 +19,19 @@ use crate::registry::Registry;
 use crate::versioned::{damaged, parse};
 use crate::{Catalog, Change, Error, Guarded, Rules, Versioned, WrittenRecord, guards};
 
-mod refused;
+mod error;
 
-pub use refused::VersionError;
+pub use error::VersionError;
 
 /// Records that are deleted at once; etcd takes 128 writes in a transaction.
-const AT_ONCE: usize = 100;
+const BATCH_LEN: usize = 100;
 
 /// Releases may publish so many times `versions.per_function_max`: the versions that workflows hold must not block a deploy.
-const RELEASE_ROOM_FACTOR: usize = 25;
+const RELEASE_LIMIT_FACTOR: usize = 25;
 
 /// The value of the guard of a function's versions and aliases.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
-struct Numbers {
+struct VersionCounter {
     /// The highest version number that was ever used.
     last: u32,
 }
@@ -126,7 +126,7 @@ impl Catalog {
         let max = self
             .versions
             .per_function_max
-            .saturating_mul(RELEASE_ROOM_FACTOR);
+            .saturating_mul(RELEASE_LIMIT_FACTOR);
         let next = self.next_version((space, id), last, max).await?;
         let mut published = published(function.clone(), next, None);
         published.release = Some(release);
@@ -260,11 +260,11 @@ impl Catalog {
             let mut change = Change::default();
             change.expect(published.key(), Precondition::Present);
             change.delete(published.key());
-            change.move_numbers(numbers_key.clone(), numbers.as_ref());
+            change.touch_version_counter(numbers_key.clone(), numbers.as_ref());
             change.touch(published.guards());
             if let Some(revision) = self.commit(change).await? {
                 let is_known = |registry: &Registry| registry.versions_revision >= revision;
-                self.applied_as(revision, is_known).await;
+                self.wait_until_applied(revision, is_known).await;
                 return Ok(());
             }
         })
@@ -284,7 +284,7 @@ impl Catalog {
     ) -> Result<(), Error> {
         let key = guards::numbers(space, id);
         if self.store.get(&key).await?.is_some() {
-            self.delete_left_versions(space, id).await?;
+            self.delete_orphaned_versions(space, id).await?;
         }
         change.expect(key, Precondition::Absent);
         Ok(())
@@ -303,7 +303,7 @@ impl Catalog {
         let Some(numbers) = numbers else {
             return Ok(());
         };
-        let mut room = AT_ONCE.saturating_sub(change.transaction.writes.len() + 1);
+        let mut room = BATCH_LEN.saturating_sub(change.transaction.writes.len() + 1);
         for prefix in [
             keys_of::<FunctionUrl>(space, id),
             keys_of::<Alias>(space, id),
@@ -315,7 +315,7 @@ impl Catalog {
             let deleted = deleted.map(|entry| Write::Delete(entry.key));
             change.transaction.writes.extend(deleted);
             if count > room {
-                change.leaves_rest = true;
+                change.has_remaining_deletes = true;
                 change.put(numbers.key, numbers.value);
                 return Ok(());
             }
@@ -329,15 +329,19 @@ impl Catalog {
     ///
     /// # Errors
     /// When the store does not answer. The rest is then deleted before another function gets the id.
-    pub(crate) async fn delete_left_versions(&self, space: &str, id: &str) -> Result<(), Error> {
+    pub(crate) async fn delete_orphaned_versions(
+        &self,
+        space: &str,
+        id: &str,
+    ) -> Result<(), Error> {
         let function_key = Function::key_of(space, id);
         loop {
             let mut change = Change::default();
             change.expect(function_key.clone(), Precondition::Absent);
             self.delete_versions_with(space, id, &mut change).await?;
-            let leaves_rest = change.leaves_rest;
+            let has_remaining_deletes = change.has_remaining_deletes;
             // If the store refuses the change, another node deletes them as well, or the function was registered again.
-            if self.commit(change).await?.is_none() || !leaves_rest {
+            if self.commit(change).await?.is_none() || !has_remaining_deletes {
                 return Ok(());
             }
         }
@@ -359,11 +363,11 @@ impl Catalog {
             let found = registry.version(space, id, stored.record.version);
             found.is_some_and(|found| found.revision >= stored.revision)
         };
-        self.applied_as(stored.revision, is_known).await;
+        self.wait_until_applied(stored.revision, is_known).await;
     }
 
     /// Waits until this node's registry has what was stored at a revision.
-    pub(crate) async fn applied_as(
+    pub(crate) async fn wait_until_applied(
         &self,
         revision: Revision,
         is_known: impl Fn(&Registry) -> bool,
@@ -392,17 +396,17 @@ impl Change {
         self.expect(published.key(), Precondition::Absent);
         self.put(published.key(), value);
         let last = published.version.number();
-        self.rewrite::<Numbers>(key, numbers, encode(&Numbers { last }));
+        self.rewrite::<VersionCounter>(key, numbers, encode(&VersionCounter { last }));
         self.touch(published.guards());
     }
 
     /// Requires that the guard of a function's versions has not changed since it was read, and moves it without changing its
     /// number. An alias of `$LATEST` may precede the first version, and only the guard gets it deleted with its function.
-    pub(crate) fn move_numbers(&mut self, key: String, numbers: Option<&Entry>) {
+    pub(crate) fn touch_version_counter(&mut self, key: String, numbers: Option<&Entry>) {
         self.require_unchanged(key.clone(), numbers);
         match numbers {
             Some(numbers) => self.put(key, numbers.value.clone()),
-            None => self.put(key, encode(&Numbers { last: 0 })),
+            None => self.put(key, encode(&VersionCounter { last: 0 })),
         }
     }
 }
@@ -458,6 +462,6 @@ fn encode_version(published: &PublishedVersion, function: &Entry) -> Vec<u8> {
 }
 
 fn last_number(entry: &Entry) -> Result<u32, Error> {
-    let numbers: Numbers = parse(entry).ok_or_else(|| damaged(entry))?;
+    let numbers: VersionCounter = parse(entry).ok_or_else(|| damaged(entry))?;
     Ok(numbers.last)
 }

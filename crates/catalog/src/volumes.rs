@@ -96,7 +96,9 @@ impl VolumeRecords<'_> {
             if let Some(number) = application.record.checking() {
                 let release = Release::id_of(application.record.name.as_str(), number);
                 let release = self.catalog.read::<Release>(space, &release).await?;
-                records.extend(release.and_then(|mut it| Some(it.functions.remove(id)?.record)));
+                records.extend(
+                    release.and_then(|mut release| Some(release.functions.remove(id)?.record)),
+                );
             }
         }
         records.extend(self.catalog.read::<Function>(space, id.as_str()).await?);
@@ -128,9 +130,9 @@ impl VolumeRecords<'_> {
         let guard = guards::count::<Volume>(space.as_str());
         let entry = self.catalog.store.get(&guard).await?;
         let stored = self.catalog.list_stored::<Volume>(space.as_str()).await?;
-        let before: Vec<&Volume> = stored.iter().map(|it| &*it.record).collect();
+        let before: Vec<&Volume> = stored.iter().map(|stored| &*stored.record).collect();
         let mut after = before.clone();
-        after.retain(|it| changed.iter().all(|other| other.name != it.name));
+        after.retain(|volume| changed.iter().all(|other| other.name != volume.name));
         after.extend(changed);
         if after.len() > before.len().max(PER_SPACE_MAX) {
             return Err(conflict(format!(
@@ -173,11 +175,14 @@ impl VolumeRecords<'_> {
         let id = &function.function_id;
         let Some(application) = registry.application_of(&function.space, id) else {
             if function.has_volumes()
-                && registry.versions_of(&function.space, id).is_some_and(|it| {
-                    it.versions
-                        .values()
-                        .any(|version| version.release.is_none())
-                })
+                && registry
+                    .versions_of(&function.space, id)
+                    .is_some_and(|published| {
+                        published
+                            .versions
+                            .values()
+                            .any(|version| version.release.is_none())
+                    })
             {
                 return Err(conflict(format!(
                     "function {id} has published versions, which would run without its volumes: delete them first"
@@ -213,7 +218,10 @@ pub(crate) fn require_publishable(function: &Function) -> Result<(), Error> {
 }
 
 fn sum_mb<'a>(volumes: impl IntoIterator<Item = &'a Volume>) -> u64 {
-    volumes.into_iter().map(|it| u64::from(it.size_mb)).sum()
+    volumes
+        .into_iter()
+        .map(|volume| u64::from(volume.size_mb))
+        .sum()
 }
 
 fn conflict(why: String) -> Error {

@@ -36,6 +36,7 @@ mod dead_letter_search;
 mod dead_letters;
 mod domains;
 pub(crate) mod drain;
+mod etag;
 mod event_steps;
 mod event_types;
 pub(crate) mod executions;
@@ -50,8 +51,8 @@ mod key_rotation;
 mod logs;
 mod machines;
 mod meters;
-mod named;
 mod path_warnings;
+mod record_path;
 mod record_warnings;
 mod records;
 mod run;
@@ -64,7 +65,6 @@ mod spaceless;
 mod spaces;
 mod stored_images;
 mod subscriptions;
-mod tags;
 mod trust_rules;
 mod users;
 mod versions;
@@ -327,7 +327,7 @@ fn refused(error: Error, body: &[u8]) -> Error {
 }
 
 /// The response to a successful delete.
-fn gone() -> Response {
+fn no_content_response() -> Response {
     let content_type = [(header::CONTENT_TYPE, headers::JSON)];
     (StatusCode::NO_CONTENT, content_type).into_response()
 }
@@ -335,7 +335,7 @@ fn gone() -> Response {
 /// The answer to a removal that also succeeds if there is nothing to remove.
 fn removed(was_present: bool) -> Response {
     let unchanged = (!was_present).then_some([(headers::UNCHANGED, "true")]);
-    (unchanged, gone()).into_response()
+    (unchanged, no_content_response()).into_response()
 }
 
 /// A JSON answer that ends with a newline, as Event Gateway's do.

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 /// Why a deletion is not finished.
 #[derive(Debug, thiserror::Error)]
-enum Unfinished {
+enum DeletionError {
     #[error(transparent)]
     Catalog(#[from] catalog::Error),
     #[error(transparent)]
@@ -36,7 +36,7 @@ pub async fn sweep(shared: &GatewayState, accounts: &Accounts, interval: Duratio
         // Two nodes may remove the same records at once: a missing record counts as removed.
         tokio::time::sleep(interval).await;
         let mut has_failed = false;
-        let mut log_failure = |user, result: Result<(), Unfinished>| {
+        let mut log_failure = |user, result: Result<(), DeletionError>| {
             let Err(error) = result else { return };
             has_failed = true;
             if let Some(FailureSummary { times, seconds }) = failing.record(Instant::now()) {
@@ -71,11 +71,11 @@ async fn try_remove(
     shared: &GatewayState,
     accounts: &Accounts,
     user: &UserId,
-) -> Result<(), Unfinished> {
+) -> Result<(), DeletionError> {
     let space = user.own_space();
     // The second pass finds records of a call that was admitted before the deletion.
     for _ in 0..2 {
-        empty(shared, &space).await?;
+        empty_space(shared, &space).await?;
     }
     accounts
         .set_space(&space, accounts::SpaceSettings::default())
@@ -90,20 +90,20 @@ async fn remove_late(
     shared: &GatewayState,
     accounts: &Accounts,
     user: &UserId,
-) -> Result<(), Unfinished> {
+) -> Result<(), DeletionError> {
     match accounts.user(user).await {
         // The store decides whether the user is deleted: a backup that was imported since may have restored it.
         Err(accounts::Error::NoUser { .. }) => {
-            empty(shared, &user.own_space()).await?;
+            empty_space(shared, &user.own_space()).await?;
             tracing::info!(%user, "late records of deleted user removed");
             Ok(())
         }
-        result => result.map(drop).map_err(Unfinished::from),
+        result => result.map(drop).map_err(DeletionError::from),
     }
 }
 
 /// Deletes all records of a space, and those that refer to others before these.
-async fn empty(shared: &GatewayState, space: &Space) -> Result<(), Unfinished> {
+async fn empty_space(shared: &GatewayState, space: &Space) -> Result<(), DeletionError> {
     if let Ok(workflows) = shared.emitter.workflows() {
         Box::pin(workflows.delete_space(space)).await?;
     }

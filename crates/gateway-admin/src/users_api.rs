@@ -14,11 +14,11 @@ use crate::ignored_input::{self, OnIgnoredSelector, RouteInputs};
 
 mod exchange;
 mod first_admin;
+mod function_body;
+mod functions;
 mod keys;
-mod owned;
-mod ran;
 mod run;
-mod sent;
+mod run_result;
 mod sign_in;
 mod users;
 
@@ -32,7 +32,7 @@ pub fn routes() -> OpenApiRouter<Arc<GatewayState>> {
         .merge(sign_in::routes())
         .merge(users::routes())
         .merge(keys::routes())
-        .merge(owned::routes())
+        .merge(functions::routes())
         .merge(config_api::executions());
     let inputs = RouteInputs::new(&routes.get_openapi().paths, OnIgnoredSelector::Warn);
     routes.layer(middleware::from_fn_with_state(

@@ -82,7 +82,13 @@ impl Catalog {
 fn all_functions(registry: &Registry) -> Vec<Arc<Function>> {
     let all = registry.iter().chain(registry.published());
     let mut all: Vec<_> = all.map(|found| Arc::clone(&found.function)).collect();
-    all.sort_by_cached_key(|it| (it.space.clone(), it.function_id.clone(), it.version));
+    all.sort_by_cached_key(|function| {
+        (
+            function.space.clone(),
+            function.function_id.clone(),
+            function.version,
+        )
+    });
     all
 }
 

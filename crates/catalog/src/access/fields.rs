@@ -171,7 +171,9 @@ fn sources(dir: &Path) -> Vec<(String, String)> {
             vec![(name, fs::read_to_string(&path).unwrap())]
         }
     };
-    paths.flat_map(|it| read(it.unwrap().path())).collect()
+    paths
+        .flat_map(|entry| read(entry.unwrap().path()))
+        .collect()
 }
 
 fn words(text: &str) -> impl Iterator<Item = &str> {
@@ -212,9 +214,9 @@ fn record_fields() -> BTreeSet<String> {
         .iter()
         .flat_map(|(file, text)| definitions(file, text));
     let all: Vec<_> = all.collect();
-    let is_record = |it: &&Definition| {
-        let implementation = format!("Record for {} {{", it.name);
-        ACCOUNT_RECORDS.contains(&it.path().as_str())
+    let is_record = |definition: &&Definition| {
+        let implementation = format!("Record for {} {{", definition.name);
+        ACCOUNT_RECORDS.contains(&definition.path().as_str())
             || files.iter().any(|(_, text)| text.contains(&implementation))
     };
     let mut pending: Vec<_> = all.iter().filter(is_record).collect();
@@ -225,8 +227,11 @@ fn record_fields() -> BTreeSet<String> {
                 continue;
             }
             for word in words(kind) {
-                let named = all.iter().filter(|it| it.name == word);
-                match named.clone().find(|it| it.file == outer.file) {
+                let named = all.iter().filter(|definition| definition.name == word);
+                match named
+                    .clone()
+                    .find(|definition| definition.file == outer.file)
+                {
                     Some(own) => pending.push(own),
                     None => pending.extend(named),
                 }

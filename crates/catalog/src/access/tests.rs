@@ -406,11 +406,11 @@ async fn audit_lists_what_would_be_refused() {
         let audit = scene.admin.audit(&with_members).await.unwrap();
         assert_eq!(audit.unchecked_images, 0);
         let describe = |finding| match finding {
-            Finding::Capability(it, value) | Finding::Image(it, value) => {
-                let version = it.version.map_or(0, protocol::Version::number);
-                format!("{}:{version} {value}", it.function_id)
+            Finding::Capability(definition, value) | Finding::Image(definition, value) => {
+                let version = definition.version.map_or(0, protocol::Version::number);
+                format!("{}:{version} {value}", definition.function_id)
             }
-            Finding::SystemEvents(it) => it.space.to_string(),
+            Finding::SystemEvents(subscription) => subscription.space.to_string(),
         };
         audit.findings.into_iter().map(describe).collect::<Vec<_>>()
     };

@@ -19,7 +19,7 @@ use support::clock::now_ms;
 
 use super::deploy::Deploy;
 use super::lease::Lease;
-use super::plan::{Owners, Planner, dropped_functions, has_new_check, has_new_command};
+use super::plan::{Ownership, Planner, dropped_functions, has_new_check, has_new_command};
 use super::verify::{drop_default_job_check, invoked_functions};
 use super::{Releases, in_field};
 use crate::diff::record_change;
@@ -75,7 +75,7 @@ pub enum ReleaseMode {
 }
 
 /// What a release does before its claim is stored.
-struct Prepared {
+struct PreparedRelease {
     /// Creates missing functions, and the versions that run release commands.
     change: Change,
     claim: ApplicationClaim,
@@ -119,7 +119,7 @@ impl Releases {
         }
         let replace = matches!(&request.source, ReleaseSource::Spec(spec) if spec.replace);
         retry_on_conflict!(describe::<Application>(name.as_str()), {
-            let owners = Owners::read(&self.catalog, (space, name), replace).await?;
+            let owners = Ownership::read(&self.catalog, (space, name), replace).await?;
             let application = &owners.application;
             let would_cancel = is_rollback && application.deploying().is_some();
             if request.mode == ReleaseMode::Apply
@@ -127,7 +127,7 @@ impl Releases {
             {
                 require_unclaimed(application)?;
             }
-            require_room(&owners)?;
+            require_capacity(&owners)?;
             let mut release = match &of_spec {
                 Some(release) => Release {
                     previous: application.live,
@@ -185,7 +185,7 @@ impl Releases {
         let space = &request.space;
         let name = &request.name;
         retry_on_conflict!(describe::<Application>(name.as_str()), {
-            let owners = Owners::read(&self.catalog, (space, name), false).await?;
+            let owners = Ownership::read(&self.catalog, (space, name), false).await?;
             let (Some(entry), Some(number)) = (&owners.entry, owners.application.deploying())
             else {
                 return Ok(());
@@ -207,7 +207,7 @@ impl Releases {
         let space = &request.space;
         let name = &request.name;
         retry_on_conflict!(describe::<Application>(name.as_str()), {
-            let owners = Owners::read(&self.catalog, (space, name), false).await?;
+            let owners = Ownership::read(&self.catalog, (space, name), false).await?;
             let (Some(entry), Some(number)) = (&owners.entry, owners.application.deploying())
             else {
                 return Ok(None);
@@ -358,7 +358,7 @@ impl Releases {
     async fn release_to_restore(
         &self,
         request: &ReleaseRequest,
-        owners: &Owners,
+        owners: &Ownership,
     ) -> Result<Release, Error> {
         let space = request.space.as_str();
         let name = request.name.as_str();
@@ -427,9 +427,9 @@ impl Releases {
     /// Stages every step of a release, each on top of the one before, and sets its changes.
     async fn prepare_release(
         &self,
-        owners: &Owners,
+        owners: &Ownership,
         release: &mut Release,
-    ) -> Result<Prepared, Error> {
+    ) -> Result<PreparedRelease, Error> {
         let planner = Planner::new(&self.catalog);
         let mut claim = ApplicationClaim {
             release: Some(release.number),
@@ -445,8 +445,8 @@ impl Releases {
                 .await;
             changes.extend(change.map_err(|error| in_field(id, "function", error))?);
             // A disk follows its record only at a start, and a failed release or a rollback may have left it another size.
-            if changes.iter().any(|it| {
-                it.kind == "volume" && wanted.record.volumes.contains_key(it.name.as_str())
+            if changes.iter().any(|change| {
+                change.kind == "volume" && wanted.record.volumes.contains_key(change.name.as_str())
             }) && release.restores.is_none()
             {
                 wanted.version = None;
@@ -502,7 +502,7 @@ impl Releases {
             changes.push(record_change("delete", "function", id.as_str(), Vec::new()));
         }
         release.changes = changes;
-        Ok(Prepared {
+        Ok(PreparedRelease {
             change,
             claim,
             commands,
@@ -527,7 +527,7 @@ fn count_records(function: &ReleasedFunction) -> usize {
     1 + function.domains.len() + function.subscriptions.len() + function.schedules.len()
 }
 
-fn require_room(owners: &Owners) -> Result<(), Error> {
+fn require_capacity(owners: &Ownership) -> Result<(), Error> {
     if owners.entry.is_some() || owners.others.len() < APPLICATIONS_PER_SPACE_MAX {
         return Ok(());
     }

@@ -14,7 +14,7 @@ use protocol::{
 use super::Releases;
 use super::begin::require_unclaimed;
 use super::lease::{Lease, lease_key};
-use super::plan::{Owners, Trigger, live_target};
+use super::plan::{Ownership, Trigger, live_target};
 use super::retained::is_held;
 use crate::error::lost_lease;
 use crate::records::describe;
@@ -60,7 +60,7 @@ impl Releases {
         let recovered = self.recover_application(space.as_str(), name.as_str());
         recovered.await?;
         retry_on_conflict!(describe::<Application>(name.as_str()), {
-            let owners = Owners::read(&self.catalog, (space, name), false).await?;
+            let owners = Ownership::read(&self.catalog, (space, name), false).await?;
             if owners.entry.is_none() {
                 return Err(Error::not_found::<Application>(name));
             }
@@ -153,7 +153,7 @@ impl Releases {
             let is_kept = kept.is_some_and(|kept| kept.contains_key(&version))
                 || releases.any(|versions| versions.get(id) == Some(&version));
             if stored.record.release.is_some() && !is_kept {
-                skip_refused(self.catalog.delete_version(space, id, version).await)?;
+                ignore_permanent_error(self.catalog.delete_version(space, id, version).await)?;
             }
         }
         Ok(())
@@ -212,7 +212,7 @@ impl Lease {
         if claim.release.is_none() {
             remove_triggers(catalog, application).await?;
             for id in &claim.leftovers {
-                skip_refused(
+                ignore_permanent_error(
                     catalog
                         .delete_if_present::<Function>(space, id.as_str())
                         .await,
@@ -232,29 +232,29 @@ impl Lease {
         for id in &claim.leftovers | &application.retained {
             let name = id.as_str();
             if !is_held(application, &held, name) {
-                skip_refused(catalog.delete_if_present::<Function>(space, name).await)?;
+                ignore_permanent_error(catalog.delete_if_present::<Function>(space, name).await)?;
             }
             if catalog.read::<Function>(space, name).await?.is_none() {
                 application.retained.remove(name);
                 continue;
             }
             // The alias would keep the instances of `scaling.min` running.
-            skip_refused(catalog.delete_alias(space, name, LIVE_ALIAS, None).await)?;
+            ignore_permanent_error(catalog.delete_alias(space, name, LIVE_ALIAS, None).await)?;
             application.retained.insert(id);
         }
         for id in &claim.adopting {
-            skip_refused(self.releases.undo_alias(application, id.as_str()).await)?;
-            skip_refused(self.releases.prune_versions(application, id.as_str()).await)?;
+            ignore_permanent_error(self.releases.undo_alias(application, id.as_str()).await)?;
+            ignore_permanent_error(self.releases.prune_versions(application, id.as_str()).await)?;
         }
         for id in application.functions.keys() {
-            skip_refused(self.releases.prune_versions(application, id.as_str()).await)?;
+            ignore_permanent_error(self.releases.prune_versions(application, id.as_str()).await)?;
         }
         Ok(())
     }
 }
 
 /// Passes on only the errors that a later attempt may not have. Others must not keep an application claimed for ever.
-fn skip_refused(result: Result<(), Error>) -> Result<(), Error> {
+fn ignore_permanent_error(result: Result<(), Error>) -> Result<(), Error> {
     match result {
         Ok(())
         | Err(

@@ -13,7 +13,7 @@ use protocol::{
 
 use super::Releases;
 use super::lease::Lease;
-use super::plan::{Owners, Planner, dropped_functions, ids_of, set_live};
+use super::plan::{Ownership, Planner, dropped_functions, ids_of, set_live};
 use super::verify::{Rejection, Verifier};
 use crate::error::lost_lease;
 use crate::records::describe;
@@ -94,7 +94,7 @@ impl Deploy {
             let mut change = self.lease.releases.check_size(planner.transaction())?;
             if catalog.require_features([Feature::ReleaseVersions]).is_ok() {
                 let owners =
-                    Owners::read(catalog, (&release.space, &release.application), false).await?;
+                    Ownership::read(catalog, (&release.space, &release.application), false).await?;
                 let mut next = owners.application.clone();
                 // An earlier version of Hearth may have made the release in service.
                 next.releases
@@ -135,7 +135,7 @@ impl Deploy {
             ..release.clone()
         };
         retry_on_conflict!(describe::<Application>(self.lease.name.as_str()), {
-            let owners = Owners::read(catalog, place, self.replace).await?;
+            let owners = Ownership::read(catalog, place, self.replace).await?;
             let entry = catalog.store.get(&release.key()).await?;
             let entry = entry.ok_or_else(lost_lease)?;
             let planner = Planner::new(catalog);
@@ -174,7 +174,7 @@ impl Releases {
             .into_iter();
             known.all(|(prefix, reached)| reached >= revision || !kinds.contains(prefix))
         };
-        self.catalog.applied_as(revision, is_known).await;
+        self.catalog.wait_until_applied(revision, is_known).await;
         Ok(true)
     }
 }

@@ -45,7 +45,10 @@ impl Releases {
 
 /// The functions that others need, each after those that it needs itself.
 pub(super) fn start_order(release: &Release) -> Result<Vec<FunctionId>, Error> {
-    let all = release.functions.values().flat_map(|it| &it.record.needs);
+    let all = release
+        .functions
+        .values()
+        .flat_map(|function| &function.record.needs);
     let mut waiting: Vec<_> = all.cloned().collect();
     waiting.sort();
     waiting.dedup();
@@ -53,7 +56,13 @@ pub(super) fn start_order(release: &Release) -> Result<Vec<FunctionId>, Error> {
     while let Some(first) = waiting.first() {
         let is_next = |id: &FunctionId| {
             let function = release.functions.get(id);
-            function.is_none_or(|it| it.record.needs.iter().all(|needed| order.contains(needed)))
+            function.is_none_or(|function| {
+                function
+                    .record
+                    .needs
+                    .iter()
+                    .all(|needed| order.contains(needed))
+            })
         };
         let Some(next) = waiting.iter().position(is_next) else {
             let names = Vec::from_iter(waiting.iter().map(FunctionId::as_str)).join(", ");

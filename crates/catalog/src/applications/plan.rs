@@ -33,7 +33,7 @@ const OWN_STORE_OPERATIONS_MAX: usize = 2000;
 
 /// An application as a change found it, with the others of its space.
 #[derive(Debug)]
-pub(super) struct Owners {
+pub(super) struct Ownership {
     pub(super) application: Application,
     /// `None` for a new application.
     pub(super) entry: Option<Entry>,
@@ -111,7 +111,7 @@ impl Trigger for ScheduleRecord {
     }
 }
 
-impl Owners {
+impl Ownership {
     pub(super) async fn read(
         catalog: &Catalog,
         (space, name): (&Space, &ApplicationName),
@@ -187,7 +187,7 @@ impl Planner {
     /// or else to `None`. Returns how the function differs from what is in service, where it is `before`.
     pub(super) async fn stage_function(
         &self,
-        owners: &Owners,
+        owners: &Ownership,
         before: Option<&ReleasedFunction>,
         wanted: &mut ReleasedFunction,
         claim: &mut ApplicationClaim,
@@ -312,7 +312,7 @@ impl Planner {
     /// Puts a release into service, but for the deletion of functions. Returns the changes of all but its functions.
     pub(super) async fn stage_switch(
         &self,
-        owners: &Owners,
+        owners: &Ownership,
         release: &Release,
     ) -> Result<Vec<RecordChange>, Error> {
         let space = &release.space;
@@ -343,7 +343,7 @@ impl Planner {
     /// Deletions come first, since their paths may conflict with new ones.
     async fn stage_triggers<R: Trigger>(
         &self,
-        owners: &Owners,
+        owners: &Ownership,
         release: &Release,
     ) -> Result<Vec<RecordChange>, Error> {
         let space = release.space.as_str();
@@ -367,7 +367,7 @@ impl Planner {
 
     async fn stage_trigger<R: Trigger>(
         &self,
-        owners: &Owners,
+        owners: &Ownership,
         wanted: &R,
     ) -> Result<Option<RecordChange>, Error> {
         let space = wanted.space().as_str();

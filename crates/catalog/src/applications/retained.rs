@@ -8,7 +8,7 @@ use protocol::{ApplicationName, Function, Space};
 use support::clock::now_ms;
 
 use super::Releases;
-use super::plan::Owners;
+use super::plan::Ownership;
 use crate::Error;
 
 /// The most versions that an application lists for its workflows, so that its record stays within 1 MiB. The calls of workflows of
@@ -23,9 +23,10 @@ impl Releases {
             .table::<Application>()
             .iter()
             .map(|stored| &stored.record);
-        let retaining = all.filter(|it| !it.retained.is_empty() && it.claim.is_none());
+        let retaining = all
+            .filter(|application| !application.retained.is_empty() && application.claim.is_none());
         retaining
-            .map(|it| (it.space.clone(), it.name.clone()))
+            .map(|application| (application.space.clone(), application.name.clone()))
             .collect()
     }
 
@@ -38,7 +39,7 @@ impl Releases {
         space: &Space,
         name: &ApplicationName,
     ) -> Result<(), Error> {
-        let owners = Owners::read(&self.catalog, (space, name), false).await?;
+        let owners = Ownership::read(&self.catalog, (space, name), false).await?;
         let application = &owners.application;
         let held = self.held_releases(application).await?;
         for id in application
@@ -89,7 +90,9 @@ impl Releases {
         application: &Application,
         held: &BTreeSet<u64>,
     ) -> Result<BTreeSet<u64>, Error> {
-        let of_held = held.iter().filter_map(|it| application.releases.get(it));
+        let of_held = held
+            .iter()
+            .filter_map(|number| application.releases.get(number));
         let mut count: usize = of_held.map(|versions| versions.len()).sum();
         let mut resumable = BTreeSet::new();
         for (number, versions) in application.releases.iter().rev() {

@@ -155,12 +155,16 @@ impl Shop {
 
     async fn ids<R: Rules>(&self) -> Vec<String> {
         let all = self.node.catalog.list::<R>("default").await.unwrap();
-        all.iter().map(|it| it.record.id().to_string()).collect()
+        all.iter()
+            .map(|stored| stored.record.id().to_string())
+            .collect()
     }
 
     async fn versions(&self, id: &str) -> Vec<u32> {
         let all = self.node.catalog.versions("default", id).await.unwrap();
-        all.iter().map(|it| it.record.version.number()).collect()
+        all.iter()
+            .map(|stored| stored.record.version.number())
+            .collect()
     }
 
     /// The program that the alias `live` runs, by the node's registry.
@@ -214,13 +218,13 @@ fn deploy(functions: Value) -> ReleaseRequest {
 
 fn changes(release: &ReleaseView) -> Vec<String> {
     let all = release.changes.iter();
-    all.map(|it| {
+    all.map(|change| {
         format!(
             "{} {} {} {}",
-            it.action,
-            it.kind,
-            it.name,
-            it.fields.join(",")
+            change.action,
+            change.kind,
+            change.name,
+            change.fields.join(",")
         )
     })
     .map(|line| line.trim_end().to_owned())
@@ -261,7 +265,9 @@ async fn deploy_creates_all_records_and_a_repeat_or_dry_run_stores_nothing() {
     );
     let registry = shop.node.registry.get();
     let all = registry.iter().chain(registry.published());
-    let mins: Vec<_> = all.map(|it| it.function.scaling().min).collect();
+    let mins: Vec<_> = all
+        .map(|registered| registered.function.scaling().min)
+        .collect();
     assert_eq!(mins, [0, 2]);
     assert_eq!(
         registry.release_of("default", "web", Version::new(2), u64::MAX),

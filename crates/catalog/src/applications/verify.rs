@@ -93,16 +93,17 @@ impl Deploy {
             .iter()
             .filter_map(|id| self.candidate(&release.functions[id]));
         let (workers, others): (Vec<_>, Vec<_>) =
-            candidates.partition(|it| !Workload::of(&it.function).takes_calls());
+            candidates.partition(|candidate| !Workload::of(&candidate.function).takes_calls());
         let (with_volumes, others): (Vec<_>, Vec<_>) = others
             .into_iter()
-            .partition(|it| Workload::of(&it.function).is_pinned());
+            .partition(|candidate| Workload::of(&candidate.function).is_pinned());
         self.check_all(verifier, "checking", &others).await?;
         self.check_all(verifier, "starting", &with_volumes).await?;
         // A worker takes real work as soon as it runs, so it comes last.
         if !workers.is_empty() {
-            let begin =
-                |it: &mut Application| it.claim.get_or_insert_default().starts_workers = true;
+            let begin = |application: &mut Application| {
+                application.claim.get_or_insert_default().starts_workers = true;
+            };
             self.lease.edit(self.lease.name.as_str(), begin).await?;
             self.check_all(verifier, "starting", &workers).await?;
         }
@@ -135,7 +136,7 @@ impl Deploy {
         let is_awaited = release
             .functions
             .iter()
-            .any(|(user, it)| it.record.needs.contains(id) && self.is_changed(user));
+            .any(|(user, function)| function.record.needs.contains(id) && self.is_changed(user));
         let registry = self.lease.catalog().registry.get();
         // A database that is down must not block a rollback.
         if is_awaited

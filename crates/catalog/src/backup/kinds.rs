@@ -145,9 +145,9 @@ fn check_record<R: Record>(key: &str, value: &mut Value) -> Result<(), String> {
 /// Checks the highest number that a version of a function or a layer ever had.
 pub(crate) fn check_numbers(_: &str, value: &mut Value) -> Result<(), String> {
     #[derive(Deserialize)]
-    struct Numbers {
+    struct VersionCounter {
         #[serde(rename = "last")]
         _last: u32,
     }
-    read_exported::<Numbers>(value).map(drop)
+    read_exported::<VersionCounter>(value).map(drop)
 }

@@ -160,7 +160,7 @@ fn import_transactions_stay_within_etcd_limits() {
     let mut lens = Vec::new();
     while let Some(batch) = next_batch(&mut records) {
         let bytes: usize = batch.iter().map(|(_, value)| value.len()).sum();
-        assert!(bytes <= BYTES_AT_ONCE || batch.len() == 1);
+        assert!(bytes <= BATCH_BYTES || batch.len() == 1);
         lens.push(batch.len());
     }
     assert_eq!(lens, [1, 3, 3, 3, 3, 3, 3, 50, 50, 1]);

@@ -4,7 +4,7 @@ use accounts::backup::{AccountReplacement, SEALED_SECRET, is_access_key, reseal_
 use config::store::{self, Transaction, Write};
 use serde_json::Value;
 
-use super::{AT_ONCE, Backup, Error, Records};
+use super::{BATCH_LEN, Backup, Error, Records};
 
 /// What remains to be done and said about the access keys of a document.
 #[derive(Debug, Default)]
@@ -74,9 +74,9 @@ impl Backup {
             deletions.extend(entries.into_iter().map(|entry| Write::Delete(entry.key)));
         }
         // The account goes last: without it, its keys would count as other records if the import is repeated.
-        while deletions.len() > AT_ONCE {
+        while deletions.len() > BATCH_LEN {
             let transaction = Transaction {
-                writes: deletions.drain(..AT_ONCE).collect(),
+                writes: deletions.drain(..BATCH_LEN).collect(),
                 ..Transaction::default()
             };
             self.store.commit(transaction).await?;

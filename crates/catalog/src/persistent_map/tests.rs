@@ -72,7 +72,7 @@ proptest! {
             prop_assert_eq!(map.len(), model.len());
         }
         let changes = map.changes_since(&earlier);
-        let found: BTreeSet<_> = changes.iter().map(|it| (it.key.0, it.before, it.after)).collect();
+        let found: BTreeSet<_> = changes.iter().map(|change| (change.key.0, change.before, change.after)).collect();
         let all = (0..200u32).map(|number| (number, earlier_model.get(&number), model.get(&number)));
         let expected: BTreeSet<_> = all.filter(|(_, before, after)| before != after).collect();
         prop_assert_eq!(changes.len(), expected.len());

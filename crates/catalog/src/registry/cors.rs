@@ -16,11 +16,11 @@ use crate::{Index, Versioned};
 pub struct CorsIndex {
     /// The store revision that it was built from.
     pub revision: Revision,
-    spaces: Arc<BTreeMap<Space, Arc<OfSpace>>>,
+    spaces: Arc<BTreeMap<Space, Arc<SpaceCors>>>,
 }
 
 #[derive(Debug, Default)]
-struct OfSpace {
+struct SpaceCors {
     /// By id.
     all: Vec<Versioned<CorsRecord>>,
     paths: HashMap<Method, PathTree<Arc<CorsRecord>>>,
@@ -84,7 +84,7 @@ impl CorsIndex {
                 tracing::error!(%space, id = %cors.cors_id, %error, "a CORS configuration in the store is ignored");
             }
         }
-        Arc::make_mut(&mut self.spaces).insert(space, Arc::new(OfSpace { all, paths }));
+        Arc::make_mut(&mut self.spaces).insert(space, Arc::new(SpaceCors { all, paths }));
     }
 }
 

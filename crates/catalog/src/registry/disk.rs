@@ -70,7 +70,7 @@ pub(super) struct Writer {
 }
 
 /// The file after a write.
-struct Written {
+struct FileState {
     snapshot: Snapshot,
     bytes: u64,
     /// About how many of these bytes a new file would not have.
@@ -110,9 +110,9 @@ impl Writer {
 fn write(
     path: &Path,
     cluster: &str,
-    before: Option<Written>,
+    before: Option<FileState>,
     snapshot: Snapshot,
-) -> io::Result<Written> {
+) -> io::Result<FileState> {
     if let Some(before) = before
         && let Some(written) = append(path, &before, &snapshot)?
     {
@@ -122,7 +122,7 @@ fn write(
 }
 
 /// Appends the changes; `None` if the file must be written anew instead.
-fn append(path: &Path, before: &Written, snapshot: &Snapshot) -> io::Result<Option<Written>> {
+fn append(path: &Path, before: &FileState, snapshot: &Snapshot) -> io::Result<Option<FileState>> {
     // A reader takes the highest revision in the file, but that of a restored store is lower.
     if snapshot.revision < before.snapshot.revision {
         return Ok(None);
@@ -169,14 +169,14 @@ fn append(path: &Path, before: &Written, snapshot: &Snapshot) -> io::Result<Opti
         let _ = file.set_len(before.bytes);
         return Err(error);
     }
-    Ok(Some(Written {
+    Ok(Some(FileState {
         snapshot: snapshot.clone(),
         bytes,
         obsolete_bytes,
     }))
 }
 
-fn replace(path: &Path, cluster: &str, snapshot: Snapshot) -> io::Result<Written> {
+fn replace(path: &Path, cluster: &str, snapshot: Snapshot) -> io::Result<FileState> {
     let new = support::files::NewFile::begin(path)?;
     let mut file = BufWriter::new(new.file());
     let head = Head {
@@ -193,7 +193,7 @@ fn replace(path: &Path, cluster: &str, snapshot: Snapshot) -> io::Result<Written
     drop(file);
     let bytes = new.file().metadata()?.len();
     new.replace()?;
-    Ok(Written {
+    Ok(FileState {
         snapshot,
         bytes,
         obsolete_bytes: 0,

@@ -116,11 +116,11 @@ impl Registry {
             .0
             .values()
             .flat_map(|host| &host.0)
-            .filter_map(|it| it.jwt.as_ref());
+            .filter_map(|domain| domain.jwt.as_ref());
         let routes = self
             .subscriptions
             .iter()
-            .filter_map(|it| it.subscription.jwt.as_deref());
+            .filter_map(|subscribed| subscribed.subscription.jwt.as_deref());
         domains
             .chain(routes)
             .map(|jwt| jwt.issuer.clone())

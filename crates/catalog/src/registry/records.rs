@@ -24,7 +24,7 @@ struct Record<T> {
 
 /// What the events of a watch have changed.
 #[derive(Debug)]
-pub(super) struct Applied<T> {
+pub(super) struct AppliedEvents<T> {
     pub(super) keys: BTreeSet<String>,
     /// The values that were replaced or deleted.
     pub(super) replaced: Vec<T>,
@@ -54,8 +54,8 @@ impl<T> Records<T> {
     }
 
     /// Applies the events of a watch.
-    pub(super) fn apply(&mut self, events: Vec<WatchEvent>) -> Applied<T> {
-        let mut applied = Applied {
+    pub(super) fn apply(&mut self, events: Vec<WatchEvent>) -> AppliedEvents<T> {
+        let mut applied = AppliedEvents {
             keys: BTreeSet::new(),
             replaced: Vec::new(),
         };

@@ -60,7 +60,7 @@ impl Registry {
         self.at(
             space,
             id,
-            application.and_then(|it| it.functions.get(id).copied()),
+            application.and_then(|application| application.functions.get(id).copied()),
         )
     }
 
@@ -73,8 +73,8 @@ impl Registry {
     ) -> Option<&Arc<RegisteredFunction>> {
         let checking = self
             .application_of(space, id)
-            .filter(|it| it.checking().is_some());
-        match checking.and_then(|it| it.claim.as_ref()?.started.get(id)) {
+            .filter(|application| application.checking().is_some());
+        match checking.and_then(|application| application.claim.as_ref()?.started.get(id)) {
             Some(version) => self.version(space, id, *version),
             None => self.in_service(space, id),
         }
@@ -112,7 +112,7 @@ impl Registry {
             let mut aliases = self
                 .versions_of(space, id)
                 .into_iter()
-                .flat_map(|it| it.aliases.values());
+                .flat_map(|versions| versions.aliases.values());
             aliases.any(|alias| alias.record.versions().any(|named| named == version))
         };
         if application.functions.get(id) == Some(&version) {
@@ -141,9 +141,9 @@ impl Registry {
                 application.version_in(application.checking()?, id.as_str())?,
             )
         });
-        successor.is_some_and(|it| {
-            it.function.version != worker.version
-                && Workload::of(&it.function).is_exclusive_worker()
+        successor.is_some_and(|successor| {
+            successor.function.version != worker.version
+                && Workload::of(&successor.function).is_exclusive_worker()
         })
     }
 
@@ -157,8 +157,8 @@ impl Registry {
     ) -> Option<ReleaseId> {
         let version = version?;
         let application = self.application_of(space, id)?;
-        let inherited =
-            inherited.filter(|it| it.space == *space && it.application == application.name);
+        let inherited = inherited
+            .filter(|release| release.space == *space && release.application == application.name);
         let preferred = [inherited.map(|release| release.number), application.live];
         let mut numbers = preferred
             .into_iter()

@@ -96,7 +96,10 @@ impl Replica {
         let mut registry = Registry::clone(&self.registry);
         let changed = match prefix {
             Function::PREFIX => {
-                if events.iter().any(|it| matches!(it, WatchEvent::Reset(_))) {
+                if events
+                    .iter()
+                    .any(|event| matches!(event, WatchEvent::Reset(_)))
+                {
                     registry.functions_listed_at = Some(begun);
                 }
                 let applied = self.functions.apply(events);
@@ -182,7 +185,9 @@ impl Replica {
             for state in [&*self.registry, &*registry] {
                 let volume = state.table::<Volume>().get(space.as_str(), name);
                 users.extend(
-                    volume.and_then(|it| Some((space.clone(), it.record.function_id.clone()?))),
+                    volume.and_then(|volume| {
+                        Some((space.clone(), volume.record.function_id.clone()?))
+                    }),
                 );
             }
         }
@@ -206,7 +211,8 @@ impl Replica {
             }
         }
         let versions = registry.versions.naming(space.as_str(), name).into_iter();
-        let functions = versions.map(|it| (space.clone(), it.function.function_id.clone()));
+        let functions =
+            versions.map(|version| (space.clone(), version.function.function_id.clone()));
         let functions = functions.collect();
         self.rebuild_versions(registry, functions);
     }

@@ -308,7 +308,10 @@ impl Subscriptions {
 
     /// The paths with which a new subscription must not conflict: those of its space, method and, unless it is an `http` one,
     /// event.
-    pub(crate) fn beside(&self, subscription: &Subscription) -> Option<&PathTree<Arc<Subscribed>>> {
+    pub(crate) fn sibling_paths(
+        &self,
+        subscription: &Subscription,
+    ) -> Option<&PathTree<Arc<Subscribed>>> {
         let method = subscription.method?;
         let spaces = if subscription.is_http() {
             self.http.get(&method)?
@@ -414,7 +417,7 @@ impl Group {
     fn jwt_routes(&self) -> usize {
         self.subscriptions
             .iter()
-            .filter(|it| it.subscription.jwt.is_some())
+            .filter(|subscribed| subscribed.subscription.jwt.is_some())
             .count()
     }
 

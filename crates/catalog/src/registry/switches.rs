@@ -33,7 +33,9 @@ impl Switches {
     pub(crate) fn replaced_after(&self, space: &str, at_ms: u64) -> Vec<&Application> {
         let later = self.0.iter().filter(|switch| switch.at_ms > at_ms);
         let states = later.map(|switch| &*switch.before);
-        states.filter(|it| it.space.as_str() == space).collect()
+        states
+            .filter(|application| application.space.as_str() == space)
+            .collect()
     }
 
     /// Adds the applications with a changed key whose release in service was replaced.

@@ -8,7 +8,7 @@ use config::Revision;
 use config::store::Entry;
 use protocol::{Record, Space};
 
-use super::records::{Applied, Records};
+use super::records::{AppliedEvents, Records};
 use super::replica::{gauge, spaces_of};
 use super::space_map::{References, SpaceMap};
 use crate::persistent_map::PersistentMap;
@@ -139,7 +139,7 @@ impl<R: Indexed> Table<R> {
     pub(super) fn update(
         &mut self,
         records: &Records<R::Entry>,
-        applied: &Applied<R::Entry>,
+        applied: &AppliedEvents<R::Entry>,
         complete: impl Fn(&R::Entry) -> R::Entry,
     ) {
         // Removals come first, as a global id may have passed from one record to another.

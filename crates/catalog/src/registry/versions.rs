@@ -324,7 +324,8 @@ impl Replica {
         });
         let versions = versions.collect();
         Versions {
-            same_as_current: current.and_then(|it| same_as_current(it, &versions, &aliases)),
+            same_as_current: current
+                .and_then(|current| same_as_current(current, &versions, &aliases)),
             versions,
             aliases,
         }

@@ -12,7 +12,7 @@ impl RegisteredFunction {
         let together = self
             .volumes
             .iter()
-            .filter(|it| it.record.node_id == first.node_id);
+            .filter(|volume| volume.record.node_id == first.node_id);
         (together.count() == self.function.volumes.len()).then_some(first)
     }
 }
@@ -21,7 +21,7 @@ pub(super) fn of_function(function: &Function, all: &Table<Volume>) -> Vec<Versi
     let names = function.volumes.keys();
     let named = names.filter_map(|name| all.get(function.space.as_str(), name.as_str()));
     named
-        .filter(|it| it.record.function_id.as_ref() == Some(&function.function_id))
+        .filter(|volume| volume.record.function_id.as_ref() == Some(&function.function_id))
         .cloned()
         .collect()
 }

@@ -191,6 +191,9 @@ async fn new_value_is_tried_on_functions_with_health_and_servers_with_a_domain()
     }
     let secrets = [SecretRecord::clone(&written.stored.record)];
     let tried = node.catalog.secrets().functions_to_check(&secrets);
-    let ids: Vec<_> = tried.iter().map(|it| it.function_id.as_str()).collect();
+    let ids: Vec<_> = tried
+        .iter()
+        .map(|function| function.function_id.as_str())
+        .collect();
     assert_eq!(ids, ["checked", "site"]);
 }

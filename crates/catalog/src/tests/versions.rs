@@ -141,7 +141,7 @@ async fn alias_needs_existing_versions_and_blocks_their_deletion() {
     let nothing = node.catalog.roll_back("default", "f", "prod", None).await;
     assert!(matches!(
         refused(nothing.unwrap_err()),
-        VersionError::NothingBefore { .. }
+        VersionError::NoPreviousVersion { .. }
     ));
 
     let canary = alias("prod", &json!({"version": 1, "weights": {"2": 0.5}}));
@@ -204,7 +204,10 @@ async fn alias_needs_existing_versions_and_blocks_their_deletion() {
         .roll_back("default", "f", "prod", None)
         .await
         .unwrap_err();
-    assert!(matches!(refused(gone), VersionError::BeforeIsGone { .. }));
+    assert!(matches!(
+        refused(gone),
+        VersionError::PreviousVersionDeleted { .. }
+    ));
     node.catalog
         .delete_alias("default", "f", "prod", None)
         .await

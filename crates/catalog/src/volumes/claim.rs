@@ -7,7 +7,7 @@ use protocol::{DiskId, Function, Record, Volume};
 use support::clock::now_ms;
 
 use super::conflict;
-use super::room::Room;
+use super::room::DiskInventory;
 use crate::diff::record_change;
 use crate::{Change, Error, Versioned, VolumeRecords};
 
@@ -46,7 +46,7 @@ impl VolumeRecords<'_> {
             ));
         }
         let mut own = of_space.clone();
-        own.retain(|it| function.volumes.contains_key(&it.name));
+        own.retain(|volume| function.volumes.contains_key(&volume.name));
         self.require_unshared(function, &own).await?;
         self.authorize_mounts(function, before, &own).await?;
         let is_privileged = self.catalog.access.is_privileged(function);
@@ -54,27 +54,27 @@ impl VolumeRecords<'_> {
             Resize::Exact => function.volumes[&volume.name].size_mb,
             Resize::Never => volume.size_mb,
         };
-        let is_complete =
-            own.len() == function.volumes.len() && own.iter().all(|it| it.size_mb == size_mb(it));
-        let is_placed =
-            resize == Resize::Never || before.is_some_and(|it| it.placement == function.placement);
+        let is_complete = own.len() == function.volumes.len()
+            && own.iter().all(|volume| volume.size_mb == size_mb(volume));
+        let is_placed = resize == Resize::Never
+            || before.is_some_and(|before| before.placement == function.placement);
         let (node_id, node_name) = match own.first() {
             Some(first) if is_complete && is_placed => {
                 (first.node_id.clone(), first.node_name.clone())
             }
             _ => {
-                let room = Room::new(
+                let inventory = DiskInventory::new(
                     self.catalog.cluster.volume_nodes().await,
                     &self.catalog.registry.load(),
                     &of_space,
                 );
-                room.place(function, &own, size_mb).map_err(conflict)?
+                inventory.place(function, &own, size_mb).map_err(conflict)?
             }
         };
         let mut written = Vec::new();
         let mut changes = Vec::new();
         for (name, spec) in &function.volumes {
-            let stored = own.iter().find(|it| it.name == *name);
+            let stored = own.iter().find(|volume| volume.name == *name);
             let volume = match stored {
                 Some(stored) => Volume {
                     function_id: Some(id.clone()),
@@ -96,10 +96,13 @@ impl VolumeRecords<'_> {
                     created_at_ms: now_ms(),
                 },
             };
-            let was_named = before.is_some_and(|it| it.volumes.contains_key(name));
+            let was_named = before.is_some_and(|before| before.volumes.contains_key(name));
             if !was_named || stored != Some(&volume) {
                 changes.extend(difference(stored, &volume, was_named));
-                change.replace(entries.iter().find(|it| it.key == volume.key()), &volume);
+                change.replace(
+                    entries.iter().find(|entry| entry.key == volume.key()),
+                    &volume,
+                );
                 written.push(volume);
             }
         }

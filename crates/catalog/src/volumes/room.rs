@@ -10,18 +10,21 @@ use crate::{Registry, VolumeNode};
 const MIB: u64 = 1 << 20;
 
 /// The disks of the reachable nodes, and the records that name disks.
-pub(super) struct Room {
+pub(super) struct DiskInventory {
     nodes: Vec<VolumeNode>,
     records: BTreeMap<DiskId, Volume>,
 }
 
-impl Room {
+impl DiskInventory {
     /// `stored` has records that may be newer than the registry's.
     pub(super) fn new(nodes: Vec<VolumeNode>, registry: &Registry, stored: &[Volume]) -> Self {
-        let known = registry.table::<Volume>().iter().map(|it| &*it.record);
+        let known = registry
+            .table::<Volume>()
+            .iter()
+            .map(|stored| &*stored.record);
         let records = known
             .chain(stored)
-            .map(|it| (it.disk.clone(), it.clone()))
+            .map(|volume| (volume.disk.clone(), volume.clone()))
             .collect();
         Self { nodes, records }
     }
@@ -35,7 +38,7 @@ impl Room {
     ) -> Result<(NodeId, String), String> {
         let mut needed_mb = 0;
         for (name, spec) in &function.volumes {
-            needed_mb += u64::from(match existing.iter().find(|it| it.name == *name) {
+            needed_mb += u64::from(match existing.iter().find(|volume| volume.name == *name) {
                 Some(volume) => {
                     self.check_content(volume, size_mb(volume))?;
                     size_mb(volume).saturating_sub(volume.size_mb)
@@ -51,7 +54,7 @@ impl Room {
         for node in self
             .nodes
             .iter()
-            .filter(|node| existing.iter().all(|it| it.node_id == node.id))
+            .filter(|node| existing.iter().all(|volume| volume.node_id == node.id))
         {
             match self.available_mb(node, function, needed_mb) {
                 Ok(available_mb) => fitting.push((available_mb, node)),
@@ -63,13 +66,13 @@ impl Room {
         }
         let reasons = reasons.join("; ");
         Err(match existing.first() {
-            Some(it) if reasons.is_empty() => format!(
+            Some(volume) if reasons.is_empty() => format!(
                 "volumes.{} is on node {}, which does not answer",
-                it.name, it.node_name
+                volume.name, volume.node_name
             ),
-            Some(it) => format!(
+            Some(volume) => format!(
                 "volumes.{} does not fit its node ({reasons}): see `hearth volume move`",
-                it.name
+                volume.name
             ),
             None => format!("volumes needs {needed_mb} MiB, and no node can take it ({reasons})"),
         })
@@ -90,7 +93,7 @@ impl Room {
         let promised_mb = sum_mb(
             self.records
                 .values()
-                .filter(|it| it.node_id == node.id && !it.is_initialized),
+                .filter(|volume| volume.node_id == node.id && !volume.is_initialized),
         );
         let available_mb = (node.available_bytes.clone()? / MIB).saturating_sub(promised_mb);
         if available_mb < needed_mb {
@@ -102,7 +105,7 @@ impl Room {
     fn check_content(&self, volume: &Volume, size_mb: u32) -> Result<(), String> {
         let mut disks = self.nodes.iter().flat_map(|node| &node.disks);
         let used_mb = disks
-            .find(|(it, _)| it.disk == volume.disk)
+            .find(|(stored, _)| stored.disk == volume.disk)
             .map_or(0, |(_, used)| used.div_ceil(MIB));
         if size_mb < volume.size_mb && u64::from(size_mb) <= used_mb {
             return Err(format!(
@@ -115,15 +118,15 @@ impl Room {
 
     /// After the store was restored, a node can have a volume that has no record yet.
     fn require_no_data(&self, function: &Function, name: &str) -> Result<(), String> {
-        let is_unlisted = |it: &Volume| {
-            it.space == function.space
-                && it.name.as_str() == name
-                && !self.records.contains_key(&it.disk)
+        let is_unlisted = |volume: &Volume| {
+            volume.space == function.space
+                && volume.name.as_str() == name
+                && !self.records.contains_key(&volume.disk)
         };
         match self
             .nodes
             .iter()
-            .find(|node| node.disks.iter().any(|(it, _)| is_unlisted(it)))
+            .find(|node| node.disks.iter().any(|(volume, _)| is_unlisted(volume)))
         {
             Some(node) => Err(format!(
                 "volumes.{name} has no record, but node {} has data of it: try again in a minute, and see `hearth volume list`",
@@ -146,7 +149,10 @@ mod tests {
             name: name.to_owned(),
             labels: BTreeMap::new(),
             available_bytes: Ok(available_mb * MIB),
-            disks: disks.iter().map(|it| (it.clone(), 50 * MIB)).collect(),
+            disks: disks
+                .iter()
+                .map(|volume| (volume.clone(), 50 * MIB))
+                .collect(),
         }
     }
 
@@ -165,11 +171,12 @@ mod tests {
             Function::parse("default", Some("db"), record.to_string().as_bytes()).unwrap();
         let own: Vec<_> = stored
             .iter()
-            .filter(|it| it.name.as_str() == "data")
+            .filter(|volume| volume.name.as_str() == "data")
             .cloned()
             .collect();
-        let room = Room::new(nodes.to_vec(), &Registry::default(), stored);
-        room.place(&function, &own, |_| size_mb)
+        let inventory = DiskInventory::new(nodes.to_vec(), &Registry::default(), stored);
+        inventory
+            .place(&function, &own, |_| size_mb)
             .map(|(_, name)| name)
     }
 

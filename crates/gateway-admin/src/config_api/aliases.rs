@@ -12,7 +12,7 @@ use protocol::api::{self, Errors};
 use protocol::{Alias, AliasName, FunctionId, Space};
 
 use super::versions::invalid;
-use super::{JsonLine, gone, read_body, tags};
+use super::{JsonLine, etag, no_content_response, read_body};
 
 /// List the aliases of a function.
 #[utoipa::path(
@@ -56,7 +56,7 @@ pub(super) async fn read(
     PathParams((space, id, name)): PathParams<(String, String, String)>,
 ) -> Result<Response, Error> {
     let catalog = shared.catalog();
-    Ok(tags::record(&catalog.alias(&space, &id, &name).await?))
+    Ok(etag::record(&catalog.alias(&space, &id, &name).await?))
 }
 
 /// Create an alias, or change the versions that it routes invocations to. Each invocation is routed by the old record or by the new one.
@@ -92,7 +92,7 @@ pub(super) async fn set(
     } else {
         StatusCode::OK
     };
-    Ok((status, tags::record(&written.stored)).into_response())
+    Ok((status, etag::record(&written.stored)).into_response())
 }
 
 /// Delete an alias; its versions remain.
@@ -117,7 +117,7 @@ pub(super) async fn delete(
     let expected = expected_revision(&shared, (&space, &id, &name), &fields).await?;
     let catalog = shared.catalog();
     catalog.delete_alias(&space, &id, &name, expected).await?;
-    Ok(gone())
+    Ok(no_content_response())
 }
 
 /// Roll back an alias to the version that all its invocations went to before. Repeat to undo.
@@ -142,7 +142,7 @@ pub(super) async fn roll_back(
     let expected = expected_revision(&shared, (&space, &id, &name), &fields).await?;
     let catalog = shared.catalog();
     let rolled_back = catalog.roll_back(&space, &id, &name, expected).await?;
-    Ok(tags::record(&rolled_back))
+    Ok(etag::record(&rolled_back))
 }
 
 fn parse(space: &str, id: &str, name: &str, body: &[u8]) -> Result<Alias, Error> {
@@ -165,5 +165,5 @@ async fn expected_revision(
     let function = id.to_owned();
     let name = name.to_owned();
     let changed = VersionError::AliasChanged { function, name };
-    tags::expected(fields, current, catalog::Error::Version(changed)).await
+    etag::expected(fields, current, catalog::Error::Version(changed)).await
 }

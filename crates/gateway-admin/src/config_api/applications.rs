@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 
-use super::{JsonLine, gone, read_body, read_json, record_warnings};
+use super::{JsonLine, no_content_response, read_body, read_json, record_warnings};
 
 /// The author of a release on a node without authentication.
 const ANONYMOUS: &str = "anonymous";
@@ -124,7 +124,7 @@ async fn delete(
 ) -> Result<Response, Error> {
     let deleted = shared.releases().delete_application(&space, &name);
     deleted.boxed().await?;
-    Ok(gone())
+    Ok(no_content_response())
 }
 
 /// List the releases of an application.
@@ -194,7 +194,7 @@ async fn deploy(
     let issuers: Vec<_> = spec
         .functions
         .values()
-        .filter_map(|it| Some(it.jwt.as_ref()?.issuer.clone()))
+        .filter_map(|function| Some(function.jwt.as_ref()?.issuer.clone()))
         .collect();
     let found = record_warnings::of_application(&spec, &place.0);
     let response = release(&shared, &caller, place, &query, ReleaseSource::Spec(spec)).await?;

@@ -16,7 +16,7 @@ use utoipa_axum::router::OpenApiRouter;
 use vault::Plaintext;
 
 use super::stored_images::parse_space;
-use super::{JsonLine, gone, read_json, removed};
+use super::{JsonLine, no_content_response, read_json, removed};
 
 pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
@@ -102,7 +102,7 @@ async fn remove(
 ) -> Result<Response, Error> {
     let space = parse_space(&space)?;
     service(&shared)?.remove(&space, &host).await?;
-    Ok(gone())
+    Ok(no_content_response())
 }
 
 /// Repeat the failed order of a host.

@@ -9,7 +9,7 @@ use protocol::{CorsId, CorsRecord};
 use serde_json::Value;
 
 use super::records::{ApiRecord, Names};
-use super::{path_warnings, record_warnings, refused, tags};
+use super::{etag, path_warnings, record_warnings, refused};
 
 impl ApiRecord for CorsRecord {
     const NAMES: Names = Names {
@@ -21,7 +21,7 @@ impl ApiRecord for CorsRecord {
         id: "id",
         is_id_raw: true,
     };
-    type Shown = Self;
+    type View = Self;
     type List = AllCors;
 
     fn read(space: &str, id: Option<&str>, body: &[u8]) -> Result<Self, Error> {
@@ -49,6 +49,6 @@ impl ApiRecord for CorsRecord {
     }
 
     async fn show(_: &Catalog, stored: Vec<Versioned<Self>>) -> Result<Vec<Self>, Error> {
-        Ok(tags::without_revisions(stored))
+        Ok(etag::without_revisions(stored))
     }
 }

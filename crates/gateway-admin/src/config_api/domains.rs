@@ -9,7 +9,7 @@ use protocol::domain::{DomainName, DomainView, Domains};
 use serde_json::Value;
 
 use super::records::{ApiRecord, Names};
-use super::{record_warnings, refused, tags};
+use super::{etag, record_warnings, refused};
 
 impl ApiRecord for Domain {
     const NAMES: Names = Names {
@@ -21,7 +21,7 @@ impl ApiRecord for Domain {
         id: "name",
         is_id_raw: false,
     };
-    type Shown = DomainView;
+    type View = DomainView;
     type List = Domains;
 
     fn read(space: &str, name: Option<&str>, body: &[u8]) -> Result<Self, Error> {
@@ -47,7 +47,7 @@ impl ApiRecord for Domain {
     }
 
     async fn show(_: &Catalog, stored: Vec<Versioned<Self>>) -> Result<Vec<DomainView>, Error> {
-        let domains = tags::without_revisions(stored).into_iter();
+        let domains = etag::without_revisions(stored).into_iter();
         let shown = domains.map(|domain| DomainView {
             domain,
             urls: Vec::new(),

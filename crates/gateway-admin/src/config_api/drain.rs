@@ -67,7 +67,7 @@ pub(super) async fn drain(
     retry_on_conflict!("the list of drained nodes", {
         let marks = drains.marks().await?;
         let warning = match read_voters(&shared).await {
-            Ok(voters) => objection(&name, &nodes, &marks.names, &voters),
+            Ok(voters) => drain_blocker(&name, &nodes, &marks.names, &voters),
             Err(error) => Some(format!(
                 "etcd may need {name} for its quorum, since its members are unknown ({error}): try again when etcd answers"
             )),
@@ -208,7 +208,7 @@ async fn resolve_hosts(member: &MemberHealth) -> Vec<IpAddr> {
 }
 
 /// Why a node must not be switched off, and the remedy. The nodes in `drained` count as off.
-fn objection(
+fn drain_blocker(
     name: &str,
     nodes: &[ClusterNode],
     drained: &BTreeSet<String>,
@@ -243,7 +243,8 @@ impl Voter {
     fn belongs_to(&self, node_name: &str, nodes: &[ClusterNode]) -> bool {
         let has_host = |node: &ClusterNode| {
             let address = node.peer_address.parse::<SocketAddr>();
-            node.name == node_name && address.is_ok_and(|it| self.hosts.contains(&it.ip()))
+            node.name == node_name
+                && address.is_ok_and(|address| self.hosts.contains(&address.ip()))
         };
         self.name == node_name || nodes.iter().any(has_host)
     }

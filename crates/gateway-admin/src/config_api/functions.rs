@@ -13,7 +13,7 @@ use protocol::api::{self, Errors, Functions};
 use protocol::{Function, FunctionId, Space};
 
 use super::filter::MetadataFilter;
-use super::{JsonLine, gone, read_body, record_warnings, refused, tags};
+use super::{JsonLine, etag, no_content_response, read_body, record_warnings, refused};
 
 /// Create a function.
 #[utoipa::path(
@@ -39,7 +39,7 @@ pub(super) async fn create(
     let (function, unknown) = parse(&space, None, &body)?;
     let catalog = shared.catalog().on_behalf_of(&caller);
     let stored = catalog.create(function).await?;
-    let created = (StatusCode::CREATED, tags::record(&stored)).into_response();
+    let created = (StatusCode::CREATED, etag::record(&stored)).into_response();
     let found = record_warnings::of_function(&stored.record, &body, &unknown);
     Ok(warnings::attach(created, found))
 }
@@ -84,7 +84,7 @@ pub(super) async fn read(
     State(shared): State<Arc<GatewayState>>,
     PathParams((space, id)): PathParams<(String, String)>,
 ) -> Result<Response, Error> {
-    Ok(tags::record(
+    Ok(etag::record(
         &shared.catalog().get::<Function>(&space, &id).await?,
     ))
 }
@@ -113,7 +113,7 @@ pub(super) async fn replace(
     let (fields, body) = read_body(&shared, request).await?;
     let (function, unknown) = parse(&space, Some(&id), &body)?;
     let catalog = shared.catalog().on_behalf_of(&caller);
-    let expected = tags::expected_revision::<Function>(&shared, &space, &id, &fields).await?;
+    let expected = etag::expected_revision::<Function>(&shared, &space, &id, &fields).await?;
     let stored = catalog.update(function, expected).await?;
     let mut found = record_warnings::of_function(&stored.record, &body, &unknown);
     let registry = shared.node.registry();
@@ -125,7 +125,7 @@ pub(super) async fn replace(
         );
         found.push(text);
     }
-    Ok(warnings::attach(tags::record(&stored), found))
+    Ok(warnings::attach(etag::record(&stored), found))
 }
 
 /// Delete a function.
@@ -147,10 +147,10 @@ pub(super) async fn delete(
     PathParams((space, id)): PathParams<(String, String)>,
     fields: HeaderMap,
 ) -> Result<Response, Error> {
-    let expected = tags::expected_revision::<Function>(&shared, &space, &id, &fields).await?;
+    let expected = etag::expected_revision::<Function>(&shared, &space, &id, &fields).await?;
     let catalog = shared.catalog();
     catalog.delete::<Function>(&space, &id, expected).await?;
-    Ok(gone())
+    Ok(no_content_response())
 }
 
 /// Pause the background work of a function.
@@ -175,7 +175,7 @@ pub(super) async fn pause(
     PathParams((space, id)): PathParams<(String, String)>,
 ) -> Result<Response, Error> {
     let stored = shared.catalog().set_paused(&space, &id, true).await?;
-    Ok(tags::record(&stored))
+    Ok(etag::record(&stored))
 }
 
 /// Resume the background work of a function.
@@ -197,7 +197,7 @@ pub(super) async fn resume(
     PathParams((space, id)): PathParams<(String, String)>,
 ) -> Result<Response, Error> {
     let stored = shared.catalog().set_paused(&space, &id, false).await?;
-    Ok(tags::record(&stored))
+    Ok(etag::record(&stored))
 }
 
 /// The function, and the unknown fields that are ignored.

@@ -80,7 +80,7 @@ struct CallsQuery {
 
 /// The parts of a line by which it is selected.
 #[derive(Deserialize)]
-struct LineOf<'a> {
+struct LogLine<'a> {
     #[serde(default)]
     at_ms: u64,
     #[serde(default, borrow)]
@@ -357,9 +357,10 @@ fn selected_lines(lines: &[u8], filter: &Filter) -> Bytes {
     let wanted = wanted.as_deref();
     let invocation = filter.invocation.as_deref();
     let selected = lines.split_inclusive(|byte| *byte == b'\n').filter(|line| {
-        serde_json::from_slice::<LineOf<'_>>(line).is_ok_and(|line| {
+        serde_json::from_slice::<LogLine<'_>>(line).is_ok_and(|line| {
             line.at_ms >= filter.since_ms
-                && invocation.is_none_or(|id| line.invocations.iter().any(|it| it == id))
+                && invocation
+                    .is_none_or(|id| line.invocations.iter().any(|invocation| invocation == id))
                 && wanted.is_none_or(|text| line.text.to_ascii_lowercase().contains(text))
         })
     });

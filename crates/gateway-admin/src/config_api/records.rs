@@ -26,8 +26,8 @@ use utoipa::{PartialSchema, ToSchema};
 use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
 
 use super::filter::MetadataFilter;
-use super::named::Named;
-use super::{JsonLine, gone, read_body, record_warnings, tags};
+use super::record_path::RecordPath;
+use super::{JsonLine, etag, no_content_response, read_body, record_warnings};
 
 /// A kind of record with routes of its own below each space.
 pub(super) trait ApiRecord: Rules<Id: ToSchema> + ToSchema {
@@ -35,10 +35,10 @@ pub(super) trait ApiRecord: Rules<Id: ToSchema> + ToSchema {
     const NAMES: Names;
 
     /// A record in responses.
-    type Shown: Serialize + ToSchema + Send;
+    type View: Serialize + ToSchema + Send;
 
     /// A list of records in responses.
-    type List: Serialize + ToSchema + From<Vec<Self::Shown>>;
+    type List: Serialize + ToSchema + From<Vec<Self::View>>;
 
     /// Reads and checks a record. `id` comes from the path of an update.
     fn read(space: &str, id: Option<&str>, body: &[u8]) -> Result<Self, Error>;
@@ -60,10 +60,10 @@ pub(super) trait ApiRecord: Rules<Id: ToSchema> + ToSchema {
     fn show(
         catalog: &Catalog,
         stored: Vec<Versioned<Self>>,
-    ) -> impl Future<Output = Result<Vec<Self::Shown>, Error>> + Send;
+    ) -> impl Future<Output = Result<Vec<Self::View>, Error>> + Send;
 
     /// Adds the addresses at which this node serves a record.
-    fn add_urls(_shown: &mut Self::Shown, _shared: &GatewayState) {}
+    fn add_urls(_shown: &mut Self::View, _shared: &GatewayState) {}
 }
 
 /// How paths and descriptions name a kind of record.
@@ -140,7 +140,7 @@ async fn create<R: ApiRecord>(
 
 async fn read<R: ApiRecord>(
     State(shared): State<Arc<GatewayState>>,
-    Named { space, id, .. }: Named<R>,
+    RecordPath { space, id, .. }: RecordPath<R>,
 ) -> Result<Response, Error> {
     let stored = shared.catalog().get_applied::<R>(&space, &id).await?;
     answer(&shared, stored).await
@@ -148,7 +148,7 @@ async fn read<R: ApiRecord>(
 
 async fn replace<R: ApiRecord>(
     State(shared): State<Arc<GatewayState>>,
-    Named { space, id, .. }: Named<R>,
+    RecordPath { space, id, .. }: RecordPath<R>,
     Extension(caller): Extension<Caller>,
     request: Request,
 ) -> Result<Response, Error> {
@@ -156,7 +156,7 @@ async fn replace<R: ApiRecord>(
     let record = R::read(&space, Some(&id), &body)?;
     let found = body_warnings(&record, &space, &body);
     let catalog = shared.catalog().on_behalf_of(&caller);
-    let expected = tags::expected_revision::<R>(&shared, &space, &id, &fields).await?;
+    let expected = etag::expected_revision::<R>(&shared, &space, &id, &fields).await?;
     let issuer = record.issuer();
     let stored = catalog.update(record, expected).await?;
     let response = warnings::attach(answer(&shared, stored).await?, found);
@@ -165,12 +165,12 @@ async fn replace<R: ApiRecord>(
 
 async fn delete<R: ApiRecord>(
     State(shared): State<Arc<GatewayState>>,
-    Named { space, id, .. }: Named<R>,
+    RecordPath { space, id, .. }: RecordPath<R>,
     fields: HeaderMap,
 ) -> Result<Response, Error> {
-    let expected = tags::expected_revision::<R>(&shared, &space, &id, &fields).await?;
+    let expected = etag::expected_revision::<R>(&shared, &space, &id, &fields).await?;
     shared.catalog().delete::<R>(&space, &id, expected).await?;
-    Ok(gone())
+    Ok(no_content_response())
 }
 
 fn body_warnings(record: &impl ApiRecord, space: &str, body: &[u8]) -> Vec<String> {
@@ -186,13 +186,13 @@ async fn answer<R: ApiRecord>(
 ) -> Result<Response, Error> {
     let revision = stored.revision;
     let shown = show(shared, vec![stored]).await?;
-    Ok(tags::tagged(shown.first(), revision))
+    Ok(etag::tagged(shown.first(), revision))
 }
 
 async fn show<R: ApiRecord>(
     shared: &GatewayState,
     stored: Vec<Versioned<R>>,
-) -> Result<Vec<R::Shown>, Error> {
+) -> Result<Vec<R::View>, Error> {
     let mut shown = R::show(shared.catalog(), stored).await?;
     for record in &mut shown {
         R::add_urls(record, shared);
@@ -208,7 +208,7 @@ fn described<R: ApiRecord>(
 ) -> UtoipaMethodRouter<Arc<GatewayState>> {
     let mut schemas = Vec::new();
     add_schema::<R>(&mut schemas);
-    add_schema::<R::Shown>(&mut schemas);
+    add_schema::<R::View>(&mut schemas);
     add_schema::<R::List>(&mut schemas);
     add_schema::<R::Id>(&mut schemas);
     add_schema::<Space>(&mut schemas);
@@ -252,21 +252,21 @@ fn describe_create<R: ApiRecord>() -> OperationBuilder {
         .summary(Some(format!("Create {}.", names.one)))
         .parameter(space())
         .request_body(Some(body::<R>()))
-        .response("201", response::<R::Shown>("Created"))
+        .response("201", response::<R::View>("Created"))
         .response("409", response::<Errors>(&exists))
 }
 
 fn describe_read<R: ApiRecord>() -> OperationBuilder {
     describe_one::<R>("read")
         .summary(Some(format!("Read {}.", R::NAMES.one)))
-        .response("200", response::<R::Shown>("The record"))
+        .response("200", response::<R::View>("The record"))
 }
 
 fn describe_replace<R: ApiRecord>() -> OperationBuilder {
     describe_change::<R>("replace")
         .summary(Some(format!("Replace {}.", R::NAMES.one)))
         .request_body(Some(body::<R>()))
-        .response("200", response::<R::Shown>("The record"))
+        .response("200", response::<R::View>("The record"))
 }
 
 fn describe_delete<R: ApiRecord>() -> OperationBuilder {

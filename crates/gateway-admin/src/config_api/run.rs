@@ -66,7 +66,7 @@ pub(super) async fn run(
         .node
         .registry()
         .in_service(&space, &function_id)
-        .map(|it| Arc::clone(&it.function));
+        .map(|registered| Arc::clone(&registered.function));
     let function = function.ok_or_else(|| Error::function_not_found(&id))?;
     authorize(&shared, &caller, &function)?;
     if function.with_user_command(&command).is_none() {

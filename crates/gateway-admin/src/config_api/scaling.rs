@@ -35,8 +35,8 @@ pub(super) async fn read(
         .registry()
         .in_service(&space, &function_id)
         .cloned();
-    let live = live.filter(|it| it.function.version.is_some());
-    let scaling = live.map_or_else(|| function.scaling(), |it| it.function.scaling());
+    let live = live.filter(|live| live.function.version.is_some());
+    let scaling = live.map_or_else(|| function.scaling(), |live| live.function.scaling());
     let is_unsatisfied =
         !function.placement.is_empty() && !has_live_node(&function, &shared.node.cluster().nodes);
     Ok(JsonLine(FunctionScaling {

@@ -25,7 +25,7 @@ impl ApiRecord for ScheduleRecord {
         id: "id",
         is_id_raw: false,
     };
-    type Shown = Schedule;
+    type View = Schedule;
     type List = Schedules;
 
     fn read(space: &str, id: Option<&str>, body: &[u8]) -> Result<Self, Error> {

@@ -22,10 +22,10 @@ use utoipa::{IntoParams, ToSchema};
 use vault::Plaintext;
 
 use super::run::one_off_request;
-use super::{JsonLine, gone, read_body};
+use super::{JsonLine, no_content_response, read_body};
 
 /// Each secret is one of the 128 operations that any etcd takes at once.
-const SET_AT_ONCE_MAX: usize = 100;
+const BATCH_LEN_MAX: usize = 100;
 
 const EXPECTED: &str = r#"expected {"value": "TEXT"} or {"base64": "BYTES"}"#;
 
@@ -39,12 +39,11 @@ struct SetOptions {
 
 /// The value of a secret, in exactly one of the two fields.
 #[derive(ToSchema)]
-#[schema(as = SecretValue)]
 #[expect(
     dead_code,
     reason = "only describes the body, which is read field by field"
 )]
-pub(super) struct Sent {
+pub(super) struct SecretValue {
     /// The value as text.
     value: Option<String>,
     /// The value in base64, for bytes that are no text.
@@ -61,7 +60,7 @@ pub(super) struct Sent {
     path = "/v1/spaces/{space}/secrets/{name}",
     tag = "config",
     params(("space" = Space, Path, description = "The space"), ("name" = SecretName, Path, description = "The secret's name"), SetOptions),
-    request_body = Sent,
+    request_body = SecretValue,
     responses(
         (status = 200, description = "The value is replaced", body = api::Secret),
         (status = 201, description = "The secret is created", body = api::Secret),
@@ -87,7 +86,7 @@ pub(super) async fn set(
     } else {
         StatusCode::OK
     };
-    Ok((status, JsonLine(shown(&shared, &written.stored))).into_response())
+    Ok((status, JsonLine(secret_view(&shared, &written.stored))).into_response())
 }
 
 /// Set several secrets, all or none.
@@ -99,7 +98,7 @@ pub(super) async fn set(
     path = "/v1/spaces/{space}/secrets",
     tag = "config",
     params(("space" = Space, Path, description = "The space"), SetOptions),
-    request_body = BTreeMap<String, Sent>,
+    request_body = BTreeMap<String, SecretValue>,
     responses(
         (status = 200, description = "The secrets that were set", body = api::Secrets),
         (status = 409, description = "A function fails its trial with the values, or the space would have too many secrets", body = Errors),
@@ -119,10 +118,10 @@ pub(super) async fn set_several(
         serde_json::from_slice(&body).map_err(|_| {
             Error::invalid(r#"the body cannot be read, expected {"NAME": {"value": "TEXT"}}"#)
         })?;
-    if !(1..=SET_AT_ONCE_MAX).contains(&sent.len()) {
+    if !(1..=BATCH_LEN_MAX).contains(&sent.len()) {
         let count = sent.len();
         return Err(Error::invalid(format!(
-            "the body has {count} secrets, expected 1 to {SET_AT_ONCE_MAX}"
+            "the body has {count} secrets, expected 1 to {BATCH_LEN_MAX}"
         )));
     }
     let values = sent.into_iter().map(|(name, fields)| {
@@ -136,7 +135,7 @@ pub(super) async fn set_several(
     let written = store(&shared, &caller, &space, values, is_forced).await?;
     let secrets = written
         .iter()
-        .map(|it| shown(&shared, &it.stored))
+        .map(|secret| secret_view(&shared, &secret.stored))
         .collect();
     Ok(JsonLine(api::Secrets { secrets }))
 }
@@ -216,7 +215,10 @@ pub(super) async fn list(
     PathParams(space): PathParams<String>,
 ) -> Result<JsonLine<api::Secrets>, Error> {
     let stored = shared.catalog().list::<SecretRecord>(&space).await?;
-    let secrets = stored.iter().map(|stored| shown(&shared, stored)).collect();
+    let secrets = stored
+        .iter()
+        .map(|stored| secret_view(&shared, stored))
+        .collect();
     Ok(JsonLine(api::Secrets { secrets }))
 }
 
@@ -241,7 +243,7 @@ pub(super) async fn delete(
         .catalog()
         .delete::<SecretRecord>(&space, &name, None)
         .await?;
-    Ok(gone())
+    Ok(no_content_response())
 }
 
 fn parse_id<T: std::str::FromStr<Err = protocol::id::InvalidId>>(text: &str) -> Result<T, Error> {
@@ -284,7 +286,7 @@ fn value_of(mut fields: Map<String, Value>) -> Result<Plaintext, String> {
 }
 
 /// A secret without its value, with the functions that use it as far as this node knows.
-fn shown(shared: &GatewayState, stored: &Versioned<SecretRecord>) -> api::Secret {
+fn secret_view(shared: &GatewayState, stored: &Versioned<SecretRecord>) -> api::Secret {
     let secret = &stored.record;
     api::Secret {
         name: secret.name.clone(),

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 
-use super::{JsonLine, gone};
+use super::{JsonLine, no_content_response};
 
 /// Room for a repository of 255 characters, a tag and a digest.
 const NAME_LEN_MAX: usize = 512;
@@ -112,5 +112,5 @@ async fn unshare(
     let name = image.checked_name()?;
     shared.catalog().images().unshare(name).await?;
     tracing::info!(image = name, "image no longer shared");
-    Ok(gone())
+    Ok(no_content_response())
 }

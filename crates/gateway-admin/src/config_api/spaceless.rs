@@ -18,7 +18,7 @@ use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 
 use super::filter::MetadataFilter;
-use super::{JsonLine, gone, read_body, record_warnings, tags};
+use super::{JsonLine, etag, no_content_response, read_body, record_warnings};
 
 const SPACE: &str = "default";
 
@@ -78,7 +78,7 @@ async fn create_function(
     let (function, unknown) = parse_function(None, &body)?;
     let catalog = shared.catalog().on_behalf_of(&caller);
     let stored = catalog.create(function).await?;
-    let created = tags::tagged(function_record(&stored.record), stored.revision);
+    let created = etag::tagged(function_record(&stored.record), stored.revision);
     let found = record_warnings::of_function(&stored.record, &body, &unknown);
     Ok(warnings::attach(created, found))
 }
@@ -122,7 +122,7 @@ async fn read_function(
     PathParams(id): PathParams<String>,
 ) -> Result<Response, Spaceless> {
     let stored = shared.catalog().get::<Function>(SPACE, &id).await?;
-    Ok(tags::tagged(
+    Ok(etag::tagged(
         function_record(&stored.record),
         stored.revision,
     ))
@@ -155,9 +155,9 @@ async fn replace_function(
     shared.catalog().get::<Function>(SPACE, &id).await?;
     let (function, unknown) = parse_function(Some(&id), &body)?;
     let catalog = shared.catalog().on_behalf_of(&caller);
-    let expected = tags::expected_revision::<Function>(&shared, SPACE, &id, &fields).await?;
+    let expected = etag::expected_revision::<Function>(&shared, SPACE, &id, &fields).await?;
     let stored = catalog.update(function, expected).await?;
-    let replaced = tags::tagged(function_record(&stored.record), stored.revision);
+    let replaced = etag::tagged(function_record(&stored.record), stored.revision);
     let found = record_warnings::of_function(&stored.record, &body, &unknown);
     Ok(warnings::attach(replaced, found))
 }
@@ -181,10 +181,10 @@ async fn delete_function(
     PathParams(id): PathParams<String>,
     fields: HeaderMap,
 ) -> Result<Response, Spaceless> {
-    let expected = tags::expected_revision::<Function>(&shared, SPACE, &id, &fields).await?;
+    let expected = etag::expected_revision::<Function>(&shared, SPACE, &id, &fields).await?;
     let catalog = shared.catalog();
     catalog.delete::<Function>(SPACE, &id, expected).await?;
-    Ok(gone())
+    Ok(no_content_response())
 }
 
 /// Create a subscription in the space `default`.
@@ -218,7 +218,7 @@ async fn create_subscription(
             let mut found = record_warnings::of_subscription(&stored.record, &sent);
             found.extend(record_warnings::overridden(&sent, "space", SPACE));
             Ok(warnings::attach(
-                tags::tagged(record, stored.revision),
+                etag::tagged(record, stored.revision),
                 found,
             ))
         }
@@ -278,7 +278,7 @@ async fn delete_subscription(
     let not_found = || catalog::Error::not_found::<Subscription>(id);
     let subscription_id = &subscription.ok_or_else(not_found)?.subscription_id;
     let expected =
-        tags::expected_revision::<Subscription>(&shared, SPACE, subscription_id.as_str(), &fields)
+        etag::expected_revision::<Subscription>(&shared, SPACE, subscription_id.as_str(), &fields)
             .await?;
     match shared
         .catalog()
@@ -288,7 +288,7 @@ async fn delete_subscription(
         Err(catalog::Error::NotFound { .. }) => Err(not_found().into()),
         deleted => {
             deleted?;
-            Ok(gone())
+            Ok(no_content_response())
         }
     }
 }

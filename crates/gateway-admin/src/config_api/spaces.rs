@@ -17,8 +17,7 @@ const GROUPS_MAX: usize = 100;
 /// The changes to the settings of a space.
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-#[schema(as = SpaceChange)]
-struct Change {
+struct SpaceChange {
     /// Who may emit its events.
     events: Option<Events>,
     /// The new limits, which replace all earlier ones. A limit that is omitted has its default from the node's settings.
@@ -34,7 +33,7 @@ struct Change {
 /// The settings of a space.
 #[derive(Serialize, ToSchema)]
 #[schema(as = SpaceShown)]
-pub(super) struct Shown {
+pub(super) struct SpaceView {
     /// The space.
     space: Space,
     #[serde(flatten)]
@@ -48,14 +47,14 @@ pub(super) struct Shown {
     operation_id = "read_space",
     tag = "config",
     params(("space" = Space, Path, description = "The space")),
-    responses((status = 200, description = "The settings, or the defaults", body = Shown)),
+    responses((status = 200, description = "The settings, or the defaults", body = SpaceView)),
 )]
 pub(super) async fn read(
     State(shared): State<Arc<GatewayState>>,
     PathParams(space): PathParams<Space>,
-) -> Result<JsonLine<Shown>, Error> {
+) -> Result<JsonLine<SpaceView>, Error> {
     let settings = shared.accounts()?.space(&space).await?;
-    Ok(JsonLine(Shown { space, settings }))
+    Ok(JsonLine(SpaceView { space, settings }))
 }
 
 /// Change the settings of a space.
@@ -65,17 +64,17 @@ pub(super) async fn read(
     operation_id = "change_space",
     tag = "config",
     params(("space" = Space, Path, description = "The space")),
-    request_body = Change,
-    responses((status = 200, description = "The new settings", body = Shown)),
+    request_body = SpaceChange,
+    responses((status = 200, description = "The new settings", body = SpaceView)),
 )]
 pub(super) async fn change(
     State(shared): State<Arc<GatewayState>>,
     note: AuditNote,
     PathParams(space): PathParams<Space>,
     request: Request,
-) -> Result<JsonLine<Shown>, Error> {
+) -> Result<JsonLine<SpaceView>, Error> {
     let expected = r#"{"events"?: "open" or "authenticated", "limits"?: {"rate"?: {"perSecond", "burst"?}, "concurrent"?, "functions"?, "queued"?, "volumesMb"?}, "domains"?: [HOST], "memberGroups"?: [GROUP], "viewerGroups"?: [GROUP]}"#;
-    let change: Change = read_json(&shared, request, expected).await?;
+    let change: SpaceChange = read_json(&shared, request, expected).await?;
     if change.events.is_none()
         && change.limits.is_none()
         && change.domains.is_none()
@@ -127,5 +126,5 @@ pub(super) async fn change(
         }
     });
     let settings = changed.await?;
-    Ok(JsonLine(Shown { space, settings }))
+    Ok(JsonLine(SpaceView { space, settings }))
 }

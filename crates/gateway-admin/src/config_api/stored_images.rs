@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 
-use super::{JsonLine, gone, read_json};
+use super::{JsonLine, no_content_response, read_json};
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -151,7 +151,7 @@ async fn delete(
     let catalog = shared.catalog();
     catalog.images().delete(Some(&space), &query.name).await?;
     tracing::info!(%space, image = query.name, "image deleted");
-    Ok(gone())
+    Ok(no_content_response())
 }
 
 /// List the imported images.
@@ -187,7 +187,7 @@ pub(super) async fn delete_imported(
 ) -> Result<Response, Error> {
     shared.catalog().images().delete(None, &query.name).await?;
     tracing::info!(image = query.name, "image deleted");
-    Ok(gone())
+    Ok(no_content_response())
 }
 
 fn shown(listed: Vec<ListedImage>) -> JsonLine<StoredImages> {

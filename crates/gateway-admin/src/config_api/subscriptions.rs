@@ -9,7 +9,7 @@ use protocol::{Subscription, SubscriptionId};
 use serde_json::Value;
 
 use super::records::{ApiRecord, Names};
-use super::{record_warnings, refused, tags};
+use super::{etag, record_warnings, refused};
 
 impl ApiRecord for Subscription {
     const NAMES: Names = Names {
@@ -21,7 +21,7 @@ impl ApiRecord for Subscription {
         id: "id",
         is_id_raw: true,
     };
-    type Shown = Self;
+    type View = Self;
     type List = Subscriptions;
 
     fn read(space: &str, id: Option<&str>, body: &[u8]) -> Result<Self, Error> {
@@ -47,6 +47,6 @@ impl ApiRecord for Subscription {
     }
 
     async fn show(_: &Catalog, stored: Vec<Versioned<Self>>) -> Result<Vec<Self>, Error> {
-        Ok(tags::without_revisions(stored))
+        Ok(etag::without_revisions(stored))
     }
 }

@@ -11,7 +11,7 @@ use protocol::{Feature, Space, TrustRule};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{JsonLine, gone, read_json};
+use super::{JsonLine, no_content_response, read_json};
 
 /// The trust rules of a space.
 #[derive(Serialize, ToSchema)]
@@ -84,5 +84,5 @@ pub(super) async fn delete(
     PathParams((space, name)): PathParams<(Space, String)>,
 ) -> Result<Response, Error> {
     shared.accounts()?.remove_trust_rule(&space, &name).await?;
-    Ok(gone())
+    Ok(no_content_response())
 }

@@ -14,7 +14,7 @@ use protocol::{Feature, Space, UserLimits};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::{JsonLine, gone, read_json, removed};
+use super::{JsonLine, no_content_response, read_json, removed};
 use crate::deletion::begin_delete;
 
 /// The default number of users on a page.
@@ -26,8 +26,7 @@ const PAGE_LEN_MAX: usize = 1000;
 /// A user that an admin creates.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[schema(as = NewUser)]
-struct New {
+struct NewUser {
     /// The user's email.
     email: String,
     /// The user's password: 8 characters or more.
@@ -40,8 +39,7 @@ struct New {
 /// The changes to a user.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[schema(as = UserChange)]
-struct Change {
+struct UserChange {
     /// The new role.
     role: Option<Role>,
     /// The new password, which ends the user's sessions.
@@ -106,7 +104,7 @@ pub(super) async fn list(
     path = "/v1/users",
     operation_id = "create_user",
     tag = "config",
-    request_body = New,
+    request_body = NewUser,
     responses(
         (status = 201, description = "The user is created", body = User),
         (status = 409, description = "There is an account with this email", body = Errors),
@@ -119,7 +117,7 @@ pub(super) async fn create(
     request: Request,
 ) -> Result<Response, Error> {
     let expected = r#"{"email","password","role"?}"#;
-    let new: New = read_json(&shared, request, expected).await?;
+    let new: NewUser = read_json(&shared, request, expected).await?;
     let accounts = shared.accounts()?;
     let created = accounts.sign_up(Some(&caller), &new.email, &new.password);
     let mut user = created.await?;
@@ -159,7 +157,7 @@ pub(super) async fn read(
     operation_id = "change_user",
     tag = "config",
     params(("id" = UserId, Path, description = "The user's id")),
-    request_body = Change,
+    request_body = UserChange,
     responses(
         (status = 200, description = "The user", body = User),
         (status = 404, description = "There is no such user", body = Errors),
@@ -174,7 +172,7 @@ pub(super) async fn change(
 ) -> Result<JsonLine<User>, Error> {
     let expected =
         r#"{"role"?,"password"?,"limits"?:{"rate"?:{"perSecond","burst"?},"concurrent"?}}"#;
-    let change: Change = read_json(&shared, request, expected).await?;
+    let change: UserChange = read_json(&shared, request, expected).await?;
     if let Some(limits) = &change.limits {
         limits.check().map_err(Error::invalid)?;
     }
@@ -216,7 +214,7 @@ pub(super) async fn delete(
 ) -> Result<Response, Error> {
     note_user(&shared, &note, &id).await?;
     begin_delete(&shared, &id).await?;
-    Ok(gone())
+    Ok(no_content_response())
 }
 
 /// Add a user to a space.

@@ -10,7 +10,7 @@ use http::StatusCode;
 use protocol::api::{self, Errors};
 use protocol::{Function, FunctionId, PublishedVersion, Space, Version, version};
 
-use super::{JsonLine, gone, read_body, refused, tags};
+use super::{JsonLine, etag, no_content_response, read_body, refused};
 
 /// Publish a version of a function, an immutable copy of its record. If nothing has changed since the newest version, that one is returned.
 #[utoipa::path(
@@ -35,7 +35,7 @@ pub(super) async fn publish(
 ) -> Result<Response, Error> {
     let (fields, body) = read_body(&shared, request).await?;
     let description = version::description(&body).map_err(|why| invalid(why, &body))?;
-    let expected = tags::expected_revision::<Function>(&shared, &space, &id, &fields).await?;
+    let expected = etag::expected_revision::<Function>(&shared, &space, &id, &fields).await?;
     let catalog = shared.catalog();
     let written = catalog.publish(&space, &id, description, expected).await?;
     let status = if written.is_new {
@@ -43,7 +43,7 @@ pub(super) async fn publish(
     } else {
         StatusCode::OK
     };
-    Ok((status, tags::record(&written.stored)).into_response())
+    Ok((status, etag::record(&written.stored)).into_response())
 }
 
 /// List the versions of a function.
@@ -89,7 +89,7 @@ pub(super) async fn read(
 ) -> Result<Response, Error> {
     let version = number(&version)?;
     let catalog = shared.catalog();
-    Ok(tags::record(&catalog.version(&space, &id, version).await?))
+    Ok(etag::record(&catalog.version(&space, &id, version).await?))
 }
 
 /// Delete a version that no alias names; its instances drain.
@@ -112,7 +112,7 @@ pub(super) async fn delete(
     let version = number(&version)?;
     let catalog = shared.catalog();
     catalog.delete_version(&space, &id, version).await?;
-    Ok(gone())
+    Ok(no_content_response())
 }
 
 fn number(text: &str) -> Result<Version, Error> {

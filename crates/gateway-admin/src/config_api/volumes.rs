@@ -17,7 +17,7 @@ use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 
-use super::{JsonLine, gone, read_json};
+use super::{JsonLine, no_content_response, read_json};
 
 mod audit;
 
@@ -105,7 +105,7 @@ async fn delete(
     let catalog = shared.catalog().on_behalf_of(&caller);
     catalog.volumes().authorize(&space, &name).await?;
     shared.volumes()?.delete(&space, &name, force).await?;
-    Ok(gone())
+    Ok(no_content_response())
 }
 
 /// List the backups of a volume, which may be deleted.

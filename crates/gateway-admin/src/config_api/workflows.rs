@@ -249,7 +249,7 @@ pub(super) async fn add_to_page(
     let statuses = filter.status.map(|wanted| {
         Status::ALL
             .into_iter()
-            .filter(|it| it.of_execution() == wanted)
+            .filter(|status| status.of_execution() == wanted)
             .collect()
     });
     let (Ok(workflows), false) = (

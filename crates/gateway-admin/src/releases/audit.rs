@@ -25,7 +25,10 @@ impl OpenReleases {
         let stored = shared
             .catalog()
             .get::<Application>(space.as_str(), name.as_str());
-        let number = stored.await.ok().and_then(|it| it.record.deploying());
+        let number = stored
+            .await
+            .ok()
+            .and_then(|stored| stored.record.deploying());
         let id = number.map(|number| ReleaseId {
             space: space.clone(),
             application: name.clone(),

@@ -23,7 +23,7 @@ use crate::http_check::HttpCheck;
 /// How long a call is repeated while nodes have no room for it, or the version says that it is not ready.
 const WARM_UP: Duration = Duration::from_secs(60);
 /// How long a check is repeated after any other wrong status.
-const WRONG_STATUS_PATIENCE: Duration = Duration::from_secs(2);
+const WRONG_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSES: Backoff = Backoff::capped(Duration::from_millis(100), Duration::from_secs(1));
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(5);
 const OUTPUT_BYTES_MAX: usize = 8 * 1024;
@@ -105,7 +105,7 @@ impl NodeVerifier {
             };
             let patience = match status {
                 502..=504 => WARM_UP,
-                _ => WRONG_STATUS_PATIENCE,
+                _ => WRONG_STATUS_TIMEOUT,
             };
             let waited = first_answer.get_or_insert_with(Instant::now).elapsed();
             if waited >= patience || self.0.closing.is_cancelled() {
@@ -126,7 +126,7 @@ impl NodeVerifier {
             .records_of(function)
             .filter(|_| Workload::of(function).stops_first());
         records
-            .filter_map(|it| it.function.stop_timeout())
+            .filter_map(|registered| registered.function.stop_timeout())
             .max()
             .unwrap_or_default()
     }

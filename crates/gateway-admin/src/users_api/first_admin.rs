@@ -19,7 +19,7 @@ use crate::config_api::read_json;
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = FirstAdmin)]
-struct Init {
+struct FirstAdminRequest {
     /// The one-time token from the node's log.
     #[schema(value_type = String)]
     token: Secret,
@@ -34,7 +34,7 @@ struct Init {
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 #[schema(as = FirstAdminMade)]
-struct Made {
+struct AdminCreated {
     /// `Admin created successfully.`
     message: &'static str,
     /// The admin's id.
@@ -48,9 +48,9 @@ struct Made {
     operation_id = "init_admin",
     tag = "users",
     security(()),
-    request_body = Init,
+    request_body = FirstAdminRequest,
     responses(
-        (status = 201, description = "The admin is created", body = Made),
+        (status = 201, description = "The admin is created", body = AdminCreated),
         (status = 409, description = "There is an account with this email", body = InvokeError),
     ),
 )]
@@ -59,13 +59,14 @@ pub(super) async fn init(
     note: AuditNote,
     request: Request,
 ) -> Result<Response, Error> {
-    let init: Init = read_json(&shared, request, r#"{"token","email","password"}"#).await?;
+    let init: FirstAdminRequest =
+        read_json(&shared, request, r#"{"token","email","password"}"#).await?;
     let accounts = shared.accounts()?;
     let admin = accounts.init_admin(&init.token, &init.email, &init.password);
     let admin = admin.await?;
     note.target(&admin.email);
     note.detail("role", admin.role);
-    let answer = Made {
+    let answer = AdminCreated {
         message: "Admin created successfully.",
         user_id: admin.id.to_string(),
     };

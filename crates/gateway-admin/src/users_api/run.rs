@@ -21,8 +21,8 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::Instrument;
 
-use super::owned::Owner;
-use super::ran::{RunResult, end_of};
+use super::functions::Owner;
+use super::run_result::{RunResult, end_of};
 use crate::config_api::read_body;
 
 /// Run one of the caller's functions; the same as `POST /api/v1/functions/{id}`.

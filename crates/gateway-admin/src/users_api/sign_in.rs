@@ -17,7 +17,7 @@ use url::{Url, form_urlencoded};
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 
-use super::users::{Given, tokens_response};
+use super::users::{TokenResponse, tokens_response};
 use crate::config_api::read_json;
 
 /// A SHA-256 in base64url.
@@ -76,7 +76,7 @@ struct SignInCode {
 
 /// The sealed content of `state`.
 #[derive(Serialize, Deserialize)]
-struct Pending {
+struct PendingSignIn {
     attempt: Attempt,
     return_to: String,
 }
@@ -96,7 +96,7 @@ async fn methods(State(shared): State<Arc<GatewayState>>) -> Result<Json<SignInM
         issuer: shared
             .sign_in
             .as_ref()
-            .and_then(|it| it.settings().issuer.clone()),
+            .and_then(|provider| provider.settings().issuer.clone()),
     }))
 }
 
@@ -123,7 +123,7 @@ async fn start(
         )));
     }
     check_return(&shared, provider, &sent.return_to)?;
-    let pending = Pending {
+    let pending = PendingSignIn {
         attempt: Attempt::new(sent.code_challenge),
         return_to: sent.return_to,
     };
@@ -158,7 +158,7 @@ async fn callback(
         .find(|(name, _)| name == "state")
         .unwrap_or_default()
         .1;
-    let pending: Pending = shared.accounts()?.open_state(&state).await?;
+    let pending: PendingSignIn = shared.accounts()?.open_state(&state).await?;
     let query = form_urlencoded::Serializer::new(String::new())
         .extend_pairs(pairs)
         .finish();
@@ -173,7 +173,7 @@ async fn callback(
     tag = "users",
     security(()),
     request_body = SignInCode,
-    responses((status = 201, description = "The tokens of a new session", body = Given)),
+    responses((status = 201, description = "The tokens of a new session", body = TokenResponse)),
 )]
 async fn finish(
     State(shared): State<Arc<GatewayState>>,
@@ -184,7 +184,7 @@ async fn finish(
         read_json(&shared, request, r#"{"code","state","codeVerifier"}"#).await?;
     let provider = provider(&shared)?;
     let accounts = shared.accounts()?;
-    let pending: Pending = accounts.open_state(&sent.state).await?;
+    let pending: PendingSignIn = accounts.open_state(&sent.state).await?;
     let person = provider
         .finish(&pending.attempt, &sent.code, &sent.code_verifier)
         .await?;
@@ -227,7 +227,7 @@ fn check_return(shared: &GatewayState, provider: &SignIn, return_to: &str) -> Re
         .settings()
         .redirect_url
         .as_deref()
-        .and_then(|it| Url::parse(it).ok());
+        .and_then(|url| Url::parse(url).ok());
     let redirect = redirect.ok_or_else(Error::plain_not_found)?;
     let own = redirect.origin().ascii_serialization();
     let host = redirect.host_str().unwrap_or_default();
@@ -250,9 +250,9 @@ fn check_return(shared: &GatewayState, provider: &SignIn, return_to: &str) -> Re
             Some("/callback") => is_local,
             Some("/console/") => {
                 is_local
-                    || consoles
-                        .iter()
-                        .any(|it| Url::parse(it).is_ok_and(|it| it.origin() == url.origin()))
+                    || consoles.iter().any(|console| {
+                        Url::parse(console).is_ok_and(|console| console.origin() == url.origin())
+                    })
             }
             _ => false,
         }

@@ -85,7 +85,7 @@ impl Message {
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 #[schema(as = Tokens)]
-pub(super) struct Given<'a> {
+pub(super) struct TokenResponse<'a> {
     /// `User logged successfully.`
     message: &'a str,
     /// The token to call with: `Authorization: Bearer TOKEN`.
@@ -144,7 +144,7 @@ async fn sign_up(
     tag = "users",
     security(()),
     request_body = Credentials,
-    responses((status = 201, description = "The tokens of a new session", body = Given)),
+    responses((status = 201, description = "The tokens of a new session", body = TokenResponse)),
 )]
 async fn login(
     State(shared): State<Arc<GatewayState>>,
@@ -175,7 +175,7 @@ async fn login(
     tag = "users",
     security(()),
     request_body = Refresh,
-    responses((status = 201, description = "The next tokens", body = Given)),
+    responses((status = 201, description = "The next tokens", body = TokenResponse)),
 )]
 async fn refresh(
     State(shared): State<Arc<GatewayState>>,
@@ -269,7 +269,7 @@ async fn change_password(
 
 /// A response with tokens, which no cache may store.
 pub(super) fn tokens_response(status: StatusCode, message: &str, tokens: &Tokens) -> Response {
-    let body = Given {
+    let body = TokenResponse {
         message,
         token: tokens.token.expose(),
         expires_in_seconds: tokens.expires_in.as_secs(),

@@ -6,7 +6,7 @@ use super::*;
 struct Disk {
     path: PathBuf,
     snapshot: Snapshot,
-    written: Option<Written>,
+    written: Option<FileState>,
     _dir: tempfile::TempDir,
 }
 

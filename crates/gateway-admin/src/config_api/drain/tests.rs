@@ -24,7 +24,7 @@ fn check(states: &[&str], drained: &[&str], voters: &[(&str, u8, bool)]) -> Stri
         is_up,
     });
     let voters: Vec<Voter> = voters.collect();
-    objection("n1", &nodes(states), &drained, &voters).unwrap_or_default()
+    drain_blocker("n1", &nodes(states), &drained, &voters).unwrap_or_default()
 }
 
 #[test]

@@ -17,7 +17,7 @@ use utoipa::ToSchema;
     dead_code,
     reason = "only describes the body, which is read field by field"
 )]
-pub(super) struct Wanted {
+pub(super) struct NewFunction {
     /// The image reference.
     #[schema(example = "hello-world")]
     image: String,

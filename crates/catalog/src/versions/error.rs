@@ -115,7 +115,7 @@ pub enum VersionError {
     #[error(
         "Alias \"{name}\" of function \"{function}\" has nothing to roll back to: it has named only one version."
     )]
-    NothingBefore {
+    NoPreviousVersion {
         /// The function.
         function: String,
         /// The alias.
@@ -125,7 +125,7 @@ pub enum VersionError {
     #[error(
         "Alias \"{name}\" of function \"{function}\" cannot be rolled back: version {version} was deleted."
     )]
-    BeforeIsGone {
+    PreviousVersionDeleted {
         /// The function.
         function: String,
         /// The alias.
@@ -153,8 +153,8 @@ impl VersionError {
             | Self::AliasExists { .. }
             | Self::AliasChanged { .. }
             | Self::TooManyAliases { .. }
-            | Self::NothingBefore { .. }
-            | Self::BeforeIsGone { .. } => ErrorCode::Conflict,
+            | Self::NoPreviousVersion { .. }
+            | Self::PreviousVersionDeleted { .. } => ErrorCode::Conflict,
         }
     }
 }

@@ -9,13 +9,13 @@ use http::request::Parts;
 use super::records::ApiRecord;
 
 /// The space and the id of a record.
-pub(super) struct Named<R> {
+pub(super) struct RecordPath<R> {
     pub(super) space: String,
     pub(super) id: String,
     pub(super) kind: PhantomData<R>,
 }
 
-impl<R: ApiRecord, S: Send + Sync> FromRequestParts<S> for Named<R> {
+impl<R: ApiRecord, S: Send + Sync> FromRequestParts<S> for RecordPath<R> {
     type Rejection = Error;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Error> {

@@ -15,7 +15,7 @@ use protocol::function::Provider;
 use protocol::{Function, FunctionId, Space, api};
 use utoipa_axum::router::OpenApiRouter;
 
-use super::{run, sent};
+use super::{function_body, run};
 use crate::config_api::{self, read_body};
 
 /// The routes.
@@ -64,7 +64,7 @@ impl FromRequestParts<Arc<GatewayState>> for Owner {
     path = "/api/v1/functions",
     operation_id = "create_own_function",
     tag = "users",
-    request_body = sent::Wanted,
+    request_body = function_body::NewFunction,
     responses(
         (status = 201, description = "The function is created", body = api::FunctionCreated),
         (status = 404, description = "The image does not exist", body = InvokeError),
@@ -79,7 +79,7 @@ async fn create(
     let space = owner.may(Scope::Write)?;
     let (fields, body) = read_body(&shared, request).await?;
     let body = body::plain(&fields, body, &shared.limits)?;
-    let function = sent::parse(space, &body)?;
+    let function = function_body::parse(space, &body)?;
     let function_id = function.function_id.clone();
     let catalog = shared.catalog().on_behalf_of(&owner.caller);
     let created = catalog.create(function).await;

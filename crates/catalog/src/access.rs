@@ -1,5 +1,5 @@
-//! Decides who may store what reaches the machine, other spaces or a credential of the node. Every API writes through the catalog,
-//! so none has a check of its own. See docs/adr/0054.
+//! Access control for records that can reach the machine, other spaces or the node's credentials. Every API writes
+//! through the catalog, so no API needs its own check. See docs/adr/0054.
 
 mod audit;
 #[cfg(test)]
@@ -27,22 +27,22 @@ use self::member_fields::changed_admin_field;
 use crate::domains::DomainRules;
 use crate::{Catalog, Error, Rules};
 
-/// The longest start or stop timeout that members set. An instance holds its memory for that long without serving.
+/// The longest start or stop timeout that members may set. An instance holds its memory that long without serving.
 const MEMBER_TIMEOUT_MAX: Duration = Duration::from_secs(300);
 
-/// What the operator's settings allow to members and spaces.
+/// The permissions that the node's settings give to members and spaces.
 #[derive(Debug)]
 pub struct AccessRules {
-    /// Without auth, every caller is the operator.
+    /// Whether auth is off, which makes every caller the operator.
     is_open: bool,
     member_capabilities: Vec<String>,
-    /// `docker.spaces`.
+    /// The spaces that may use private images (`docker.spaces`).
     image_spaces: Vec<String>,
     base_images: BTreeSet<String>,
     pub(crate) domains: DomainRules,
 }
 
-/// Something that only admins grant, worded as the refusal that others get.
+/// A privilege that only admins can grant. Displays as the error that other callers receive.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Privilege {
     /// A process runs as the node's own user.
@@ -57,7 +57,7 @@ pub enum Privilege {
     Capability {
         /// The capability.
         name: String,
-        /// Those that members may grant.
+        /// The capabilities that members may grant.
         allowed: String,
     },
     /// Root in the container is root on the machine.
@@ -85,7 +85,7 @@ pub enum Privilege {
         field: &'static str,
         /// Its value.
         seconds: u64,
-        /// The most seconds that members may set.
+        /// The maximum for members, in seconds.
         max: u64,
     },
     /// System events carry the requests and results of all spaces.
@@ -100,7 +100,7 @@ pub enum Privilege {
     Secret {
         /// The secret.
         name: SecretName,
-        /// A privileged function that uses it, or one of whose versions does.
+        /// A privileged function that uses the secret, in its current record or in a version.
         function: FunctionId,
     },
 }
@@ -132,7 +132,7 @@ impl AccessRules {
         let reason = match &privilege {
             Privilege::Capability { name, .. } => format!("sandbox.capabilities has \"{name}\""),
             Privilege::NoUserNamespace => "sandbox.userNamespace is false".to_owned(),
-            // Members change no field of a process.
+            // Members may not change any field of a process.
             _ => return Some(privilege),
         };
         let field = changed_admin_field(function, previous)?;
@@ -206,7 +206,7 @@ impl Privilege {
             .or_else(|| raised("limits.stopTimeoutSeconds", Function::stop_timeout))
     }
 
-    /// No pattern matches system events unless it has their prefix.
+    /// Only the prefix needs checking, because other patterns never match system events.
     pub(crate) fn of_subscription(subscription: &Subscription) -> Option<Self> {
         let event = || Self::SystemEvents(subscription.event.as_str().to_owned());
         subscription.is_system().then(event)
@@ -214,14 +214,14 @@ impl Privilege {
 }
 
 impl Catalog {
-    /// Enforces these rules.
+    /// Sets the access rules to enforce.
     #[must_use]
     pub fn with_access(self, rules: AccessRules) -> Self {
         let access = Arc::new(rules);
         Self { access, ..self }
     }
 
-    /// A catalog whose changes have the rights of a caller. Without this, they have those of a member.
+    /// Returns a catalog whose changes have the rights of `caller`. By default, changes have the rights of a member.
     #[must_use]
     pub fn on_behalf_of(&self, caller: &Caller) -> Self {
         Self {
@@ -258,15 +258,15 @@ impl Catalog {
         }))
     }
 
-    /// Checks that the caller may run other code with the privileges of a function.
+    /// Checks that the caller may run arbitrary code with the privileges of a function.
     ///
     /// # Errors
-    /// When only admins may.
+    /// Fails if the function is privileged and the caller is not an admin.
     pub fn authorize_command(&self, function: &Function) -> Result<(), Error> {
         self.require_admin_for(function.grants(None, &self.access))
     }
 
-    /// Whether the caller may store what only admins may.
+    /// Whether the caller is an admin, or auth is off.
     pub(crate) fn has_admin_rights(&self) -> bool {
         self.is_admin || self.access.is_open
     }

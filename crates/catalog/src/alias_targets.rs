@@ -1,10 +1,10 @@
-//! Records that call an alias. The alias must exist, and cannot be deleted while one of them names it.
+//! Rules for records that refer to an alias: the alias must exist, and cannot be deleted while it is referenced.
 
 use protocol::{Alias, AliasName, Function, FunctionId, Record, ScheduleRecord, Subscription};
 
 use crate::{Catalog, Change, Error, VersionError, Versioned, guards};
 
-/// Requires that an alias exists when the change is stored. `field` is the field of the record that names it.
+/// Requires that an alias exists when the change commits. `field` names the referring field in the error.
 pub(crate) async fn require_alias(
     catalog: &Catalog,
     space: &str,
@@ -19,7 +19,8 @@ pub(crate) async fn require_alias(
         function: id.to_string(),
     };
     change.require(key, unknown.into());
-    // Moves the guard, so that a concurrent deletion of the alias looks for its users again. etcd refuses two writes of a key.
+    // Touch the guard so that a concurrent deletion of the alias rechecks its users. etcd rejects two writes to one
+    // key.
     let guard = guards::numbers(space, id.as_str());
     let mut writes = change.transaction.writes.iter();
     if writes.all(|write| write.key() != guard) {
@@ -29,7 +30,7 @@ pub(crate) async fn require_alias(
     Ok(())
 }
 
-/// Checks that no record names an alias. The change that deletes it must have read the guard of its function's aliases before.
+/// Checks that no record refers to an alias. The caller must already have read the guard of the function's aliases.
 pub(crate) async fn check_alias_unused(catalog: &Catalog, alias: &Alias) -> Result<(), Error> {
     let space = alias.space.as_str();
     let wanted = (Some(&alias.function_id), Some(&alias.name));

@@ -1,4 +1,4 @@
-//! Aliases. A change writes one record, so that no node ever sees a part of it.
+//! Function aliases. Each change writes a single record, so nodes never see a partial update.
 
 use config::store::{Entry, Error as StoreError, Precondition};
 use config::{Revision, retry_on_conflict};
@@ -16,22 +16,21 @@ use crate::{
 /// The precondition for setting an alias.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AliasPrecondition {
-    /// None: the alias is created or replaced.
+    /// Create the alias or replace it.
     Any,
-    /// The alias does not exist.
+    /// The alias must not exist.
     Absent,
-    /// It was last changed at this revision.
+    /// The alias must be at this revision.
     At(Revision),
 }
 
 impl Guarded for Alias {}
 
 impl Catalog {
-    /// Creates an alias, or changes where it sends its calls. The record's `previous` is ignored: it follows from the stored
-    /// alias.
+    /// Creates an alias or changes its target. `alias.previous` is ignored, and derived from the stored alias.
     ///
     /// # Errors
-    /// [`Error`]; nothing is stored then.
+    /// Fails if the alias is invalid, a limit is reached, or `expected` does not hold. Nothing is stored in that case.
     pub async fn set_alias(
         &self,
         alias: Alias,
@@ -86,11 +85,11 @@ impl Catalog {
         })
     }
 
-    /// Sends all calls of an alias to the version that had them before; a second time undoes the first. With `at`, only if the
-    /// record is at that revision.
+    /// Points an alias back at its previous version. Rolling back again undoes this.
     ///
     /// # Errors
-    /// [`Error`]; nothing is stored then.
+    /// Fails without storing anything if there is no previous version, or if `at` is set and is not the current
+    /// revision.
     pub async fn roll_back(
         &self,
         space: &str,
@@ -118,10 +117,11 @@ impl Catalog {
         })
     }
 
-    /// Deletes an alias that no record names. With `at`, only if the record is at that revision.
+    /// Deletes an alias.
     ///
     /// # Errors
-    /// [`Error`]; nothing is deleted then.
+    /// Fails without deleting anything if a record refers to the alias, or if `at` is set and is not the current
+    /// revision.
     pub async fn delete_alias(
         &self,
         space: &str,
@@ -145,10 +145,10 @@ impl Catalog {
         })
     }
 
-    /// Reads an alias from the store, or from this node's registry while the store is unreachable.
+    /// Reads an alias, falling back to this node's registry if the store is unavailable.
     ///
     /// # Errors
-    /// [`Error::NotFound`] for the function, [`VersionError::AliasNotFound`] for the alias.
+    /// Returns [`Error::NotFound`] if the function is missing, or [`VersionError::AliasNotFound`] if the alias is.
     pub async fn alias(
         &self,
         space: &str,
@@ -170,10 +170,10 @@ impl Catalog {
         }
     }
 
-    /// Reads the aliases of a function, by name, from the store, or from this node's registry while the store is unreachable.
+    /// Lists a function's aliases by name, falling back to this node's registry if the store is unavailable.
     ///
     /// # Errors
-    /// [`Error::NotFound`] for the function.
+    /// Returns [`Error::NotFound`] if the function does not exist.
     pub async fn aliases(&self, space: &str, id: &str) -> Result<Vec<Versioned<Alias>>, Error> {
         let key = Function::key_of(space, id);
         let prefix = keys_of::<Alias>(space, id);
@@ -204,8 +204,8 @@ impl Catalog {
         Ok(aliases.cloned().collect())
     }
 
-    /// Reads an alias and begins its change. The store refuses the change if the function is gone by then, or if this alias, or
-    /// any version or alias of the function, has changed since.
+    /// Reads an alias and starts a change, which conflicts if the function is deleted or any of its versions or aliases
+    /// changes.
     async fn begin_alias_change(
         &self,
         space: &str,
@@ -241,7 +241,7 @@ impl Catalog {
         Err(VersionError::TooManyAliases { function, max }.into())
     }
 
-    /// Stores an alias if the versions that it names exist; `None` when a concurrent change came first.
+    /// Stores an alias if its target versions exist. Returns `None` on a conflict.
     async fn put_alias(
         &self,
         alias: Alias,
@@ -268,7 +268,7 @@ impl Catalog {
     }
 }
 
-/// The field that names a version.
+/// The field of `target` that refers to `version`.
 fn field_of(target: Option<&Target>, version: Version) -> String {
     let is_canary = |canary: &Canary| canary.version == version;
     let field = match target.filter(|target| target.version != version) {

@@ -1,6 +1,13 @@
-//! Applications: sets of functions, domains, subscriptions and schedules that change together, by releases. See docs/adr/0067.
+//! Applications: sets of functions, domains, subscriptions and schedules that are released together. See docs/adr/0067.
 //!
-//! `begin.rs` checks a release and claims the application, `deploy.rs` runs it up to the switch, and `cleanup.rs` ends the claim.
+//! A release goes through these steps:
+//!
+//! 1. `begin.rs` validates it on staged records (`plan.rs`) and claims the application under a lease (`lease.rs`).
+//! 2. `verify.rs` runs its release commands and checks its new versions.
+//! 3. `deploy.rs` switches all records in one transaction.
+//! 4. `cleanup.rs` prunes old releases and drops the claim. Another node does this if the deploying node dies.
+//!
+//! Later, `retained.rs` deletes the removed functions that workflows still needed. See docs/adr/0076.
 
 mod begin;
 mod cleanup;
@@ -60,10 +67,10 @@ impl Releases {
         }
     }
 
-    /// Reads the releases of an application that are kept, the newest first.
+    /// Lists the retained releases of an application, newest first.
     ///
     /// # Errors
-    /// [`Error::NotFound`] for the application.
+    /// Returns [`Error::NotFound`] if the application does not exist.
     pub async fn list(&self, space: &str, name: &str) -> Result<Vec<ReleaseView>, Error> {
         let application = self.require_application(space, name).await?;
         let mut views = Vec::new();
@@ -76,7 +83,7 @@ impl Releases {
     /// Reads a release.
     ///
     /// # Errors
-    /// [`Error::NotFound`] for the application or the release.
+    /// Returns [`Error::NotFound`] if the application or the release does not exist.
     pub async fn get(&self, space: &str, name: &str, number: u64) -> Result<ReleaseView, Error> {
         let application = self.require_application(space, name).await?;
         let id = Release::id_of(name, number);
@@ -115,7 +122,7 @@ impl Releases {
     }
 }
 
-/// Names the field of a function's spec that an error is about.
+/// Prefixes an error with the path of the field in the application spec that caused it.
 fn in_field(function: &FunctionId, field: &str, error: Error) -> Error {
     let below = match &error {
         Error::Store(_) | Error::Contended(_) => return error,

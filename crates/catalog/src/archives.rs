@@ -1,4 +1,4 @@
-//! The zip archives that records use: each must be stored in the record's own space.
+//! Zip archives. A record can only use archives that are stored in its own space.
 
 use blob_store::{ArchiveRecord, Packages};
 use config::store::Precondition;
@@ -7,7 +7,7 @@ use protocol::{Function, Space};
 
 use crate::{Catalog, Change, Error};
 
-/// What download tokens are sealed for.
+/// The encryption context of download tokens.
 const TOKEN_CONTEXT: &str = "archive download";
 
 impl Catalog {
@@ -22,10 +22,10 @@ impl Catalog {
         self.packages.as_ref()
     }
 
-    /// Makes a token that lets its holder read an archive on any node until a time, in milliseconds since 1970.
+    /// Creates a token that lets its holder download an archive from any node until `until_ms` (Unix time).
     ///
     /// # Errors
-    /// When the cluster's data key is not available.
+    /// Fails if the cluster's data key is unavailable.
     pub async fn download_token(
         &self,
         space: &Space,
@@ -37,10 +37,10 @@ impl Catalog {
         Ok(self.vault.cached_key().await?.seal(TOKEN_CONTEXT, &grant))
     }
 
-    /// The archive of a download token; `None` if the token is invalid or expired.
+    /// Returns the archive that a download token grants, or `None` if the token is invalid or expired.
     ///
     /// # Errors
-    /// When the cluster's data key is not available.
+    /// Fails if the cluster's data key is unavailable.
     pub async fn open_download_token(
         &self,
         token: &[u8],
@@ -56,10 +56,10 @@ impl Catalog {
         Ok(valid.map(|(space, archive, _)| (space, archive)))
     }
 
-    /// Checks the size of a function's code and layers together.
+    /// Checks the combined size of a function's code and layers.
     ///
     /// # Errors
-    /// When it is over `packages.unpacked_max`.
+    /// Fails if the size exceeds `packages.unpacked_max`.
     pub fn check_package_size(&self, function: &Function) -> Result<(), Error> {
         let max = self.packages().map_or(u64::MAX, |packages| {
             packages.settings().unpacked_max.as_u64()
@@ -72,7 +72,7 @@ impl Catalog {
         }
     }
 
-    /// Requires an archive, and moves the revision of its record, so that a concurrent sweep does not remove it.
+    /// Requires that an archive exists, and bumps its revision so that a concurrent sweep does not remove it.
     pub(crate) async fn require_archive(
         &self,
         space: &Space,
@@ -84,7 +84,7 @@ impl Catalog {
         let Some(entry) = entry.filter(|entry| ArchiveRecord::confirms(entry, archive)) else {
             return Err(blob_store::Error::Invalid(missing(space, archive)).into());
         };
-        // At any revision, or deployments that share a layer would conflict.
+        // Accept any revision, or deploys that share a layer would conflict.
         change.expect(key.clone(), Precondition::Present);
         change.put(key, entry.value);
         Ok(())
@@ -103,7 +103,7 @@ pub(crate) fn missing(space: &Space, archive: &Archive) -> String {
     )
 }
 
-/// Requires the archives that a function did not have before.
+/// Requires that the archives that are new to a function exist.
 pub(crate) async fn require_package(
     catalog: &Catalog,
     function: &Function,

@@ -22,9 +22,9 @@ pub enum AttachedSetting {
 /// The provisioned concurrency of a version or an alias.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ProvisionedConcurrency {
-    /// Instances that are kept running.
+    /// The number of instances to keep running.
     pub instances: u32,
-    /// When it was set, in AWS's format.
+    /// The time of the last change, in AWS's format.
     pub modified: String,
 }
 
@@ -34,7 +34,7 @@ pub const INSTANCES_MAX: u32 = 10_000;
 const PREFIX: &str = "aws:attached:";
 
 impl AttachedSetting {
-    /// Reads the setting. Without a qualifier it is that of the function itself.
+    /// Reads the setting of a version or alias, or of the function itself if there is no qualifier.
     pub fn get<'a>(self, function: &'a Function, qualifier: Option<&Qualifier>) -> Option<&'a str> {
         function
             .metadata
@@ -72,7 +72,7 @@ impl AttachedSetting {
 }
 
 impl ProvisionedConcurrency {
-    /// All that a function has, sorted by the text of their qualifiers.
+    /// Lists a function's provisioned concurrency settings, sorted by qualifier as text.
     pub fn all(function: &Function) -> impl Iterator<Item = (Qualifier, Self)> {
         let prefix = AttachedSetting::Provisioned.key(None);
         function
@@ -88,7 +88,7 @@ impl ProvisionedConcurrency {
     }
 }
 
-/// Sets or removes reserved concurrency: the limit of calls in flight, and as many instances to run them.
+/// Sets or removes reserved concurrency, which limits calls in flight and sets `scaling.max` to match.
 pub fn reserve_concurrency(function: &mut Function, reserved: Option<u32>) {
     restore_max(function);
     function.limits.get_or_insert_default().concurrent = reserved;
@@ -101,7 +101,7 @@ pub fn reserve_concurrency(function: &mut Function, reserved: Option<u32>) {
     }
 }
 
-/// A record as a version holds it.
+/// Strips the attached settings and the pause, which versions do not store.
 pub(crate) fn without_attached(mut function: Function) -> Function {
     restore_max(&mut function);
     if let Some(metadata) = &mut function.metadata {
@@ -110,7 +110,7 @@ pub(crate) fn without_attached(mut function: Function) -> Function {
     function.without_pause()
 }
 
-/// The provisioned instances of each version. Those of an alias are divided by its weights, and rounded up.
+/// Counts the provisioned instances per version. An alias's instances are split by its weights, rounding up.
 pub(crate) fn provisioned_instances<'a>(
     function: &Function,
     aliases: impl Iterator<Item = &'a Alias> + Clone,
@@ -118,7 +118,7 @@ pub(crate) fn provisioned_instances<'a>(
     let mut instances = BTreeMap::new();
     for (qualifier, provisioned) in ProvisionedConcurrency::all(function) {
         let mut add = |version: Version, share: f64| {
-            // Without the small amount, 10 * (1 - 0.7) would be rounded up to 4.
+            // Without the epsilon, 10 * (1 - 0.7) would round up to 4.
             #[expect(clippy::cast_possible_truncation, reason = "a share is at most 1")]
             let count = (f64::from(provisioned.instances) * share - 1e-9).ceil() as u32;
             let sum = instances.entry(version).or_insert(0);

@@ -1,8 +1,9 @@
-//! Exports the whole configuration of a cluster as one document, and imports it into an empty cluster.
+//! Exports a cluster's configuration as one document, and imports it into an empty cluster.
 //!
-//! The document has what users created: functions, subscriptions, event types, CORS configurations, schedules, users, keys and
-//! the settings of spaces, each record as the store has it. It has nothing that a cluster creates by itself: no sessions and
-//! signing keys, so users must log in again; no guards, which an import creates; no queued events, executions and progress.
+//! The document contains the records that users created, in their stored form: functions, subscriptions, event types,
+//! CORS configurations, schedules, users, keys and space settings. It omits what the cluster generates: sessions and
+//! signing keys (so users must log in again), guards (which the import recreates), queued events, executions and
+//! schedule progress.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -28,19 +29,19 @@ mod users;
 use kinds::{check, features_of, guards_of, is_of_user};
 use seal::is_sealed;
 
-/// Records that are read or written at once; etcd takes 128 in a transaction.
+/// Records per batch. Must stay below [`store::ETCD_OPERATIONS_MAX`].
 const BATCH_LEN: usize = 100;
 
-/// Bytes that are written at once; by default, etcd takes 1.5 MiB in a request.
+/// Bytes per batch. By default, etcd limits a request to 1.5 MiB.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// The most records that an error names.
+/// The maximum number of records listed in an error.
 const NAMED_MAX: usize = 5;
 
 /// All records of a configuration, by their keys in the store.
 pub type Records = BTreeMap<String, Value>;
 
-/// Writes and reads configurations; cheap to clone.
+/// Exports and imports the configuration. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Backup {
     store: Arc<dyn Store>,
@@ -51,9 +52,9 @@ pub struct Backup {
 /// The result of an import.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Imported {
-    /// How many records were written, without those that existed before.
+    /// The number of records written, excluding those that already existed.
     pub written: usize,
-    /// What the importer has to know or to do.
+    /// Warnings and follow-up steps for the importing user.
     pub warnings: Vec<String>,
 }
 
@@ -63,46 +64,46 @@ pub enum Error {
     /// A record of the document is invalid.
     #[error("record {key:?}: {why}")]
     Record {
-        /// Its key.
+        /// The record's key.
         key: String,
         /// What is wrong with it, and what was expected.
         why: String,
     },
-    /// A secret of the document cannot be opened, or not be sealed for this cluster.
+    /// A secret in the document cannot be decrypted, or cannot be re-encrypted for this cluster.
     #[error("record {key:?}: {source}")]
     Secret {
-        /// Its key.
+        /// The secret's key in the store.
         key: String,
-        /// Why.
+        /// The underlying error.
         source: vault::Error,
     },
-    /// Two accounts would have one email.
+    /// Two accounts would share an email address.
     #[error(transparent)]
     Email(#[from] EmailConflict),
     /// Some nodes lack a feature that the document uses.
     #[error(transparent)]
     Unsupported(#[from] UnsupportedFeature),
-    /// The cluster has other records than the document.
+    /// The cluster contains records that are not in the document.
     #[error(
         "the cluster is not empty: it has {count} records that the document does not have, or has with another value, such as {}; import into an empty cluster", .named.join(", ")
     )]
     NotEmpty {
-        /// How many there are.
+        /// The number of such records.
         count: usize,
-        /// Some of them.
+        /// The keys of the first few.
         named: Vec<String>,
     },
-    /// The store did not answer.
+    /// The store failed partway through the import.
     #[error("{source}; {written} of {all} records were written: import the same document again")]
     Interrupted {
         /// The store's error.
         source: store::Error,
-        /// How many records were written before.
+        /// The number of records written before the failure.
         written: usize,
-        /// How many there are.
+        /// The total number of records.
         all: usize,
     },
-    /// The store did not answer, and nothing was written.
+    /// The store failed before anything was written.
     #[error(transparent)]
     Store(#[from] store::Error),
 }
@@ -132,7 +133,7 @@ impl From<Error> for Failure {
 }
 
 impl Backup {
-    /// A backup of what is in this store, whose secrets this vault seals.
+    /// Creates the service for a store whose secrets are encrypted by `vault`.
     pub fn new(store: Arc<dyn Store>, vault: Vault) -> Self {
         Self {
             store,
@@ -141,17 +142,17 @@ impl Backup {
         }
     }
 
-    /// Imports only what all nodes of a catalog's cluster support.
+    /// Rejects imports that use features which some node in the cluster does not support.
     #[must_use]
     pub fn with_nodes_of(self, catalog: &Catalog) -> Self {
         let cluster = Some(Arc::clone(&catalog.cluster));
         Self { cluster, ..self }
     }
 
-    /// Reads the whole configuration. Concurrent changes may or may not be included.
+    /// Exports the configuration. Concurrent changes may or may not be included.
     ///
     /// # Errors
-    /// When the store does not answer, or has a record that is not JSON.
+    /// Fails if the store is unavailable or contains a record that is not JSON.
     pub async fn export(&self) -> Result<Records, Error> {
         let mut records = self.read().await?;
         if records
@@ -209,14 +210,16 @@ impl Backup {
         Ok(records)
     }
 
-    /// Writes a whole configuration into an empty cluster, or into one that has a part of the same configuration, so that an
-    /// interrupted import can be repeated. The account of `importer`, the user who imports, may exist; an account of the document
-    /// with its email replaces it. Secrets are opened with the data key of `from`, the exported cluster, and sealed again with
-    /// this one's.
+    /// Imports a configuration. The cluster must be empty or contain part of the same configuration, which allows
+    /// retrying an interrupted import.
+    ///
+    /// The account of the user `importer` may already exist; an imported account with the same email replaces it.
+    /// Secrets are decrypted with the data key of the exported cluster `from`, and re-encrypted with this cluster's
+    /// key.
     ///
     /// # Errors
-    /// When a record is invalid, a secret cannot be opened, the cluster has other records, or the store does not answer. Only in
-    /// the last case, something may have been written.
+    /// Fails if a record is invalid, a secret cannot be decrypted, the cluster contains other records, or the store is
+    /// unavailable. Only the last case can leave a partial import.
     pub async fn import(
         &self,
         records: &Records,
@@ -260,7 +263,7 @@ impl Backup {
                     .await?;
                 imported.written += 1;
             }
-            // Last, so that the importer's session can repeat an interrupted import.
+            // Replace the account last, so that the importer's session can still retry an interrupted import.
             if let Some(replacement) = replacement {
                 imported.warnings.push(format!(
                     "the imported account of {} has replaced yours: log in again, with the password that you just used",
@@ -280,7 +283,7 @@ impl Backup {
         Ok(imported)
     }
 
-    /// Writes the records that do not exist yet, counts them in `written`, and writes the guards of all.
+    /// Writes the missing records, counting them in `written`, and then the guards of all records.
     async fn write(
         &self,
         records: &Records,
@@ -298,8 +301,8 @@ impl Backup {
                 *written += batch.len();
             }
         }
-        // Guards come last, so that a node that sees a guard also sees the guarded records. Those of an interrupted import are
-        // included.
+        // Write guards last, so that a node that sees a guard also sees its records. This includes the guards of
+        // records that an interrupted import wrote.
         let guards: BTreeSet<String> = records.iter().flat_map(guards_of).collect();
         let guards: Vec<_> = guards.into_iter().collect();
         for batch in guards.chunks(BATCH_LEN) {
@@ -347,7 +350,7 @@ fn parsed(entry: &Entry) -> Result<Value, Error> {
 /// The key of a record, and its value as it is stored.
 type Encoded<'a> = (&'a String, Vec<u8>);
 
-/// Takes the next records to write together: as many as one transaction has room for, and at least one. `None` when no record is
+/// Removes the next batch: as many records as fit into a transaction, but at least one. Returns `None` when none are
 /// left.
 fn next_batch<'a>(records: &mut VecDeque<Encoded<'a>>) -> Option<Vec<Encoded<'a>>> {
     let mut bytes = 0;

@@ -1,4 +1,4 @@
-//! What the nodes of the cluster can run: functions are checked against it before they are stored.
+//! The cluster's capabilities, against which functions are validated before they are stored.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,18 +9,18 @@ use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use protocol::{Component, Effect, ErrorCode, Failure, NodeId, Volume};
 
-/// A reachable node, as a place for volumes.
+/// A reachable node that may host volumes.
 #[derive(Debug, Clone)]
 pub struct VolumeNode {
-    /// Its id.
+    /// The node's ID.
     pub id: NodeId,
-    /// Its name.
+    /// The node's name.
     pub name: String,
-    /// Its labels.
+    /// The node's labels.
     pub labels: BTreeMap<String, String>,
-    /// The room for more volumes, or why it takes none.
+    /// The disk space available for new volumes, or the reason why the node accepts none.
     pub available_bytes: Result<u64, String>,
-    /// Its disks, each with the bytes in use.
+    /// The node's disks, each with its used bytes.
     pub disks: Vec<(Volume, u64)>,
 }
 
@@ -34,24 +34,24 @@ pub trait Capabilities: std::fmt::Debug + Send + Sync + 'static {
     /// it up, or the registry failed.
     async fn resolve_image(&self, image: &str) -> Result<String, Failure>;
 
-    /// The same for the base image of a zip runtime, whose digest may be that of an earlier lookup at the registry.
+    /// Resolves the base image of a zip runtime. The digest may be cached from an earlier registry lookup.
     ///
     /// # Errors
-    /// Those of [`Capabilities::resolve_image`].
+    /// Fails like [`Capabilities::resolve_image`].
     async fn resolve_base_image(&self, image: &str) -> Result<String, Failure> {
         self.resolve_image(image).await
     }
 
-    /// The digests of an image that this node's engine has, and that no registry credential of the node can have put there. The
-    /// first is the one to store. Empty for all other references.
+    /// Returns the digests of an image in this node's engine, provided that it cannot have been pulled with the node's
+    /// credentials. Store the first digest. The list is empty for any other image.
     ///
     /// # Errors
-    /// When the engine does not answer.
+    /// Fails if the engine is unavailable.
     async fn resolve_local_image(&self, _image: &str) -> Result<Vec<String>, Failure> {
         Ok(Vec::new())
     }
 
-    /// The same, from the first live peer that has the image.
+    /// Like [`Capabilities::resolve_local_image`], but uses the first live peer that has the image.
     async fn resolve_local_image_at_peers(&self, _image: &str) -> Vec<String> {
         Vec::new()
     }
@@ -62,10 +62,10 @@ pub trait Capabilities: std::fmt::Debug + Send + Sync + 'static {
     /// `ImageNotFound` when the registry does not serve it, `EngineUnavailable` when it failed or this node runs no containers.
     async fn resolve_public_image(&self, image: &str) -> Result<String, Failure>;
 
-    /// Imports the images of an archive on this node, and returns their digests by tag. `name` is one more tag.
+    /// Imports the images in an archive on this node, and returns their digests by tag. `name` adds a tag.
     ///
     /// # Errors
-    /// When the archive or the name is invalid, or this node cannot store images.
+    /// Fails if the archive or name is invalid, or this node cannot store images.
     async fn import_image(
         &self,
         _archive: BoxStream<'static, io::Result<Bytes>>,
@@ -80,7 +80,7 @@ pub trait Capabilities: std::fmt::Debug + Send + Sync + 'static {
         ))
     }
 
-    /// The digest that this node's runtime has for a tag, and when that image was built or got the tag.
+    /// Resolves a tag in this node's runtime. Returns the digest, and when the image was built or tagged.
     async fn resolve_tag_here(&self, _image: &str) -> Option<(String, SystemTime)> {
         None
     }
@@ -103,7 +103,7 @@ pub trait Capabilities: std::fmt::Debug + Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Whether the queue keeps and retries its deliveries, which the order of groups needs.
+    /// Whether the queue persists and retries deliveries, which ordered groups require.
     fn has_durable_queue(&self) -> bool {
         true
     }

@@ -1,8 +1,9 @@
-//! Reads and changes the cluster's records: functions, their versions and aliases, subscriptions, event types, CORS configurations, schedules and secrets.
+//! The [`Catalog`], through which the cluster's records are read and changed.
 //!
-//! The store resolves conflicts between nodes. Each change is one transaction together with guards: small entries whose
-//! revision moves with all records that they guard. A change reads the guard, and then the guarded records as of that revision.
-//! When the guard has moved since, the store refuses the transaction and the change is retried. See docs/adr/0011.
+//! The store resolves conflicts between nodes with guards: small entries whose revision changes whenever one of the
+//! records that they cover does. A change reads a guard, validates the guarded records as of that revision, and commits
+//! one transaction. If the guard has changed in the meantime, the store rejects the transaction and the change is
+//! retried. See docs/adr/0011.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,7 +29,7 @@ use crate::{Capabilities, Images, Layers, Rules, Secrets, VolumeRecords};
 /// store.
 pub(crate) const CATCH_UP: Duration = Duration::from_millis(500);
 
-/// Reads and changes the cluster's records; cheap to clone. A change completes when this node's registry has it.
+/// Reads and changes the cluster's records. A change returns once this node's registry reflects it. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Catalog {
     pub(crate) store: Arc<dyn Store>,
@@ -47,7 +48,7 @@ pub struct Catalog {
     /// Whether the nodes run etcd themselves.
     pub(crate) has_managed_etcd: bool,
     pub(crate) image_checks: Arc<ImageChecks>,
-    /// The permit for changes that this node makes one at a time.
+    /// Serializes this node's changes that would otherwise all conflict with each other.
     pub(crate) exclusive_changes: Arc<Semaphore>,
     /// Whether changes are only staged, so that the registry never has them; see [`Catalog::stage`].
     pub(crate) is_staged: bool,
@@ -97,7 +98,7 @@ impl Catalog {
         Self { versions, ..self }
     }
 
-    /// Says whether the nodes run etcd themselves, which then takes larger releases.
+    /// Sets whether the nodes manage etcd themselves, which allows larger releases.
     #[must_use]
     pub fn with_managed_etcd(self, has_managed_etcd: bool) -> Self {
         Self {
@@ -126,22 +127,23 @@ impl Catalog {
         Layers { catalog: self }
     }
 
-    /// Reads a record that this node's registry has as well, so it does not wait long for an unreachable store.
+    /// Reads a key with a short timeout, for records that are also in this node's registry.
     pub(crate) async fn entry(&self, key: &str) -> Result<Option<Entry>, StoreError> {
         self.store.get_within(key, STORE_TIMEOUT).await
     }
 
-    /// Reads all records under a prefix that this node's registry has as well.
+    /// Lists a prefix with a short timeout, for records that are also in this node's registry.
     pub(crate) async fn entries(&self, prefix: &str) -> Result<Listing, StoreError> {
         self.store.list_within(prefix, STORE_TIMEOUT).await
     }
 
-    /// The spaces that have records, by this node's registry.
+    /// Lists the spaces that contain records, according to this node's registry.
     pub fn spaces(&self) -> BTreeSet<Space> {
         self.registry.load().spaces()
     }
 
-    /// Waits until this node's registry has a revision of a kind, so that the caller can read its own write.
+    /// Waits until this node's registry reaches `revision` for records of kind `R`, so that callers can read their own
+    /// writes.
     pub(crate) async fn applied<R: Rules>(&self, revision: Revision) {
         if !self.is_staged && !self.reaches::<R>(revision, self.apply_timeout).await {
             tracing::warn!(
@@ -151,7 +153,7 @@ impl Catalog {
         }
     }
 
-    /// Waits until this node's registry has all records of a kind as of a revision; false when it takes longer than `within`.
+    /// Waits until this node's registry reaches `revision` for records of kind `R`. Returns `false` on timeout.
     pub(crate) async fn reaches<R: Rules>(&self, revision: Revision, within: Duration) -> bool {
         let until = Instant::now() + within;
         let is_reached = |registry: &Registry| R::index(registry).revision() >= revision;

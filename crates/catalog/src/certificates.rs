@@ -1,4 +1,4 @@
-//! Uploaded certificates, as far as export and the deletion of a space need them. The crate `certificates` has their rules.
+//! Export and deletion of uploaded certificates. The `certificates` crate implements everything else.
 
 use protocol::Record;
 use protocol::certificate::UploadedCertificate;
@@ -11,7 +11,7 @@ impl Catalog {
     /// Deletes the uploaded certificates of a space.
     ///
     /// # Errors
-    /// When the store does not answer.
+    /// Fails if the store is unavailable.
     pub async fn delete_certificates(&self, space: &str) -> Result<(), Error> {
         let prefix = UploadedCertificate::prefix_of(space);
         for entry in self.store.list(&prefix).await?.entries {

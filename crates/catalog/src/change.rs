@@ -15,12 +15,12 @@ pub struct Change {
     pub(crate) transaction: Transaction,
     /// The errors for keys whose precondition fails. When the precondition of any other key fails, the change is retried.
     pub(crate) refusals: Vec<(String, Error)>,
-    /// Whether records are left to delete afterwards, as one transaction has no room for all.
+    /// Whether more records must be deleted afterwards, because they did not fit into this transaction.
     pub(crate) has_remaining_deletes: bool,
 }
 
 impl Change {
-    /// Requires that a record exists; the change is refused with the error when it does not.
+    /// Requires that a record exists. Otherwise the commit fails with `error`.
     pub(crate) fn require(&mut self, key: String, error: Error) {
         if self.refusals.iter().any(|(known, _)| *known == key) {
             return;
@@ -42,7 +42,7 @@ impl Change {
         self.transaction.writes.push(Write::Put(key, value.into()));
     }
 
-    /// Stores an encoded record in place of an entry, and keeps the fields of that which this version does not know.
+    /// Overwrites an entry with an encoded record, preserving any fields that this Hearth version does not know.
     pub(crate) fn rewrite<T: Serialize + DeserializeOwned>(
         &mut self,
         key: String,
@@ -53,7 +53,7 @@ impl Change {
         self.put(key, keep_unknown::<T>(stored, value.into()));
     }
 
-    /// Stores a record in place of the entry that was read, if nobody has changed that since.
+    /// Overwrites `before` with a record, provided that the entry has not changed since it was read.
     pub(crate) fn replace<R: Record>(&mut self, before: Option<&Entry>, record: &R) {
         self.require_unchanged(record.key(), before);
         self.rewrite::<R>(record.key(), before, protocol::stored::encode(record));
@@ -63,8 +63,8 @@ impl Change {
         self.transaction.writes.push(Write::Delete(key));
     }
 
-    /// Moves guards, so that concurrent changes that checked them are retried. Guards that this change already writes are
-    /// skipped.
+    /// Bumps the revisions of guards, so that concurrent changes that read them are retried. Skips guards that are
+    /// already written.
     pub(crate) fn touch(&mut self, guards: impl IntoIterator<Item = String>) {
         for guard in guards {
             if self

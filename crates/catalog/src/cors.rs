@@ -29,8 +29,8 @@ impl Rules for CorsRecord {
         let method = self.method;
         let guard_key = guards::cors_paths(space, method);
         let guard = catalog.store.get(&guard_key).await?;
-        // There are few, so all are read from the store. The list is complete when the change is stored, as the guard has not
-        // moved by then.
+        // CORS configurations are few, so read them all from the store. The guard ensures that the list is still
+        // complete at commit time.
         let prefix = Self::key_of(space, method.as_str());
         let all = catalog.store.list(&prefix).await?;
         let mut tree = PathTree::default();

@@ -1,5 +1,5 @@
-//! Domains. A host belongs to one space, which `hosts/<host>` names. The function, alias and authorizer of a domain must exist,
-//! and cannot be deleted before it. See docs/adr/0068.
+//! Rules for domains. Each host belongs to one space, recorded at `hosts/<host>`. A domain's function, alias and
+//! authorizer must exist, and cannot be deleted while it uses them. See docs/adr/0068.
 
 use accounts::SpaceSettings;
 use config::Settings;
@@ -14,10 +14,10 @@ use crate::registry::{Indexed, Registry};
 use crate::versioned::{damaged, parse};
 use crate::{Catalog, Change, Error, Guarded, Index, Previous, Rules, Versioned, guards};
 
-/// The prefix of the claims of hosts.
+/// The key prefix of host claims.
 pub(crate) const HOSTS_PREFIX: &str = "hosts/";
 
-/// Why a domain is refused.
+/// Why a domain was rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum DomainError {
     /// Another space has a domain with this host.
@@ -35,12 +35,12 @@ pub enum DomainError {
         /// The patterns of the space and the host, separated by commas.
         with_host: String,
     },
-    /// The host has another meaning to the nodes.
+    /// The cluster uses the host for something else.
     #[error("host {host} is reserved for {purpose}, expected another one")]
     Reserved {
         /// The host.
         host: String,
-        /// Its meaning, with the setting.
+        /// What the host is reserved for, and by which setting.
         purpose: &'static str,
     },
     /// The function, the alias or the authorizer does not exist.
@@ -48,9 +48,9 @@ pub enum DomainError {
     UnknownTarget {
         /// The field of the record.
         field: &'static str,
-        /// Its value.
+        /// The field's value.
         value: String,
-        /// What it must name.
+        /// What the field must refer to.
         expected: &'static str,
     },
 }
@@ -65,7 +65,7 @@ impl DomainError {
     }
 }
 
-/// What a node's settings say about domains.
+/// The node's settings for domains.
 #[derive(Debug)]
 pub(crate) struct DomainRules {
     per_space_max: usize,
@@ -90,7 +90,8 @@ impl DomainRules {
     }
 }
 
-/// The owner of a host. Each new or deleted domain of the host writes it, so it is their guard too.
+/// The owner of a host. Creating or deleting one of the host's domains rewrites the claim, so it also serves as their
+/// guard.
 #[derive(Serialize, Deserialize)]
 struct HostClaim {
     space: Space,
@@ -146,7 +147,7 @@ impl Rules for Domain {
                 .await?;
         }
         require_targets(self, change);
-        // An update keeps its guard, but may name another function.
+        // Touch the guard on updates too, because the domain may now refer to another function.
         change.touch(self.guards());
         Ok(())
     }
@@ -252,7 +253,7 @@ fn refuse_reserved_host(catalog: &Catalog, host: &str) -> Result<(), DomainError
     Err(DomainError::Reserved { host, purpose })
 }
 
-/// Gives a host to a space. A space that has it needs no permission for further paths.
+/// Claims a host for a space. A space that already owns the host needs no permission to add paths.
 async fn claim_host(
     catalog: &Catalog,
     space: &Space,

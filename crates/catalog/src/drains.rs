@@ -1,4 +1,4 @@
-//! The marks of the nodes that an admin has drained. They belong to one cluster, so no export has them.
+//! Marks the nodes that an admin has drained. Marks are specific to a cluster, so exports omit them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::{Catalog, Error};
 /// The prefix of the marks and their guard.
 pub const PREFIX: &str = "drains/";
 const MARKS: &str = "drains/nodes/";
-/// Written with each mark, so that two drains cannot both count on the other's node.
+/// Written with each mark, so that two concurrent drains cannot each assume that the other node stays up.
 const GUARD: &str = "drains/guard";
 
 /// The key of the mark of the node with this name.
@@ -44,7 +44,7 @@ impl Drains<'_> {
     /// Reads all marks.
     ///
     /// # Errors
-    /// When the store does not answer.
+    /// Fails if the store is unavailable.
     pub async fn marks(&self) -> Result<Marks, Error> {
         let mut names = BTreeSet::new();
         let mut guard = Precondition::Absent;
@@ -58,10 +58,11 @@ impl Drains<'_> {
         Ok(Marks { names, guard })
     }
 
-    /// Marks a node, also again, and returns the mark's revision. `None` if a node was marked since `known` was read.
+    /// Marks a node, even if it is already marked, and returns the mark's revision. Returns `None` if any node was
+    /// marked since `known` was read.
     ///
     /// # Errors
-    /// When the store does not answer.
+    /// Fails if the store is unavailable.
     pub async fn mark(&self, node_name: &str, known: &Marks) -> Result<Option<Revision>, Error> {
         let transaction = Transaction {
             preconditions: vec![(GUARD.to_owned(), known.guard)],
@@ -73,19 +74,19 @@ impl Drains<'_> {
         Ok(unless_conflict(self.0.commit(transaction).await)?)
     }
 
-    /// Deletes the mark of a node, if it has one.
+    /// Deletes a node's mark, if any.
     ///
     /// # Errors
-    /// When the store does not answer.
+    /// Fails if the store is unavailable.
     pub async fn unmark(&self, node_name: &str) -> Result<(), Error> {
         self.0.delete(&mark_key(node_name), None).await?;
         Ok(())
     }
 
-    /// The members of etcd, whose quorum a drain must keep; none if the store is no etcd.
+    /// Lists the etcd members, whose quorum a drain must preserve. The list is empty for other stores.
     ///
     /// # Errors
-    /// When etcd does not list them in time.
+    /// Fails if etcd does not respond in time.
     pub async fn etcd_members(&self, time: Duration) -> Result<Vec<MemberHealth>, Error> {
         match self.0.etcd() {
             Some(members) => Ok(members.health(time).await?),

@@ -1,4 +1,4 @@
-//! Why a record was not read or changed.
+//! Errors from reading and changing records.
 
 use config::store::Error as StoreError;
 use config::store::retry::ContentionError;
@@ -8,16 +8,16 @@ use protocol::{Component, Effect, ErrorCode, Failure, Function, Record, Space};
 use crate::VersionError;
 use crate::access::Privilege;
 
-/// Why a record was not read or changed. Nothing was stored, unless `Store` says that it may have been. `noun` is the [`Record::NOUN`] of
-/// the record.
+/// An error from reading or changing a record. Nothing was stored, unless a `Store` error says otherwise. Each `noun`
+/// is a [`Record::NOUN`].
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The space has a record of that kind and id.
+    /// A record with this ID already exists in the space.
     #[error("{noun} \"{id}\" already {}.", if *.noun == Function::NOUN { "registered" } else { "exists" })]
     Exists {
         /// The kind of record.
         noun: &'static str,
-        /// Its id.
+        /// The record's ID.
         id: String,
     },
     /// The space has no such record.
@@ -25,23 +25,23 @@ pub enum Error {
     NotFound {
         /// The kind of record.
         noun: &'static str,
-        /// Its id.
+        /// The record's ID.
         id: String,
     },
-    /// The record is not at the revision that the caller named.
+    /// The record is not at the expected revision.
     #[error("{noun} \"{id}\" changed meanwhile.")]
     Changed {
         /// The kind of record.
         noun: &'static str,
-        /// Its id.
+        /// The record's ID.
         id: String,
     },
-    /// Other records need the one that was to be deleted.
+    /// The record cannot be deleted because other records depend on it.
     #[error("{why}")]
     InUse {
         /// The kind of record.
         noun: &'static str,
-        /// The sentence that names the records that need it.
+        /// The message, which lists the dependent records.
         why: String,
     },
     /// An update would change the identity of the record.
@@ -52,7 +52,7 @@ pub enum Error {
         /// The field that would change.
         field: &'static str,
     },
-    /// Its path conflicts with another one of the space and method.
+    /// The record's path conflicts with another path for the same space and method.
     #[error("{noun} path conflict: {conflict}")]
     Path {
         /// The kind of record.
@@ -60,7 +60,7 @@ pub enum Error {
         /// The other path.
         conflict: PathConflict,
     },
-    /// The space has as many records of the kind as it may have.
+    /// The space has reached its limit for this kind of record.
     #[error("space {space} has {max} {kind}, the maximum ({setting})")]
     Full {
         /// The space.
@@ -69,24 +69,24 @@ pub enum Error {
         kind: &'static str,
         /// The limit.
         max: usize,
-        /// The setting or field that has the limit.
+        /// The setting or field that sets the limit.
         setting: &'static str,
     },
     /// A record names a function that is not in its space.
     #[error("Function \"{0}\" not found.")]
     UnknownFunction(String),
-    /// A subscription names an authorizer that is no function of its space.
+    /// A subscription's authorizer does not exist in its space.
     #[error("authorizerId is \"{0}\", expected a function that is registered in the space")]
     UnknownSubscriptionAuthorizer(String),
-    /// An event type names an authorizer that is no function of its space.
+    /// An event type's authorizer does not exist in its space.
     #[error("Authorizer function doesn't exists.")]
     UnknownAuthorizer,
-    /// A function names a destination that is no function of its space.
+    /// A destination function does not exist in the space.
     #[error("{field}.function is \"{id}\", expected a function that is registered in the space")]
     UnknownDestination {
         /// The field of the record.
         field: &'static str,
-        /// The id that it names.
+        /// The ID of the missing function.
         id: String,
     },
     /// A typed subscription names an event type that is not in its space.
@@ -100,7 +100,7 @@ pub enum Error {
         /// The name of the secret.
         name: String,
     },
-    /// A schedule asks for more than the settings allow, or has no next slot.
+    /// A schedule exceeds a configured limit, or would never fire.
     #[error("Schedule doesn't validate. Validation error: {0}")]
     ScheduleLimit(String),
     /// A secret is empty, or larger than the settings allow.
@@ -108,18 +108,18 @@ pub enum Error {
     SecretSize {
         /// The size of the value.
         bytes: usize,
-        /// The setting.
+        /// The maximum size.
         max: u64,
     },
-    /// A worker was to be paused.
+    /// Workers cannot be paused.
     #[error(
         "function {0} is a worker, expected one that gets jobs or events: a pause would not stop it"
     )]
     WorkerPause(String),
-    /// A version or an alias.
+    /// An operation on a version or alias failed.
     #[error(transparent)]
     Version(#[from] VersionError),
-    /// A domain is refused.
+    /// A domain was rejected.
     #[error(transparent)]
     Domain(#[from] crate::DomainError),
     /// A zip archive is missing or too large.
@@ -128,7 +128,7 @@ pub enum Error {
     /// A secret cannot be sealed.
     #[error(transparent)]
     Vault(#[from] vault::Error),
-    /// Concurrent changes came first in every attempt.
+    /// Every attempt conflicted with a concurrent change.
     #[error(transparent)]
     Contended(#[from] ContentionError),
     /// Some nodes lack a feature that the record uses.
@@ -148,38 +148,38 @@ pub enum Error {
     /// The image was not found, or no engine could look it up.
     #[error("provider.image: {}", .0.message)]
     Image(Failure),
-    /// A release or the deletion of an application is refused.
+    /// A change to an application or a volume was rejected.
     #[error(transparent)]
     Application(Failure),
-    /// A record of an application is refused.
+    /// One of an application's records was rejected.
     #[error("{field}: {cause}")]
     Field {
         /// The field of the application's spec.
         field: String,
-        /// Why.
+        /// The underlying error.
         cause: Box<Error>,
     },
-    /// The store did not answer, or refused.
+    /// The store was unavailable or rejected the request.
     #[error(transparent)]
     Store(#[from] StoreError),
 }
 
 impl Error {
-    /// The space has a record of that id.
+    /// Builds [`Error::Exists`] for a record of kind `R`.
     pub fn exists<R: Record>(id: impl ToString) -> Self {
         let noun = R::NOUN;
         let id = id.to_string();
         Self::Exists { noun, id }
     }
 
-    /// The space has no record of that id.
+    /// Builds [`Error::NotFound`] for a record of kind `R`.
     pub fn not_found<R: Record>(id: impl ToString) -> Self {
         let noun = R::NOUN;
         let id = id.to_string();
         Self::NotFound { noun, id }
     }
 
-    /// The record is not at the revision that the caller named.
+    /// Builds [`Error::Changed`] for a record of kind `R`.
     pub fn changed<R: Record>(id: impl ToString) -> Self {
         let noun = R::NOUN;
         let id = id.to_string();

@@ -1,11 +1,13 @@
-//! Event source mappings. Their function must exist, has each queue once, and takes them along when it is deleted.
+//! Rules for event source mappings. The function must exist and can map each queue only once. Deleting it deletes its
+//! mappings.
 
 use protocol::{EventSourceMapping, Function, Record};
 
 use crate::registry::{Indexed, Registry};
 use crate::{Catalog, Change, Error, Guarded, Index, Previous, Rules, Versioned, guards};
 
-/// The most mappings of a function. One transaction deletes it with all of them, and etcd allows 128 writes.
+/// The maximum number of mappings per function. They are deleted in the same transaction as the function, which must
+/// fit etcd's operation limit.
 const PER_FUNCTION_MAX: usize = 50;
 
 impl Indexed for EventSourceMapping {
@@ -63,13 +65,13 @@ impl Rules for EventSourceMapping {
                 "function {id} has {PER_FUNCTION_MAX} event source mappings, the maximum"
             )));
         }
-        // A changed qualifier keeps its guard, but can make a duplicate.
+        // Touch the guard on updates too, because changing the qualifier can create a duplicate.
         change.touch(self.guards());
         Ok(())
     }
 }
 
-/// Adds the deletion of a function's mappings to that of the function.
+/// Adds the deletion of a function's mappings to the change that deletes the function.
 pub(crate) async fn delete_mappings_with(
     catalog: &Catalog,
     space: &str,

@@ -1,5 +1,5 @@
-//! Event types. Their authorizer must be a function of the space, and they cannot be deleted while a typed subscription is for
-//! them.
+//! Rules for event types. The authorizer must exist in the same space, and a type cannot be deleted while a
+//! subscription uses it.
 
 use config::Revision;
 use protocol::{EventTypeRecord, Function, Record, Subscription};

@@ -1,10 +1,10 @@
-//! Refuses a feature until all nodes support it.
+//! Rejects the use of a feature until all nodes support it.
 
 use protocol::{Feature, Record};
 
 use crate::{Capabilities, Catalog};
 
-/// Some nodes are of a version without a feature.
+/// Some nodes run a Hearth version that lacks a feature.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{} needs a later version of Hearth on {}: upgrade all nodes first",
@@ -34,7 +34,7 @@ impl Catalog {
     /// Checks that all nodes support the features.
     ///
     /// # Errors
-    /// Names the nodes that lack one.
+    /// Fails with the names of the nodes that lack a feature.
     pub fn require_features(
         &self,
         features: impl IntoIterator<Item = Feature>,
@@ -42,7 +42,8 @@ impl Catalog {
         Ok(require_features(&*self.cluster, features)?)
     }
 
-    /// Checks the features that a record begins to use. One that has a feature stays changeable when an earlier version joins.
+    /// Checks only the features that are new to a record, so that existing records stay editable after an older node
+    /// joins.
     pub(crate) fn require_new_features<R: Record>(
         &self,
         record: &R,
@@ -125,7 +126,7 @@ mod tests {
             refused.to_string(),
             "limits.diskMb needs a later version of Hearth on n2, n3: upgrade all nodes first"
         );
-        // A default is nothing that the client asked for.
+        // Defaults do not count as using a feature.
         catalog.create(function(&none, &none)).await.unwrap();
         let with_hops = function(&none, &json!({"hopsMax": 5}));
         let refused = catalog.update(with_hops, None).await.unwrap_err();

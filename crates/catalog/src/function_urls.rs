@@ -1,4 +1,4 @@
-//! Function URLs. Their function and alias must exist, and they are deleted with these.
+//! Rules for function URLs. A URL's function and alias must exist, and deleting either deletes the URL.
 
 use protocol::{Alias, Function, FunctionUrl, Record};
 
@@ -44,7 +44,7 @@ impl Rules for FunctionUrl {
         if let Some(alias) = &self.alias {
             let key = Alias::key_of(space, &Alias::id_of(id, alias.as_str()));
             change.require(key, Error::not_found::<Alias>(alias));
-            // A concurrent deletion of the function lists the URLs of its aliases again.
+            // Touch the guard so that a concurrent deletion of the function retries and finds this URL.
             let guard = guards::numbers(space, id);
             let numbers = catalog.store.get(&guard).await?;
             change.touch_version_counter(guard, numbers.as_ref());

@@ -1,5 +1,5 @@
-//! Functions. All records that they name must exist, their image is resolved once, and they cannot be deleted while another
-//! record needs them.
+//! Rules for functions. Every record that a function refers to must exist, its image is resolved once, and it cannot be
+//! deleted while another record depends on it.
 
 use std::collections::BTreeSet;
 
@@ -47,7 +47,8 @@ impl Rules for Function {
         Ok(())
     }
 
-    /// Another command or environment could read an image that the space may no longer use.
+    /// Rechecks image access, because a new command or environment could read an image that the space may no longer
+    /// use.
     async fn check_adjusted(
         &self,
         previous: Option<&Self>,
@@ -115,7 +116,7 @@ impl Rules for Function {
         }
         let space = self.space.as_str();
         let id = self.function_id.as_str();
-        // Their next invocation would send its checkpoints to AWS.
+        // Otherwise, running workflows would send their next checkpoints to AWS.
         let before = previous.and_then(Previous::record);
         if before.is_some_and(Self::is_durable)
             && !self.is_durable()

@@ -1,4 +1,4 @@
-//! The kinds of records of a configuration. A new one is listed here, and has its rules here or in a file of `catalog`.
+//! Lists every kind of record. Add a new kind here, and put its rules here or in a module of its own.
 
 use accounts::backup::{check_key, check_space, check_user};
 use accounts::records::{key, space, user};
@@ -28,10 +28,10 @@ pub(crate) fn table_kinds() -> Vec<Box<dyn TableKind>> {
     ]
 }
 
-/// The kinds that are exported, in the order in which an import writes them: records come after those that they name.
+/// The exported kinds, in import order: each record comes after the records that it refers to.
 pub(crate) const BACKUP_KINDS: [Kind; 25] = [
     Kind::account(user::PREFIX, check_user),
-    // An import makes these anew from the users.
+    // An import rebuilds the email index from the users.
     Kind::account(user::EMAILS_PREFIX, |_, _| Ok(())),
     Kind::account(key::PREFIX, check_key),
     Kind::plain(space::PREFIX, check_space),

@@ -1,4 +1,4 @@
-//! Versions of layers. A function has its own copy of what it needs of them, so they are in no registry.
+//! Lambda layer versions. Functions copy what they need from a layer, so layers are not in the registry.
 
 use config::{Revision, retry_on_conflict};
 use protocol::Record;
@@ -10,7 +10,7 @@ use crate::records::describe;
 use crate::versioned::{damaged, parse};
 use crate::{Catalog, Change, Error, Guarded, Versioned};
 
-/// The prefix of the entries with the highest number that each layer ever had, so that no number is used twice.
+/// The key prefix of the layers' version counters, which ensure that no number is reused.
 pub(crate) const NUMBERS_PREFIX: &str = "layernumbers/";
 
 #[derive(Serialize, Deserialize)]
@@ -27,10 +27,10 @@ pub struct Layers<'a> {
 }
 
 impl Layers<'_> {
-    /// Stores a layer under its next number, which replaces `layer.version`.
+    /// Stores a layer under its next version number, ignoring `layer.version`.
     ///
     /// # Errors
-    /// [`Error`]; nothing is stored then.
+    /// Fails without storing anything if the archive is missing or the space has too many layer versions.
     pub async fn publish(self, mut layer: LayerVersion) -> Result<LayerVersion, Error> {
         let numbers_key = format!("{NUMBERS_PREFIX}{}/{}", layer.space, layer.name);
         retry_on_conflict!(describe::<LayerVersion>(&layer.name), {
@@ -67,10 +67,10 @@ impl Layers<'_> {
         })
     }
 
-    /// Reads a version of a layer.
+    /// Reads a layer version.
     ///
     /// # Errors
-    /// When the store fails.
+    /// Fails if the store is unavailable.
     pub async fn get(
         self,
         space: &str,
@@ -81,10 +81,11 @@ impl Layers<'_> {
         Ok(entry.as_ref().map(Versioned::expect).transpose()?)
     }
 
-    /// Replaces the policy of a version that was read, and returns its new revision; `None` if it has changed or is gone.
+    /// Replaces the policy of a layer version and returns the new revision, or `None` if the version was changed or
+    /// deleted.
     ///
     /// # Errors
-    /// When the store fails.
+    /// Fails if the store is unavailable.
     pub async fn set_policy(
         self,
         stored: &Versioned<LayerVersion>,
@@ -103,18 +104,18 @@ impl Layers<'_> {
         self.catalog.commit(change).await
     }
 
-    /// Reads the versions of all layers of a space; those of one layer follow each other, oldest first.
+    /// Lists all layer versions in a space, grouped by layer, oldest first.
     ///
     /// # Errors
-    /// When the store fails.
+    /// Fails if the store is unavailable.
     pub async fn list(self, space: &str) -> Result<Vec<Versioned<LayerVersion>>, Error> {
         self.catalog.list_stored(space).await
     }
 
-    /// Deletes a version of a layer, if it exists. Functions that have it keep it.
+    /// Deletes a layer version if it exists. Functions that use it are unaffected.
     ///
     /// # Errors
-    /// When the store fails.
+    /// Fails if the store is unavailable.
     pub async fn delete(self, space: &str, name: &str, version: u32) -> Result<(), Error> {
         self.catalog
             .store
@@ -123,10 +124,10 @@ impl Layers<'_> {
         Ok(())
     }
 
-    /// Deletes all layers of a space, with their numbers.
+    /// Deletes all layers in a space, and their version counters.
     ///
     /// # Errors
-    /// When the store fails; some may be left then.
+    /// Fails if the store is unavailable, possibly after deleting some layers.
     pub async fn delete_all(self, space: &str) -> Result<(), Error> {
         for prefix in [LayerVersion::PREFIX, NUMBERS_PREFIX] {
             for entry in self

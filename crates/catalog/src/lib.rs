@@ -1,4 +1,31 @@
-//! The cluster's records: their keys, tables and conflict rules, the registry that each node builds from them, backup and quotas.
+//! The cluster's records: the rules for changing them, each node's in-memory copy, exports and quotas. This crate knows
+//! nothing about instances, peers or HTTP.
+//!
+//! - [`Catalog`] reads and writes records (`records.rs`) according to the [`Rules`] of their kind. [`Secrets`],
+//!   [`Images`], [`VolumeRecords`] and [`Layers`] add operations for those kinds.
+//! - [`Releases`] deploys applications. It uses the catalog, never the other way round.
+//! - [`Registry`] is the immutable snapshot of the records that calls read.
+//!
+//! # Invariants
+//!
+//! - Rules that span records are enforced by guards in the store (docs/adr/0011). There is no leader, so two nodes
+//!   could otherwise accept conflicting changes.
+//! - Only [`access`] decides who may store fields that reach the machine or use the node's credentials (docs/adr/0054).
+//!   Every API writes through the catalog, so none can forget the check.
+//! - A changed record rebuilds only its own part of the registry, so the cost of a change does not grow with the number
+//!   of records (docs/adr/0065).
+//! - Rules read through the catalog's store, or fall back to it. A release stages its records in memory, where the
+//!   registry cannot see them.
+//!
+//! # Adding a kind of record
+//!
+//! 1. Define the record in `protocol` and implement `Record`. Add a `Feature` if older nodes would ignore it.
+//! 2. Add it to both lists in `kinds.rs`, and implement [`registry::Indexed`], [`Guarded`] and [`Rules`].
+//! 3. Classify each field in `access/fields.rs`.
+//! 4. In `gateway-admin`, implement `ApiRecord` and add a line to `all_records`.
+//!
+//! The watch, the disk snapshot, preconditions, `ETag`s and reads during a store outage then work without further
+//! changes.
 
 pub mod access;
 pub mod applications;

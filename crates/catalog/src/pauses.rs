@@ -8,11 +8,11 @@ use crate::records::{describe, known_record};
 use crate::{Catalog, Change, Error, Versioned};
 
 impl Catalog {
-    /// Pauses or resumes a function, and changes nothing if it is in that state. This grants no privilege and needs no claim of an
-    /// application, so it also works during a release.
+    /// Pauses or resumes a function. This is idempotent, and later updates preserve the state. It grants no privilege
+    /// and does not claim the application, so it also works during a release.
     ///
     /// # Errors
-    /// When the function is missing or a worker, or some node would ignore the pause.
+    /// Fails if the function is missing or is a worker, or if an older node would ignore the pause.
     pub async fn set_paused(
         &self,
         space: &str,

@@ -1,5 +1,5 @@
-//! A hash map for snapshots: a clone costs nothing, a change copies one path of a trie, and two maps with a common origin are
-//! compared without visiting what they share.
+//! A persistent hash map for snapshots. Cloning is O(1), an update copies one path of the trie, and comparing two
+//! related maps skips the subtrees that they share.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -11,13 +11,13 @@ use foldhash::fast::RandomState;
 /// The bits of a hash that each level of the trie uses.
 const BITS: u32 = 4;
 const BRANCH_LEN: usize = 1 << BITS;
-/// The most entries of a leaf, unless their hashes are equal.
+/// The maximum number of entries in a leaf, unless their hashes collide.
 const LEAF_LEN_MAX: usize = 8;
 
-/// One for all maps, so that a key has the same path in each.
+/// Shared by all maps, so that a key has the same path in each.
 static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::default);
 
-/// A map that shares its unchanged entries with its clones. It has no order.
+/// An unordered map that shares unchanged entries with its clones.
 #[derive(Clone)]
 pub struct PersistentMap<K, V> {
     root: Node<K, V>,
@@ -27,11 +27,11 @@ pub struct PersistentMap<K, V> {
 /// An entry that was added, replaced or removed.
 #[derive(Debug)]
 pub struct Difference<'a, K, V> {
-    /// Its key.
+    /// The entry's key.
     pub key: &'a K,
-    /// Its value in the earlier map.
+    /// The value in the earlier map.
     pub before: Option<&'a V>,
-    /// Its value in the later map.
+    /// The value in the later map.
     pub after: Option<&'a V>,
 }
 
@@ -45,7 +45,7 @@ enum Node<K, V> {
 #[derive(Clone)]
 struct Slot<K, V> {
     hash: u64,
-    /// Two maps have the same entry if they share this.
+    /// Compared by pointer to detect unchanged entries.
     pair: Arc<(K, V)>,
 }
 
@@ -55,7 +55,7 @@ impl<K, V> PersistentMap<K, V> {
         self.len
     }
 
-    /// Whether it has no entry.
+    /// Whether the map is empty.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
@@ -71,7 +71,7 @@ impl<K, V> PersistentMap<K, V> {
         Some(&slot.pair.1)
     }
 
-    /// Whether it has a key.
+    /// Whether the map contains `key`.
     pub fn contains_key<Q>(&self, key: &Q) -> bool
     where
         K: Borrow<Q>,
@@ -113,7 +113,7 @@ impl<K: Clone + Hash + Eq, V: Clone> PersistentMap<K, V> {
         Q: Hash + Eq + ?Sized,
     {
         let hash = hash_of(key);
-        // A missing key copies no path.
+        // Avoid copying a path if the key is missing.
         self.root.find(hash, 0, key)?;
         let slot = self.root.remove(hash, 0, key)?;
         self.len -= 1;

@@ -1,5 +1,4 @@
-//! The progress of schedules in the store: up to which slot they are processed. Each change is a transaction that requires the
-//! revision that was read.
+//! Stores the last processed slot of each schedule. Every update is conditional on the revision that was read.
 
 use protocol::schedule::Plan;
 use protocol::{Generation, NodeId};
@@ -8,16 +7,16 @@ use serde::{Deserialize, Serialize};
 /// The prefix of the records; a record's key is `scheduler/progress/<space>/<id>`.
 pub const PROGRESS_PREFIX: &str = "scheduler/progress/";
 
-/// A stored time that is this far ahead is from a clock that has been corrected since.
+/// A stored time this far in the future was written by a clock that has since been corrected.
 pub const SET_BACK_MIN_MS: u64 = 60_000;
 
-/// Up to which slot a schedule is processed.
+/// How far a schedule has been processed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Progress {
     /// Slots up to this moment are processed, in milliseconds since 1970. It decreases only after a clock was corrected.
     pub until_ms: u64,
-    /// The node that is firing the slot of that moment; `None` when its event is queued.
+    /// The node that is firing the slot at `until_ms`, or `None` once the event is queued.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub claim: Option<SlotClaim>,
     /// The slot that was fired last.
@@ -31,9 +30,9 @@ pub struct Progress {
 pub struct SlotClaim {
     /// The node.
     pub node: NodeId,
-    /// Its incarnation; a later one knows nothing of the claim.
+    /// The node's incarnation. A restarted node does not remember the claim.
     pub generation: Generation,
-    /// When it claimed the slot, by the clock of the cluster.
+    /// When the slot was claimed, in cluster time.
     pub at_ms: u64,
 }
 
@@ -43,15 +42,15 @@ pub struct SlotClaim {
 pub struct FiredSlot {
     /// The slot.
     pub slot_ms: u64,
-    /// When it was queued.
+    /// When the slot's event was queued.
     pub at_ms: u64,
-    /// The `--name` of the node that did.
+    /// The `--name` of the node that fired the slot.
     pub node: String,
 }
 
 impl Progress {
-    /// Whether a clock that was ahead has passed over several slots that are still to come. The schedule then begins again. A single
-    /// such slot has fired early, and is not repeated.
+    /// Whether a fast clock has marked several future slots as processed, in which case the schedule starts over. A
+    /// single such slot counts as having fired early, and is not repeated.
     pub fn is_from_the_future(&self, plan: &Plan, now_ms: u64) -> bool {
         let second_slot = || plan.next_after(plan.next_after(now_ms)?);
         self.until_ms > now_ms + SET_BACK_MIN_MS
@@ -76,7 +75,7 @@ pub(crate) fn progress_key(space: &str, id: &str) -> String {
     format!("{PROGRESS_PREFIX}{space}/{id}")
 }
 
-/// The key of the run that has not ended, of a schedule that skips slots meanwhile. No node watches these keys.
+/// The key of the unfinished run of a schedule that skips overlapping slots. No node watches these keys.
 pub fn run_key(space: &str, id: &str) -> String {
     format!("scheduleruns/{space}/{id}")
 }

@@ -1,4 +1,4 @@
-//! Quotas: which limits apply to an invocation, a request or a delivery, and its admission within them.
+//! Finds the limits that apply to an invocation, request or delivery, and enforces them.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ struct SubjectLimits {
     concurrent: Option<u32>,
 }
 
-/// An admitted invocation or request; to be dropped when it has ended.
+/// The permit of an admitted invocation or request. Drop it when the work finishes.
 #[derive(Debug, Default)]
 pub struct QuotaPermit {
     permits: [Option<Permit>; 2],
@@ -42,7 +42,7 @@ pub struct QuotaPermit {
 }
 
 impl QuotaPermit {
-    /// Whether it has a permit that is returned when it is dropped.
+    /// Whether dropping this releases a concurrency permit.
     pub fn holds_permit(&self) -> bool {
         self.permits.iter().any(Option::is_some)
     }
@@ -56,8 +56,8 @@ impl QuotaPermit {
     }
 }
 
-/// The number of checks: concurrency and then rate, of two subjects each. Concurrency comes first, as it may have to wait: an
-/// invocation that is refused there does not use up a rate.
+/// The number of checks: concurrency, then rate, for two subjects each. Concurrency comes first because it may wait,
+/// and an invocation rejected there should not consume a rate token.
 const STEPS: usize = 4;
 
 /// The limit of a subject that one step checks.
@@ -72,7 +72,7 @@ impl ApplicableLimits {
         self.0.iter().all(Option::is_none)
     }
 
-    /// The rate limits alone, for a part of a request that has its permits already.
+    /// Keeps only the rate limits, for part of a request that already holds its concurrency permits.
     #[must_use]
     pub fn without_concurrency(self) -> Self {
         Self(self.0.map(|limits| {
@@ -117,7 +117,7 @@ impl crate::Catalog {
         set.or_else(|| above_zero(quotas.settings.space_concurrent))
     }
 
-    /// Requires that a space has room for one more subscription, event type or CORS configuration.
+    /// Requires that the space's quota allows one more subscription, event type or CORS configuration.
     pub(crate) async fn require_subscription_quota<R: Record>(
         &self,
         space: &Space,
@@ -134,7 +134,7 @@ impl crate::Catalog {
 }
 
 impl Quotas {
-    /// Creates the quotas from the service that counts for all nodes, and the limits that are set.
+    /// Creates the quotas from the cluster-wide counters and the configured limits.
     pub fn new(limits: Limits, accounts: Accounts, settings: QuotasSettings) -> Self {
         Self(Arc::new(Inner {
             limits,
@@ -143,7 +143,7 @@ impl Quotas {
         }))
     }
 
-    /// The limits of an invocation: those of its function and of its space. Runs on every invocation, so it must be cheap.
+    /// Returns the function's and the space's limits. This runs on every invocation, so it must be cheap.
     pub fn call_limits(&self, function: &Function) -> ApplicableLimits {
         let space = &function.space;
         let id = &function.function_id;
@@ -163,7 +163,7 @@ impl Quotas {
         ApplicableLimits([of_function, of_space])
     }
 
-    /// The limits of a request: those of its user. Callers without an account have none.
+    /// Returns the limits of the calling user. Callers without an account are not limited.
     pub fn limits_of_request(&self, caller: &Caller) -> ApplicableLimits {
         let Some(user) = caller.user_id() else {
             return ApplicableLimits::default();
@@ -180,15 +180,15 @@ impl Quotas {
         ApplicableLimits([of_user, None])
     }
 
-    /// Admits within all limits, or waits a bounded time for capacity that other nodes may return.
+    /// Admits a call, waiting a bounded time for other nodes to release capacity if necessary.
     ///
     /// # Errors
-    /// [`LimitExceeded`], for the first limit that is used up.
+    /// Returns [`LimitExceeded`] for the first exhausted limit.
     pub async fn admit(&self, limits: ApplicableLimits) -> Result<QuotaPermit, LimitExceeded> {
         let mut admitted = QuotaPermit::default();
         match self.admit_now(&limits, &mut admitted)? {
             STEPS => Ok(admitted),
-            // Boxed, so that the future stays small for those that need not wait.
+            // Boxed to keep the future small on the fast path.
             passed => Box::pin(self.admit_rest(limits, passed, admitted)).await,
         }
     }
@@ -278,11 +278,11 @@ impl Quotas {
         Some(admitted)
     }
 
-    /// Admits `count` deliveries to the queue of a space. The permit counts them until they are queued; `queued` counts those
-    /// that this node has queued already.
+    /// Admits `count` deliveries to a space's queue. The permit accounts for them until they are queued. `queued`
+    /// reports the deliveries that this node has already queued.
     ///
     /// # Errors
-    /// [`LimitExceeded`].
+    /// Returns [`LimitExceeded`] if the space's queue quota is exhausted.
     pub async fn admit_queued(
         &self,
         space: &Space,
@@ -299,10 +299,10 @@ impl Quotas {
         Ok(Some(permit))
     }
 
-    /// The most functions that a space may have, and the field or setting that says so; read from the store.
+    /// Reads a space's function limit from the store, with the name of the field or setting that sets it.
     ///
     /// # Errors
-    /// When the store does not answer.
+    /// Fails if the store is unavailable.
     pub(crate) async fn functions_max(
         &self,
         space: &Space,
@@ -316,7 +316,7 @@ impl Quotas {
         Ok(own.or_else(|| default.map(|max| (max, "quotas.space_functions"))))
     }
 
-    /// The same for the sum of the sizes of its volumes, in MiB.
+    /// Like [`Self::functions_max`], for the total size of the space's volumes in MiB.
     pub(crate) async fn volumes_mb_max(
         &self,
         space: &Space,

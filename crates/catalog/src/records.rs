@@ -17,7 +17,7 @@ impl Catalog {
     /// Stores a new record.
     ///
     /// # Errors
-    /// [`Error`]; nothing is stored then.
+    /// Fails without storing anything if the record exists or violates its [`Rules`].
     pub async fn create<R: Rules>(&self, mut record: R) -> Result<Versioned<R>, Error> {
         self.authorize(&record, None)?;
         self.require_new_features(&record, None)?;
@@ -51,10 +51,11 @@ impl Catalog {
         })
     }
 
-    /// Replaces a record. With `at`, only if it is at that revision.
+    /// Replaces a record.
     ///
     /// # Errors
-    /// [`Error`]; nothing is stored then.
+    /// Fails without storing anything if the record violates its [`Rules`], or if `at` is set and is not the current
+    /// revision.
     pub async fn update<R: Rules>(
         &self,
         record: R,
@@ -63,10 +64,10 @@ impl Catalog {
         self.replace(record, at, true).await
     }
 
-    /// Replaces a record without preparing it again: a function keeps its resolved image.
+    /// Replaces a record without calling [`Rules::prepare`], so a function keeps its resolved image.
     ///
     /// # Errors
-    /// [`Error`]; nothing is stored then.
+    /// Fails like [`Catalog::update`].
     pub async fn adjust<R: Rules>(&self, record: R, at: Revision) -> Result<Versioned<R>, Error> {
         self.replace(record, Some(at), false).await
     }
@@ -89,12 +90,12 @@ impl Catalog {
             if std::mem::take(&mut is_unprepared) {
                 record.prepare(self).await?;
             }
-            // After `prepare`, which may have resolved a tag to another image.
+            // Authorize after `prepare`, which may have resolved a tag to a different image.
             self.authorize(&record, previous.record())?;
             if !needs_prepare {
                 record.check_adjusted(previous.record(), self).await?;
             }
-            // A copy, since the next attempt may find another previous record.
+            // Work on a copy, because a retry may find a different previous record.
             let mut record = record.clone();
             if let Some(previous) = previous.record() {
                 record.inherit_state(previous);
@@ -120,10 +121,11 @@ impl Catalog {
         })
     }
 
-    /// Deletes a record that no other one needs. With `at`, only if it is at that revision.
+    /// Deletes a record.
     ///
     /// # Errors
-    /// [`Error`]; nothing is deleted then.
+    /// Fails without deleting anything if another record depends on it, or if `at` is set and is not the current
+    /// revision.
     pub async fn delete<R: Rules>(
         &self,
         space: &str,
@@ -136,7 +138,7 @@ impl Catalog {
             let mut change = Change::default();
             change.require_unchanged(key.clone(), Some(&previous.entry));
             change.delete(key.clone());
-            // An unreadable record was in no registry, so it moves no guard.
+            // An unreadable record never entered a registry, so it has no guards to touch.
             change.touch(previous.record().map(R::guards).unwrap_or_default());
             R::check_delete((space, id), &mut change, self).await?;
             let has_remaining_deletes = change.has_remaining_deletes;
@@ -152,10 +154,10 @@ impl Catalog {
         })
     }
 
-    /// Reads one record from the store, or from this node's registry while the store is unreachable.
+    /// Reads a record, falling back to this node's registry if the store is unavailable.
     ///
     /// # Errors
-    /// [`Error::NotFound`], or when what the store has cannot be read.
+    /// Fails if the record does not exist or is corrupt.
     pub async fn get<R: Rules>(&self, space: &str, id: &str) -> Result<Versioned<R>, Error> {
         let record = match self.entry(&R::key_of(space, id)).await {
             Ok(entry) => entry.as_ref().map(Versioned::expect).transpose()?,
@@ -184,10 +186,10 @@ impl Catalog {
         Ok(stored)
     }
 
-    /// Reads the records of a space, by key, from the store, or from this node's registry while the store is unreachable.
+    /// Lists a space's records by key, falling back to this node's registry if the store is unavailable.
     ///
     /// # Errors
-    /// When what the store has cannot be read.
+    /// Fails if a stored record is corrupt.
     pub async fn list<R: Rules>(&self, space: &str) -> Result<Vec<Versioned<R>>, Error> {
         match self.entries(&R::prefix_of(space)).await {
             Ok(listing) => {
@@ -221,7 +223,7 @@ impl Catalog {
         }
     }
 
-    /// Reads the records of a space that a change depends on: always from the store.
+    /// Lists a space's records without falling back to the registry, for changes that depend on them.
     pub(crate) async fn list_stored<R: Record>(
         &self,
         space: &str,
@@ -259,7 +261,7 @@ impl Catalog {
         let entry = self.store.get(key).await?;
         let entry = entry.ok_or_else(|| Error::not_found::<R>(id))?;
         let stored = Versioned::read(&entry);
-        // Two ids can have the same key: those of subscriptions of either dialect.
+        // Typed and untyped subscriptions with different IDs can share a key.
         if stored.as_ref().is_some_and(|stored| !stored.is(id)) {
             return Err(Error::not_found::<R>(id));
         }
@@ -269,7 +271,7 @@ impl Catalog {
         Ok(Previous { entry, stored })
     }
 
-    /// Commits one attempt; `None` when a concurrent change came first, so that the change must be retried.
+    /// Commits a change. Returns `None` on a conflict, in which case the caller must retry.
     pub(crate) async fn commit(&self, mut change: Change) -> Result<Option<Revision>, Error> {
         if let Some(lease) = &self.lease {
             change.require(lease.to_string(), lost_lease());
@@ -293,7 +295,7 @@ impl Catalog {
         Versioned::new(record, revision)
     }
 
-    /// Requires that a space has room for one more record of a kind when the change is stored.
+    /// Requires that the space has fewer than `max` records of kind `R` when the change commits.
     pub(crate) async fn require_capacity<R: Record>(
         &self,
         space: &Space,
@@ -326,7 +328,7 @@ pub(crate) fn describe<R: Record>(id: &str) -> String {
     format!("{} {id}", R::NOUN)
 }
 
-/// The previous record, for a change that must know it; an error when it is unreadable.
+/// Returns the previous record, or an error if it is unreadable.
 pub(crate) fn known_record<R: Record>(previous: &Previous<R>) -> Result<&R, Error> {
     let record = previous.record();
     record.ok_or_else(|| crate::versioned::damaged(&previous.entry).into())

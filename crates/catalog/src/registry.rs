@@ -1,4 +1,4 @@
-//! The cluster's records as a node has them in memory: [`Registry`], the immutable value that each call reads.
+//! The [`Registry`], a node's immutable in-memory copy of the cluster's records, which every call reads.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -40,17 +40,17 @@ pub use table::{Indexed, Table};
 pub use tables::Tables;
 pub use versions::{QualifierError, VersionIndex, Versions};
 
-/// The functions, their versions and aliases, subscriptions, event types, CORS configurations, schedules and secrets this node knows, as of a revision of the store.
-/// Cheap to clone.
+/// A snapshot of the cluster's records as of a store revision. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Registry {
     /// The newest revision of the store that it was built from.
     pub revision: Revision,
-    /// Whether it was read from the store or the disk snapshot; until then it is empty and means nothing.
+    /// Whether the records were loaded from the store or the disk snapshot. Until then, a missing record means nothing.
     pub is_loaded: bool,
     /// The functions.
     pub functions: Table<Function>,
-    /// When a listing last replaced them. A function that a listing lacks was not always deleted: the store may have been restored.
+    /// When a full listing last replaced the functions. A function missing from a listing was not necessarily deleted,
+    /// because the store may have been restored.
     pub functions_listed_at: Option<Instant>,
     /// The subscriptions.
     pub subscriptions: Subscriptions,
@@ -62,24 +62,24 @@ pub struct Registry {
     pub versions_revision: Revision,
     /// The revision as of which the aliases are complete.
     pub aliases_revision: Revision,
-    /// The versions and aliases of functions that have some.
+    /// The versions and aliases, by function.
     pub versions: VersionIndex,
     /// All other kinds of records; see [`Registry::table`].
     pub tables: Tables,
-    /// The last changes of the releases in service.
+    /// The recent switches between releases.
     pub switches: Switches,
 }
 
-/// A function as the warm path needs it.
+/// A function with everything that a warm call needs precomputed.
 #[derive(Debug, Clone)]
 pub struct RegisteredFunction {
     /// The record.
     pub function: Arc<Function>,
-    /// Its instance key.
+    /// The function's instance key.
     pub key: InstanceKey,
-    /// The secrets that it names and that this node knows, sealed.
+    /// The function's encrypted secrets, as far as this node knows them.
     pub secrets: Vec<Versioned<SecretRecord>>,
-    /// The volumes that it names and that belong to it, by name.
+    /// The volumes that the function mounts and owns, sorted by name.
     pub volumes: Vec<Versioned<Volume>>,
     /// The release that published it, if it is a version of an application.
     pub release: Option<u64>,
@@ -87,12 +87,12 @@ pub struct RegisteredFunction {
     pub revision: Revision,
 }
 
-/// A schedule as the registry has it.
+/// A schedule with its parsed plan.
 #[derive(Debug, Clone)]
 pub struct RegisteredSchedule {
     /// The record.
     pub schedule: Arc<ScheduleRecord>,
-    /// When it is due.
+    /// When the schedule fires.
     pub plan: Plan,
     /// The revision of its last change.
     pub revision: Revision,
@@ -189,7 +189,7 @@ impl Registry {
         self.functions.get(space.as_str(), id.as_str())
     }
 
-    /// Whether the background work of a function is held.
+    /// Whether a function's background work is paused.
     pub fn is_paused(&self, space: &Space, id: &FunctionId) -> bool {
         self.function(space, id)
             .is_some_and(|registered| registered.function.is_paused())
@@ -210,7 +210,7 @@ impl Registry {
         self.tables.get()
     }
 
-    /// Adds a record of such a kind, or replaces it.
+    /// Inserts or replaces a record in its table.
     #[cfg(any(test, feature = "test-util"))]
     pub fn insert<R: Indexed>(&mut self, entry: R::Entry) {
         let mut table = self.table::<R>().clone();

@@ -1,4 +1,4 @@
-//! The rules that each kind of record adds to the common way of reading and changing records.
+//! Hooks with which each kind of record customizes the catalog's generic operations.
 
 use bytes::Bytes;
 use config::Revision;
@@ -14,7 +14,7 @@ use crate::{Catalog, Change, Error, Versioned};
 pub struct Previous<R> {
     /// The entry.
     pub(crate) entry: Entry,
-    /// Its record; `None` when it is unreadable.
+    /// The parsed record, or `None` if it is unreadable.
     pub(crate) stored: Option<Versioned<R>>,
 }
 
@@ -36,7 +36,7 @@ pub trait Index<R> {
     fn in_space(&self, space: &str) -> Vec<Versioned<R>>;
 }
 
-/// A record that has guards: entries of the store whose revision moves when a record that names them is added or removed.
+/// A record with guards: store entries whose revision changes whenever such a record is added or removed.
 pub trait Guarded: Record {
     /// The keys of its guards, without duplicates.
     fn guards(&self) -> Vec<String> {
@@ -49,7 +49,7 @@ pub trait Rules: Guarded {
     /// The index of the records in this node's registry.
     fn index(registry: &Registry) -> &dyn Index<Self>;
 
-    /// Whether this node makes changes of this kind one at a time, as concurrent ones would all conflict.
+    /// Whether this node should serialize such changes, because concurrent ones would all conflict.
     fn is_exclusive(&self) -> bool {
         false
     }
@@ -60,12 +60,12 @@ pub trait Rules: Guarded {
         value.into()
     }
 
-    /// The error when its key exists already.
+    /// The error to return if the record's key already exists.
     fn refuse_existing(&self, _existing: &Entry) -> Error {
         Error::exists::<Self>(self.id())
     }
 
-    /// Completes a record before it is stored, once for all attempts.
+    /// Completes a record before it is stored. Runs once, even if the change is retried.
     fn prepare(&mut self, _catalog: &Catalog) -> impl Future<Output = Result<(), Error>> + Send {
         async { Ok(()) }
     }
@@ -79,17 +79,18 @@ pub trait Rules: Guarded {
         async { Ok(()) }
     }
 
-    /// The privilege that storing it would grant. Only admins store such a record.
+    /// The privilege that storing this record would grant. Only admins may store such a record.
     fn grants(&self, _previous: Option<&Self>, _rules: &AccessRules) -> Option<Privilege> {
         None
     }
 
-    /// A limit that it raises above what members may set. Unlike [`Rules::grants`], this gives its code no privilege.
+    /// A limit that this record raises above the maximum for members. Unlike [`Rules::grants`], this does not make its
+    /// code privileged.
     fn exceeds_member_limit(&self, _previous: Option<&Self>) -> Option<Privilege> {
         None
     }
 
-    /// Takes over the state that no update changes, not even that of a release.
+    /// Copies the state that neither updates nor releases may change.
     fn inherit_state(&mut self, _previous: &Self) {}
 
     /// Fills in fields that the client left out, for a record that is created or that replaces a previous one.
@@ -108,7 +109,7 @@ pub trait Rules: Guarded {
         async { Ok(()) }
     }
 
-    /// Waits until this node can use a stored record, if that takes more than its index.
+    /// Waits for anything besides the index that this node needs before it can use the record.
     fn wait_until_usable(&self, _catalog: &Catalog) -> impl Future<Output = ()> + Send {
         async {}
     }
@@ -122,7 +123,7 @@ pub trait Rules: Guarded {
         async { Ok(()) }
     }
 
-    /// Deletes the records for which one transaction had no room.
+    /// Deletes the dependent records that did not fit into the first transaction.
     fn delete_remaining(
         _place: (&str, &str),
         _catalog: &Catalog,

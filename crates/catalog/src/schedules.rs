@@ -1,5 +1,5 @@
-//! Schedules. Their function and alias must exist, they may not be due more often than the settings allow, and their progress is
-//! deleted with them.
+//! Rules for schedules. The function and alias must exist, and the interval must respect the configured minimum.
+//! Deleting a schedule deletes its progress.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::progress::{Progress, progress_key, progress_prefix, run_key};
 use crate::registry::Registry;
 use crate::{Catalog, Change, Error, Guarded, Index, Previous, Rules, alias_targets, guards};
 
-/// Slots that are checked to find the shortest time between two.
+/// The number of slots to sample when looking for the shortest interval.
 const SLOTS_CHECKED: usize = 64;
 
 impl Guarded for ScheduleRecord {
@@ -29,8 +29,7 @@ impl Rules for ScheduleRecord {
         registry.table::<Self>()
     }
 
-    /// A schedule that is due at other times than before, or was disabled, starts afresh: slots that it missed until now are
-    /// dropped.
+    /// Changing a schedule's times or re-enabling it resets its progress, which drops any missed slots.
     async fn check(
         &self,
         previous: Option<&Previous<Self>>,
@@ -79,10 +78,10 @@ impl Rules for ScheduleRecord {
 }
 
 impl Catalog {
-    /// The progress of a schedule; `None` before a node has processed it, and while the store is unreachable.
+    /// Reads a schedule's progress. Returns `None` if no node has processed it yet, or if the store is unavailable.
     ///
     /// # Errors
-    /// When the store refuses.
+    /// Fails on any other store error.
     pub async fn schedule_progress(
         &self,
         space: &str,
@@ -95,10 +94,10 @@ impl Catalog {
         }
     }
 
-    /// The progress of the schedules of a space, by their ids; empty while the store is unreachable.
+    /// Reads the progress of a space's schedules, by ID. The map is empty if the store is unavailable.
     ///
     /// # Errors
-    /// When the store refuses.
+    /// Fails on any other store error.
     pub async fn progress_of_schedules(
         &self,
         space: &str,

@@ -1,4 +1,4 @@
-//! Secrets. They are sealed before they are stored, and cannot be deleted while a function or a version of one names them.
+//! Secrets are encrypted before they are stored, and cannot be deleted while a function or version uses them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::records::describe;
 use crate::registry::Registry;
 use crate::{Catalog, Change, Error, Guarded, Index, Rules, Versioned, WrittenRecord, guards};
 
-/// The most functions that an error names.
+/// The maximum number of functions listed in an error.
 const NAMED_MAX: usize = 5;
 
 impl Guarded for SecretRecord {}
@@ -63,10 +63,10 @@ pub struct Secrets<'a> {
 }
 
 impl Secrets<'_> {
-    /// Checks that the caller may set a secret to a value, and returns its record. Stores nothing.
+    /// Authorizes and encrypts a new value. Returns its record without storing it.
     ///
     /// # Errors
-    /// When the value has a wrong size, or only admins set the secret.
+    /// Fails if the value is empty or too large, or if the caller lacks the admin rights that the secret requires.
     pub async fn seal(
         self,
         space: &Space,
@@ -99,7 +99,7 @@ impl Secrets<'_> {
         Ok(secret)
     }
 
-    /// Lets servers and workers with the current values run until their replacements have these.
+    /// Allows servers and workers to keep the old values until their replacements are running.
     pub fn allow_gradual_change(self, secrets: &mut [SecretRecord]) {
         let registry = self.catalog.registry.load();
         let known = registry.table::<SecretRecord>();
@@ -109,10 +109,11 @@ impl Secrets<'_> {
         }
     }
 
-    /// Stores records of [`Catalog::seal_secret`] with different names, all or none.
+    /// Atomically stores records from [`Self::seal`], which must have distinct names. Functions that use them get new
+    /// instances.
     ///
     /// # Errors
-    /// [`Error`]; nothing is stored then.
+    /// Fails without storing anything if the caller is not authorized or the space would exceed its quota.
     pub async fn save(
         self,
         space: &Space,
@@ -124,7 +125,7 @@ impl Secrets<'_> {
             let mut written = Vec::new();
             let now_ms = now_ms();
             for secret in secrets {
-                // A privileged function may have begun to use it while the value was checked.
+                // A privileged function may have started using the secret during the trial.
                 self.catalog.authorize_secret(space, &secret.name)?;
                 let key = secret.key();
                 let before = self.catalog.store.get(&key).await?;
@@ -173,7 +174,7 @@ impl Secrets<'_> {
         outcome
     }
 
-    /// The records in service that use one of these secrets and get a trial instance, by this node's registry.
+    /// Lists the live functions on which these secrets must be tried, according to this node's registry.
     pub fn functions_to_check(self, secrets: &[SecretRecord]) -> Vec<Arc<Function>> {
         let registry = self.catalog.registry.load();
         let mut found = BTreeMap::new();
@@ -195,10 +196,10 @@ impl Secrets<'_> {
         found.into_values().collect()
     }
 
-    /// All secrets of the cluster, as `SPACE/NAME`.
+    /// Lists all secrets in the cluster as `SPACE/NAME`.
     ///
     /// # Errors
-    /// When the store fails.
+    /// Fails if the store is unavailable.
     pub async fn names(self) -> Result<Vec<String>, Error> {
         let entries = self.catalog.store.list(SecretRecord::PREFIX).await?.entries;
         let names = entries
@@ -207,17 +208,17 @@ impl Secrets<'_> {
         Ok(names.map(str::to_owned).collect())
     }
 
-    /// Replaces the key that seals secrets.
+    /// Rotates the key that encrypts secrets.
     ///
     /// # Errors
-    /// When a node is of an earlier version, the cluster's secret is being replaced, or the store fails.
+    /// Fails if a node is too old, the cluster secret is being rotated, or the store is unavailable.
     pub async fn rotate_data_key(self) -> Result<(), Error> {
         self.catalog
             .require_features([protocol::Feature::KeyRotation])?;
         Ok(self.catalog.vault.rotate().await?)
     }
 
-    /// The functions that use a secret, by this node's registry.
+    /// Lists the functions that use a secret, according to this node's registry.
     pub fn functions_using(self, secret: &SecretRecord) -> Vec<FunctionId> {
         let registry = self.catalog.registry.load();
         let space = secret.space.as_str();
@@ -228,7 +229,7 @@ impl Secrets<'_> {
             .collect()
     }
 
-    /// The workers that use a secret, by this node's registry.
+    /// Like [`Self::functions_using`], but lists only workers and functions with volumes.
     pub fn residents_using(self, secret: &SecretRecord) -> Vec<FunctionId> {
         let registry = self.catalog.registry.load();
         let mut ids = self.functions_using(secret);

@@ -11,13 +11,13 @@ struct Slot<T> {
     stored_at: watch::Sender<Instant>,
 }
 
-/// The writing end. There is one for each snapshot. The supervisor passes it to each incarnation of the snapshot's actor, so
-/// readers keep the last value while the actor restarts.
+/// The single writer of a snapshot. The supervisor passes it to each incarnation of the owning actor, so readers keep
+/// the last value while the actor restarts.
 pub struct Publisher<T> {
     slot: Arc<Slot<T>>,
 }
 
-/// A reading end; cheap to clone.
+/// A read handle for a snapshot. Cheap to clone.
 pub struct Reader<T> {
     slot: Arc<Slot<T>>,
 }
@@ -40,7 +40,7 @@ impl<T> Publisher<T> {
         self.slot.stored_at.send_replace(Instant::now());
     }
 
-    /// A reading end.
+    /// Creates a read handle.
     pub fn reader(&self) -> Reader<T> {
         Reader {
             slot: Arc::clone(&self.slot),
@@ -54,7 +54,7 @@ impl<T> Reader<T> {
         self.slot.value.load()
     }
 
-    /// The value, for longer use.
+    /// Returns an owned reference, which may be held across an await.
     pub fn get(&self) -> Arc<T> {
         self.slot.value.load_full()
     }

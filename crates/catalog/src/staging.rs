@@ -1,4 +1,4 @@
-//! Collects changes of the catalog in memory, so that they pass all its rules and are then stored in one transaction, or not at all.
+//! Stages catalog changes in memory, so that they can be validated together and then committed atomically.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::Catalog;
 /// The revision of every staged entry.
 const STAGED: Revision = Revision(u64::MAX);
 
-/// A store that shows the records of another one with the staged writes, and never writes to it. For one task at a time.
+/// A store that overlays staged writes on a base store, which it never writes to. Only one task may use it at a time.
 #[derive(Debug)]
 pub(crate) struct Staging {
     base: Arc<dyn Store>,
@@ -26,7 +26,7 @@ pub(crate) struct Staging {
 #[derive(Debug, Default)]
 struct State {
     writes: BTreeMap<String, StagedWrite>,
-    /// What must hold of the base.
+    /// The preconditions to check when committing to the base.
     preconditions: BTreeMap<String, Precondition>,
     /// The revisions that were last read from the base. Checks use them instead of a round trip, since the base checks again.
     read: BTreeMap<String, Option<Revision>>,
@@ -41,8 +41,8 @@ struct StagedWrite {
 }
 
 impl Catalog {
-    /// A catalog with the same rights, whose changes are only staged. Its records are complete: it resolves no image, and a record
-    /// inherits nothing from the one that it replaces.
+    /// Returns a catalog with the same rights that only stages its changes. Records must be complete, because it
+    /// neither resolves images nor inherits fields from replaced records.
     pub(crate) fn stage(&self) -> (Self, Arc<Staging>) {
         let staging = Arc::new(Staging {
             base: Arc::clone(&self.store),
@@ -60,7 +60,7 @@ impl Catalog {
 }
 
 impl Staging {
-    /// All that was staged, as one transaction for the base.
+    /// Combines all staged changes into one transaction for the base.
     pub(crate) fn transaction(&self) -> Transaction {
         let state = self.state.lock();
         let writes = state.writes.iter().map(|(key, write)| match &write.value {
@@ -106,7 +106,7 @@ impl Staging {
         (before.count(), after.count())
     }
 
-    /// Checks a precondition, and returns what must hold of the base for it; `None` if it does not hold.
+    /// Checks a precondition and translates it into one on the base. Returns `None` if it does not hold.
     async fn check(
         &self,
         key: &str,
@@ -119,7 +119,7 @@ impl Staging {
             return Ok(holds.then_some(Precondition::FewerThan(max)));
         }
         let (revision, of_base) = match self.staged(key) {
-            // A guard that was moved without being read still guards against concurrent changes.
+            // A guard that was touched without being read must still detect concurrent changes.
             Some(write) => (
                 write.value.map(|_| STAGED),
                 write.before.map_or(Precondition::Absent, Precondition::At),
@@ -212,7 +212,8 @@ impl Store for Staging {
         let mut state = self.state.lock();
         for (key, later) in preconditions {
             let known = state.preconditions.entry(key).or_insert(later);
-            // Of two revisions the earlier one stays, so that the base refuses what was staged from both.
+            // Keep the earlier of two revisions, so that the base rejects changes that were staged from inconsistent
+            // reads.
             *known = match (*known, later) {
                 (Precondition::Present, Precondition::At(_)) => later,
                 (Precondition::FewerThan(a), Precondition::FewerThan(b)) => {
@@ -225,7 +226,7 @@ impl Store for Staging {
         Ok(STAGED)
     }
 
-    /// Ends at once: nothing follows staged records.
+    /// Returns a closed watch, because nothing follows staged records.
     fn watch(&self, _prefix: &str, _after: Revision) -> Watch {
         mpsc::channel(1).1
     }

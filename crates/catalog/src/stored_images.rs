@@ -1,4 +1,4 @@
-//! The images that the cluster stores: those that an admin imported, and those that a space sent. See docs/adr/0064.
+//! Images stored in the cluster, either imported by an admin or uploaded by a space. See docs/adr/0064.
 
 #[cfg(test)]
 mod tests;
@@ -14,12 +14,12 @@ use protocol::{Component, Effect, ErrorCode, Failure, Feature, Space};
 
 use crate::{Catalog, Error};
 
-/// A stored image, with what keeps it.
+/// A stored image, with the names and functions that prevent its removal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListedImage {
-    /// Its blobs.
+    /// The image's blobs.
     pub image: StoredImage,
-    /// Its names.
+    /// The image's names.
     pub names: Vec<String>,
     /// The functions and versions that run it, as `SPACE/FUNCTION[:VERSION]`.
     pub users: Vec<String>,
@@ -36,7 +36,7 @@ impl<'a> Images<'a> {
     /// set, the image is removed once no function uses it.
     ///
     /// # Errors
-    /// When the name is invalid, a blob is missing, or the image is not stored durably.
+    /// Fails if the name is invalid, a blob is missing, or the image cannot be stored durably.
     pub async fn put(
         self,
         space: &Space,
@@ -61,10 +61,11 @@ impl<'a> Images<'a> {
         Ok(name.name)
     }
 
-    /// The images of a space, and the imported ones if it may use them. Without a space, the imported ones.
+    /// Lists a space's images, plus the imported images if it may use them. Without `space`, lists only imported
+    /// images.
     ///
     /// # Errors
-    /// When the store does not answer.
+    /// Fails if the store is unavailable.
     pub async fn list(self, space: Option<&Space>) -> Result<Vec<ListedImage>, Failure> {
         let mut listed = self.list_owned(space, space).await?;
         if let Some(own) = space {
@@ -76,11 +77,11 @@ impl<'a> Images<'a> {
         Ok(listed)
     }
 
-    /// Deletes a name of an image of a space or of the cluster, or all its names by its digest. The image is removed after
-    /// `packages.keep_unused` without a name that keeps it and without a use.
+    /// Deletes one name of an image or, given a digest, all its names. An image that is unused and not kept by a name
+    /// is removed after `packages.keep_unused`.
     ///
     /// # Errors
-    /// When there is no such image, or it would be left in use without a name.
+    /// Fails if the image does not exist, or is in use and would have no name left.
     pub async fn delete(self, space: Option<&Space>, image: &str) -> Result<(), Failure> {
         let reference = parse_reference(image)?;
         let is_selected = |name: &str| match &reference {
@@ -110,10 +111,10 @@ impl<'a> Images<'a> {
         Ok(())
     }
 
-    /// Deletes the names of all images of a space.
+    /// Deletes the names of all images in a space.
     ///
     /// # Errors
-    /// When the store does not answer.
+    /// Fails if the store is unavailable.
     pub async fn delete_names(self, space: &str) -> Result<(), Error> {
         let (Some(packages), Ok(space)) = (self.catalog.packages(), space.parse::<Space>()) else {
             return Ok(());
@@ -124,7 +125,7 @@ impl<'a> Images<'a> {
         Ok(())
     }
 
-    /// Gives the cluster the images that this node has imported, by name. While a node of an earlier version is there, they stay here.
+    /// Publishes this node's imported images to the cluster. They stay local if any node is too old to store images.
     pub(crate) async fn publish_imports(
         self,
         images: &BTreeMap<String, String>,
@@ -157,7 +158,8 @@ impl<'a> Images<'a> {
         Ok(())
     }
 
-    /// Resolves a reference with the imported images. An image that this node's engine has built or tagged since then counts instead.
+    /// Resolves a reference among the imported images. An image that this node's engine built or tagged later takes
+    /// precedence.
     pub(crate) async fn resolve_imported(self, image: &str) -> Result<Option<String>, Error> {
         let Some(found) = self.find_stored(None, image).await? else {
             return Ok(None);
@@ -171,7 +173,8 @@ impl<'a> Images<'a> {
         Ok(Some(format_digest(found.sha256)))
     }
 
-    /// Resolves a reference with the images of a space. A member must not choose, by a name, what a privileged function runs.
+    /// Resolves a reference among a space's uploads. Privileged functions ignore names set by members, who must not
+    /// choose their code.
     pub(crate) async fn resolve_uploaded(
         self,
         space: &Space,

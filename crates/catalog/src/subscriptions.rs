@@ -1,5 +1,5 @@
-//! Subscriptions. Their function, alias, authorizer and event type must exist, and the paths of those whose functions answer
-//! requests must not conflict.
+//! Rules for subscriptions. The function, alias, authorizer and event type must exist, and the paths of synchronous
+//! subscriptions must not conflict.
 
 use std::sync::Arc;
 
@@ -71,7 +71,7 @@ impl Rules for Subscription {
         value.into()
     }
 
-    /// A subscription with its id exists already, or one of the other dialect with its path.
+    /// The key is taken either by the same ID, or by a subscription of the other dialect with the same path.
     fn refuse_existing(&self, existing: &Entry) -> Error {
         match Versioned::<Self>::read(existing) {
             Some(other) if !other.is(self.subscription_id.as_str()) => {
@@ -82,7 +82,7 @@ impl Rules for Subscription {
         }
     }
 
-    /// The checks have Event Gateway's order: path, event type, function, and then the authorizer.
+    /// Checks in the same order as Event Gateway: path, event type, function, authorizer.
     async fn check(
         &self,
         previous: Option<&Previous<Self>>,
@@ -173,7 +173,7 @@ async fn require_path(
     Ok(())
 }
 
-/// Whether a path conflicts with those of its space and method, and event, as of the revision of their guard or later.
+/// Checks a path for conflicts within its space, method and event, as of the guard's revision or later.
 async fn check_path(
     catalog: &Catalog,
     subscription: &Subscription,

@@ -1,4 +1,4 @@
-//! A catalog with its own registry, for tests: both use a store, and need no other part of a node.
+//! A standalone catalog and registry for tests. They need only a store.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub struct TestCatalog {
     pub catalog: Catalog,
     /// The records that the node knows.
     pub registry: Reader<Registry>,
-    /// Its data directory.
+    /// The node's data directory.
     pub dir: Arc<tempfile::TempDir>,
 }
 
@@ -124,7 +124,7 @@ impl TestCatalog {
     }
 }
 
-/// A vault in a store, of a cluster with one secret.
+/// Creates a vault with a fixed cluster secret.
 pub fn vault(store: &Arc<dyn Store>) -> Vault {
     let secrets = ["a secret of these tests, long enough"];
     let keyring = watch::Sender::new(Keyring::with(&secrets));

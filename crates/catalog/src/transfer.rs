@@ -1,6 +1,6 @@
-//! Prepares the records of one store for another, whose revisions differ.
+//! Prepares records for copying to another store, which has different revisions.
 //!
-//! Of subscriptions that match a request, the oldest wins, and the age of a subscription is a revision.
+//! Order matters because the oldest subscription that matches a request wins, and age is measured in revisions.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +10,8 @@ use serde_json::value::RawValue;
 
 use crate::registry::subscriptions::created_at;
 
-/// Removes the revisions from the values of records, and groups the records. No commit may have records of two groups, and the
-/// groups must be committed in their order.
+/// Strips revisions from record values and splits the records into groups. Commit the groups in order, and never mix
+/// two groups in one commit.
 pub fn commit_groups(entries: Vec<Entry>) -> Vec<Vec<Entry>> {
     let mut others = Vec::new();
     let mut by_age: BTreeMap<_, Vec<Entry>> = BTreeMap::new();
@@ -28,7 +28,7 @@ pub fn commit_groups(entries: Vec<Entry>) -> Vec<Vec<Entry>> {
         .collect()
 }
 
-/// A subscription whose age is the revision of its record.
+/// Removes the `created` field, so that the subscription's age becomes its revision in the new store.
 fn without_created(mut entry: Entry) -> Entry {
     let fields = serde_json::from_slice::<BTreeMap<String, Box<RawValue>>>(&entry.value);
     if let Ok(mut fields) = fields

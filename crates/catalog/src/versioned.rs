@@ -8,7 +8,7 @@ use config::store::{Entry, Error as StoreError};
 use protocol::Record;
 use serde::de::DeserializeOwned;
 
-/// A record as the store has it.
+/// A record with its store revision.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Versioned<R> {
     /// The record.
@@ -22,7 +22,7 @@ pub struct Versioned<R> {
 pub struct WrittenRecord<R> {
     /// The record.
     pub stored: Versioned<R>,
-    /// Whether there was none before.
+    /// Whether the record was created rather than replaced.
     pub is_new: bool,
 }
 
@@ -44,7 +44,7 @@ impl<R: Record> Versioned<R> {
         }
     }
 
-    /// Reads an entry of the store; `None`, with a line in the log, when it is unreadable or not at its own key.
+    /// Parses a store entry. Logs and returns `None` if it is unreadable or stored under the wrong key.
     pub fn read(entry: &Entry) -> Option<Self> {
         let record: R = parse(entry)?;
         if !record.has_derived_id() || record.key() != entry.key {
@@ -62,7 +62,7 @@ impl<R: Record> Versioned<R> {
         Self::read(entry).ok_or_else(|| damaged(entry))
     }
 
-    /// Whether it has this id.
+    /// Whether the record has this ID.
     pub(crate) fn is(&self, id: &str) -> bool {
         let record_id = self.record.id();
         let record_id: &str = record_id.borrow();

@@ -1,5 +1,5 @@
-//! Versions of functions: copies of the function's current record. Their numbers are never used again, and they are deleted with
-//! their function.
+//! Function versions, which are immutable copies of the current record. Version numbers are never reused, and deleting
+//! a function deletes its versions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,10 +23,11 @@ mod error;
 
 pub use error::VersionError;
 
-/// Records that are deleted at once; etcd takes 128 writes in a transaction.
+/// Records deleted per transaction. Must stay below [`config::store::ETCD_OPERATIONS_MAX`].
 const BATCH_LEN: usize = 100;
 
-/// Releases may publish so many times `versions.per_function_max`: the versions that workflows hold must not block a deploy.
+/// Releases may exceed `versions.per_function_max` by this factor, so that versions held by workflows do not block a
+/// deploy.
 const RELEASE_LIMIT_FACTOR: usize = 25;
 
 /// The value of the guard of a function's versions and aliases.
@@ -47,11 +48,12 @@ impl Guarded for PublishedVersion {
 }
 
 impl Catalog {
-    /// Publishes a function's current record as the next version, or returns the newest version when nothing has changed since.
-    /// With `at`, only if the function's record is at that revision.
+    /// Publishes a function's current record as its next version. Returns the newest version instead if nothing has
+    /// changed.
     ///
     /// # Errors
-    /// [`Error`]; nothing is stored then.
+    /// Fails without storing anything if the function cannot have another version, or if `at` is set and is not its
+    /// revision.
     pub async fn publish(
         &self,
         space: &str,
@@ -74,7 +76,7 @@ impl Catalog {
             crate::volumes::require_publishable(&function)?;
             let last = numbers.as_ref().map_or(Ok(0), last_number)?;
             if let Some(newest) = self.stored_version(space, id, last).await?
-                // The version of a release may be pruned.
+                // Do not reuse a release's version, which may be pruned.
                 && newest.record.release.is_none()
                 && is_unchanged(&newest.record, &function)
             {
@@ -103,8 +105,8 @@ impl Catalog {
         })
     }
 
-    /// Publishes a record as the next version of its function for a release, without changing the current record. For a staged
-    /// catalog: it makes one attempt.
+    /// Publishes a version for a release without changing the current record. Does not retry, so use it only on a
+    /// staged catalog.
     pub(crate) async fn publish_for(
         &self,
         release: u64,
@@ -117,7 +119,7 @@ impl Catalog {
         self.require_new_features(function, current.record())?;
         let mut change = Change::default();
         change.require_unchanged(function.key(), Some(&current.entry));
-        // Destinations may name aliases that only the switch creates, which checks them.
+        // Skip destinations: they may refer to aliases that the switch creates, and the switch validates them.
         let mut checked = function.clone();
         checked.delivery = None;
         checked.check(Some(&current), &mut change, self).await?;
@@ -136,7 +138,7 @@ impl Catalog {
         Ok(next)
     }
 
-    /// The number after `last`, if the function has room for one more version.
+    /// Returns the number after `last`, unless the function already has `max` versions.
     async fn next_version(
         &self,
         (space, id): (&str, &str),
@@ -167,10 +169,10 @@ impl Catalog {
         Ok(entry.as_ref().map(Versioned::expect).transpose()?)
     }
 
-    /// Reads the versions of all functions of a space from the store.
+    /// Lists the versions of all functions in a space.
     ///
     /// # Errors
-    /// When the store fails.
+    /// Fails if the store is unavailable.
     pub async fn versions_in_space(
         &self,
         space: &str,
@@ -181,7 +183,7 @@ impl Catalog {
     /// Reads a version from the store.
     ///
     /// # Errors
-    /// [`Error::NotFound`] for the function, [`VersionError::NotFound`] for the version.
+    /// Returns [`Error::NotFound`] if the function is missing, or [`VersionError::NotFound`] if the version is.
     pub async fn version(
         &self,
         space: &str,
@@ -203,10 +205,10 @@ impl Catalog {
         }
     }
 
-    /// Reads the versions of a function from the store, the oldest first.
+    /// Lists a function's versions from the store, oldest first.
     ///
     /// # Errors
-    /// [`Error::NotFound`] for the function.
+    /// Returns [`Error::NotFound`] if the function does not exist.
     pub async fn versions(
         &self,
         space: &str,
@@ -222,10 +224,10 @@ impl Catalog {
         Ok(versions.collect::<Result<_, _>>()?)
     }
 
-    /// Deletes a version that no alias sends calls to and no workflow runs; its instances drain.
+    /// Deletes a version, which drains its instances.
     ///
     /// # Errors
-    /// [`Error`]; nothing is deleted then.
+    /// Fails without deleting anything if an alias or a running workflow uses the version.
     pub async fn delete_version(
         &self,
         space: &str,
@@ -270,12 +272,13 @@ impl Catalog {
         })
     }
 
-    /// Whether a workflow runs that has this prefix. Starts move no guard, so that they can share commits.
+    /// Whether any running workflow has this key prefix. There is no guard for this, so that workflow starts can share
+    /// commits.
     pub(crate) async fn has_workflows(&self, prefix: &str) -> Result<bool, Error> {
         Ok(!self.store.list_page(prefix, None, 1).await?.is_empty())
     }
 
-    /// Requires that no version is left of a deleted function with the same id, as the numbers start again.
+    /// Removes any versions left over from a deleted function with the same ID, because numbering restarts.
     pub(crate) async fn require_no_versions(
         &self,
         space: &str,
@@ -290,7 +293,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Adds the deletion of a function's versions and aliases to a change, as far as it has room for them.
+    /// Adds deletes for as many of a function's versions and aliases as fit into the change.
     pub(crate) async fn delete_versions_with(
         &self,
         space: &str,
@@ -325,10 +328,10 @@ impl Catalog {
         Ok(())
     }
 
-    /// Deletes what is left of the versions and aliases of a function that is gone.
+    /// Deletes the remaining versions and aliases of a deleted function.
     ///
     /// # Errors
-    /// When the store does not answer. The rest is then deleted before another function gets the id.
+    /// Fails if the store is unavailable. The leftovers are then deleted before the ID is reused.
     pub(crate) async fn delete_orphaned_versions(
         &self,
         space: &str,
@@ -340,7 +343,7 @@ impl Catalog {
             change.expect(function_key.clone(), Precondition::Absent);
             self.delete_versions_with(space, id, &mut change).await?;
             let has_remaining_deletes = change.has_remaining_deletes;
-            // If the store refuses the change, another node deletes them as well, or the function was registered again.
+            // A conflict means that another node is deleting them too, or that the function was recreated.
             if self.commit(change).await?.is_none() || !has_remaining_deletes {
                 return Ok(());
             }
@@ -366,7 +369,7 @@ impl Catalog {
         self.wait_until_applied(stored.revision, is_known).await;
     }
 
-    /// Waits until this node's registry has what was stored at a revision.
+    /// Waits until this node's registry reflects the write at `revision`.
     pub(crate) async fn wait_until_applied(
         &self,
         revision: Revision,
@@ -400,8 +403,9 @@ impl Change {
         self.touch(published.guards());
     }
 
-    /// Requires that the guard of a function's versions has not changed since it was read, and moves it without changing its
-    /// number. An alias of `$LATEST` may precede the first version, and only the guard gets it deleted with its function.
+    /// Requires that the version counter is unchanged, and bumps its revision but not its value. Creates it if it is
+    /// missing: an alias of `$LATEST` can precede the first version, and is only deleted with its function if the
+    /// counter exists.
     pub(crate) fn touch_version_counter(&mut self, key: String, numbers: Option<&Entry>) {
         self.require_unchanged(key.clone(), numbers);
         match numbers {
@@ -434,7 +438,7 @@ pub(crate) fn is_unchanged(published: &PublishedVersion, current: &Function) -> 
     let comparable = |function: &Function| {
         let mut function = without_attached(function.clone());
         function.version = None;
-        // AWS Lambda's API also changes this with an attached setting.
+        // The Lambda API also updates this timestamp when only an attached setting changes.
         function
             .metadata
             .get_or_insert_default()
@@ -453,7 +457,7 @@ pub(crate) fn describe_versions(id: &str) -> String {
     format!("the versions and aliases of function {id}")
 }
 
-/// Encodes a version with the fields of its function's entry that this node does not know.
+/// Encodes a version, preserving any fields of the stored function that this node does not know.
 fn encode_version(published: &PublishedVersion, function: &Entry) -> Vec<u8> {
     let function = protocol::stored::rewrite(&function.value, &published.function);
     let mut version = serde_json::json!(published);

@@ -1,4 +1,5 @@
-//! Volumes. One is created and placed when a function first names it, and is deleted only on request. See docs/adr/0085.
+//! Volume records. A volume is created and placed when a function first mounts it, and is only deleted on request. See
+//! docs/adr/0085.
 
 mod claim;
 mod room;
@@ -74,24 +75,24 @@ pub struct VolumeRecords<'a> {
 }
 
 impl VolumeRecords<'_> {
-    /// The function that names a volume, in its current record or in a release that is under way. The volume's record changes
-    /// whenever a function begins to name it.
+    /// Finds the function that mounts a volume, in its current record or in a release in progress. The volume's record
+    /// changes whenever a function starts using it.
     ///
     /// # Errors
-    /// When the store does not answer.
+    /// Fails if the store is unavailable.
     pub async fn user_of(self, volume: &Volume) -> Result<Option<FunctionId>, Error> {
         let mut records = self.records_with_volume(volume).await?;
         Ok(records.pop().map(|record| record.function_id))
     }
 
-    /// The records of [`Catalog::user_of_volume`] that name the volume.
+    /// The function records that mount the volume. See [`Self::user_of`].
     pub(crate) async fn records_with_volume(self, volume: &Volume) -> Result<Vec<Function>, Error> {
         let Some(id) = &volume.function_id else {
             return Ok(Vec::new());
         };
         let space = volume.space.as_str();
         let mut records = Vec::new();
-        // Releases come first, since a switch moves the name from a release to the current record.
+        // Read releases first, because a concurrent switch moves the mount from the release to the current record.
         for application in self.catalog.list_stored::<Application>(space).await? {
             if let Some(number) = application.record.checking() {
                 let release = Release::id_of(application.record.name.as_str(), number);
@@ -106,10 +107,10 @@ impl VolumeRecords<'_> {
         Ok(records)
     }
 
-    /// The preconditions and guards with which these new or changed volumes of a space stay within its quota.
+    /// Returns the preconditions and guard writes that keep these new or changed volumes within the space's quota.
     ///
     /// # Errors
-    /// When they add to the space's volumes, and these would exceed a limit.
+    /// Fails if they increase the space's usage beyond a limit.
     pub async fn quota_guards(
         self,
         space: &Space,
@@ -120,7 +121,7 @@ impl VolumeRecords<'_> {
         Ok(change.transaction)
     }
 
-    /// Requires that a space has room for these new or changed volumes when the change is stored.
+    /// Requires that these new or changed volumes fit the space's quota when the change commits.
     async fn require_quota(
         self,
         space: &Space,
@@ -193,7 +194,7 @@ impl VolumeRecords<'_> {
                 .await
                 .map(drop);
         };
-        // The one instance is that of the release, so such an update would have no effect.
+        // The only instance runs the release's version, so this update would have no effect.
         let key = |record: &Function| record.instance_key(|_| None);
         if before.map(key) != Some(key(function)) {
             let name = &application.name;
@@ -205,7 +206,7 @@ impl VolumeRecords<'_> {
     }
 }
 
-/// Refuses a version by hand, which would need an instance of its own.
+/// Rejects manually publishing a function with volumes, because the version would need a second instance.
 pub(crate) fn require_publishable(function: &Function) -> Result<(), Error> {
     if function.has_volumes() {
         let noun = Function::NOUN;

@@ -1,4 +1,4 @@
-//! The config API on port 4001: functions, their versions and aliases, subscriptions, event types, CORS, schedules, secrets, status, diagnostics.
+//! The config API on port 4001: records, releases, accounts, cluster administration and diagnostics.
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -73,7 +73,7 @@ mod volume_password;
 mod volumes;
 mod workflows;
 
-/// The routes, and their description. `debug_kill` adds the one that kills actors.
+/// Builds the routes and their OpenAPI description. `debug_kill` adds the route that kills actors.
 pub fn routes(debug_kill: bool) -> OpenApiRouter<Arc<GatewayState>> {
     let routes = OpenApiRouter::new()
         .routes(routes!(health::status))
@@ -126,13 +126,13 @@ pub fn routes(debug_kill: bool) -> OpenApiRouter<Arc<GatewayState>> {
     }
 }
 
-/// The router of the routes. `pages` are paths that have a route with a slash of their own.
+/// Builds the router. `pages` lists the paths that already have a route with a trailing slash.
 pub fn router(
     routes: OpenApiRouter<Arc<GatewayState>>,
     pages: &[&str],
 ) -> Router<Arc<GatewayState>> {
     let (mut router, described) = routes.split_for_parts();
-    // The same paths with a superfluous slash.
+    // Redirect paths with a trailing slash.
     for path in described
         .paths
         .paths
@@ -185,7 +185,6 @@ pub(crate) fn executions() -> OpenApiRouter<Arc<GatewayState>> {
         .routes(routes!(workflows::heartbeat))
 }
 
-/// The routes of all records.
 fn all_records() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(functions::list, functions::create))
@@ -209,7 +208,6 @@ fn all_records() -> OpenApiRouter<Arc<GatewayState>> {
         .routes(routes!(secrets::set, secrets::delete))
 }
 
-/// The routes of versions and aliases of functions.
 fn versions() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(versions::list, versions::publish))
@@ -219,8 +217,8 @@ fn versions() -> OpenApiRouter<Arc<GatewayState>> {
         .routes(routes!(aliases::roll_back))
 }
 
-/// Redirects to the path without its last slash. Event Gateway's router answers 301, which clients follow with a GET, so other
-/// methods get 307.
+/// Redirects to the path without its trailing slash. Event Gateway responds with 301, but clients follow that with a
+/// GET, so other methods get 307.
 async fn without_slash(method: Method, uri: Uri) -> Response {
     let path = uri.path().trim_end_matches('/');
     let target = uri
@@ -240,7 +238,7 @@ async fn without_slash(method: Method, uri: Uri) -> Response {
 #[derive(Debug, Clone, Copy)]
 struct RecordRequest;
 
-/// Converts a record to UTF-8: editors also save other encodings.
+/// Converts a record to UTF-8, because some editors save other encodings.
 fn decode(body: Bytes) -> Result<Bytes, Error> {
     match protocol::text::decode(&body) {
         Ok(Cow::Borrowed(text)) => Ok(body.slice_ref(text)),
@@ -263,7 +261,7 @@ pub(crate) async fn read_body(
     Ok((parts.headers, bytes))
 }
 
-/// Parses a JSON body, and refuses unknown fields. Errors name what was `expected`.
+/// Parses a JSON body, rejecting unknown fields. `expected` describes the body in errors.
 pub(crate) async fn read_json<T: DeserializeOwned>(
     shared: &GatewayState,
     request: Request,
@@ -296,7 +294,7 @@ pub(crate) async fn read_json<T: DeserializeOwned>(
         without_unknown(LenientJson(&value), &mut unknown).map_err(|_| error)
     });
     match (parsed, unknown) {
-        // Other messages name their field by themselves, or concern none.
+        // Other messages already name their field, or are not about a field.
         (Err(error), _)
             if field != "." && error.to_string().starts_with("invalid ") && error.is_data() =>
         {
@@ -318,7 +316,7 @@ fn without_unknown<'de, T: DeserializeOwned, D: Deserializer<'de>>(
     })
 }
 
-/// The error of a refused record, marked as undecodable if the body is no JSON.
+/// Marks the error for a rejected record as undecodable if the body is not JSON.
 fn refused(error: Error, body: &[u8]) -> Error {
     match serde_json::from_slice::<serde::de::IgnoredAny>(body) {
         Ok(_) => error,
@@ -332,13 +330,13 @@ fn no_content_response() -> Response {
     (StatusCode::NO_CONTENT, content_type).into_response()
 }
 
-/// The answer to a removal that also succeeds if there is nothing to remove.
+/// The response to an idempotent delete, with a header if there was nothing to delete.
 fn removed(was_present: bool) -> Response {
     let unchanged = (!was_present).then_some([(headers::UNCHANGED, "true")]);
     (unchanged, no_content_response()).into_response()
 }
 
-/// A JSON answer that ends with a newline, as Event Gateway's do.
+/// A JSON response with a trailing newline, like Event Gateway's.
 pub(crate) struct JsonLine<T>(pub(crate) T);
 
 impl<T: Serialize> IntoResponse for JsonLine<T> {

@@ -1,4 +1,5 @@
-//! Removes the records of deleted users. Their credentials are removed before; any node finishes what another one began.
+//! Removes the records of deleted users, whose credentials are already revoked. Any node can finish an interrupted
+//! deletion.
 
 use std::borrow::Borrow;
 use std::sync::Arc;
@@ -15,7 +16,6 @@ use protocol::{
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;
 
-/// Why a deletion is not finished.
 #[derive(Debug, thiserror::Error)]
 enum DeletionError {
     #[error(transparent)]
@@ -85,7 +85,7 @@ async fn try_remove(
     Ok(())
 }
 
-/// Removes records that a slow call created after the deletion, having been admitted before it.
+/// Removes records created by slow requests that were admitted before the deletion.
 async fn remove_late(
     shared: &GatewayState,
     accounts: &Accounts,
@@ -102,7 +102,7 @@ async fn remove_late(
     }
 }
 
-/// Deletes all records of a space, and those that refer to others before these.
+/// Deletes all records in a space, dependents first.
 async fn empty_space(shared: &GatewayState, space: &Space) -> Result<(), DeletionError> {
     if let Ok(workflows) = shared.emitter.workflows() {
         Box::pin(workflows.delete_space(space)).await?;
@@ -142,7 +142,7 @@ pub(crate) async fn begin_delete(shared: &Arc<GatewayState>, id: &UserId) -> Res
     let user = accounts.begin_delete(id).await?;
     let shared = Arc::clone(shared);
     let tasks = shared.tasks.clone();
-    // In a task, so that it continues when the client disconnects. The sweep does what it does not finish.
+    // Spawn a task so that a client disconnect does not cancel the removal. The sweep finishes it after a failure.
     tasks.spawn(async move { remove(&shared, &accounts, &user.id).await });
     Ok(user.email)
 }

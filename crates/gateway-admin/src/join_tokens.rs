@@ -1,4 +1,4 @@
-//! Revokes the join tokens whose creator could no longer create them.
+//! Revokes join tokens whose creator has lost admin access.
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ pub async fn sweep(shared: Arc<GatewayState>) {
     }
 }
 
-/// False when in doubt, since a revocation is final.
+/// Returns `false` when in doubt, because a revocation is permanent.
 async fn has_lost_access(accounts: &Accounts, credential_id: &str) -> bool {
     let caller = match accounts.recheck_credential(credential_id).await {
         Ok(caller) => caller,

@@ -1,4 +1,4 @@
-//! Runs the releases of applications on this node, and ends those of nodes that have stopped.
+//! Runs application releases on this node, and cleans up the releases of nodes that have stopped.
 
 mod audit;
 mod verify;
@@ -19,11 +19,11 @@ use self::verify::NodeVerifier;
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Functions of earlier releases are looked at in every so many sweeps.
+/// The number of sweeps between checks of retained functions.
 const RETAINED_EVERY: u32 = 10;
 
-/// Ends releases and deletions whose lease has expired, and deletes the functions of earlier releases that are no longer needed,
-/// until dropped. Sends no request to the store while there are none of either.
+/// Cleans up releases and deletions whose lease has expired, and deletes retained functions that are no longer needed.
+/// Runs until dropped, and only contacts the store if there is such work.
 #[boxed_async]
 pub async fn sweep(shared: Arc<GatewayState>) {
     let mut open = OpenReleases::default();
@@ -49,8 +49,8 @@ pub async fn sweep(shared: Arc<GatewayState>) {
     }
 }
 
-/// Begins a release with the rights of `catalog`. Until it has claimed its application, it ends with the request, so that clients
-/// that disconnect leave no work behind. Then it goes on in a task.
+/// Starts a release with the rights of `caller`. Until the application is claimed, a client disconnect cancels the
+/// release and leaves no work behind. After that, it continues in a task.
 pub(crate) async fn start(
     shared: &Arc<GatewayState>,
     caller: &Caller,

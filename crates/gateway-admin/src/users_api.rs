@@ -1,4 +1,4 @@
-//! The users' API on port 3000: accounts, their keys, their functions and the executions of these.
+//! The users' API on port 3000: accounts, API keys, and each user's functions and executions.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ mod run_result;
 mod sign_in;
 mod users;
 
-/// The routes, and their description.
+/// Builds the routes and their OpenAPI description.
 pub fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     let routes = OpenApiRouter::new()
         .routes(routes!(about))

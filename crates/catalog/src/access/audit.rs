@@ -1,4 +1,4 @@
-//! Lists the stored records that the access rules would refuse today. They keep working until an admin changes them.
+//! Finds stored records that the current access rules would reject. They keep working until an admin changes them.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -13,21 +13,21 @@ use tokio::time::{Instant, timeout_at};
 use crate::registry::Registry;
 use crate::{Catalog, Error};
 
-/// How long one audit looks up images. The next audit continues with the rest.
+/// The time limit for image lookups in one audit. The next audit checks the remaining images.
 const LOOKUPS_TIMEOUT: Duration = Duration::from_secs(15);
-/// Concurrent lookups of images.
+/// The maximum number of concurrent image lookups.
 const LOOKUPS_MAX: usize = 8;
-/// How long an image counts as usable without another lookup. Registries count each one against their rate limit.
+/// How long a successful lookup is cached. Lookups count against the rate limits of registries.
 const USABLE_TTL: Duration = Duration::from_secs(6 * 3600);
-/// How long it counts as refused; its owner may make it public.
+/// How long a denied lookup is cached. This is short because the owner may make the image public.
 const REFUSED_TTL: Duration = Duration::from_secs(300);
 
 /// The result of [`Catalog::audit`].
 #[derive(Debug, Default)]
 pub struct Audit {
-    /// What an admin should look at.
+    /// The records that an admin should review.
     pub findings: Vec<Finding>,
-    /// The number of images whose lookup did not end.
+    /// The number of images whose lookup failed or timed out.
     pub unchecked_images: usize,
 }
 
@@ -42,15 +42,15 @@ pub enum Finding {
     SystemEvents(Arc<Subscription>),
 }
 
-/// Recent lookups by image reference: whether all spaces may use it, and until when that result holds.
+/// Caches, by image reference, whether all spaces may use an image and when that result expires.
 #[derive(Debug, Default)]
 pub(crate) struct ImageChecks(Mutex<HashMap<String, (bool, Instant)>>);
 
 impl Catalog {
-    /// Checks the records of this node's registry. `member_spaces` are the spaces that users who are not admins can change.
+    /// Audits the records in this node's registry. `member_spaces` are the spaces that non-admins can change.
     ///
     /// # Errors
-    /// When the store does not answer.
+    /// Fails if the store is unavailable.
     pub async fn audit(&self, member_spaces: &BTreeSet<Space>) -> Result<Audit, Error> {
         let mut audit = Audit::default();
         if self.access.is_open {

@@ -1,6 +1,6 @@
-//! The decision about each field of each record. The test reads the records' sources, so a new field, type of provider or kind of
-//! record fails it until it is listed here. What members may change on a privileged function is a separate list, in
-//! `member_fields.rs`.
+//! Classifies every record field as harmless or privileged. The test parses the source code, so it fails until each new
+//! field, provider or kind of record is listed here. `member_fields.rs` separately lists what members may change on a
+//! privileged function.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use Decision::{Checked, Harmless};
 
 enum Decision {
-    /// It acts only within the record's space and container, or only the node sets it.
+    /// The field only affects the record's space and container, or only the node sets it.
     Harmless,
-    /// It reaches the machine, other spaces or a credential of the node. The text begins its row in the table of privileged fields
-    /// in docs/operate/security.md.
+    /// The field can reach the machine, other spaces or the node's credentials. The string is the start of its row in
+    /// the table of privileged fields in docs/operate/security.md.
     Checked(&'static str),
 }
 
@@ -32,7 +32,7 @@ const HOST: Decision = Checked("`name` of a domain");
 const ACCOUNT: Decision = Checked("role, spaces and limits");
 const KEY: Decision = Checked("scopes and spaces");
 
-/// `FILE::TYPE`, a decision, and the fields or variants that it is about.
+/// Each row lists `FILE::TYPE`, a decision, and the fields or variants that it covers.
 #[rustfmt::skip]
 const DECISIONS: &[(&str, Decision, &str)] = &[
     ("application::RecordChange", Harmless, "action kind name fields"),
@@ -181,7 +181,7 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
     words.filter(|word| !word.is_empty())
 }
 
-/// Relies on the layout of rustfmt.
+/// Parses the type definitions in a file, which must be formatted by rustfmt.
 fn definitions(file: &str, text: &str) -> Vec<Definition> {
     let mut found = Vec::new();
     let mut lines = text.lines();

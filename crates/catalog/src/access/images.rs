@@ -1,5 +1,6 @@
-//! Which images a space may use. Imported images and the node's registry credentials serve the spaces of `docker.spaces`. All
-//! spaces may use base images, shared images, local images of an engine, public images, and the images that they have sent.
+//! Access control for images. Only the spaces in `docker.spaces` may use imported images and the node's registry
+//! credentials. Every space may use base images, shared images, an engine's local images, public images and its own
+//! uploads.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,12 +16,12 @@ use crate::{Change, Error, Images};
 
 /// The prefix of all entries about images. The values of the two kinds below are empty objects.
 pub(crate) const IMAGES_PREFIX: &str = "images/";
-/// Followed by a reference that all spaces may use.
+/// The key prefix of image references that all spaces may use.
 const SHARED_PREFIX: &str = "images/shared/";
-/// Followed by the digest of an imported image that an engine has. An engine does not tell it from one that was built there.
+/// The key prefix of the digests of imported images. An engine cannot distinguish those from images that it built.
 const IMPORTED_PREFIX: &str = "images/imported/";
 
-/// The part of a user's record that decides about its personal space.
+/// The part of a user record that determines which images the user's personal space may use.
 #[derive(Deserialize)]
 struct Owner {
     #[serde(default)]
@@ -28,10 +29,11 @@ struct Owner {
 }
 
 impl Images<'_> {
-    /// Imports the images of an archive, has peers copy them, and returns their digests by tag. `name` is one more tag.
+    /// Imports the images in an archive, replicates them to peers, and returns their digests by tag. `name` adds a tag.
     ///
     /// # Errors
-    /// When the archive or the name is invalid, this node or too many peers cannot store images, or the store does not answer.
+    /// Fails if the archive or name is invalid, this node or too many peers cannot store images, or the store is
+    /// unavailable.
     pub async fn import(
         self,
         archive: BoxStream<'static, io::Result<Bytes>>,
@@ -52,10 +54,10 @@ impl Images<'_> {
         Ok(images)
     }
 
-    /// The references that all spaces may use.
+    /// Lists the image references that all spaces may use.
     ///
     /// # Errors
-    /// When the store does not answer.
+    /// Fails if the store is unavailable.
     pub async fn list_shared(self) -> Result<Vec<String>, Error> {
         let entries = self.catalog.entries(SHARED_PREFIX).await?.entries;
         let keys = entries.iter().map(|entry| &entry.key);
@@ -63,10 +65,10 @@ impl Images<'_> {
         Ok(names.map(str::to_owned).collect())
     }
 
-    /// Lets all spaces use whatever a reference resolves to. Returns the reference as it is stored.
+    /// Lets all spaces use whatever image a reference resolves to. Returns the normalized reference.
     ///
     /// # Errors
-    /// When the store does not answer.
+    /// Fails if the store is unavailable.
     pub async fn share(self, image: &str) -> Result<String, Error> {
         let image = with_tag(image);
         self.catalog
@@ -76,10 +78,10 @@ impl Images<'_> {
         Ok(image)
     }
 
-    /// Ends the sharing of a reference. Stored functions keep running.
+    /// Stops sharing an image reference. Existing functions keep running.
     ///
     /// # Errors
-    /// [`Error::NotFound`] when it is not shared.
+    /// Returns [`Error::NotFound`] if the image is not shared.
     pub async fn unshare(self, image: &str) -> Result<(), Error> {
         let noun = "Shared image";
         let id = with_tag(image);
@@ -146,8 +148,8 @@ impl Images<'_> {
         Ok(owner.is_some_and(|owner| owner.role == Role::Admin))
     }
 
-    /// The reference to resolve, if it is a base image or shared. The whole reference must be equal: a digest beside a shared name
-    /// would find any image that is present.
+    /// Returns the reference to resolve if `image` is a base image or is shared. The whole reference must match,
+    /// because adding a digest to a shared name could select any local image.
     pub(super) async fn shared_reference(self, image: &str) -> Result<Option<String>, Error> {
         if self.catalog.access.base_images.contains(image) {
             return Ok(Some(image.to_owned()));
@@ -184,10 +186,10 @@ impl Images<'_> {
         }
         let mut failure = match self.catalog.cluster.resolve_public_image(image).await {
             Ok(digest) => return Ok(digest),
-            // An engine that does not answer may have the image.
+            // Report the engine's error first, since an unavailable engine may have the image.
             Err(failure) => here.err().unwrap_or(failure),
         };
-        // A node without a way to the registry never learns that the image is not there.
+        // Also add the hint if the registry is unreachable: an offline node never gets `ImageNotFound`.
         if matches!(
             failure.code,
             ErrorCode::ImageNotFound | ErrorCode::EngineUnavailable
@@ -220,7 +222,7 @@ impl Images<'_> {
     }
 }
 
-/// Adds the tag that a reference without a tag or digest stands for.
+/// Appends `:latest` to a reference without a tag or digest.
 fn with_tag(image: &str) -> String {
     let name = image.rsplit('/').next().unwrap_or(image);
     if name.contains(':') {

@@ -6,10 +6,10 @@ use super::Privilege;
 use crate::{Change, Error, Rules, Versioned, VolumeRecords};
 
 impl VolumeRecords<'_> {
-    /// Checks that the caller may restore or delete a volume, or mount it in a function without privileges.
+    /// Checks that the caller may restore or delete a volume, or mount it in an unprivileged function.
     ///
     /// # Errors
-    /// When only admins may, or the store is unavailable.
+    /// Fails if the caller lacks the admin rights that the volume requires, or if the store is unavailable.
     pub async fn authorize(self, space: &Space, name: &VolumeName) -> Result<(), Error> {
         if self.catalog.has_admin_rights() {
             return Ok(());
@@ -24,7 +24,8 @@ impl VolumeRecords<'_> {
         }
     }
 
-    /// Checks that the caller may give these existing volumes to a function. `before` is its current record.
+    /// Checks that the caller may mount these existing volumes in a function. `before` is the function's current
+    /// record.
     pub(crate) async fn authorize_mounts(
         self,
         function: &Function,
@@ -41,15 +42,16 @@ impl VolumeRecords<'_> {
             if !self.catalog.access.is_privileged(function) {
                 self.require_unprivileged(volume).await?;
             } else if volume.function_id.as_ref() != Some(&function.function_id) {
-                // The name is the one that an admin chose, but the data is not.
+                // An admin chose this volume name, but another function wrote the data.
                 return Err(Privilege::Volume(volume.name.clone()).into());
             }
         }
         Ok(())
     }
 
-    /// Marks the volumes that a privileged function gives up when it is replaced by `after`, or deleted. They lack the mark if an
-    /// earlier version of Hearth created them, or if a release that would have removed the privileges has failed.
+    /// Marks as privileged the volumes that a privileged function releases when it is deleted or replaced by `after`.
+    /// The mark is missing if an older Hearth version created them, or if a release that would have removed the
+    /// privileges failed.
     pub(crate) async fn mark_dropped(
         self,
         before: &Function,
@@ -78,7 +80,8 @@ impl VolumeRecords<'_> {
         Ok(())
     }
 
-    /// While a function names a volume, its records decide. Afterwards the mark does, since an admin may deploy the function again.
+    /// A volume in use is privileged if its function is. An unused volume relies on its mark, because an admin may
+    /// deploy the function again.
     async fn require_unprivileged(self, volume: &Volume) -> Result<(), Error> {
         let users = self.records_with_volume(volume).await?;
         let is_privileged = if users.is_empty() {

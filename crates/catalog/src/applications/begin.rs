@@ -1,4 +1,4 @@
-//! Begins a release: checks all of it on staged records, and then claims the application.
+//! Starts a release: validates it on staged records, then claims the application.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,51 +30,53 @@ use crate::{Change, Error, Rules};
 
 const APPLICATIONS_PER_SPACE_MAX: usize = 50;
 
-/// The most bytes of the records of a release. The switch writes them twice, and etcd takes 1.5 MiB.
+/// The maximum size of a release's records. The switch writes them twice, and etcd limits a request to 1.5 MiB.
 const RELEASE_BYTES_MAX: usize = 256 * 1024;
 
-/// The most records of an application. Each function costs the lookup of an image, and each route is compared with all others.
+/// The maximum number of records per application. Each function needs an image lookup, and each route is compared with
+/// all others.
 const RECORDS_MAX: usize = 400;
 
-/// How a client ends the name of an image that it has not built yet.
+/// The tag that clients use for an image that they have not built yet.
 const UNBUILT_TAG: &str = ":unbuilt";
 
-/// A deploy or a rollback, as a client asks for it.
+/// A request to deploy or roll back an application.
 #[derive(Debug, Clone)]
 pub struct ReleaseRequest {
     /// The space of the application.
     pub space: Space,
     /// The application.
     pub name: ApplicationName,
-    /// Who asks.
+    /// The user who requested the release.
     pub author: String,
     /// What to put into service.
     pub source: ReleaseSource,
-    /// Whether to do it.
+    /// Whether to apply the release or only plan it.
     pub mode: ReleaseMode,
 }
 
 /// What a release puts into service.
 #[derive(Debug, Clone)]
 pub enum ReleaseSource {
-    /// What a spec says.
+    /// A new application spec.
     Spec(ApplicationSpec),
-    /// An earlier release; without a number, the one before the release in service, unless there is a deploy to cancel.
+    /// An earlier release. Without a number, cancels the deploy in progress, or else restores the release before the
+    /// live one.
     Rollback(Option<u64>),
 }
 
-/// How far a request goes.
+/// Whether a request is applied or only planned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReleaseMode {
-    /// It makes a release.
+    /// Create and run the release.
     Apply,
-    /// It checks and compares, and stores nothing.
+    /// Validate the release and report its changes without storing anything.
     DryRun,
     /// A dry run that does not look up images.
     Unbuilt,
 }
 
-/// What a release does before its claim is stored.
+/// A validated release that has not claimed its application yet.
 struct PreparedRelease {
     /// Creates missing functions, and the versions that run release commands.
     change: Change,
@@ -84,10 +86,11 @@ struct PreparedRelease {
 }
 
 impl Releases {
-    /// Checks a release, and claims its application unless nothing differs or it is a dry run. The caller runs the [`Deploy`].
+    /// Validates a release and claims its application, unless it is a dry run or changes nothing. The caller must run
+    /// the returned [`Deploy`].
     ///
     /// # Errors
-    /// When a record is refused or another release is under way; nothing is stored then.
+    /// Fails without storing anything if a record is rejected or another release is in progress.
     pub async fn begin(
         &self,
         request: &ReleaseRequest,
@@ -137,7 +140,7 @@ impl Releases {
             };
             release.number = application.last_release + 1;
             let prepared = self.prepare_release(&owners, &mut release).boxed().await;
-            // Probably another release has begun meanwhile, which the next attempt names.
+            // Another release probably just started. The next attempt reports which one.
             if matches!(prepared, Err(Error::Contended(_))) {
                 continue;
             }
@@ -152,7 +155,7 @@ impl Releases {
                     invoked_functions(&release, &application.functions, &prepared.rechecked);
                 return Ok((plan, None));
             }
-            // A step back counts even if the two releases are equal, or the next rollback would get no further.
+            // Record a rollback even if both releases are equal, or repeated rollbacks would never get past them.
             if plan.changes.is_empty() && !is_step_back {
                 return Ok((plan, None));
             }
@@ -180,7 +183,7 @@ impl Releases {
         })
     }
 
-    /// Ends the release that is under way, unless the rollback would be refused.
+    /// Cancels the release in progress, unless the rollback that replaces it would be rejected.
     async fn cancel_release(&self, request: &ReleaseRequest) -> Result<(), Error> {
         let space = &request.space;
         let name = &request.name;
@@ -202,7 +205,7 @@ impl Releases {
         })
     }
 
-    /// Ends a deploy that has not switched yet, and returns its number. A dry run only returns the number.
+    /// Cancels a deploy that has not switched yet, and returns its number. A dry run only returns the number.
     async fn cancel_deploy(&self, request: &ReleaseRequest) -> Result<Option<u64>, Error> {
         let space = &request.space;
         let name = &request.name;
@@ -214,7 +217,7 @@ impl Releases {
             };
             let id = Release::id_of(name.as_str(), number);
             let release = self.catalog.read::<Release>(space.as_str(), &id).await?;
-            // Cancelling only a rollback would keep the release that both want to leave.
+            // Merely cancelling a rollback would leave in service the release that both rollbacks want to replace.
             if release.is_none_or(|release| release.has_served || release.restores.is_some()) {
                 return Ok(None);
             }
@@ -226,7 +229,7 @@ impl Releases {
         })
     }
 
-    /// Takes the claim of a stored application from a release, and ends it; false if another change came first.
+    /// Takes over a release's claim and cleans up after it. Returns `false` on a conflict.
     async fn cancel_claim(
         &self,
         request: &ReleaseRequest,
@@ -248,7 +251,7 @@ impl Releases {
         Ok(true)
     }
 
-    /// Reads a spec, and resolves its images.
+    /// Builds a release from a spec, resolving its images.
     async fn release_of_spec(
         &self,
         request: &ReleaseRequest,
@@ -295,8 +298,8 @@ impl Releases {
         })
     }
 
-    /// Gives containers, web servers, workers and functions with attempts their defaults. A function of the release in service, or one
-    /// that is taken over, keeps its values.
+    /// Fills in the defaults for containers, servers, workers and functions with retries. Live and adopted functions
+    /// keep their current values.
     async fn fill_release_defaults(
         &self,
         request: &ReleaseRequest,
@@ -338,8 +341,8 @@ impl Releases {
         Ok(())
     }
 
-    /// Assumes that an image with the name of the stored one is the same, and so is one that is not built. Otherwise that would
-    /// count as a change, for which the caller may lack the rights, or the transaction the room.
+    /// Reuses the stored digest if the image has the same name or is not built yet. Otherwise the image would count as
+    /// a change, which could exceed the caller's rights or the transaction size limit.
     async fn reuse_digest(&self, function: &mut Function) -> Result<(), Error> {
         let space = function.space.as_str();
         let id = function.function_id.as_str();
@@ -389,8 +392,8 @@ impl Releases {
         };
         for (id, function) in &mut release.functions {
             drop_default_job_check(function);
-            // A version that is gone is published again, and the space may no longer use its image. A function that was deleted
-            // since then may have another version with that number.
+            // A deleted version is republished, so check that the space may still use its image. If the function was
+            // recreated, the number may now belong to a different version.
             let version = function.version.map_or(0, Version::number);
             let stored = self
                 .catalog
@@ -424,7 +427,7 @@ impl Releases {
         Ok(live.map(|live| live.functions).unwrap_or_default())
     }
 
-    /// Stages every step of a release, each on top of the one before, and sets its changes.
+    /// Stages each step of a release on top of the previous one, and fills in `release.changes`.
     async fn prepare_release(
         &self,
         owners: &Ownership,
@@ -444,7 +447,8 @@ impl Releases {
                 .stage_function(owners, live.get(id), wanted, &mut claim)
                 .await;
             changes.extend(change.map_err(|error| in_field(id, "function", error))?);
-            // A disk follows its record only at a start, and a failed release or a rollback may have left it another size.
+            // Force a new version, because a disk is only resized when an instance starts. A failed release or a
+            // rollback may have left it at another size.
             if changes.iter().any(|change| {
                 change.kind == "volume" && wanted.record.volumes.contains_key(change.name.as_str())
             }) && release.restores.is_none()
@@ -484,7 +488,8 @@ impl Releases {
         self.check_size(planner.transaction())?;
 
         for id in dropped_functions(&owners.application, release) {
-            // Nothing may block a rollback, and workflows block no deploy: the function is retained for them.
+            // Nothing may block a rollback. Running workflows do not block a deploy either: the function is retained
+            // for them.
             let space = release.space.as_str();
             let is_rollback = release.restores.is_some();
             if !is_rollback

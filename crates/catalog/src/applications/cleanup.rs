@@ -1,4 +1,5 @@
-//! Ends the claim of an application, and deletes applications. Every step can be repeated, so any node finishes what another began.
+//! Cleans up after releases, and deletes applications. Every step is idempotent, so any node can finish another node's
+//! work.
 
 use std::collections::BTreeSet;
 
@@ -20,12 +21,12 @@ use crate::error::lost_lease;
 use crate::records::describe;
 use crate::{Catalog, Change, Error, VersionError, Versioned};
 
-/// How many releases that were in service are kept, with their versions.
+/// The number of successful releases to keep, along with their versions.
 const SERVED_KEPT: usize = 10;
 const FAILED_KEPT: usize = 3;
 
 impl Releases {
-    /// The applications with a release or a deletion under way, by this node's registry.
+    /// Lists the applications with a release or deletion in progress, according to this node's registry.
     pub fn claimed_applications(&self) -> Vec<(Space, ApplicationName)> {
         let registry = self.catalog.registry.load();
         let all = registry.table::<Application>().iter();
@@ -35,11 +36,10 @@ impl Releases {
             .collect()
     }
 
-    /// Ends the release or the deletion of an application if its node no longer renews its lease. A release that has not switched
-    /// fails.
+    /// Cleans up a release or finishes a deletion whose lease has expired. A release that has not switched yet fails.
     ///
     /// # Errors
-    /// When the store does not answer.
+    /// Fails if the store is unavailable.
     pub async fn recover_application(&self, space: &str, name: &str) -> Result<(), Error> {
         let Some(lease) = self.take_expired(space, name).await? else {
             return Ok(());
@@ -48,10 +48,11 @@ impl Releases {
         lease.end().boxed().await
     }
 
-    /// Deletes an application with its releases and all records that belong to it.
+    /// Deletes an application, its releases and all records that it owns.
     ///
     /// # Errors
-    /// When a release is under way, or a record that is not the application's needs one of its functions; nothing is deleted then.
+    /// Fails without deleting anything if a release is in progress, or if an outside record refers to one of its
+    /// functions.
     pub async fn delete_application(
         &self,
         space: &Space,
@@ -91,10 +92,11 @@ impl Releases {
         })
     }
 
-    /// Deletes the applications and releases of a space, but not the records that they made. A release under way stores nothing more.
+    /// Deletes a space's applications and releases, but not the records that they created. A release in progress loses
+    /// its lease.
     ///
     /// # Errors
-    /// When the store does not answer.
+    /// Fails if the store is unavailable.
     pub async fn forget_applications(&self, space: &str) -> Result<(), Error> {
         for stored in self.catalog.list_stored::<Application>(space).await? {
             let application = &stored.record;
@@ -122,7 +124,8 @@ impl Releases {
         self.catalog.commit(change).await.map(drop)
     }
 
-    /// Deletes the oldest releases, and forgets the versions that only those ran. Returns the numbers of those that are kept.
+    /// Deletes the oldest releases, and drops the versions that only they used from `application`. Returns the numbers
+    /// of the remaining successful releases.
     async fn prune_releases(&self, application: &mut Application) -> Result<BTreeSet<u64>, Error> {
         let space = application.space.as_str();
         let name = application.name.as_str();
@@ -159,7 +162,7 @@ impl Releases {
         Ok(())
     }
 
-    /// Deletes the alias `live` of a function that a failed release was taking over, if that release has created it.
+    /// Deletes the `live` alias of a function that a failed release was adopting, if that release created it.
     async fn undo_alias(&self, application: &Application, id: &str) -> Result<(), Error> {
         let space = application.space.as_str();
         if let Some(target) = live_target(&self.catalog, space, id).await?
@@ -180,7 +183,7 @@ impl Releases {
 }
 
 impl Lease {
-    /// Removes what the application no longer needs, and ends its claim.
+    /// Removes what the application no longer needs, and drops the claim.
     pub(super) async fn end(&self) -> Result<(), Error> {
         let catalog = self.catalog();
         let name = self.name.as_str();
@@ -223,7 +226,7 @@ impl Lease {
         let kept = self.releases.prune_releases(application).await?;
         let held = self.releases.held_releases(application).await?;
         let mut resumable = self.releases.resumable_releases(application, &held).await?;
-        // A failed check does not keep its release.
+        // A workflow that failed as this release's check is no reason to keep the release.
         resumable.retain(|number| Some(*number) != claim.release);
         (application.releases).retain(|number, _| {
             kept.contains(number) || held.contains(number) || resumable.contains(number)
@@ -253,7 +256,7 @@ impl Lease {
     }
 }
 
-/// Passes on only the errors that a later attempt may not have. Others must not keep an application claimed for ever.
+/// Propagates only errors that a retry may fix. A permanent error must not keep the application claimed forever.
 fn ignore_permanent_error(result: Result<(), Error>) -> Result<(), Error> {
     match result {
         Ok(())

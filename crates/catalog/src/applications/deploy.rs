@@ -1,4 +1,5 @@
-//! Runs a release that has claimed its application: publishes its versions, and switches once `verify.rs` has passed them.
+//! Runs a release that has claimed its application: publishes its versions, and switches to them once they pass their
+//! checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,7 +21,7 @@ use crate::records::describe;
 use crate::registry::Registry;
 use crate::{Change, Error, Rules};
 
-/// How long functions stay after the switch that removed their routes, for nodes that see it later.
+/// How long to keep functions after the switch removed their routes, because other nodes see the switch later.
 const REMOVAL_DELAY: Duration = Duration::from_secs(1);
 
 const ERROR_CHARS_MAX: usize = 4000;
@@ -35,15 +36,15 @@ pub struct Deploy {
     pub(super) commands: BTreeMap<FunctionId, Version>,
     /// The functions whose command or check has changed. They are checked even if their version stays.
     pub(super) rechecked: BTreeSet<FunctionId>,
-    /// The versions in service before it.
+    /// The versions that were live before this release.
     pub(super) in_service: BTreeMap<FunctionId, Version>,
 }
 
 impl Deploy {
-    /// Runs the release to its end, and stores whether it succeeded.
+    /// Runs the release to completion and stores its outcome.
     ///
     /// # Errors
-    /// When the end cannot be stored. [`Catalog::recover_application`] then ends the release, on any node.
+    /// Fails if the outcome cannot be stored. Any node then cleans up with [`Releases::recover_application`].
     pub async fn run<V: Verifier>(&self, verifier: &V) -> Result<(), Error> {
         let work = self.release_or_reject(verifier).boxed();
         self.lease.hold(work).await?;
@@ -60,7 +61,8 @@ impl Deploy {
         };
         let why: String = rejection.why.chars().take(ERROR_CHARS_MAX).collect();
         tracing::info!(%space, %application, release = number, error = %why, "release failed");
-        // A switch whose answer was lost has happened by now, or is refused because of this write.
+        // If the response to the switch was lost, the switch has either committed by now or will conflict with this
+        // write.
         let reject = |release: &mut Release| {
             if !release.has_served {
                 release.error = Some(why.clone());
@@ -80,7 +82,8 @@ impl Deploy {
         Ok(())
     }
 
-    /// Publishes the new versions or `only` one, lists those of the release in the application, and returns the release with them.
+    /// Publishes the new versions, or just the one of `only`, and records them in the application. Returns the updated
+    /// release.
     pub(super) async fn publish(
         &self,
         release: &Release,
@@ -96,7 +99,7 @@ impl Deploy {
                 let owners =
                     Ownership::read(catalog, (&release.space, &release.application), false).await?;
                 let mut next = owners.application.clone();
-                // An earlier version of Hearth may have made the release in service.
+                // The live release may be missing from the list if an older Hearth version deployed it.
                 next.releases
                     .extend(next.live.map(|live| (live, next.functions.clone())));
                 next.releases.insert(release.number, release.versions());
@@ -110,8 +113,8 @@ impl Deploy {
         })
     }
 
-    /// Creates the aliases that nothing calls yet. Nodes watch each kind of record separately, and must know an alias before a
-    /// route that names it.
+    /// Creates the aliases of new functions before the switch. Nodes watch each kind of record separately, and must see
+    /// an alias before any route that refers to it.
     async fn create_aliases(&self, release: &Release) -> Result<(), Error> {
         let catalog = self.lease.catalog();
         let space = &release.space;
@@ -151,8 +154,8 @@ impl Deploy {
 }
 
 impl Releases {
-    /// Commits a change of several kinds of records, and waits until this node's registry has all of it. False when a concurrent
-    /// change came first.
+    /// Commits a change that spans several kinds of record, and waits until this node's registry reflects all of it.
+    /// Returns `false` on a conflict.
     pub(super) async fn commit_applied(&self, change: Change) -> Result<bool, Error> {
         let keys = change.transaction.writes.iter().map(|write| write.key());
         let kinds = keys.filter_map(|key| key.split_inclusive('/').next());
@@ -179,12 +182,12 @@ impl Releases {
     }
 }
 
-/// The prefix of a kind of record, and the revision up to which a registry has it.
+/// The key prefix of a kind of record, and the revision that the registry has reached for it.
 fn progress<R: Rules>(registry: &Registry) -> (&'static str, config::Revision) {
     (R::PREFIX, R::index(registry).revision())
 }
 
-/// An application with a release in service.
+/// The state of an application after it switches to `release`.
 fn switched(before: &Application, release: &Release) -> Application {
     let mut next = Application {
         live: Some(release.number),

@@ -1,5 +1,5 @@
-//! The lease behind a claim of an application. Its holder renews it, and each write of the holder requires it, so a node that was
-//! only slow changes nothing after another one has taken over.
+//! The lease that backs a claim on an application. The holder renews it, and each of its writes requires it to exist. A
+//! slow node therefore cannot change anything after another node takes over.
 
 use std::sync::Arc;
 
@@ -20,21 +20,20 @@ use crate::records::describe;
 use crate::versioned::parse;
 use crate::{Catalog, Change, Error, Versioned};
 
-/// A lease as the store has it.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct StoredLease {
-    /// Only nodes of earlier versions read it.
+    /// Only older Hearth versions read this field.
     expires_at_ms: u64,
     /// What its holder is doing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     step: Option<String>,
 }
 
-/// A lease of this node.
+/// A lease held by this node.
 #[derive(Debug)]
 pub(super) struct Lease {
-    /// Changes records only while the lease exists.
+    /// A handle whose writes succeed only while the lease exists.
     pub(super) releases: Releases,
     pub(super) space: Space,
     pub(super) name: ApplicationName,
@@ -43,7 +42,8 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    /// Gives the claim of an application a new lease, and adds that to the change that stores the application.
+    /// Assigns a new lease to the application's claim, and adds the lease to `change`, which must also store the
+    /// application.
     pub(super) fn grant(
         releases: &Releases,
         application: &mut Application,
@@ -70,7 +70,7 @@ impl Lease {
         &self.releases.catalog
     }
 
-    /// Renews the lease while `work` runs, and drops that if the lease is gone.
+    /// Renews the lease while `work` runs. Cancels `work` if the lease is lost.
     pub(super) async fn hold<T>(
         &self,
         work: impl Future<Output = Result<T, Error>>,
@@ -81,7 +81,7 @@ impl Lease {
         }
     }
 
-    /// Tells clients what the holder is doing.
+    /// Publishes the current step, which clients display as progress.
     pub(super) async fn set_step(&self, step: &str) -> Result<(), Error> {
         *self.step.lock() = Some(step.to_owned());
         self.renew().await.then_some(()).ok_or_else(lost_lease)
@@ -107,7 +107,7 @@ impl Lease {
         })
     }
 
-    /// False if the lease is gone.
+    /// Returns `false` if the lease was lost.
     async fn renew(&self) -> bool {
         let value = self.value().into();
         let present = Some(Precondition::Present);
@@ -150,7 +150,7 @@ impl Releases {
         self.take_claim(&entry, change).await
     }
 
-    /// Takes over the claim of a stored application with a change; `None` if another change came first.
+    /// Takes over an application's claim as part of `change`. Returns `None` on a conflict.
     pub(super) async fn take_claim(
         &self,
         entry: &Entry,
@@ -170,7 +170,7 @@ impl Releases {
         Ok(self.is_valid_lease(self.lease_entry(application).await?.as_ref()))
     }
 
-    /// What the holder of an application's claim is doing.
+    /// The current step of the node that holds the application's claim.
     pub(super) async fn step_of(&self, application: &Application) -> Result<Option<String>, Error> {
         let entry = self.lease_entry(application).await?;
         Ok(entry.and_then(|entry| parse::<StoredLease>(&entry)?.step))
@@ -180,7 +180,7 @@ impl Releases {
         let Some(entry) = entry else { return false };
         let mut timers = self.lease_timers.lock();
         let timer = ClaimTimer::observe(timers.remove(&entry.key), entry.revision);
-        // Every node reads all leases within a lifetime, so such old timers are of leases that have ended.
+        // Every node reads all leases at least once per lifetime, so timers this old belong to deleted leases.
         timers.retain(|_, other| !other.has_expired(4 * claim::LIFETIME));
         timers.insert(entry.key.clone(), timer);
         !timer.has_expired(claim::LIFETIME)

@@ -1,4 +1,4 @@
-//! `needs`: which workers a release starts first, and in which order.
+//! Validates `needs`, and derives the order in which a release starts its workers.
 
 use protocol::application::{Application, Release};
 use protocol::{ErrorCode, Function, FunctionId};
@@ -8,7 +8,7 @@ use crate::Error;
 use crate::error::refused;
 
 impl Releases {
-    /// Checks that functions need only workers with a port, of the release or elsewhere in the space, and not each other.
+    /// Checks that `needs` lists only workers with a port, from this release or the same space, and has no cycle.
     pub(super) async fn check_needs(
         &self,
         application: &Application,
@@ -43,7 +43,7 @@ impl Releases {
     }
 }
 
-/// The functions that others need, each after those that it needs itself.
+/// Sorts the functions that others need so that dependencies come first.
 pub(super) fn start_order(release: &Release) -> Result<Vec<FunctionId>, Error> {
     let all = release
         .functions

@@ -24,43 +24,43 @@ use crate::versions::is_unchanged;
 use crate::volumes::Resize;
 use crate::{AliasPrecondition, Catalog, Change, Error, Rules, Versioned, guards};
 
-/// The most writes, and the most preconditions, of one step of a release. etcd takes 128; the rest is for the application's own
-/// records, and for the store's.
+/// The maximum number of writes, and of preconditions, in one step of a release. The remainder of etcd's limit is
+/// reserved for the application's own records and the store's.
 const OPERATIONS_MAX: usize = ETCD_OPERATIONS_MAX - 8;
 
-/// The same for the embedded store, and for a managed etcd, which is started with a limit of 2,048.
+/// The limit for the embedded store, and for a managed etcd, which is configured to allow 2,048 operations.
 const OWN_STORE_OPERATIONS_MAX: usize = 2000;
 
-/// An application as a change found it, with the others of its space.
+/// A snapshot of the applications in a space, used to decide which one owns a record.
 #[derive(Debug)]
 pub(super) struct Ownership {
     pub(super) application: Application,
     /// `None` for a new application.
     pub(super) entry: Option<Entry>,
     pub(super) others: Vec<Application>,
-    /// Whether records of no application may be taken over.
+    /// Whether the application may adopt records that have no owner.
     replace: bool,
-    /// Moves whenever an application of the space takes records.
+    /// Changes whenever an application in the space acquires records.
     guard: Option<Entry>,
 }
 
 /// A kind of record that calls a function of an application.
 pub(super) trait Trigger: Rules {
-    /// Its name in a [`RecordChange`].
+    /// The name of this kind in a [`RecordChange`].
     const KIND: &'static str;
 
-    /// The ids of those that belong to an application.
+    /// The IDs of the triggers that an application owns.
     fn owned(application: &Application) -> &BTreeSet<String>;
 
-    /// Those that call a function of a release.
+    /// The triggers that a release defines for a function.
     fn wanted(function: &ReleasedFunction) -> &[Self];
 
-    /// The record as people name it.
+    /// A human-readable name for the record.
     fn label(&self) -> String {
         self.id().to_string()
     }
 
-    /// Takes over the fields that the stored record keeps in an update.
+    /// Copies the fields that an update preserves from the stored record.
     fn inherit(&mut self, _stored: &Self) {}
 }
 
@@ -137,7 +137,8 @@ impl Ownership {
         Ok(owners)
     }
 
-    /// Adds the application's next state to a change, which then requires that no application has taken records since.
+    /// Adds the application's next state to `change`, which conflicts if any application has acquired records in the
+    /// meantime.
     pub(super) fn store(&self, next: &Application, change: &mut Change) {
         let guard = guards::count::<Application>(next.space.as_str());
         change.require_unchanged(guard.clone(), self.guard.as_ref());
@@ -145,7 +146,7 @@ impl Ownership {
         change.replace(self.entry.as_ref(), next);
     }
 
-    /// Checks that the application may write a record, and returns whether that belongs to it already.
+    /// Checks that the application may write a record. Returns whether it already owns the record.
     fn require_free<R: Record>(
         &self,
         label: &str,
@@ -183,8 +184,8 @@ impl Planner {
         self.staging.transaction()
     }
 
-    /// Creates a function if it is missing, since only then its versions run. Sets the version to a stored one with the wanted record,
-    /// or else to `None`. Returns how the function differs from what is in service, where it is `before`.
+    /// Creates the function if it is missing, because its versions cannot run otherwise. Sets `wanted.version` to a
+    /// matching stored version, if any. Returns how the function differs from `before`, its live state.
     pub(super) async fn stage_function(
         &self,
         owners: &Ownership,
@@ -201,7 +202,7 @@ impl Planner {
         })?;
         let restored = wanted.version.take();
         let Some(current) = current else {
-            // Its destinations may not exist yet.
+            // The function's destinations may not exist yet.
             let mut record = wanted.current_record();
             record.delivery = None;
             self.catalog.create(record).boxed().await?;
@@ -247,7 +248,7 @@ impl Planner {
         Ok(differs.then(|| record_change("update", "function", id, fields)))
     }
 
-    /// Gives the functions of a release their volumes. These stay, whatever becomes of the release.
+    /// Assigns volumes to the functions of a release. The volumes remain even if the release fails.
     pub(super) async fn stage_volumes(
         &self,
         release: &Release,
@@ -290,7 +291,7 @@ impl Planner {
         Ok(changes)
     }
 
-    /// Publishes the versions that a release lacks, or `only` that of one function.
+    /// Publishes the missing versions of a release, restricted to the function `only` if that is set.
     pub(super) async fn stage_versions(
         &self,
         release: &mut Release,
@@ -309,7 +310,7 @@ impl Planner {
         Ok(())
     }
 
-    /// Puts a release into service, but for the deletion of functions. Returns the changes of all but its functions.
+    /// Stages the switch to a release, without deleting functions. Returns the changes to its triggers.
     pub(super) async fn stage_switch(
         &self,
         owners: &Ownership,
@@ -389,7 +390,7 @@ impl Planner {
         let fields = changed_fields(&before, &wanted);
         if !fields.is_empty() {
             let updated = self.catalog.update(wanted.clone(), None).boxed().await;
-            // A route that moves to another function.
+            // A route cannot be updated to call another function, so recreate it.
             if matches!(updated, Err(Error::Identity { .. })) {
                 self.catalog.delete_if_present::<R>(space, id).await?;
                 self.catalog.create(wanted).boxed().await?;
@@ -409,7 +410,7 @@ pub(super) fn has_new_command(
     before.is_some_and(|before| before.command != wanted.command)
 }
 
-/// A missing check is no change: a client leaves it out to skip it once.
+/// A missing check does not count as a change, because clients omit it to skip it once.
 pub(super) fn has_new_check(before: Option<&ReleasedFunction>, wanted: &ReleasedFunction) -> bool {
     wanted.check.is_some() && before.is_some_and(|before| before.check != wanted.check)
 }
@@ -427,7 +428,7 @@ pub(super) fn dropped_functions(application: &Application, release: &Release) ->
     dropped.cloned().collect()
 }
 
-/// Sends all calls of a function's alias `live` to a version. For any catalog.
+/// Points a function's `live` alias at a version.
 pub(super) async fn set_live(
     catalog: &Catalog,
     space: &Space,
@@ -449,7 +450,7 @@ pub(super) async fn set_live(
     Ok(())
 }
 
-/// Where a function's alias `live` sends its calls. For any catalog.
+/// Reads the target of a function's `live` alias.
 pub(super) async fn live_target(
     catalog: &Catalog,
     space: &str,
@@ -461,7 +462,7 @@ pub(super) async fn live_target(
 }
 
 impl Releases {
-    /// Turns what was staged into a change, if the store takes it.
+    /// Converts a staged transaction to a change, unless it exceeds the store's operation limit.
     pub(super) fn check_size(&self, transaction: Transaction) -> Result<Change, Error> {
         let is_own = self.catalog.store.etcd().is_none()
             || (self.catalog.has_managed_etcd

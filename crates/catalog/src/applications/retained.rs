@@ -1,4 +1,4 @@
-//! What workflows keep of earlier releases, and the deletion of functions that nothing needs any more.
+//! Retains the parts of old releases that workflows need, and deletes their functions once they are unused.
 
 use std::collections::BTreeSet;
 
@@ -11,12 +11,12 @@ use super::Releases;
 use super::plan::Ownership;
 use crate::Error;
 
-/// The most versions that an application lists for its workflows, so that its record stays within 1 MiB. The calls of workflows of
-/// still older releases go to the release in service.
+/// The maximum number of versions that an application retains for workflows, which keeps its record within 1 MiB.
+/// Workflows from even older releases call the live release.
 const HELD_VERSIONS_MAX: usize = 6000;
 
 impl Releases {
-    /// The applications that have functions of earlier releases, by this node's registry.
+    /// Lists the applications that retain functions from old releases, according to this node's registry.
     pub fn applications_with_retained(&self) -> Vec<(Space, ApplicationName)> {
         let registry = self.catalog.registry.load();
         let all = registry
@@ -30,10 +30,10 @@ impl Releases {
             .collect()
     }
 
-    /// Deletes one function of an earlier release, if nothing needs it any more.
+    /// Deletes at most one retained function that is no longer needed.
     ///
     /// # Errors
-    /// When the store does not answer.
+    /// Fails if the store is unavailable.
     pub async fn delete_retained(
         &self,
         space: &Space,
@@ -48,7 +48,7 @@ impl Releases {
             .filter(|_| application.claim.is_none())
         {
             let (staged, staging) = self.catalog.stage();
-            // A node that does not know `retained` leaves a function there when it puts it back into service.
+            // An older node that does not know `retained` leaves a function in that list when it redeploys it.
             if !application.functions.contains_key(id)
                 && (is_held(application, &held, id.as_str())
                     || staged
@@ -67,7 +67,7 @@ impl Releases {
         Ok(())
     }
 
-    /// The releases with which running workflows began.
+    /// The releases that still have running workflows.
     pub(super) async fn held_releases(
         &self,
         application: &Application,
@@ -84,7 +84,8 @@ impl Releases {
         Ok(held)
     }
 
-    /// The releases whose versions are kept for failed workflows, in the room that the `held` ones leave.
+    /// The releases to keep so that failed workflows can resume, within the part of the limit that `held` leaves
+    /// unused.
     pub(super) async fn resumable_releases(
         &self,
         application: &Application,

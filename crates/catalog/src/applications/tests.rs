@@ -20,7 +20,7 @@ mod rollback;
 mod scheduled_jobs;
 mod volumes;
 
-/// Notes what it runs, and rejects a program with the word `broken`.
+/// Records what it runs, and rejects programs whose name contains `broken`.
 #[derive(Default)]
 struct Runs(Mutex<Vec<String>>);
 
@@ -141,7 +141,7 @@ impl Shop {
         error.to_string()
     }
 
-    /// Runs a release to its end.
+    /// Runs a release to completion.
     async fn apply(&self, request: ReleaseRequest) -> ReleaseView {
         let (plan, deploy) = self.begin(request).await.unwrap();
         deploy.unwrap().run(&self.runs).await.unwrap();

@@ -15,15 +15,15 @@ use crate::{Error, Rules};
 /// A version that must pass its check before the switch.
 #[derive(Debug, Clone)]
 pub struct Candidate {
-    /// Its record, with the version.
+    /// The function record, with its version set.
     pub function: Function,
-    /// Its release.
+    /// The release being checked.
     pub release: ReleaseId,
-    /// The check.
+    /// The check to run.
     pub check: VersionCheck,
-    /// Whether it has no check of its own, so that any answer passes.
+    /// Whether any response passes, because the function defines no check.
     pub accepts_any_status: bool,
-    /// The host of its first domain.
+    /// The host of the function's first domain.
     pub host: Option<String>,
 }
 
@@ -36,10 +36,10 @@ pub struct Rejection {
     pub output: Option<String>,
 }
 
-/// Runs the code of a release. Each call ends within a bounded time.
+/// Runs the code of a release. Every method must finish in bounded time.
 pub trait Verifier: Sync + 'static {
-    /// Runs a version whose program is a release command, at most once, and to its end even if the future is dropped. Returns its
-    /// last output.
+    /// Runs a release command at most once, and returns the tail of its output. The command keeps running if the future
+    /// is dropped.
     fn run_command(
         &self,
         release: ReleaseId,
@@ -81,12 +81,12 @@ impl Deploy {
         }
         let mut rest: Vec<FunctionId> = release.functions.keys().cloned().collect();
         rest.retain(|id| !needed.contains(id));
-        // A function with volumes is down from its command or its check on, so these come as late as they can.
+        // A function with volumes goes down when its command or check starts, so handle those last.
         rest.sort_by_key(|id| Workload::of(&release.functions[id].record).is_pinned());
         for id in &rest {
             self.run_command(verifier, id, &mut release).await?;
         }
-        // Only now, since nodes start a new version of a running function at once.
+        // Publish only after the commands, because nodes immediately start the new version of a running function.
         let release = self.publish(&release, None).boxed().await?;
         rest.retain(|id| self.is_changed(id));
         let candidates = rest
@@ -202,7 +202,7 @@ impl Deploy {
         try_join_all(checks).await.map(drop)
     }
 
-    /// Gives a version the volumes and the private name of its function, until the claim ends.
+    /// Hands the function's volumes and private name to this version for the duration of the claim.
     async fn mark_started(&self, function: &Function) -> Result<(), Error> {
         let mark = |application: &mut Application| {
             let started = &mut application.claim.get_or_insert_default().started;
@@ -242,7 +242,7 @@ impl Deploy {
         }
     }
 
-    /// The check that a version starts.
+    /// Builds a check that only verifies that a version starts.
     fn start_check(&self, function: Function) -> Candidate {
         Candidate {
             check: if Workload::of(&function).takes_calls() {

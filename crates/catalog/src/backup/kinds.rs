@@ -1,4 +1,4 @@
-//! The kinds of records that a configuration has, how each is checked, and the guards that come with it.
+//! The kinds of exported record, with their validation and guards.
 
 use protocol::certificate::AcmeSettings;
 use protocol::json::read_exported;
@@ -10,17 +10,17 @@ use super::Error;
 use crate::Guarded;
 use crate::kinds::BACKUP_KINDS;
 
-/// Checks that a value can be stored at its key, and rewrites its numbers as nodes read them.
+/// Validates a value for its key, and normalizes its numbers to the form that nodes read.
 type Check = fn(&str, &mut Value) -> Result<(), String>;
 
-/// One kind of records.
+/// How to import one kind of record.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Kind {
     pub(super) prefix: &'static str,
     /// Whether the records belong to accounts: the account of the importing admin may exist before an import.
     is_account: bool,
     check: Check,
-    /// The guards that move with a record.
+    /// The guards to write along with a record.
     guards: fn(&Value) -> Vec<String>,
     /// The features that a record uses.
     features: fn(&Value) -> Vec<Feature>,
@@ -142,7 +142,7 @@ fn check_record<R: Record>(key: &str, value: &mut Value) -> Result<(), String> {
     }
 }
 
-/// Checks the highest number that a version of a function or a layer ever had.
+/// Validates the version counter of a function or layer.
 pub(crate) fn check_numbers(_: &str, value: &mut Value) -> Result<(), String> {
     #[derive(Deserialize)]
     struct VersionCounter {

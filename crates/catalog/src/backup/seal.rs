@@ -1,4 +1,4 @@
-//! Opens the secrets and uploaded private keys of another cluster with its data key, and seals them with this cluster's.
+//! Re-encrypts the secrets and uploaded private keys of an export with this cluster's data key.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -15,8 +15,8 @@ pub(super) fn is_sealed(key: &str) -> bool {
 }
 
 impl Backup {
-    /// Seals the secrets of another cluster's document for this cluster. Secrets that exist here in the same version stay as they
-    /// are.
+    /// Re-encrypts imported secrets for this cluster. Secrets that already exist in the same version are left
+    /// unchanged.
     pub(super) async fn reseal(
         &self,
         records: &mut Records,

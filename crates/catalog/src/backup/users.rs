@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::{BATCH_LEN, Backup, Error, Records};
 
-/// What remains to be done and said about the access keys of a document.
+/// The result of re-encrypting the access keys in a document.
 #[derive(Debug, Default)]
 pub(super) struct AccessKeys {
     /// Keys that an earlier import stored without their secret, with their new values.
@@ -16,8 +16,8 @@ pub(super) struct AccessKeys {
 }
 
 impl Backup {
-    /// Makes the access keys of a document keep their secrets here. Without the exported data key they are imported nevertheless:
-    /// users can make new ones, and an import with that key repairs them.
+    /// Preserves the secrets of imported access keys. The keys are imported even without the exported data key, because
+    /// users can create new ones, and a later import with that key repairs them.
     pub(super) async fn reseal_access_keys(
         &self,
         records: &mut Records,

@@ -7,13 +7,13 @@ use protocol::Space;
 
 use super::{RegisteredFunction, Registry};
 
-/// The functions and versions that only one of two registries has. A replaced one is in both lists. Each is sorted by function,
-/// and has a function's current record before its versions.
+/// The functions and versions that differ between two registries. A replaced record appears in both lists. The lists
+/// are sorted by function, with the current record before its versions.
 #[derive(Debug, Default)]
 pub struct FunctionChanges {
-    /// Those of the earlier registry.
+    /// Records that are only in the earlier registry.
     pub removed: Vec<Arc<RegisteredFunction>>,
-    /// Those of the later registry.
+    /// Records that are only in the later registry.
     pub added: Vec<Arc<RegisteredFunction>>,
 }
 
@@ -44,7 +44,7 @@ impl Registry {
             return Vec::new();
         };
         let other_current = other.functions.get(space, id);
-        // Versions count only while their function is there.
+        // Ignore the versions of a deleted function.
         let other_versions = other_current.and_then(|_| other.versions.get(space, id));
         let versions = self.versions.get(space, id).into_iter();
         let versions = versions.flat_map(|of_function| &of_function.versions);

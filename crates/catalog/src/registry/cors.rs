@@ -21,18 +21,18 @@ pub struct CorsIndex {
 
 #[derive(Debug, Default)]
 struct SpaceCors {
-    /// By id.
+    /// Sorted by ID.
     all: Vec<Versioned<CorsRecord>>,
     paths: HashMap<Method, PathTree<Arc<CorsRecord>>>,
 }
 
 impl CorsIndex {
-    /// Whether there are none in any space.
+    /// Whether no space has a CORS configuration.
     pub fn is_empty(&self) -> bool {
         self.spaces.is_empty()
     }
 
-    /// The configuration for requests to a method and path; without a space that of the first space, by name, that has one.
+    /// Finds the configuration for a method and path. Without `space`, searches all spaces in name order.
     pub fn find<'a>(
         &'a self,
         space: Option<&Space>,
@@ -50,7 +50,7 @@ impl CorsIndex {
         })
     }
 
-    /// The spaces that have some.
+    /// The spaces that have CORS configurations.
     pub(crate) fn spaces(&self) -> impl Iterator<Item = &Space> {
         self.spaces.keys()
     }
@@ -70,7 +70,7 @@ impl CorsIndex {
         self.revision = records.revision;
     }
 
-    /// Replaces the configurations of a space; `all` are by id.
+    /// Replaces the configurations of a space. `all` must be sorted by ID.
     pub fn set(&mut self, space: Space, all: Vec<Versioned<CorsRecord>>) {
         if all.is_empty() {
             Arc::make_mut(&mut self.spaces).remove(&space);

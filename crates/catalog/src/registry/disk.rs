@@ -1,5 +1,5 @@
-//! The snapshot on disk that lets a node start while the store is unreachable. Changes are appended to it, and it is written anew
-//! when half of it is obsolete. See docs/adr/0065.
+//! The disk snapshot that lets a node start while the store is unavailable. Changes are appended, and the file is
+//! compacted once half of it is obsolete. See docs/adr/0065.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, Write};
@@ -21,11 +21,11 @@ struct Head {
     format: u32,
     cluster: String,
     revision: Revision,
-    /// The lines that were written together with this one. Further ones were appended.
+    /// The number of entries written with this header. Any later lines were appended.
     entries: usize,
 }
 
-/// Each further line. It replaces earlier ones with its key.
+/// An entry in the file. It overrides earlier lines with the same key.
 #[derive(Debug, Serialize, Deserialize)]
 struct Line {
     key: String,
@@ -36,7 +36,7 @@ struct Line {
 
 const FORMAT: u32 = 1;
 
-/// About what a line has besides its key and its value, in bytes.
+/// The approximate size of a line without its key and value, in bytes.
 const LINE_OVERHEAD: usize = 40;
 
 /// Everything that a node knows of the store; cheap to clone.
@@ -62,8 +62,8 @@ impl Snapshot {
     }
 }
 
-/// Writes the newest snapshot in the background; of those that arrive during a write, only the last one is written. Its task ends
-/// when it was dropped and has written the last one.
+/// Writes snapshots in the background, skipping to the newest if several arrive during a write. When the writer is
+/// dropped, its task writes the last snapshot and exits.
 #[derive(Debug)]
 pub(super) struct Writer {
     snapshot: watch::Sender<Snapshot>,
@@ -73,7 +73,7 @@ pub(super) struct Writer {
 struct FileState {
     snapshot: Snapshot,
     bytes: u64,
-    /// About how many of these bytes a new file would not have.
+    /// The approximate number of bytes that compaction would free.
     obsolete_bytes: u64,
 }
 
@@ -93,7 +93,7 @@ impl Writer {
                     Ok(Err(error)) => {
                         tracing::warn!(%error, "writing the registry snapshot failed; a start without the store would miss the latest changes");
                     }
-                    // The runtime shuts down.
+                    // The runtime is shutting down.
                     Err(_) => {}
                 }
             }
@@ -121,9 +121,9 @@ fn write(
     replace(path, cluster, snapshot)
 }
 
-/// Appends the changes; `None` if the file must be written anew instead.
+/// Appends the changes. Returns `None` if the file must be rewritten instead.
 fn append(path: &Path, before: &FileState, snapshot: &Snapshot) -> io::Result<Option<FileState>> {
-    // A reader takes the highest revision in the file, but that of a restored store is lower.
+    // Readers use the highest revision in the file, which would be wrong after the store was restored.
     if snapshot.revision < before.snapshot.revision {
         return Ok(None);
     }
@@ -145,7 +145,7 @@ fn append(path: &Path, before: &FileState, snapshot: &Snapshot) -> io::Result<Op
         };
         changes.push(line);
     }
-    // In the store's order, so that a write that is cut off leaves no record without one that it needs.
+    // Write in commit order, so that a truncated file never contains a record without its dependencies.
     changes.sort_by_key(|line| (line.revision, line.value.is_null()));
     let mut lines = Vec::new();
     for line in &changes {
@@ -158,14 +158,15 @@ fn append(path: &Path, before: &FileState, snapshot: &Snapshot) -> io::Result<Op
     let Ok(mut file) = File::options().append(true).open(path) else {
         return Ok(None);
     };
-    // Something else has written it, such as the writer of an actor that was restarted.
+    // Something else has changed the file, such as the writer of a restarted actor.
     if file.metadata()?.len() != before.bytes {
         return Ok(None);
     }
     if !lines.is_empty()
         && let Err(error) = file.write_all(&lines).and_then(|()| file.sync_data())
     {
-        // Earlier releases refuse a file with half a line. If this fails too, the next write replaces it.
+        // Older Hearth versions reject a file with a partial line. If truncating fails too, the next write replaces
+        // the file.
         let _ = file.set_len(before.bytes);
         return Err(error);
     }
@@ -249,7 +250,7 @@ fn read_file(path: &Path, cluster: &str) -> io::Result<Snapshot> {
     for (index, line) in lines.enumerate() {
         let line = match serde_json::from_slice::<Line>(&line?) {
             Ok(line) => line,
-            // A crash or a full disk has cut off the last changes.
+            // A crash or a full disk truncated the appended changes.
             Err(_) if index >= head.entries => break,
             Err(error) => return Err(error.into()),
         };

@@ -1,4 +1,4 @@
-//! The domains by host, for the lookup of each request.
+//! Indexes domains by host, for request routing.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -17,8 +17,8 @@ const HOST_LEN_MAX: usize = 253;
 #[derive(Debug, Clone, Default)]
 pub struct DomainIndex(PersistentMap<Arc<str>, Arc<HostDomains>>);
 
-/// The domains of one host, by space and then longest prefix first; never empty. Only an edited import gives a host to several
-/// spaces. The first one then has it, on every node.
+/// The domains of one host, sorted by space and then by descending prefix length. Never empty. Only an edited import
+/// can assign a host to several spaces, in which case the first space wins on every node.
 #[derive(Debug)]
 pub struct HostDomains(Vec<Arc<Domain>>);
 
@@ -28,7 +28,7 @@ impl DomainIndex {
         self.0.is_empty()
     }
 
-    /// Finds a host as a client names it: in any case, and with or without port and final dot. Allocates nothing.
+    /// Looks up a `Host` header, ignoring case, the port and a trailing dot. Does not allocate.
     pub fn host(&self, sent: &str) -> Option<&Arc<HostDomains>> {
         let host = sent.split_once(':').map_or(sent, |(host, _)| host);
         let host = host.strip_suffix('.').unwrap_or(host);
@@ -65,7 +65,7 @@ impl HostDomains {
         self.0[0].name.host()
     }
 
-    /// The space that has the host.
+    /// The space that owns the host.
     pub fn space(&self) -> &Space {
         &self.0[0].space
     }
@@ -76,7 +76,8 @@ impl HostDomains {
         (domain.space == *self.space()).then_some(domain)
     }
 
-    /// Whether a longer prefix than that of `found` covers a path if case is ignored, and has another authorizer or token.
+    /// Whether `path`, compared case-insensitively, matches a longer prefix than `found` that requires different
+    /// authentication.
     pub fn is_guarded_ignoring_case(&self, path: &str, found: &Domain) -> bool {
         self.0.iter().any(|other| {
             let prefix = other.name.prefix();
@@ -90,7 +91,7 @@ impl HostDomains {
         })
     }
 
-    /// Whether the path of a request decides which authorizer it must pass, or which token it needs.
+    /// Whether the required authorizer or token depends on the request path.
     pub fn authorizes_by_path(&self) -> bool {
         self.0[1..]
             .iter()
@@ -127,7 +128,7 @@ impl Registry {
             .collect()
     }
 
-    /// The space that has a host.
+    /// The space that owns a host.
     pub fn host_space(&self, host: &str) -> Option<&Space> {
         self.domains.host(host).map(|domains| domains.space())
     }

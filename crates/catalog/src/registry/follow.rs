@@ -1,7 +1,7 @@
-//! Keeps a node's registry up to date: applies the store's listings and watches to a replica, and publishes the result.
+//! Keeps a node's registry up to date by applying the store's listings and watch events to a replica.
 //!
-//! While the store is unreachable the registry keeps what it has, also across a restart: a snapshot on disk is read when the
-//! store does not answer at the start.
+//! The registry keeps its records during a store outage, even across a restart: a node that cannot reach the store at
+//! startup loads its disk snapshot.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use super::disk::{self, Snapshot};
 use super::replica::Replica;
 use crate::snapshot::Publisher;
 
-/// How long the store may take at the start before the snapshot on disk is read as well.
+/// How long to wait for the store at startup before loading the disk snapshot.
 const STORE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The sources of a registry.
@@ -28,7 +28,7 @@ pub struct Source {
     pub store: Arc<dyn Store>,
     /// The snapshot on this node's disk.
     pub snapshot_path: PathBuf,
-    /// The cluster that the snapshot must be of.
+    /// The cluster that the snapshot must belong to.
     pub cluster_id: String,
 }
 
@@ -39,7 +39,7 @@ pub enum Update {
     Listed(&'static str, Listing),
     /// Changes of records under a prefix, and when they arrived.
     Changed(&'static str, Vec<WatchEvent>, Instant),
-    /// The snapshot on disk, as the store does not answer.
+    /// The disk snapshot, loaded because the store is unavailable.
     Restored(Snapshot),
 }
 
@@ -52,7 +52,7 @@ pub struct Updater {
 }
 
 impl Updater {
-    /// Creates an updater without records. Its task writes the last snapshot to the disk and ends when it is dropped.
+    /// Creates an empty updater. When it is dropped, its task writes the last snapshot to disk and exits.
     pub fn start(source: &Source, publisher: Publisher<Registry>, tracker: &TaskTracker) -> Self {
         let path = source.snapshot_path.clone();
         let cluster = source.cluster_id.clone();
@@ -88,7 +88,7 @@ impl Updater {
     }
 
     fn publish(&self, arrived: Option<(&'static str, Instant)>) {
-        // Neither readers nor the next start can use a replica that lacks a kind.
+        // A partially loaded replica must be neither published nor written to disk.
         if !self.replica.is_loaded() {
             return;
         }

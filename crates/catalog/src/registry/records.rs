@@ -1,4 +1,4 @@
-//! The records of one kind as the store last had them.
+//! A local copy of the stored records of one kind.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,15 +30,15 @@ pub(super) struct AppliedEvents<T> {
     pub(super) replaced: Vec<T>,
 }
 
-/// The records of any kind.
+/// Type-erased access to [`Records`].
 pub(crate) trait AnyRecords {
-    /// The revision of the store as of which they are complete.
+    /// The store revision up to which the records are complete.
     fn revision(&self) -> Revision;
 
-    /// Whether they were listed at least once.
+    /// Whether the initial listing has arrived.
     fn is_listed(&self) -> bool;
 
-    /// A record as the store has it.
+    /// The raw entry for a key.
     fn entry(&self, key: &str) -> Option<&Arc<Entry>>;
 }
 
@@ -91,14 +91,14 @@ impl<T> Records<T> {
         applied
     }
 
-    /// Takes the first records, and returns their keys. Building the trees at once is faster than inserting each key.
+    /// Loads the initial listing and returns its keys. Building the trees in bulk is faster than inserting each key.
     fn fill(&mut self, listing: Listing) -> BTreeSet<String> {
         let keyed = |entry: Entry| (entry.key.clone(), self.record(entry));
         self.records = listing.entries.into_iter().map(keyed).collect();
         self.records.keys().cloned().collect()
     }
 
-    /// The changes after which the records are those of a listing.
+    /// Computes the changes that turn the current records into `listing`.
     fn changes_to(&self, listing: Listing) -> Vec<Change> {
         let listed: BTreeSet<&String> = listing.entries.iter().map(|entry| &entry.key).collect();
         let gone = self.records.keys().filter(|key| !listed.contains(*key));

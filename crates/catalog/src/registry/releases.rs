@@ -1,4 +1,4 @@
-//! What the records of functions are to their applications, and in which release a call stays. See docs/adr/0076.
+//! Relates function versions to their application, and keeps calls within a release. See docs/adr/0076.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,16 +10,16 @@ use protocol::{Alias, AliasName, Function, FunctionId, Space, Version, Workload}
 use super::{RegisteredFunction, Registry};
 use crate::Versioned;
 
-/// What a record of a function is to its application.
+/// The role of a function record in its application.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// It has no application, or is a version that was published by hand.
+    /// A function outside any application, or a manually published version.
     Standalone,
-    /// Its release has not switched yet.
+    /// A version whose release has not switched yet.
     Candidate,
-    /// It is the current record, or a version that the release in service or an alias names.
+    /// The current record, or a version used by the live release or by an alias.
     Live,
-    /// It is a version of an earlier release.
+    /// A version from an earlier release.
     Superseded,
 }
 
@@ -39,7 +39,8 @@ impl Registry {
         owners.first().map(|stored| &*stored.record)
     }
 
-    /// The record that a call runs. One without a version shares the instances of the version in service, if the records are equal.
+    /// The record that a call runs. A call without a version uses the live version's instances if both records are
+    /// equal.
     pub fn callee(
         &self,
         space: &Space,
@@ -64,8 +65,8 @@ impl Registry {
         )
     }
 
-    /// The record that has the function's volumes and private name now: the version that a release has started, or else the one in
-    /// service.
+    /// The record that currently owns the function's volumes and private name: the version that a release in progress
+    /// has started, or else the live one.
     pub fn active_record(
         &self,
         space: &Space,
@@ -92,7 +93,7 @@ impl Registry {
         self.function(space, id).into_iter().chain(versions)
     }
 
-    /// What a record is to its application.
+    /// Determines the role of a record in its application.
     pub fn role(&self, registered: &RegisteredFunction) -> Role {
         let function = &registered.function;
         let space = &function.space;
@@ -126,7 +127,7 @@ impl Registry {
         }
     }
 
-    /// Whether a worker must stop, since a release starts another version of it that runs alone.
+    /// Whether a worker must stop because a release is starting another version that must run exclusively.
     pub fn is_displaced(&self, worker: &Function) -> bool {
         let space = &worker.space;
         let id = &worker.function_id;
@@ -147,7 +148,8 @@ impl Registry {
         })
     }
 
-    /// The release whose code a version is. Of several it is the `inherited` one, else the one in service, else the newest.
+    /// Finds the release that a version belongs to. If there are several, prefers `inherited`, then the live one, then
+    /// the newest.
     pub fn release_running(
         &self,
         space: &Space,
@@ -169,7 +171,7 @@ impl Registry {
         Some(application.release_id(number))
     }
 
-    /// The version that a release has of a function, if that still exists.
+    /// The function's version in a release, if that version still exists.
     pub fn version_in(
         &self,
         release: &ReleaseId,
@@ -181,7 +183,7 @@ impl Registry {
         self.version(space, id, version).map(|_| version)
     }
 
-    /// Whether a release is under way, and has not switched.
+    /// Whether a release is in progress and has not switched yet.
     pub fn is_checking(&self, release: &ReleaseId) -> bool {
         self.owner_of(release).and_then(Application::checking) == Some(release.number)
     }
@@ -207,7 +209,7 @@ pub(super) fn same_as_current(
             ..function.clone().without_pause()
         };
         let scaling = copy.scaling.get_or_insert_default();
-        // Its default follows `min`.
+        // Ignore the default `max`, which depends on `min`.
         (scaling.min, scaling.max) = (
             None,
             scaling

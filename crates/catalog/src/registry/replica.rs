@@ -1,4 +1,4 @@
-//! The records as the store last had them, and the registry built from them.
+//! A local copy of all stored records, from which the registry is built.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -178,7 +178,7 @@ impl Replica {
         changed
     }
 
-    /// Rebuilds the functions that had the changed volumes, and those that have them now.
+    /// Rebuilds the previous and current owners of the changed volumes.
     fn rebuild_users_of_volumes(&self, registry: &mut Registry, changed: &BTreeSet<String>) {
         let mut users = BTreeSet::new();
         for (space, name) in changed.iter().filter_map(|key| split(Volume::PREFIX, key)) {
@@ -200,7 +200,7 @@ impl Replica {
         self.rebuild_versions(registry, users);
     }
 
-    /// The instance keys of functions and of their versions follow from the versions of their secrets.
+    /// Rebuilds the functions and versions that use a secret, because their instance keys depend on its version.
     fn rebuild_users_of_secret(&self, registry: &mut Registry, space: &Space, name: &str) {
         let users = registry.functions.naming(space.as_str(), name).into_iter();
         let users: Vec<Arc<RegisteredFunction>> = users.cloned().collect();
@@ -237,7 +237,7 @@ impl Replica {
         }
     }
 
-    /// Replaces each group of subscriptions that has a changed one.
+    /// Rebuilds each group that contains a changed subscription.
     fn set_subscriptions(&self, registry: &mut Registry, changed: &BTreeSet<String>) {
         let groups: BTreeSet<GroupKey> = changed
             .iter()
@@ -281,7 +281,7 @@ pub(super) fn split<'a>(prefix: &str, key: &'a str) -> Option<(Space, &'a str)> 
     Some((space.parse().ok()?, id))
 }
 
-/// A function with those of its secrets and volumes that are known. An unchanged one is shared with the previous registry.
+/// Attaches the known secrets and volumes to a function. Reuses `before` if nothing has changed.
 pub(super) fn with_references(
     registered: &Arc<RegisteredFunction>,
     tables: &Tables,

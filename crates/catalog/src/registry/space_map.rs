@@ -10,7 +10,7 @@ use crate::persistent_map::PersistentMap;
 #[derive(Debug, Clone)]
 pub(super) struct SpaceMap<V>(PersistentMap<Space, PersistentMap<Arc<str>, V>>);
 
-/// For each id that records name, the ids of those records.
+/// A reverse index from an ID to the records that refer to it.
 #[derive(Debug, Clone, Default)]
 pub(super) struct References(SpaceMap<PersistentMap<Arc<str>, ()>>);
 
@@ -81,7 +81,7 @@ impl<V: Clone> SpaceMap<V> {
 }
 
 impl References {
-    /// Notes that the record `id` names `target`.
+    /// Records that `id` refers to `target`.
     pub(super) fn add(&mut self, space: &Space, target: &str, id: &str) {
         let mut ids = self.0.remove(space, target).unwrap_or_default();
         ids.insert(id.into(), ());

@@ -31,20 +31,20 @@ pub struct Subscriptions {
     pub revision: Revision,
     /// By space and key prefix.
     groups: SpaceMap<Arc<Group>>,
-    /// The number of subscriptions of each space that has some.
+    /// The number of subscriptions per space.
     counts: PersistentMap<Space, usize>,
     /// The number of subscriptions that require a JWT.
     jwt_routes: usize,
     http: PersistentMap<Method, Spaces>,
     events: PersistentMap<Arc<str>, Spaces>,
-    /// By the text before the `*`.
+    /// Wildcard subscriptions, keyed by the text before the `*`.
     patterns: PersistentMap<Arc<str>, Spaces>,
 }
 
 /// The groups of one method, event or pattern.
 type Spaces = Arc<BTreeMap<Space, Arc<Group>>>;
 
-/// A subscription as the registry has it.
+/// A subscription with its revisions.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Subscribed {
     /// The record.
@@ -64,7 +64,7 @@ pub struct Matched<'a> {
     pub params: Params<'a>,
 }
 
-/// Reads a subscription; an unreadable one gets no events.
+/// Parses a stored subscription. Unreadable subscriptions receive no events.
 pub(super) fn read_subscription(entry: &Entry) -> Option<Arc<Subscribed>> {
     let stored = Versioned::<Subscription>::read(entry)?;
     Some(Arc::new(Subscribed {
@@ -107,7 +107,7 @@ impl Index<Subscription> for Subscriptions {
 
 #[derive(Debug)]
 struct Group {
-    /// In the order of their ids.
+    /// Sorted by ID.
     subscriptions: Vec<Arc<Subscribed>>,
     routes: Routes,
 }
@@ -120,7 +120,7 @@ enum Routes {
     Event {
         /// Subscriptions whose events are queued, by path; the oldest of a path first.
         paths: HashMap<Box<str>, Vec<Arc<Subscribed>>>,
-        /// Subscriptions whose functions answer the request.
+        /// Synchronous subscriptions, whose functions respond to the request.
         sync: HashMap<Method, PathTree<Arc<Subscribed>>>,
     },
 }
@@ -146,8 +146,8 @@ impl Subscriptions {
         oldest(self.http.get(&method)?, space, method, escaped_path)
     }
 
-    /// Finds the typed subscription whose function answers an event that is not a plain request. Without a space, it searches as
-    /// [`Subscriptions::http_route`] does.
+    /// Finds the synchronous typed subscription for a custom event. Without `space`, searches like
+    /// [`Subscriptions::http_route`].
     pub fn sync_route<'a>(
         &'a self,
         space: Option<&Space>,
@@ -277,7 +277,7 @@ impl Subscriptions {
             .flat_map(move |space| self.of_space(space))
     }
 
-    /// The spaces that have some.
+    /// The spaces that have subscriptions.
     pub(super) fn spaces(&self) -> impl Iterator<Item = &Space> {
         self.groups.spaces()
     }
@@ -306,8 +306,8 @@ impl Subscriptions {
         })
     }
 
-    /// The paths with which a new subscription must not conflict: those of its space, method and, unless it is an `http` one,
-    /// event.
+    /// The paths that a new subscription must not conflict with: the same space and method and, except for `http`, the
+    /// same event.
     pub(crate) fn sibling_paths(
         &self,
         subscription: &Subscription,
@@ -321,7 +321,7 @@ impl Subscriptions {
         spaces.get(&subscription.space)?.tree(method)
     }
 
-    /// Replaces a group; `subscriptions` are all that it has now.
+    /// Replaces all subscriptions of a group.
     pub(crate) fn set_group(&mut self, key: &GroupKey, subscriptions: Vec<Arc<Subscribed>>) {
         let group = (!subscriptions.is_empty()).then(|| Arc::new(Group::new(key, subscriptions)));
         let event = key.event();
@@ -491,7 +491,7 @@ impl Subscribed {
     }
 }
 
-/// The paths of a group. Stored paths should not conflict; if two do, the older subscription stays.
+/// Builds a group's path tree. Stored paths should never conflict, but if they do, the older subscription wins.
 fn tree(by_age: Vec<Arc<Subscribed>>) -> PathTree<Arc<Subscribed>> {
     let mut tree = PathTree::default();
     for subscribed in by_age {

@@ -1,4 +1,4 @@
-//! When this node saw applications change their release, since the list of calls asks for a call's release after the call.
+//! Remembers when applications switched releases, because the call list determines a call's release after the fact.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use protocol::application::Application;
 use super::replica::split;
 use super::table::Table;
 
-/// The most switches that are kept. A call that outlasts so many is listed with a later release.
+/// The number of switches to remember. A call that outlasts this many is attributed to a later release.
 const SWITCHES_MAX: usize = 64;
 
 /// The last switches of all applications, oldest first. Cheap to clone.
@@ -18,13 +18,13 @@ pub struct Switches(Arc<[Switch]>);
 
 #[derive(Debug, Clone)]
 struct Switch {
-    /// By this node's clock, which also times the calls.
+    /// Measured by this node's clock, like the times of calls.
     at_ms: u64,
     before: Arc<Application>,
 }
 
 impl Switches {
-    /// Their times, in milliseconds since 1970.
+    /// The Unix times of the switches, in milliseconds.
     pub fn times_ms(&self) -> Vec<u64> {
         self.0.iter().map(|switch| switch.at_ms).collect()
     }
@@ -38,7 +38,7 @@ impl Switches {
             .collect()
     }
 
-    /// Adds the applications with a changed key whose release in service was replaced.
+    /// Records a switch for each changed application whose live release differs.
     pub(super) fn update(
         &mut self,
         before: &Table<Application>,

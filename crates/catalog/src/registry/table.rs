@@ -14,15 +14,15 @@ use super::space_map::{References, SpaceMap};
 use crate::persistent_map::PersistentMap;
 use crate::{Index, Versioned};
 
-/// A kind of record that each node has in a [`Table`].
+/// A kind of record that every node keeps in a [`Table`].
 pub trait Indexed: Record {
-    /// The gauge of how many there are in each space.
+    /// The name of the gauge that counts these records per space.
     const GAUGE: &'static str;
 
     /// The table's entry of a record; cheap to clone.
     type Entry: Clone + Debug + Send + Sync;
 
-    /// Builds the entry of a record; `None`, with a line in the log, when it cannot be used.
+    /// Builds the table entry for a record. Logs and returns `None` if the record is unusable.
     fn index(stored: Versioned<Self>) -> Option<Self::Entry>;
 
     /// The record of an entry.
@@ -33,7 +33,7 @@ pub trait Indexed: Record {
         None
     }
 
-    /// The ids that it names of one other kind of record, for [`Table::naming`].
+    /// The IDs that this record refers to, all of one kind. [`Table::naming`] looks them up in reverse.
     fn references(&self) -> Vec<&str> {
         Vec::new()
     }
@@ -96,8 +96,8 @@ impl<R: Indexed> Table<R> {
         self.entries.spaces()
     }
 
-    /// The spaces and ids of the records that were added, replaced or removed since an earlier table. Visits no others, unless the
-    /// registry was built anew in between: then it has all.
+    /// Lists the records that were added, replaced or removed since `earlier`, without visiting the others. If the
+    /// registry was rebuilt in between, every record counts as changed.
     pub fn changes_since<'a>(&'a self, earlier: &'a Self) -> Vec<(&'a Space, &'a str)> {
         self.entries.changes_since(&earlier.entries)
     }
@@ -135,7 +135,7 @@ impl<R: Indexed> Table<R> {
         }
     }
 
-    /// Replaces the changed records; `complete` makes the table's entry of each.
+    /// Replaces the changed records, passing each new entry through `complete`.
     pub(super) fn update(
         &mut self,
         records: &Records<R::Entry>,

@@ -1,4 +1,4 @@
-//! The tables of the kinds of records that are looked up by space and id only, one for each.
+//! One table for each kind of record that is only looked up by space and ID.
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,7 +52,7 @@ impl Tables {
         table.downcast_ref()
     }
 
-    /// The spaces that have a record in one of them.
+    /// The spaces that have a record in any table.
     pub(super) fn spaces(&self) -> impl Iterator<Item = &Space> {
         self.0.values().flat_map(|table| table.spaces())
     }

@@ -1,8 +1,7 @@
-//! The versions and aliases this node knows, function by function.
+//! Indexes versions and aliases by function.
 //!
-//! Versions and aliases have separate watches, so one may be ahead of the other. What is published here is always consistent: an
-//! alias names only versions that are there. An alias whose new versions are not known yet stays as it was, and a version stays
-//! until no known alias names it.
+//! Versions and aliases have separate watches, so either may be ahead. The index is still always consistent: an alias
+//! keeps its old target until its new versions arrive, and a deleted version remains until no known alias refers to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,19 +23,20 @@ use crate::persistent_map::PersistentMap;
 /// The published versions and the aliases of a function.
 #[derive(Debug, Clone, Default)]
 pub struct Versions {
-    /// Its versions. One that no alias sends calls to keeps no instances up, whatever its `scaling.min`, unless they are provisioned.
+    /// The versions. `scaling.min` only applies to versions that an alias targets; provisioned concurrency applies to
+    /// all.
     pub versions: BTreeMap<Version, Arc<RegisteredFunction>>,
-    /// Its aliases. All versions that they name are in `versions`.
+    /// The aliases. Every version that they target is in `versions`.
     pub aliases: BTreeMap<AliasName, Versioned<Alias>>,
     /// The version in service, unless the current record was changed by hand since its release.
     pub(super) same_as_current: Option<Version>,
 }
 
-/// The versions and aliases of the functions that have some. It may still have those of a function that was just deleted.
+/// The versions and aliases of all functions. Entries may briefly outlive a deleted function.
 #[derive(Debug, Clone, Default)]
 pub struct VersionIndex {
     functions: SpaceMap<Arc<Versions>>,
-    /// For each secret, the functions of which a version names it.
+    /// Maps each secret to the functions that have a version using it.
     secrets: References,
     /// The numbers of versions and of aliases.
     counts: PersistentMap<Space, (usize, usize)>,
@@ -75,7 +75,7 @@ pub enum QualifierError {
     },
 }
 
-/// The failure of a call with the qualifier; nothing ran.
+/// An unresolved qualifier fails the call before anything runs.
 impl From<QualifierError> for Failure {
     fn from(unresolved: QualifierError) -> Self {
         let code = match unresolved {
@@ -177,11 +177,11 @@ impl Registry {
         self.function(space, id).map(|_| versions)
     }
 
-    /// Resolves the version that a call goes to; `None` is the record that can still be changed. `header` looks up a header of
-    /// the call by its name in lower case, and `dice` is a random number from 0 to below 1.
+    /// Resolves a qualifier to a version, or to `None` for the current record. `header` looks up a request header by
+    /// its lowercase name, and `dice` is a random number in `0.0..1.0`.
     ///
     /// # Errors
-    /// When there is no such function, version or alias.
+    /// Fails if the function, version or alias does not exist.
     pub fn resolve<'a>(
         &self,
         space: &Space,
@@ -233,7 +233,7 @@ impl Registry {
 }
 
 impl Replica {
-    /// Rebuilds the versions and aliases of each function that has a changed one.
+    /// Rebuilds each function whose versions or aliases have changed.
     pub(super) fn set_versions(&self, registry: &mut Registry, changed: &BTreeSet<String>) {
         let functions = changed.iter().filter_map(|key| function_of(key));
         self.rebuild_versions(registry, functions.collect());
@@ -289,7 +289,7 @@ impl Replica {
                     let mut named = alias.record.versions();
                     named.all(|version| known(version).is_some())
                 };
-                // Its new versions are not known yet, but will be soon.
+                // Keep the previous alias until its new versions arrive.
                 let previous = || before?.aliases.get(name);
                 let alias = Some(newest).filter(is_complete).or_else(previous)?;
                 Some((name.clone(), alias.clone()))
@@ -342,7 +342,7 @@ fn with_scaling(
         let scaling = version.function.scaling();
         (scaling.min, scaling.max) == (min, max)
     };
-    // A version that was kept from before may have another `min`, so it is compared with the new one.
+    // A version carried over from the previous registry may have a different `min`, so compare the scaling too.
     let is_same = |previous: &&Arc<RegisteredFunction>| {
         is_scaled(previous) && previous.revision == registered.revision
     };

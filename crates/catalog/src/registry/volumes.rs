@@ -6,7 +6,8 @@ use super::{RegisteredFunction, Table};
 use crate::Versioned;
 
 impl RegisteredFunction {
-    /// One of its volumes, whose node runs the function; `None` unless all have a record, and are on that node.
+    /// Returns a volume that identifies the function's node, or `None` unless all its volumes have records on the same
+    /// node.
     pub fn placed_volume(&self) -> Option<&Volume> {
         let first = &*self.volumes.first()?.record;
         let together = self

@@ -46,7 +46,7 @@ async fn schedule_limit_of_space_holds_across_nodes() {
         .unwrap();
 }
 
-/// Each further key of a commit costs a path of pages, which grows with the file.
+/// Each extra key in a commit rewrites a path of pages, whose length grows with the file.
 #[tokio::test]
 async fn schedule_limit_holds_in_embedded_store_with_one_key_for_each() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,8 +1,8 @@
-//! Why a version or an alias was not read or changed.
+//! Errors for versions and aliases.
 
 use protocol::{AliasName, ErrorCode, Version};
 
-/// Why a version or an alias was not read or changed. Nothing was stored.
+/// An error from reading or changing a version or alias. Nothing was stored.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum VersionError {
     /// The function has no such version.
@@ -13,17 +13,17 @@ pub enum VersionError {
         /// The version.
         version: Version,
     },
-    /// The function has as many versions as it may have.
+    /// The function has reached its version limit.
     #[error(
         "function {function} has {max} versions, the maximum (versions.per_function_max): delete some that no alias names"
     )]
     TooMany {
         /// The function.
         function: String,
-        /// The setting.
+        /// The limit.
         max: usize,
     },
-    /// There are aliases that send calls to the version.
+    /// Aliases still target the version.
     #[error(
         "Version {version} of function \"{function}\" cannot be deleted because it's used by aliases: {aliases}."
     )]
@@ -35,7 +35,7 @@ pub enum VersionError {
         /// The aliases.
         aliases: String,
     },
-    /// There are workflows that run the version.
+    /// Workflows are still running the version.
     #[error(
         "Version {version} of function \"{function}\" cannot be deleted because it has running workflows."
     )]
@@ -61,7 +61,7 @@ pub enum VersionError {
         /// The alias.
         name: AliasName,
     },
-    /// The alias is not at the revision the caller named.
+    /// The alias is not at the expected revision.
     #[error("Alias \"{name}\" of function \"{function}\" changed meanwhile.")]
     AliasChanged {
         /// The function.
@@ -74,7 +74,7 @@ pub enum VersionError {
     Unknown {
         /// The field of the record.
         field: String,
-        /// The version that it names.
+        /// The missing version.
         version: Version,
         /// The function.
         function: String,
@@ -84,7 +84,7 @@ pub enum VersionError {
     UnknownAlias {
         /// The field of the record.
         field: String,
-        /// The alias that it names.
+        /// The missing alias.
         name: AliasName,
         /// The function.
         function: String,
@@ -101,14 +101,14 @@ pub enum VersionError {
         /// The kind and id of the record.
         user: String,
     },
-    /// The function has as many aliases as it may have.
+    /// The function has reached its alias limit.
     #[error(
         "function {function} has {max} aliases, the maximum (versions.aliases_per_function_max)"
     )]
     TooManyAliases {
         /// The function.
         function: String,
-        /// The setting.
+        /// The limit.
         max: usize,
     },
     /// The alias has always sent all its calls to the same version.

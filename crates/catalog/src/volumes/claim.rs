@@ -1,4 +1,4 @@
-//! Gives a function the volumes that it names: creates missing ones, takes over unused ones, and sets their sizes.
+//! Assigns volumes to a function: creates missing ones, adopts unused ones, and sets their sizes.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::room::DiskInventory;
 use crate::diff::record_change;
 use crate::{Change, Error, Versioned, VolumeRecords};
 
-/// How the size of an existing volume follows its function's record.
+/// Whether to resize existing volumes to match the function's record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Resize {
     Exact,

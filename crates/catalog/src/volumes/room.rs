@@ -16,7 +16,7 @@ pub(super) struct DiskInventory {
 }
 
 impl DiskInventory {
-    /// `stored` has records that may be newer than the registry's.
+    /// `stored` overrides the registry's records, which may be stale.
     pub(super) fn new(nodes: Vec<VolumeNode>, registry: &Registry, stored: &[Volume]) -> Self {
         let known = registry
             .table::<Volume>()
@@ -29,7 +29,8 @@ impl DiskInventory {
         Self { nodes, records }
     }
 
-    /// The id and name of the node: that of the function's `existing` volumes, which get `size_mb`, or the one with the most room.
+    /// Returns the ID and name of the node for a function's volumes. This is the node of the `existing` volumes, which
+    /// are resized to `size_mb`, or else the node with the most free disk space.
     pub(super) fn place(
         &self,
         function: &Function,

@@ -14,21 +14,21 @@ use utoipa_axum::router::OpenApiRouter;
 
 use super::JsonLine;
 
-/// Users that are read from the store at once.
+/// The number of users to read from the store per request.
 const PAGE_LEN: usize = 1_000;
 
 /// What a caller may see.
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 struct CallerAccess {
-    /// Whether it is an admin. Without auth, every caller is.
+    /// Whether the caller is an admin. Always true if auth is off.
     admin: bool,
-    /// The email of its user; absent for the administrator's token, and without auth.
+    /// The user's email. Absent for the admin token, and if auth is off.
     #[serde(skip_serializing_if = "Option::is_none")]
     email: Option<String>,
-    /// The spaces that it may read: those that have records, and those that it is a member of.
+    /// The spaces that the caller may read, limited to those that contain records or that the caller belongs to.
     spaces: BTreeSet<Space>,
-    /// Those of `spaces` in which it is a viewer.
+    /// The subset of `spaces` in which the caller is a viewer.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     viewer_spaces: BTreeSet<Space>,
 }
@@ -36,9 +36,9 @@ struct CallerAccess {
 /// The members of a space.
 #[derive(Serialize, ToSchema)]
 struct SpaceMembers {
-    /// The users that were added to it, by id.
+    /// The members, sorted by ID.
     members: Vec<SpaceMember>,
-    /// The users that were added as viewers, by id.
+    /// The viewers, sorted by ID.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     viewers: Vec<SpaceMember>,
 }

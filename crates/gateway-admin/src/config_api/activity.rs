@@ -125,9 +125,10 @@ async fn show_space_history(
     Ok(json(shared.monitor()?.history(&scope, range).await))
 }
 
-/// Follow the activity of the cluster.
+/// Stream the cluster's activity.
 ///
-/// Sends the event `activity` every 2 seconds and, with `range`, `history` every 6. Ends after a minute: connect again.
+/// Sends an `activity` event every 2 seconds and, if `range` is set, a `history` event every 6 seconds. The stream
+/// closes after a minute; reconnect to continue.
 #[utoipa::path(
     get,
     path = "/v1/cluster/live",
@@ -144,9 +145,10 @@ async fn follow_cluster(
     follow(&shared, &caller, Scope::Cluster, query.range)
 }
 
-/// Follow the activity of a space or a function.
+/// Stream the activity of a space or a function.
 ///
-/// Sends the event `activity` every 2 seconds and, with `range`, `history` every 6. Ends after a minute: connect again.
+/// Sends an `activity` event every 2 seconds and, if `range` is set, a `history` event every 6 seconds. The stream
+/// closes after a minute; reconnect to continue.
 #[utoipa::path(
     get,
     path = "/v1/spaces/{space}/live",

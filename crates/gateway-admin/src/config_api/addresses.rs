@@ -9,7 +9,7 @@ use protocol::api::{ClusterAddresses, NodeAddresses};
 
 use super::JsonLine;
 
-/// Show the addresses of this node's APIs, with the host that the request names.
+/// Show this node's API addresses, using the host name from the request.
 #[utoipa::path(
     get,
     operation_id = "show_addresses",

@@ -120,7 +120,7 @@ pub(super) async fn delete(
     Ok(no_content_response())
 }
 
-/// Roll back an alias to the version that all its invocations went to before. Repeat to undo.
+/// Roll back an alias to its previous version. Repeat to undo.
 #[utoipa::path(
     post,
     operation_id = "roll_back_alias",

@@ -34,7 +34,7 @@ struct Applications {
 /// The releases of an application.
 #[derive(Serialize, ToSchema)]
 struct Releases {
-    /// The releases that are kept, the newest first.
+    /// The retained releases, newest first.
     releases: Vec<ReleaseView>,
 }
 
@@ -42,7 +42,7 @@ struct Releases {
 #[derive(Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct ReleaseToRestore {
-    /// The release; when absent, the one that was in service before the current one.
+    /// The release number. Defaults to the release that was live before the current one.
     release: Option<u64>,
 }
 
@@ -50,10 +50,10 @@ struct ReleaseToRestore {
 #[into_params(parameter_in = Query)]
 #[serde(rename_all = "camelCase")]
 struct ReleaseQuery {
-    /// Check and compare, and store nothing.
+    /// Validate the release and report its changes without storing anything.
     #[serde(default)]
     dry_run: bool,
-    /// With `dryRun`: do not look up images, which are still to be built.
+    /// Skip image lookups, because the images are not built yet. Requires `dryRun`.
     #[serde(default)]
     unbuilt: bool,
 }
@@ -202,10 +202,11 @@ async fn deploy(
     Ok(super::issuers::with_warnings(&shared, issuers, response).await)
 }
 
-/// Put an earlier release into service again, as a new release.
+/// Roll back by redeploying an earlier release as a new one.
 ///
-/// A release that is under way is cancelled; its running release command finishes. If that is a deploy and the request names no
-/// release, nothing else happens: the only change is `{"action": "cancel", "kind": "release", "name": NUMBER}`.
+/// Cancels any release in progress, but lets its running release command finish. If that release is a deploy and the
+/// request names no release, the cancellation is the only change: `{"action": "cancel", "kind": "release", "name":
+/// NUMBER}`.
 #[utoipa::path(
     post,
     operation_id = "roll_back_application",

@@ -1,4 +1,4 @@
-//! The zip archives of a space by their digest, for backups and for records with `provider.package`.
+//! Uploads and downloads zip archives by digest, for backups and for records with `provider.package`.
 
 use std::sync::Arc;
 

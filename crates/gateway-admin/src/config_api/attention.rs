@@ -1,4 +1,4 @@
-//! What gives strangers or members more access than an admin may expect: open sign-up, and stored records with privileges.
+//! Reports open sign-up and privileged records, which may grant more access than an admin expects.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ pub(super) struct Attention {
     open_sign_up: Vec<String>,
     /// Stored records that a member could not store today. They keep working.
     records: Vec<AttentionRecord>,
-    /// The number of images whose lookup did not end; a later request continues with them.
+    /// The number of images whose lookup failed or timed out. A later request retries them.
     unchecked_images: usize,
 }
 
@@ -34,7 +34,7 @@ struct AttentionRecord {
     value: String,
     /// The space of the record.
     space: Space,
-    /// The function, or that of the subscription.
+    /// The function, or the subscription's function.
     function_id: FunctionId,
     /// The published version, if the record is one.
     #[serde(skip_serializing_if = "Option::is_none")]

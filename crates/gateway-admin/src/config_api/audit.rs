@@ -25,7 +25,7 @@ struct AuditQuery {
     until: Option<u64>,
     /// Only entries after this one: `next` of the previous page.
     after: Option<String>,
-    /// The most entries to return; 100 if it is omitted.
+    /// The maximum number of entries to return. Defaults to 100.
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
 }

@@ -17,7 +17,7 @@ use utoipa::ToSchema;
 
 use super::{JsonLine, read_json};
 
-/// The format of the document. A later format that this version cannot read has another number.
+/// The version of the export format. Incompatible formats use a different number.
 const FORMAT: u32 = 1;
 
 const WORKFLOWS_WARNING: &str = "workflows are running or waiting, and an export does not have them: use `hearth cluster backup schedule`";
@@ -31,11 +31,11 @@ pub(super) struct Export {
     /// The id of the exported cluster.
     #[serde(default)]
     cluster: String,
-    /// The version of Hearth that wrote it.
+    /// The Hearth version that wrote the export.
     #[serde(default)]
     version: String,
-    /// All records, by their keys: passwords and API keys as hashes, secrets sealed.
-    /// Those under `images/stored/` name blobs: download them with the export, and upload them before an import.
+    /// All records by key. Passwords and API keys are hashed, and secrets are encrypted. Records under `images/stored/`
+    /// refer to blobs: download those with the export, and upload them before an import.
     records: BTreeMap<String, Value>,
     /// The zip archives that the records use. Download them with the export, and upload them before an import.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -45,18 +45,18 @@ pub(super) struct Export {
 /// A zip archive, at `/v1/spaces/{space}/archives/{sha256}`.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 struct ExportedArchive {
-    /// Its space.
+    /// The archive's space.
     space: Space,
-    /// Its SHA-256, in hexadecimal digits.
+    /// The archive's SHA-256 in hexadecimal.
     sha256: String,
 }
 
 /// The result of an import.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Imported {
-    /// How many records were written, without those that existed before.
+    /// The number of records written, excluding those that already existed.
     imported: usize,
-    /// What the caller has to know or to do, such as logging in again.
+    /// Warnings and follow-up steps, such as logging in again.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
 }
@@ -97,9 +97,10 @@ pub(super) async fn export(State(shared): State<Arc<GatewayState>>) -> Result<Re
     Ok(response)
 }
 
-/// Import a whole configuration into an empty cluster.
+/// Import a configuration into an empty cluster.
 ///
-/// Only the caller's own account may exist before; an admin of the document with the same email replaces it. Repeat an interrupted import with the same document.
+/// Only the caller's account may already exist. An imported admin with the same email replaces it. If an import is
+/// interrupted, retry it with the same document.
 #[utoipa::path(
     post,
     path = "/v1/import",
@@ -125,7 +126,7 @@ pub(super) async fn import(
         return Err(Error::invalid(message));
     }
     let caller_id = caller.user_id().map(UserId::as_str);
-    // A document without the id of a cluster counts as one of this cluster.
+    // Assume that a document without a cluster ID came from this cluster.
     let own_cluster = shared.node.cluster().cluster;
     let source_cluster = if document.cluster.is_empty() {
         &own_cluster
@@ -144,7 +145,7 @@ pub(super) async fn import(
     }))
 }
 
-/// Warns of each image of which no live node has all blobs. That is no error: their nodes may come back.
+/// Warns about images with blobs that no live node stores. This is not an error, because their nodes may come back.
 async fn missing_images(shared: &GatewayState, records: &BTreeMap<String, Value>) -> Vec<String> {
     let mut warnings = Vec::new();
     let Some(packages) = shared.catalog().packages() else {

@@ -1,4 +1,4 @@
-//! The configurations and layers of images by their digest, for sending an image and for backups.
+//! Uploads and downloads image configurations and layers by digest, for deploys and backups.
 
 use std::sync::Arc;
 
@@ -20,10 +20,10 @@ use super::images::{body_channel, feed};
 use super::stored_images::parse_space;
 use super::{JsonLine, read_json};
 
-/// Some configurations and layers.
+/// A list of image configurations and layers.
 #[derive(Serialize, Deserialize, ToSchema)]
 struct BlobDigests {
-    /// The SHA-256 of each, in hexadecimal digits. That of a layer is its diff ID.
+    /// The SHA-256 of each blob in hexadecimal. For a layer, this is its diff ID.
     #[schema(value_type = Vec<String>)]
     blobs: Vec<Digest>,
 }
@@ -63,9 +63,9 @@ async fn find_missing(
     Ok(JsonLine(BlobDigests { blobs }))
 }
 
-/// Upload the configuration or a layer of an image.
+/// Upload an image configuration or layer.
 ///
-/// It counts against `packages.space_max`, and is removed unless an image has it within `packages.keep_unused`.
+/// The blob counts against `packages.space_max`, and is removed unless an image uses it within `packages.keep_unused`.
 #[utoipa::path(
     put,
     operation_id = "upload_blob",

@@ -1,4 +1,4 @@
-//! What the cluster can run, which a client asks before it builds.
+//! Reports the cluster's platform and features, which clients query before a build.
 
 use std::sync::Arc;
 

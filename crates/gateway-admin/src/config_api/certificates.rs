@@ -29,7 +29,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
 /// A certificate and its key, each at most 32 KiB.
 #[derive(Deserialize, ToSchema)]
 struct CertificateUpload {
-    /// The certificates as PEM, the host's first.
+    /// The certificate chain as PEM, leaf certificate first.
     chain: String,
     /// The private key as PEM, without a password.
     key: String,
@@ -54,7 +54,8 @@ async fn list(
 
 /// Upload a certificate for a host.
 ///
-/// It replaces an earlier upload, and goes before one from ACME until it expires. No API returns the key.
+/// The certificate replaces any earlier upload, and takes precedence over ACME until it expires. No API returns the
+/// key.
 #[utoipa::path(
     put,
     path = "/v1/spaces/{space}/certificates/{host}",
@@ -105,9 +106,9 @@ async fn remove(
     Ok(no_content_response())
 }
 
-/// Repeat the failed order of a host.
+/// Retry a host's failed certificate order.
 ///
-/// It begins now, but no sooner than a minute after the failure.
+/// The retry starts immediately, or one minute after the failure if that is later.
 #[utoipa::path(
     post,
     path = "/v1/spaces/{space}/certificates/{host}/retry",
@@ -142,9 +143,9 @@ async fn show_acme(State(shared): State<Arc<GatewayState>>) -> Result<JsonLine<A
     Ok(JsonLine(AcmeReport { acme }))
 }
 
-/// Order certificates for all domains by ACME.
+/// Enable ACME certificates for all domains.
 ///
-/// This agrees to the terms of service of the certificate authority. Failed orders are repeated at once.
+/// This accepts the CA's terms of service. Failed orders are retried immediately.
 #[utoipa::path(
     put,
     path = "/v1/cluster/acme",
@@ -171,7 +172,7 @@ async fn enable_acme(
 
 /// Stop ordering and renewing certificates.
 ///
-/// The issued ones are still served.
+/// Existing certificates are still served.
 #[utoipa::path(
     delete,
     path = "/v1/cluster/acme",

@@ -1,4 +1,4 @@
-//! The dead letters of all nodes: those of the cluster for admins, those of a space for its members.
+//! Searches and changes dead letters on all nodes: cluster-wide for admins, and per space for members.
 
 use std::sync::Arc;
 
@@ -18,15 +18,15 @@ use super::{JsonLine, read_json};
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 struct Search {
-    /// Only this one, with its event.
+    /// Return only this dead letter, including its event.
     id: Option<String>,
-    /// Only those of this function.
+    /// Filter by function.
     function: Option<FunctionId>,
-    /// Only those with this error code.
+    /// Filter by error code.
     code: Option<String>,
-    /// Only those that were given up at or before this time, in milliseconds since 1970.
+    /// Only deliveries that failed permanently at or before this Unix time, in milliseconds.
     until: Option<u64>,
-    /// The most dead letters to return; 100 if it is omitted. All are counted.
+    /// The maximum number of dead letters to return. Defaults to 100. Counts include all matches.
     #[param(maximum = 1000)]
     limit: Option<usize>,
 }
@@ -180,7 +180,7 @@ async fn change(
 ) -> Result<JsonLine<DeadLettersChanged>, Error> {
     let expected = r#"{"ids" or "untilMs", "function"?, "code"?}"#;
     let filter: DeadLetterFilter = read_json(shared, request, expected).await?;
-    // An empty body must not delete everything, and a repeated redrive must come to an end.
+    // An empty body must not delete everything, and repeated redrives must terminate.
     if filter.ids.is_none() && filter.until_ms.is_none() {
         let why = format!("the body has neither ids nor untilMs, expected {expected}");
         return Err(Error::invalid(why));

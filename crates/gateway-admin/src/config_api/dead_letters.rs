@@ -1,4 +1,4 @@
-//! Dead letters: deliveries that were given up, as this node stores them.
+//! This node's dead letters: deliveries that failed permanently.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ pub(super) const PAGE_LEN_MAX: usize = 1_000;
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct Page {
-    /// The most dead letters to return; 100 if it is omitted.
+    /// The maximum number of dead letters to return. Defaults to 100.
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
     /// Only dead letters after this position: `next` of the previous page.

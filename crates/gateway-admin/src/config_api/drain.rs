@@ -1,4 +1,4 @@
-//! Drains a node for maintenance, and lets it take work again.
+//! Drains a node for maintenance, and returns it to service.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -21,7 +21,7 @@ use super::{JsonLine, removed};
 #[cfg(test)]
 mod tests;
 
-/// How long a member of etcd may take to report, and its host name to resolve.
+/// The timeout for an etcd member's status, and for resolving its host name.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Deserialize, IntoParams)]
@@ -31,7 +31,7 @@ pub(super) struct DrainQuery {
     force: Option<bool>,
 }
 
-/// A member of etcd that has a vote.
+/// A voting member of etcd.
 struct Voter {
     name: String,
     hosts: Vec<IpAddr>,
@@ -39,9 +39,9 @@ struct Voter {
     is_up: bool,
 }
 
-/// Drain a node: it keeps running, but moves its work and its code to the others.
+/// Drain a node: keep it running, but move its work and code to other nodes.
 ///
-/// The answer does not wait for that. `GET /v1/cluster` shows the node as `drained` once it is empty.
+/// The request returns immediately. `GET /v1/cluster` shows the node as `drained` once it is empty.
 #[utoipa::path(
     put,
     operation_id = "drain_node",
@@ -90,7 +90,7 @@ pub(super) async fn drain(
     })
 }
 
-/// Let a drained node take work again.
+/// Return a drained node to service.
 #[utoipa::path(
     delete,
     operation_id = "undrain_node",
@@ -106,7 +106,7 @@ pub(super) async fn undrain(
     State(shared): State<Arc<GatewayState>>,
     PathParams(name): PathParams<String>,
 ) -> Result<Response, Error> {
-    // Gossip forgets a node that has been off for long.
+    // Check the marks first, because gossip forgets nodes that have been down for a long time.
     let marks = shared.catalog().drains().marks().await?;
     if !marks.names.contains(&name) {
         require_node(&shared.node.cluster().nodes, &name)?;
@@ -120,8 +120,8 @@ pub(crate) async fn delete_drain_mark(shared: &GatewayState, node_name: &str) ->
     Ok(shared.catalog().drains().unmark(node_name).await?)
 }
 
-/// Describes the functions, versions and layers with an archive or a stored image that no other live node and no bucket has. The
-/// node may be dead or unknown.
+/// Lists the functions, versions and layers whose code is not stored on any other live node or in a bucket. The node
+/// may be dead or unknown.
 pub(crate) async fn code_only_on(
     shared: &GatewayState,
     node_name: &str,
@@ -207,7 +207,7 @@ async fn resolve_hosts(member: &MemberHealth) -> Vec<IpAddr> {
     hosts
 }
 
-/// Why a node must not be switched off, and the remedy. The nodes in `drained` count as off.
+/// Explains why a node cannot be shut down, and what to do about it. Nodes in `drained` count as down.
 fn drain_blocker(
     name: &str,
     nodes: &[ClusterNode],

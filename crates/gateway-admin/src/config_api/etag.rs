@@ -41,8 +41,8 @@ pub(super) async fn expected_revision<R: Rules>(
     expected(fields, current, catalog::Error::changed::<R>(id)).await
 }
 
-/// The revision that `If-Match` expects. A list of several must contain the record's present revision, which `current` reads. A tag
-/// that is no revision matches no record, which is the error `changed`.
+/// Parses `If-Match`. If it lists several tags, one must equal the revision that `current` reads. A tag that is not a
+/// revision never matches. Fails with `changed` if nothing matches.
 pub(super) async fn expected(
     fields: &HeaderMap,
     current: impl Future<Output = Result<Revision, catalog::Error>>,

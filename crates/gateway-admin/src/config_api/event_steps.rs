@@ -1,4 +1,4 @@
-//! Where the events of a space go, and what became of the last ones.
+//! Shows which subscriptions match an event, and what happened to recent events.
 
 use std::sync::Arc;
 

@@ -48,7 +48,7 @@ pub(crate) struct Page {
     since: Option<u64>,
     /// Only executions after this one: `next` of the previous page.
     after: Option<String>,
-    /// The most executions to return; 100 if it is omitted.
+    /// The maximum number of executions to return. Defaults to 100.
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
 }
@@ -160,7 +160,7 @@ pub(super) async fn read(
     }))
 }
 
-/// Cancel an execution, whether it waits or runs.
+/// Cancel a queued or running execution.
 #[utoipa::path(
     delete,
     operation_id = "cancel_execution",

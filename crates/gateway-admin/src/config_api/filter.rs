@@ -10,7 +10,7 @@ use http::request::Parts;
 pub(super) struct MetadataFilter(Vec<(String, String)>);
 
 impl MetadataFilter {
-    /// Whether a record's metadata has all of them.
+    /// Whether a record's metadata matches every pair.
     pub(super) fn accepts(&self, metadata: Option<&BTreeMap<String, String>>) -> bool {
         self.0
             .iter()

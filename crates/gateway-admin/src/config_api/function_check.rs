@@ -1,4 +1,4 @@
-//! Sends `GET` to a function that no route leads to, so that a web application can be tried before it serves.
+//! Sends a `GET` directly to a function, so that a web application can be tested before it receives traffic.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use protocol::{ErrorCode, FunctionId, InvocationId, Space};
 use super::{JsonLine, read_json};
 use crate::http_check::HttpCheck;
 
-/// Send `GET` of a path to a function, and report the status of its answer.
+/// Send a `GET` request to a function and report the response status.
 #[utoipa::path(
     post,
     operation_id = "check_function",

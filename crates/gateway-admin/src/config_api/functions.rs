@@ -153,10 +153,10 @@ pub(super) async fn delete(
     Ok(no_content_response())
 }
 
-/// Pause the background work of a function.
+/// Pause a function's background work.
 ///
-/// Its events, jobs and workflows are accepted and wait, in all versions, and its SQS queues are not polled. Running work and
-/// synchronous calls go on.
+/// Events, jobs and workflows for all its versions are still accepted, but wait, and its SQS queues are not polled.
+/// Running work and synchronous calls continue.
 #[utoipa::path(
     post,
     operation_id = "pause_function",
@@ -178,9 +178,9 @@ pub(super) async fn pause(
     Ok(etag::record(&stored))
 }
 
-/// Resume the background work of a function.
+/// Resume a function's background work.
 ///
-/// The maximum age of its waiting work starts anew.
+/// The maximum age of waiting work is counted from now.
 #[utoipa::path(
     post,
     operation_id = "resume_function",

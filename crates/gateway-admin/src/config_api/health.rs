@@ -1,4 +1,4 @@
-//! Whether the node is up, and whether it should get requests.
+//! Liveness and readiness checks.
 
 use std::sync::Arc;
 
@@ -21,16 +21,17 @@ use super::JsonLine;
 pub(super) struct Ready {
     /// Whether the node is ready.
     ready: bool,
-    /// The reason, if it is not.
+    /// Why the node is not ready.
     why: Option<String>,
-    /// With `etcd=true`: why the node counts as ready although its member of etcd does not serve.
+    /// Why the node counts as ready although its etcd member is not serving. Only set with `etcd=true`.
     warning: Option<String>,
 }
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct ReadyQuery {
-    /// Whether the member of etcd that the node runs must serve too. Not for load balancers, since functions run without etcd.
+    /// Also require the node's etcd member to be serving. Do not use this for load balancers, because functions run
+    /// without etcd.
     etcd: Option<bool>,
 }
 

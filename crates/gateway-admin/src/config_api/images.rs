@@ -20,14 +20,15 @@ use super::JsonLine;
 
 type Chunks = mpsc::Sender<io::Result<Bytes>>;
 
-/// Up to this size, frames are joined to one chunk. Each chunk costs a switch of threads, and a frame of HTTP/2 has only 16 KiB.
+/// Frames are merged into chunks of up to this size. Each chunk costs a thread switch, and HTTP/2 frames are only 16
+/// KiB.
 const CHUNK_BYTES: usize = 256 * 1024;
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ImportQuery {
-    /// One more name for the archive's only image, as `NAME[:TAG]`.
+    /// An additional `NAME[:TAG]` for the archive's only image.
     name: Option<String>,
 }
 
@@ -51,7 +52,8 @@ struct ImportedImage {
 
 /// Import an archive of container images.
 ///
-/// It succeeds when `packages.copies_min` nodes have the images, or all live nodes if they are fewer. `docker.image_disk_max` limits its size, and `docker.pull_timeout` the time.
+/// Succeeds once `packages.copies_min` nodes store the images, or all live nodes if there are fewer.
+/// `docker.image_disk_max` limits the size, and `docker.pull_timeout` the duration.
 #[utoipa::path(
     post,
     path = "/v1/images",
@@ -110,7 +112,7 @@ pub(super) async fn feed<T>(
         consumed = consumer => consumed,
     };
     if consumed.is_err() {
-        // Without the request's `Expect`: the client was told to continue, and may still be sending.
+        // Omit the request's `Expect` header: the client was already told to continue, and may still be sending.
         body::discard(&http::HeaderMap::new(), &mut body).await;
     }
     consumed

@@ -1,4 +1,5 @@
-//! Reports identity providers whose keys cannot be fetched. No change is refused for that, since a provider may be down for a moment.
+//! Warns about identity providers whose keys cannot be fetched. This never rejects a change, because the outage may be
+//! brief.
 
 use std::collections::BTreeSet;
 

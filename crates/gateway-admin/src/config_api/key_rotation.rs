@@ -1,4 +1,4 @@
-//! Replaces the keys for data and tokens, which a stolen machine knew.
+//! Rotates the data and signing keys, for example after a machine was stolen.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use protocol::api::{Errors, KeyRotation};
 
 use super::JsonLine;
 
-/// List what a rotation of the cluster's keys would end, and what must be changed at its source.
+/// Preview what a key rotation would revoke, and what must be changed at its source.
 #[utoipa::path(
     get,
     path = "/v1/cluster/key-rotation",
@@ -22,9 +22,10 @@ pub(super) async fn preview(
     affected(&shared).await.map(JsonLine)
 }
 
-/// Replace the keys that encrypt secrets, sign tokens and order certificates.
+/// Rotate the keys that encrypt secrets, sign tokens and order certificates.
 ///
-/// All tokens of users and all access keys for AWS clients end. Sessions, API keys and stored secrets stay. Repeat it after a failure.
+/// Revokes all user tokens and all access keys for AWS clients. Sessions, API keys and stored secrets remain valid.
+/// Retry the request if it fails.
 #[utoipa::path(
     post,
     path = "/v1/cluster/key-rotation",
@@ -39,7 +40,7 @@ pub(super) async fn rotate(
     State(shared): State<Arc<GatewayState>>,
 ) -> Result<JsonLine<KeyRotation>, Error> {
     let affected = affected(&shared).await?;
-    // First, since it seals the other new keys.
+    // Rotate the data key first, because it encrypts the other new keys.
     Box::pin(shared.catalog().secrets().rotate_data_key()).await?;
     if let Some(accounts) = &shared.accounts {
         Box::pin(accounts.revoke_signing_keys()).await?;

@@ -29,18 +29,18 @@ const SEARCH_BYTES_MAX: usize = 256;
 #[serde(rename_all = "camelCase")]
 #[into_params(parameter_in = Query)]
 pub(super) struct LogsQuery {
-    /// Whether the response has the lines in the nodes' memory, and continues with new ones. Not with `untilMs` or `limit`.
+    /// Return the lines in the nodes' memory, then stream new ones. Cannot be combined with `untilMs` or `limit`.
     #[serde(default)]
     follow: bool,
     /// Only lines that were written while this invocation ran.
     invocation: Option<String>,
-    /// Only lines with this text, whatever the case of its ASCII letters.
+    /// Only lines containing this text, ignoring ASCII case.
     search: Option<String>,
     /// Only lines from this time on, in milliseconds since 1970.
     since_ms: Option<u64>,
     /// Only lines up to this time.
     until_ms: Option<u64>,
-    /// The most lines, from 1 to 10000, which is the default. The newest are returned.
+    /// The maximum number of lines, from 1 to 10000 (the default). The newest lines are returned.
     limit: Option<usize>,
 }
 
@@ -50,13 +50,13 @@ pub(super) struct LogsQuery {
 struct SpaceLogsQuery {
     /// Only lines that were written while this invocation ran.
     invocation: Option<String>,
-    /// Only lines with this text, whatever the case of its ASCII letters.
+    /// Only lines containing this text, ignoring ASCII case.
     search: Option<String>,
     /// Only lines from this time on, in milliseconds since 1970.
     since_ms: Option<u64>,
     /// Only lines up to this time.
     until_ms: Option<u64>,
-    /// The most lines, from 1 to 10000, which is the default. The newest are returned.
+    /// The maximum number of lines, from 1 to 10000 (the default). The newest lines are returned.
     limit: Option<usize>,
 }
 
@@ -66,19 +66,19 @@ struct SpaceLogsQuery {
 struct CallsQuery {
     /// Only calls of this function.
     function: Option<FunctionId>,
-    /// `failed` for calls with an error or a status of 500 or more, or one status.
+    /// An HTTP status, or `failed` for calls with an error or a status of 500 or above.
     status: Option<String>,
-    /// Only calls with this text in their path, error or invocation id, whatever the case of its ASCII letters.
+    /// Only calls whose path, error or invocation ID contains this text, ignoring ASCII case.
     search: Option<String>,
     /// Only calls that began from this time on, in milliseconds since 1970.
     since_ms: Option<u64>,
     /// Only calls that began up to this time.
     until_ms: Option<u64>,
-    /// The most calls, from 1 to 1000; by default 100.
+    /// The maximum number of calls, from 1 to 1000. Defaults to 100.
     limit: Option<usize>,
 }
 
-/// The parts of a line by which it is selected.
+/// The fields of a log line that filters use.
 #[derive(Deserialize)]
 struct LogLine<'a> {
     #[serde(default)]
@@ -95,9 +95,10 @@ pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
         .routes(routes!(list_calls))
 }
 
-/// Read the logs of a function, one JSON object per line.
+/// Read a function's logs, one JSON object per line.
 ///
-/// Without parameters, and with `follow`, these are the last lines of each node. Otherwise all that is on their disks is searched.
+/// Without parameters, or with `follow`, returns each node's most recent lines. Otherwise, searches all logs on the
+/// nodes' disks.
 #[utoipa::path(
     get,
     operation_id = "read_function_logs",

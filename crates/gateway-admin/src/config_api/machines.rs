@@ -1,4 +1,4 @@
-//! The machines of a cluster that `hearth cluster init` made, its join tokens and its credentials.
+//! Manages the machines, join tokens and credentials of a cluster created with `hearth cluster init`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,13 +18,13 @@ use super::drain::{code_only_on, conflict, delete_drain_mark, volumes_on};
 
 const DAY_SECONDS: u64 = 24 * 60 * 60;
 const TOKEN_SECONDS_MAX: u64 = 365 * DAY_SECONDS;
-/// How many functions the refusal of a removal names.
+/// The maximum number of functions listed when a removal is rejected.
 const NAMED_MAX: usize = 5;
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct RemoveQuery {
-    /// Whether to remove the machine even if no other has some of its code.
+    /// Remove the machine even if it stores the only copy of some code.
     force: Option<bool>,
 }
 
@@ -70,9 +70,9 @@ async fn list(State(shared): State<Arc<GatewayState>>) -> Result<JsonLine<Machin
     Ok(JsonLine(machines(&shared)?.list().await))
 }
 
-/// Remove a machine, and lock it out.
+/// Remove a machine and revoke its access.
 ///
-/// Drain a running one first. The machine is locked out when `GET /v1/cluster/machines` no longer has `isRotating`.
+/// Drain a running machine first. Access is revoked once `GET /v1/cluster/machines` no longer reports `isRotating`.
 #[utoipa::path(
     delete,
     operation_id = "remove_machine",
@@ -122,7 +122,7 @@ async fn remove(
         }
     }
     machines.remove(&name).await?;
-    // Otherwise a machine that takes the name would be drained.
+    // Otherwise a new machine with the same name would start out drained.
     if let Err(error) = delete_drain_mark(&shared, &name).await {
         tracing::warn!(
             ?error,
@@ -133,9 +133,10 @@ async fn remove(
     Ok(StatusCode::ACCEPTED)
 }
 
-/// Replace the cluster's secret and its authority.
+/// Rotate the cluster's secret and CA.
 ///
-/// It is finished when `GET /v1/cluster/machines` no longer has `isRotating`. Join tokens end.
+/// The rotation is complete once `GET /v1/cluster/machines` no longer reports `isRotating`. All join tokens are
+/// revoked.
 #[utoipa::path(
     post,
     operation_id = "rotate_cluster_credentials",
@@ -151,9 +152,9 @@ async fn rotate(State(shared): State<Arc<GatewayState>>) -> Result<StatusCode, E
     Ok(StatusCode::ACCEPTED)
 }
 
-/// Create a token with which any number of machines can join.
+/// Create a join token, which any number of machines can use.
 ///
-/// It ends early with the session, key or role of its creator.
+/// The token is revoked early if its creator loses their session, key or admin role.
 #[utoipa::path(
     post,
     operation_id = "create_join_token",

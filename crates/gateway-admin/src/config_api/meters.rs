@@ -16,7 +16,7 @@ struct Operation {
     operation: &'static str,
 }
 
-/// Counts and times requests for records; a body that is no JSON does not count.
+/// Counts and times requests for records. Requests whose body is not JSON are not counted.
 pub(super) async fn count(request: Request, next: Next) -> Response {
     let Some(operation) = Operation::of(request.method(), request.uri().path()) else {
         return next.run(request).await;
@@ -42,7 +42,7 @@ pub(super) async fn count(request: Request, next: Next) -> Response {
 }
 
 impl Operation {
-    /// `None` for paths of other things than records, for methods that records do not support, and for invalid names of spaces.
+    /// Returns `None` if the path is not a record's, the method is unsupported, or the space name is invalid.
     fn of(method: &Method, path: &str) -> Option<Self> {
         let rest = path.strip_prefix("/v1/")?;
         let (space, rest) = match rest.strip_prefix("spaces/") {

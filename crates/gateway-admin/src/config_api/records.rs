@@ -31,7 +31,7 @@ use super::{JsonLine, etag, no_content_response, read_body, record_warnings};
 
 /// A kind of record with routes of its own below each space.
 pub(super) trait ApiRecord: Rules<Id: ToSchema> + ToSchema {
-    /// How paths and descriptions name it.
+    /// The names used in paths and OpenAPI descriptions.
     const NAMES: Names;
 
     /// A record in responses.
@@ -51,7 +51,7 @@ pub(super) trait ApiRecord: Rules<Id: ToSchema> + ToSchema {
         None
     }
 
-    /// Warnings about the body that it was read from: fields that were ignored, or that cannot do what the client meant.
+    /// Warnings about fields in the request body that were ignored or cannot have the intended effect.
     fn warnings(&self, _sent: &Value) -> Vec<String> {
         Vec::new()
     }
@@ -70,13 +70,13 @@ pub(super) trait ApiRecord: Rules<Id: ToSchema> + ToSchema {
 pub(super) struct Names {
     /// The segment of paths, such as `eventtypes`.
     pub(super) path: &'static str,
-    /// The end of the ids of operations on one record, such as `event_type`.
+    /// The suffix of the operation IDs for a single record, such as `event_type`.
     pub(super) operation: &'static str,
-    /// The end of the id of the operation that lists records.
+    /// The suffix of the list operation's ID.
     pub(super) list: &'static str,
-    /// One record in texts, with its article.
+    /// The singular noun with its article, for descriptions.
     pub(super) one: &'static str,
-    /// Several records in texts.
+    /// The plural noun, for descriptions.
     pub(super) several: &'static str,
     /// The name of the id: `id` or `name`.
     pub(super) id: &'static str,

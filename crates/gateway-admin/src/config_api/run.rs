@@ -25,14 +25,15 @@ use protocol::{Failure, Function, FunctionId, InvocationId, Space};
 
 const FIRST_LINE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The most bytes of a command with its arguments, which must fit into the head of a message to a peer.
+/// The maximum size of a command line, which must fit into the header of a peer message.
 const COMMAND_BYTES_MAX: usize = 32 * 1024;
 
-/// Run a command in a new instance of the version in service.
+/// Run a command in a new instance of the live version.
 ///
-/// Request and response are lines of JSON, which flow at the same time; empty lines mean nothing. After the first line, the request
-/// has `{"stdin": "BASE64"}` and `{"resize": {"rows": 24, "columns": 80}}`. The response has `{"stdout": "BASE64"}` and
-/// `{"stderr": "BASE64"}`, and ends with `{"exit": {"code": 0}}` or `{"error": "TEXT"}`. Closing the connection kills the command.
+/// The request and response are JSON Lines, streamed in both directions. Empty lines are ignored. After the first line,
+/// the client sends `{"stdin": "BASE64"}` and `{"resize": {"rows": 24, "columns": 80}}`. The server sends `{"stdout":
+/// "BASE64"}` and `{"stderr": "BASE64"}`, and finally `{"exit": {"code": 0}}` or `{"error": "TEXT"}`. Closing the
+/// connection kills the command.
 #[utoipa::path(
     post,
     operation_id = "run_command",
@@ -60,7 +61,7 @@ pub(super) async fn run(
     let mut body = request.into_body().into_data_stream();
     let read = tokio::time::timeout(FIRST_LINE_TIMEOUT, read_command(&mut body)).await;
     let (command, rest) = read.map_err(|_| Error::body_slow(FIRST_LINE_TIMEOUT))??;
-    // Its arguments may be secrets.
+    // Record only the program, because the arguments may contain secrets.
     note.detail("program", command.command.first());
     let function = shared
         .node
@@ -102,7 +103,7 @@ pub(super) async fn run(
 
 fn error_line(failure: &Failure) -> Bytes {
     let line = json_line(&RunOutput::Error(failure.to_string()));
-    // Ends a line that was cut.
+    // The newline terminates any partial line.
     [&b"\n"[..], &line].concat().into()
 }
 

@@ -29,7 +29,7 @@ pub(super) async fn read(
     let space = function.space.clone();
     let function_id = function.function_id.clone();
     let nodes = shared.node.scaling(&space, &function_id).await;
-    // Of an application's function, only the version in service has its `min`.
+    // In an application, only the live version carries `scaling.min`.
     let live = shared
         .node
         .registry()

@@ -18,7 +18,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
         .routes(routes!(schedule, unschedule))
 }
 
-/// Show the schedule of backups, and how the last one went.
+/// Show the backup schedule and the result of the last backup.
 #[utoipa::path(
     get,
     path = "/v1/cluster/backups",
@@ -36,7 +36,7 @@ async fn show(State(shared): State<Arc<GatewayState>>) -> Result<JsonLine<Backup
 
 /// Request a backup to the scheduled destination.
 ///
-/// It has ended when `served` of the status reaches `requested` of this response.
+/// The backup has finished once `served` in the status reaches the `requested` value in this response.
 #[utoipa::path(
     post,
     path = "/v1/cluster/backups",
@@ -57,7 +57,7 @@ async fn request_backup(
 
 /// Schedule backups to a directory or to S3.
 ///
-/// The node tries the destination first. A new destination gets a backup at once.
+/// The node tests the destination first. Setting a new destination starts a backup immediately.
 #[utoipa::path(
     put,
     path = "/v1/cluster/backups/schedule",
@@ -88,7 +88,7 @@ async fn schedule(
 
 /// Stop taking backups.
 ///
-/// The backups in the destination stay.
+/// Existing backups are kept.
 #[utoipa::path(
     delete,
     path = "/v1/cluster/backups/schedule",

@@ -1,4 +1,4 @@
-//! Secrets: set, listed without their values, and removed.
+//! Sets, lists and deletes secrets. No route returns their values.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use vault::Plaintext;
 use super::run::one_off_request;
 use super::{JsonLine, no_content_response, read_body};
 
-/// Each secret is one of the 128 operations that any etcd takes at once.
+/// Each secret is one operation, and a request must fit into one etcd transaction.
 const BATCH_LEN_MAX: usize = 100;
 
 const EXPECTED: &str = r#"expected {"value": "TEXT"} or {"base64": "BYTES"}"#;
@@ -46,14 +46,15 @@ struct SetOptions {
 pub(super) struct SecretValue {
     /// The value as text.
     value: Option<String>,
-    /// The value in base64, for bytes that are no text.
+    /// The value in base64, for binary data.
     base64: Option<String>,
 }
 
 /// Set a secret.
 ///
-/// Creates the secret or replaces its value; functions that use it get new instances. One with `health` must first pass its check
-/// with the new value, and a server with a domain must start with it. Workers are not tried. No API returns the value.
+/// Creates the secret or replaces its value. Functions that use it get new instances. The value is tried first: a
+/// function with `health` must pass its check, and a server with a domain must start. Workers and functions with
+/// volumes are not tried. No API returns the value.
 #[utoipa::path(
     put,
     operation_id = "set_secret",
@@ -89,9 +90,10 @@ pub(super) async fn set(
     Ok((status, JsonLine(secret_view(&shared, &written.stored))).into_response())
 }
 
-/// Set several secrets, all or none.
+/// Set several secrets atomically.
 ///
-/// The body has up to 100 values by name. Functions with `health` and servers with a domain are tried with all new values together. Other secrets stay.
+/// The body maps up to 100 names to values. Functions with `health` and servers with a domain are tried with all new
+/// values together, unless they have volumes. Other secrets are unchanged.
 #[utoipa::path(
     patch,
     operation_id = "set_secrets",
@@ -161,7 +163,7 @@ async fn store(
     Ok(catalog.secrets().save(space, &secrets).await?)
 }
 
-/// Starts an instance with new values, which takes no calls.
+/// Starts a trial instance with the new values. The instance receives no calls.
 async fn check(
     shared: &GatewayState,
     function: &Function,

@@ -12,7 +12,7 @@ use utoipa_axum::router::OpenApiRouter;
 
 use super::{JsonLine, no_content_response};
 
-/// Room for a repository of 255 characters, a tag and a digest.
+/// Long enough for a 255-character repository, a tag and a digest.
 const NAME_LEN_MAX: usize = 512;
 
 /// An image that all spaces may use.
@@ -20,7 +20,7 @@ const NAME_LEN_MAX: usize = 512;
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 struct SharedImage {
-    /// The reference, as functions have it in `provider.image`. Without a tag or digest, the tag is `latest`.
+    /// The image reference, as in `provider.image`. The tag defaults to `latest`.
     name: String,
 }
 

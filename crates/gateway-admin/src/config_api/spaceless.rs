@@ -1,6 +1,6 @@
-//! The routes without a space, as Event Gateway had them before it had spaces: the same records of the space `default`, in the
-//! format of that time. There the type is inside the provider, a create answers 200, an error is `{"error"}`, and a subscription's
-//! id is `event-function` or `event-METHOD-path`.
+//! Event Gateway's legacy routes, which predate spaces. They serve the `default` space in the old format: the type is
+//! inside the provider, creating returns 200, errors are `{"error"}`, and subscription IDs are `event-function` or
+//! `event-METHOD-path`.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use super::{JsonLine, etag, no_content_response, read_body, record_warnings};
 
 const SPACE: &str = "default";
 
-/// Names of provider fields, before there were spaces and since.
+/// The legacy and current names of renamed provider fields.
 const RENAMED: [(&str, &str); 1] = [("awsAccessKeyID", "awsAccessKeyId")];
 
 /// An error that is written in the format of these routes.
@@ -51,7 +51,6 @@ impl IntoResponse for Spaceless {
     }
 }
 
-/// The routes.
 pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(list_functions, create_function))
@@ -357,7 +356,7 @@ fn object(record: &impl serde::Serialize) -> Map<String, Value> {
     }
 }
 
-/// Whether neither method nor path were given: then the path is the root of all events.
+/// Whether the subscription has no method and only the default path `/`.
 fn is_plain(subscription: &Subscription) -> bool {
     subscription.method.is_none() && subscription.path == "/"
 }

@@ -1,4 +1,4 @@
-//! The settings of a space: who may emit its events, its limits, the domains that it may take, and the groups that have access.
+//! Space settings: who may emit events, limits, allowed domains, and the groups that have access.
 
 use std::sync::Arc;
 
@@ -22,11 +22,11 @@ struct SpaceChange {
     events: Option<Events>,
     /// The new limits, which replace all earlier ones. A limit that is omitted has its default from the node's settings.
     limits: Option<SpaceLimits>,
-    /// The host names that its members may take as domains, which replace all earlier ones. `*.example.com` means all names below that one.
+    /// The hosts that members may use as domains. Replaces the current list. `*.example.com` matches all subdomains.
     domains: Option<Vec<String>>,
-    /// The groups of the identity provider whose people become members at their next sign-in, which replace all earlier ones.
+    /// The identity provider groups whose users become members at their next sign-in. Replaces the current list.
     member_groups: Option<Vec<String>>,
-    /// The same for viewers.
+    /// The identity provider groups whose users become viewers at their next sign-in. Replaces the current list.
     viewer_groups: Option<Vec<String>>,
 }
 

@@ -1,4 +1,4 @@
-//! The images that the cluster stores: those that a space has sent, and the imported ones.
+//! Manages the uploaded and imported images that the cluster stores.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use super::{JsonLine, no_content_response, read_json};
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct NameQuery {
-    /// The name of the image, as functions have it in `provider.image`.
+    /// The image name, as in `provider.image`.
     name: String,
 }
 
@@ -29,14 +29,14 @@ pub(super) struct NameQuery {
 struct NewImage {
     /// The digest of its configuration: `sha256:` and 64 hexadecimal digits.
     digest: String,
-    /// Whether the image stays while no function or version uses it; true when absent.
+    /// Whether to keep the image while no function or version uses it. Defaults to true.
     keep: Option<bool>,
 }
 
-/// An image that a space has sent.
+/// An image uploaded by a space.
 #[derive(Serialize, ToSchema)]
 struct SentImage {
-    /// Its name, in the shortest spelling.
+    /// The image name in its shortest form.
     name: String,
     /// The digest that the name resolves to.
     digest: String,
@@ -45,7 +45,7 @@ struct SentImage {
 /// Images that the cluster stores.
 #[derive(Serialize, ToSchema)]
 pub(super) struct StoredImages {
-    /// Those of the space, then the imported ones.
+    /// The space's images, followed by the imported images.
     images: Vec<StoredImage>,
 }
 
@@ -53,14 +53,14 @@ pub(super) struct StoredImages {
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 struct StoredImage {
-    /// What functions have as `provider.digest`.
+    /// The digest, as in `provider.digest`.
     digest: String,
-    /// The space that has sent it; absent for an imported image.
+    /// The space that uploaded the image. Absent for imported images.
     #[serde(skip_serializing_if = "Option::is_none")]
     space: Option<Space>,
-    /// Its names. An image without a name and without a use is removed after `packages.keep_unused`.
+    /// The image's names. An unused image without a name is removed after `packages.keep_unused`.
     names: Vec<String>,
-    /// The size of its configuration and layers in bytes, with those that other images have too.
+    /// The size of the configuration and layers in bytes, including layers shared with other images.
     size: u64,
     /// The functions and versions that run it, as `SPACE/FUNCTION[:VERSION]`.
     used_by: Vec<String>,
@@ -70,9 +70,10 @@ pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new().routes(routes!(put, list, delete))
 }
 
-/// Make an image of uploaded blobs, and give it a name in a space.
+/// Create a named image from uploaded blobs.
 ///
-/// It succeeds when `packages.copies_min` nodes have the image, or all live nodes if they are fewer. Only this space can use it.
+/// Succeeds once `packages.copies_min` nodes store the image, or all live nodes if there are fewer. Only this space can
+/// use it.
 #[utoipa::path(
     put,
     operation_id = "put_image",
@@ -129,7 +130,7 @@ async fn list(
     Ok(shown(shared.catalog().images().list(Some(&space)).await?))
 }
 
-/// Delete a name of an image of a space, or all its names by its digest.
+/// Delete one name of a space's image or, given a digest, all its names.
 #[utoipa::path(
     delete,
     operation_id = "delete_image",
@@ -168,7 +169,7 @@ pub(super) async fn list_imported(
     Ok(shown(shared.catalog().images().list(None).await?))
 }
 
-/// Delete a name of an imported image, or all its names by its digest.
+/// Delete one name of an imported image or, given a digest, all its names.
 #[utoipa::path(
     delete,
     operation_id = "delete_imported_image",

@@ -1,4 +1,4 @@
-//! The trust rules of a space. Like its members, only admins change them.
+//! The trust rules of a space. As with membership, only admins can change them.
 
 use std::sync::Arc;
 
@@ -67,7 +67,7 @@ pub(super) async fn create(
     Ok((StatusCode::CREATED, JsonLine(rule)))
 }
 
-/// Delete a trust rule, and end its tokens.
+/// Delete a trust rule and revoke its tokens.
 #[utoipa::path(
     delete,
     path = "/v1/spaces/{space}/trust-rules/{name}",

@@ -20,7 +20,6 @@ use crate::deletion::begin_delete;
 /// The default number of users on a page.
 const PAGE_LEN: usize = 100;
 
-/// The most users on a page.
 const PAGE_LEN_MAX: usize = 1000;
 
 /// A user that an admin creates.
@@ -53,7 +52,7 @@ struct UserChange {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(super) struct Page {
-    /// The most users to return; 100 if it is omitted.
+    /// The maximum number of users to return. Defaults to 100.
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
     /// Only users after this one: `next` of the previous page.
@@ -195,7 +194,7 @@ pub(super) async fn change(
     Ok(JsonLine(user))
 }
 
-/// Delete a user and everything that it owns.
+/// Delete a user and everything they own.
 #[utoipa::path(
     delete,
     path = "/v1/users/{id}",
@@ -239,10 +238,10 @@ pub(super) async fn join(
     Ok(JsonLine(shared.accounts()?.join_space(&id, &space).await?))
 }
 
-/// Make a user a viewer of a space, who reads and changes nothing.
+/// Give a user read-only access to a space.
 ///
-/// A member becomes a viewer too. `DELETE /v1/spaces/{space}/members/{id}` removes a viewer.
-// Not an option of `join`: a node of an earlier version would ignore that, and add a member.
+/// An existing member is downgraded to a viewer. Use `DELETE /v1/spaces/{space}/members/{id}` to remove a viewer.
+// This is a separate route because an older node would ignore an option on `join`, and add a full member.
 #[utoipa::path(
     put,
     path = "/v1/spaces/{space}/viewers/{id}",
@@ -291,7 +290,7 @@ pub(super) async fn leave(
     ))
 }
 
-/// Reads a user before a change, and names it in the audit entry, which outlasts its id.
+/// Reads a user before a change, and records the email in the audit entry, which outlives the user's ID.
 async fn note_user(shared: &GatewayState, note: &AuditNote, id: &UserId) -> Result<User, Error> {
     let user = shared.accounts()?.user(id).await?;
     note.target(&user.email);

@@ -1,4 +1,4 @@
-//! The password of the backups of volumes.
+//! The password that encrypts volume backups.
 
 use std::sync::Arc;
 
@@ -14,13 +14,13 @@ use super::{JsonLine, read_body};
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct SetQuery {
-    /// Whether to use the password from now on even if the cluster has another. No repository is changed.
+    /// Use this password from now on, even if the cluster has a different one. Existing repositories are not changed.
     force: Option<bool>,
 }
 
-/// Show the password of the backups of volumes.
+/// Show the password for volume backups.
 ///
-/// It is created if the cluster has none. Keep a copy, since it is in no backup.
+/// Generates one if necessary. Keep a copy, because no backup contains it.
 #[utoipa::path(
     post,
     path = "/v1/cluster/backups/password",
@@ -38,7 +38,7 @@ pub(super) async fn show(
     Ok(JsonLine(VolumePassword { password }))
 }
 
-/// Give a recovered cluster the password of the backups of volumes.
+/// Set the password for volume backups on a recovered cluster.
 #[utoipa::path(
     put,
     path = "/v1/cluster/backups/password",

@@ -26,7 +26,7 @@ type Accepted = (StatusCode, JsonLine<VolumeOperation>);
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct DeleteQuery {
-    /// Whether to delete the volume even if its node is away. For admins.
+    /// Delete the volume even if its node is down. Requires an admin.
     force: Option<bool>,
 }
 
@@ -56,7 +56,7 @@ async fn list_all(State(shared): State<Arc<GatewayState>>) -> Result<JsonLine<Vo
     Ok(JsonLine(VolumeList { volumes }))
 }
 
-/// List the volumes of a space, with their use and their last backups.
+/// List a space's volumes, with their usage and latest backups.
 #[utoipa::path(
     get,
     path = "/v1/spaces/{space}/volumes",
@@ -77,7 +77,7 @@ async fn list(
 
 /// Delete a volume and its data.
 ///
-/// Its backups stay.
+/// Backups of the volume are kept.
 #[utoipa::path(
     delete,
     path = "/v1/spaces/{space}/volumes/{name}",
@@ -108,7 +108,7 @@ async fn delete(
     Ok(no_content_response())
 }
 
-/// List the backups of a volume, which may be deleted.
+/// List the backups of an existing or deleted volume.
 #[utoipa::path(
     get,
     path = "/v1/spaces/{space}/volumes/{name}/backups",
@@ -129,7 +129,7 @@ async fn list_backups(
     Ok(JsonLine(VolumeBackups { backups }))
 }
 
-/// Back up a volume, with the others of its function.
+/// Back up a volume, together with its function's other volumes.
 #[utoipa::path(
     post,
     path = "/v1/spaces/{space}/volumes/{name}/backups",
@@ -155,9 +155,9 @@ async fn back_up(
     ))
 }
 
-/// Restore a volume from a backup, with the others of its function.
+/// Restore a volume from a backup, together with its function's other volumes.
 ///
-/// The replaced data stays as a volume of another name.
+/// The replaced data is kept as a volume with a different name.
 #[utoipa::path(
     post,
     path = "/v1/spaces/{space}/volumes/{name}/restore",
@@ -201,9 +201,9 @@ async fn restore(
     ))
 }
 
-/// Move a volume to another node, with the others of its function.
+/// Move a volume to another node, together with its function's other volumes.
 ///
-/// The function is down during the copy. For admins.
+/// The function is down during the copy. Requires an admin.
 #[utoipa::path(
     post,
     path = "/v1/spaces/{space}/volumes/{name}/move",

@@ -1,4 +1,4 @@
-//! What executions have if they are workflows: a timeline, callbacks and resumption. The functions API has the same routes.
+//! Routes for workflow timelines, callbacks and resumption. The functions API serves them too.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use super::{JsonLine, decode};
 pub(super) struct Page {
     /// Only operations after this many: `next` of the previous page.
     after: Option<usize>,
-    /// The most operations to return; 100 if it is omitted.
+    /// The maximum number of operations to return. Defaults to 100.
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
 }
@@ -142,7 +142,7 @@ pub(super) async fn fail(
     send(&shared, path, CallbackAction::fail(&sent)).await
 }
 
-/// Keep a callback of a workflow from timing out for lack of heartbeats.
+/// Send a heartbeat to keep a workflow callback from timing out.
 #[utoipa::path(
     post,
     operation_id = "heartbeat_callback",
@@ -177,7 +177,7 @@ async fn send(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Finds a workflow by an id that may be that of another execution.
+/// Returns the workflow service if `id` belongs to a workflow rather than an ordinary execution.
 pub(super) async fn find<'a>(
     shared: &'a GatewayState,
     space: &Space,
@@ -193,7 +193,8 @@ pub(super) async fn find<'a>(
     }
 }
 
-/// A workflow with its input, and its whole result or its error. `bytes_max` limits the error, and the input unless it has failed.
+/// Describes a workflow with its input and its full result or error. `bytes_max` limits the error, and also the input
+/// unless the workflow failed.
 pub(super) fn detail(state: &workflows::State, bytes_max: usize) -> api::ExecutionDetail {
     let head = &state.head;
     let outcome = state.outcome();
@@ -270,7 +271,7 @@ pub(super) async fn add_to_page(
     let mut executions = page.executions;
     let mut next = page.next.max(more.next);
     executions.extend(more.heads.iter().map(Head::to_execution));
-    // Both lists are complete down to the later of their ends.
+    // The merged list is only complete down to the newer of the two page boundaries.
     executions.retain(|execution| Some(execution.id) >= next);
     executions.sort_by_key(|execution| std::cmp::Reverse(execution.id));
     if executions.len() > len_max {
@@ -280,7 +281,7 @@ pub(super) async fn add_to_page(
     Ok(api::Executions { executions, next })
 }
 
-/// Reads the options of a resumption. Only an object has them: serde would also read an array as the fields.
+/// Parses the resume options. Requires an object explicitly, because serde would also accept an array.
 fn parse_resume(body: &[u8]) -> Result<Resume, Error> {
     let refused = |why: String| {
         Error::invalid(format!(

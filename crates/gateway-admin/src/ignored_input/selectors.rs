@@ -3,7 +3,8 @@
 /// The name under which routes describe all parameters that begin with `metadata.`.
 const METADATA: &str = "metadata.KEY";
 
-/// The parameters that select records on some route. Others only cause a warning, as clients add their own, for example against caches.
+/// The parameters that select records on some route. Others only cause a warning, because clients add their own, such
+/// as cache busters.
 const SELECTORS: [&str; 12] = [
     "space",
     "function",
@@ -32,7 +33,7 @@ pub(super) fn described_name(name: &str) -> &str {
     }
 }
 
-/// Whether the path selects the same already.
+/// Whether the path already selects the same value.
 pub(super) fn is_in_path(path: &str, name: &str, value: &str) -> bool {
     let segments: Vec<_> = path.split('/').skip(2).collect();
     match (name, &segments[..]) {

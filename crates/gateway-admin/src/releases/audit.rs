@@ -1,4 +1,4 @@
-//! Records in the audit log how releases end, also those whose node has stopped.
+//! Records the outcome of releases in the audit log, even if their node has stopped.
 
 use std::time::Duration;
 
@@ -6,11 +6,11 @@ use gateway_core::{Error, GatewayState};
 use protocol::application::{Application, ReleaseId, ReleaseStatus};
 use protocol::{ApplicationName, Space};
 
-/// A release can end before its request has an entry, or before the rollback that cancels it has stored that.
+/// Retries are needed because a release can finish before its audit entry exists, or before its cancellation is stored.
 const ATTEMPTS_MAX: usize = 5;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// The releases that this node has seen under way, on whichever node.
+/// The releases that this node has seen in progress anywhere in the cluster.
 #[derive(Default)]
 pub(super) struct OpenReleases(Vec<ReleaseId>);
 
@@ -38,7 +38,7 @@ impl OpenReleases {
         self.0.extend(new);
     }
 
-    /// Records and forgets those that have ended.
+    /// Records the outcome of finished releases and stops tracking them.
     pub(super) async fn record_ended(&mut self, shared: &GatewayState) {
         for id in std::mem::take(&mut self.0) {
             if matches!(

@@ -20,9 +20,9 @@ use tokio::time::Instant;
 
 use crate::http_check::HttpCheck;
 
-/// How long a call is repeated while nodes have no room for it, or the version says that it is not ready.
+/// How long to retry while the nodes lack capacity or the version reports that it is not ready.
 const WARM_UP: Duration = Duration::from_secs(60);
-/// How long a check is repeated after any other wrong status.
+/// How long to retry a check after any other unexpected status.
 const WRONG_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSES: Backoff = Backoff::capped(Duration::from_millis(100), Duration::from_secs(1));
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -119,7 +119,7 @@ impl NodeVerifier {
         }
     }
 
-    /// How long the instance in service may take to stop, if this version starts only then.
+    /// How long the live instance may take to stop, if this version has to wait for that.
     fn stop_timeout_before(&self, function: &Function) -> Duration {
         let registry = self.0.node.registry();
         let records = registry
@@ -131,7 +131,8 @@ impl NodeVerifier {
             .unwrap_or_default()
     }
 
-    /// Repeats an invocation only while nothing has run. With `is_detached`, an attempt goes on if the release is cancelled.
+    /// Invokes a function, retrying only if nothing ran. With `is_detached`, an attempt continues even if the release
+    /// is cancelled.
     async fn invoke(
         &self,
         request: &Request,
@@ -187,7 +188,7 @@ fn with_hint(mut rejection: Rejection, function: &Function) -> Rejection {
     rejection
 }
 
-/// Whether nothing ran, and may soon: a node has no room, or does not know the version yet.
+/// Whether nothing ran and a retry may succeed, because a node lacks capacity or does not know the version yet.
 fn is_transient(failure: &Failure) -> bool {
     failure.effect == Effect::Refused
         && matches!(
@@ -249,7 +250,8 @@ fn check_request(candidate: &Candidate, account: &AwsAccount) -> Request {
     }
 }
 
-/// The last output of the instances that got an invocation or, if none printed anything for it, of those that are new since a time.
+/// Returns the log tail of the instances that handled `invocation`. If none logged anything for it, uses the instances
+/// that are new since `since_ms`.
 fn output_of(lines: &[Line], invocation: &str, since_ms: u64) -> Option<String> {
     let instances = |is_selected: &dyn Fn(&Line) -> bool| -> BTreeSet<String> {
         let selected = lines.iter().filter(|line| is_selected(line));

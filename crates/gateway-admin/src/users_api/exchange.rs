@@ -21,7 +21,7 @@ struct TokenExchange {
     /// The OIDC token that the CI service issued.
     #[schema(value_type = String)]
     token: Secret,
-    /// The space; without it, the first one that has a rule for the job.
+    /// The space. Defaults to the first space with a matching trust rule.
     space: Option<Space>,
 }
 
@@ -31,13 +31,13 @@ struct TokenExchange {
 struct ExchangedToken<'a> {
     /// The token to call with: `Authorization: Bearer TOKEN`.
     token: &'a str,
-    /// How long it is valid, unless its rule is removed.
+    /// The token's lifetime, unless its trust rule is deleted first.
     expires_in_seconds: u64,
-    /// Its space.
+    /// The space that the token can access.
     space: Space,
 }
 
-/// Exchange the OIDC token of a CI job by a trust rule.
+/// Exchange a CI job's OIDC token for a Hearth token, using a trust rule.
 #[utoipa::path(
     post,
     path = "/api/v1/oidc/exchange",

@@ -30,7 +30,7 @@ struct FirstAdminRequest {
     password: Secret,
 }
 
-/// The first admin, who was created.
+/// The newly created admin.
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 #[schema(as = FirstAdminMade)]
@@ -98,7 +98,8 @@ pub(super) struct RecoveredAdmin {
     user_id: String,
 }
 
-/// Create an admin, or make an account one and set its password, with a one-time token in the node's data directory.
+/// Create an admin, or promote an account and reset its password, using a one-time token from the node's data
+/// directory.
 #[utoipa::path(
     post,
     path = "/api/v1/admin/recover",

@@ -35,7 +35,7 @@ pub(super) struct NewFunction {
     working_directory: Option<String>,
     /// Environment variables.
     env: Option<BTreeMap<String, String>>,
-    /// Secrets of the user's space that its instances get.
+    /// The secrets from the user's space to pass to instances.
     secrets: Option<Vec<SecretUse>>,
     /// Limits.
     limits: Option<LimitsSpec>,
@@ -49,7 +49,7 @@ pub(super) struct NewFunction {
     delivery: Option<DeliverySpec>,
     /// The format in which it receives events.
     event_format: Option<EventFormat>,
-    /// Notes of its owner.
+    /// Arbitrary key-value pairs.
     metadata: Option<BTreeMap<String, String>>,
 }
 

@@ -18,7 +18,6 @@ use utoipa_axum::router::OpenApiRouter;
 use super::{function_body, run};
 use crate::config_api::{self, read_body};
 
-/// The routes.
 pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(create))

@@ -16,7 +16,6 @@ use utoipa_axum::router::OpenApiRouter;
 use super::users::Message;
 use crate::config_api::read_json;
 
-/// The routes.
 pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(list, create))
@@ -40,7 +39,7 @@ struct Created<'a> {
 /// The keys of a user.
 #[derive(Serialize, ToSchema)]
 struct Keys {
-    /// All of them, the oldest first.
+    /// The keys, oldest first.
     keys: Vec<Key>,
 }
 

@@ -82,7 +82,7 @@ pub(super) async fn run(
         .get_applied::<Function>(space.as_str(), &id);
     let function = Arc::unwrap_or_clone(stored.await?.record);
     let (sender, receiver) = oneshot::channel();
-    // In a task, so that the execution is ended even when the client disconnects.
+    // Spawn a task so that the outcome is recorded even if the client disconnects.
     let job = run_recorded(Arc::clone(&shared), function, payload, fields, sender);
     shared.tasks.spawn(job);
     let (id, outcome) = receiver.await.map_err(|_| Error::lost())?;
@@ -153,8 +153,8 @@ async fn run_recorded(
         Ok(ran) => ran.end(usize::try_from(result_max).unwrap_or(usize::MAX)),
         Err(failed) => end_of(failed),
     };
-    // Recorded before the client gets the result, so that it finds the end on every node. An unreachable store does not delay the
-    // response.
+    // Record the outcome before responding, so that the client can read it from any node. Do not wait for an
+    // unavailable store.
     let recorded = executions
         .end_synchronous_run(&run, &end, Duration::ZERO)
         .await;
@@ -165,7 +165,7 @@ async fn run_recorded(
     let timeout = executions.settings().record_timeout;
     let recorded = tokio::select! {
         result = executions.end_synchronous_run(&run, &end, timeout) => result,
-        // A node that shuts down does not wait: the sweep of another node ends the execution.
+        // Do not delay shutdown. Another node's sweep finalizes the execution.
         () = shared.closing.cancelled() => recorded,
     };
     if let Err(error) = recorded {
@@ -224,7 +224,7 @@ async fn invoke(
     fields: &HeaderMap,
 ) -> Result<CompletedInvocation, Box<FailedInvocation>> {
     let begun = Instant::now();
-    // A function that answers by HTTP gets the attributes of an invocation, which a `Call` would replace.
+    // HTTP functions receive the invocation's attributes, which a `Call` would replace.
     let call = (function.contract() == Some(Contract::Stdio)).then(|| {
         Arc::new(Call {
             answer: AnswerRule::Output,
@@ -248,7 +248,7 @@ async fn invoke(
         begun: None,
     };
     let span = open_span(shared, &mut request, fields);
-    // Only a job is stopped on a warm instance when its execution is cancelled.
+    // Invoke as a job, because only jobs are stopped on a warm instance when their execution is cancelled.
     let invoking = if has_warm_instances(function) {
         shared.node.invoke_job(request, &OpenGate)
     } else {
@@ -266,7 +266,7 @@ async fn invoke(
     outcome
 }
 
-/// The answer to a run, whatever its outcome.
+/// Builds the response for a successful or failed run.
 fn answer(shared: &GatewayState, ran: RunResult) -> Response {
     let mut fields = HeaderMap::with_capacity(10);
     fields.insert(

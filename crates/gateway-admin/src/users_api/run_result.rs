@@ -10,7 +10,7 @@ use protocol::execution::{Status, Trouble};
 use protocol::invocation::{Outcome, RunExit, StartKind};
 use protocol::{Component, ErrorCode, Phases, api};
 
-/// The result of a run that took place, successful or not.
+/// The result of a run that started, whether or not it succeeded.
 #[derive(Debug)]
 pub(super) struct RunResult {
     pub(super) ended: RunExit,
@@ -26,7 +26,7 @@ pub(super) struct RunResult {
     pub(super) rate_limit_status: Option<RateLimitStatus>,
 }
 
-/// The end of an execution whose run did not take place, or was cancelled.
+/// The final state of an execution that never ran or was cancelled.
 pub(super) fn end_of(failed: &FailedInvocation) -> SynchronousRunEnd {
     let failure = &failed.failure;
     SynchronousRunEnd {
@@ -43,7 +43,7 @@ pub(super) fn end_of(failed: &FailedInvocation) -> SynchronousRunEnd {
 }
 
 impl RunResult {
-    /// The result of a completed call. A function that answers by HTTP reports no exit, and counts as successful.
+    /// Converts a completed call. HTTP functions have no exit status, and count as successful.
     pub(super) fn of_completed(completed: CompletedInvocation) -> Self {
         let CompletedInvocation {
             reply,
@@ -122,7 +122,7 @@ impl RunResult {
         })
     }
 
-    /// The end of its execution, with at most `bytes_max` bytes of the output.
+    /// The final state of the execution, with at most `bytes_max` bytes of output.
     pub(super) fn end(&self, bytes_max: usize) -> SynchronousRunEnd {
         let error = self.code().map(|code| Trouble {
             code: code.to_string(),
@@ -146,7 +146,7 @@ impl RunResult {
 
     fn result(&self, bytes_max: usize) -> api::ExecutionResult {
         let content_type = self.content_type.as_deref();
-        // Output with a JSON content type that is no valid JSON is stored as text or bytes.
+        // Output that claims to be JSON but is invalid is stored as text or bytes.
         let shown = content::shown(&self.output, content_type, bytes_max)
             .or_else(|_| content::shown(&self.output, None, bytes_max))
             .expect("without a content type nothing is parsed as JSON");

@@ -1,4 +1,5 @@
-//! `/api/v1/oidc`: people sign in through the identity provider. Each step may reach another node. See docs/adr/0084.
+//! `/api/v1/oidc`: single sign-on through the identity provider. Each step may be served by a different node. See
+//! docs/adr/0084.
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ use utoipa_axum::router::OpenApiRouter;
 use super::users::{TokenResponse, tokens_response};
 use crate::config_api::read_json;
 
-/// A SHA-256 in base64url.
+/// The length of a SHA-256 in base64url.
 const CHALLENGE_LEN: usize = 43;
 
 pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
@@ -31,23 +32,24 @@ pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
         .routes(routes!(finish))
 }
 
-/// How people sign in.
+/// The available sign-in methods.
 #[derive(Serialize, ToSchema)]
 struct SignInMethods {
-    /// Whether passwords are on.
+    /// Whether password login is enabled.
     passwords: bool,
     /// The identity provider, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     issuer: Option<String>,
 }
 
-/// The start of a sign-in.
+/// A request to start signing in.
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct SignInStart {
     /// The SHA-256 of the client's PKCE verifier, in base64url.
     code_challenge: String,
-    /// Where the browser brings `code` and `state`: the console of this cluster, or `http://127.0.0.1:PORT/callback`.
+    /// Where to redirect the browser with `code` and `state`: this cluster's console, or
+    /// `http://127.0.0.1:PORT/callback`.
     return_to: String,
 }
 
@@ -60,14 +62,14 @@ struct SignInStarted {
     state: String,
 }
 
-/// The end of a sign-in.
+/// A request to finish signing in.
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct SignInCode {
     /// The provider's code.
     #[schema(value_type = String)]
     code: Secret,
-    /// The state of the start.
+    /// The `state` returned when the sign-in started.
     state: String,
     /// The PKCE verifier.
     #[schema(value_type = String)]
@@ -81,7 +83,7 @@ struct PendingSignIn {
     return_to: String,
 }
 
-/// Show how people sign in.
+/// Show the available sign-in methods.
 #[utoipa::path(
     get,
     path = "/api/v1/oidc",
@@ -135,7 +137,7 @@ async fn start(
     Ok(Json(SignInStarted { url, state }))
 }
 
-/// Pass the provider's answer on to the client that started the sign-in.
+/// Forward the provider's response to the client that started the sign-in.
 #[utoipa::path(
     get,
     path = "/api/v1/oidc/callback",
@@ -212,7 +214,7 @@ async fn finish(
 }
 
 fn provider(shared: &GatewayState) -> Result<&SignIn, Error> {
-    // An earlier version would extend the session at each refresh.
+    // An older node would extend the session at each refresh.
     shared.catalog().require_features([Feature::Oidc])?;
     shared
         .sign_in

@@ -23,7 +23,6 @@ use crate::deletion::begin_delete;
 /// The body that a sign-up and a login expect.
 const CREDENTIALS: &str = r#"{"email","password"}"#;
 
-/// The routes.
 pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(sign_up))
@@ -92,7 +91,7 @@ pub(super) struct TokenResponse<'a> {
     token: &'a str,
     /// How long the token is valid.
     expires_in_seconds: u64,
-    /// The token that gets the next `token`. It works once.
+    /// A single-use token for obtaining the next `token`.
     refresh_token: &'a str,
 }
 
@@ -222,8 +221,8 @@ async fn me(Extension(caller): Extension<Caller>) -> Result<Json<Me>, Error> {
 
 /// Delete the caller's account.
 ///
-/// This node refuses all tokens and keys of the account as soon as it responds, and every node that reaches the config store does
-/// so within a second. The functions are removed, and their containers drained, afterwards.
+/// This node rejects the account's tokens and keys immediately, and every node that can reach the config store does so
+/// within a second. The account's functions are then removed and their containers drained.
 #[utoipa::path(
     delete,
     path = "/api/v1/users/me",
@@ -243,7 +242,7 @@ async fn delete(
 
 /// Change the caller's password.
 ///
-/// All sessions of the user end, including this one.
+/// Revokes all of the user's sessions, including this one.
 #[utoipa::path(
     post,
     path = "/api/v1/users/me/password",

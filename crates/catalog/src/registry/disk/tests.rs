@@ -11,7 +11,7 @@ struct Disk {
 }
 
 impl Disk {
-    /// With this number of records, which are written.
+    /// Creates a snapshot with this many records, and writes it to disk.
     fn new(records: usize) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut disk = Self {

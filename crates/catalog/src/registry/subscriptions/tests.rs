@@ -167,12 +167,12 @@ fn replacing_one_group_keeps_the_others() {
     assert!(index.uses(&space("one"), &"g".parse().unwrap()).is_none());
 }
 
-/// The processor time of this thread, which other work of the machine does not lengthen.
+/// This thread's CPU time, which is unaffected by other load on the machine.
 fn processor_time() -> Duration {
     ClockId::CLOCK_THREAD_CPUTIME_ID.now().unwrap().into()
 }
 
-/// A generous bound for a build without optimisation beside other work; the target, 50 ms, is measured by the bench.
+/// A generous bound for a debug build on a busy machine. The benchmark measures the target of 50 ms.
 #[test]
 fn ten_thousand_subscriptions_are_indexed_quickly() {
     let all: Vec<_> = (0..10_000)

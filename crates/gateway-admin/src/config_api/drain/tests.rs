@@ -15,7 +15,7 @@ fn nodes(states: &[&str]) -> Vec<ClusterNode> {
     nodes
 }
 
-/// What speaks against draining n1. A voter has a name, the last byte of its address, and whether it is up.
+/// Returns why n1 cannot be drained. Each voter is a name, the last byte of its address, and whether it is up.
 fn check(states: &[&str], drained: &[&str], voters: &[(&str, u8, bool)]) -> String {
     let drained: BTreeSet<String> = drained.iter().map(|name| (*name).to_owned()).collect();
     let voters = voters.iter().map(|&(name, host, is_up)| Voter {

@@ -1,4 +1,4 @@
-//! Records in the audit log how an operation on a volume ends.
+//! Records the outcome of volume operations in the audit log.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,10 +7,10 @@ use gateway_core::GatewayState;
 use protocol::{ErrorCode, Space};
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How often in a row the node of the operation or the store may fail.
+/// How many failures of the operation's node or the store to tolerate before giving up.
 const FAILURES_MAX: usize = 300;
 
-/// The entry has the ID of the operation as its name.
+/// Waits for an operation and completes its audit entry, which is named after the operation's ID.
 pub(super) async fn record_end(shared: Arc<GatewayState>, space: Space, id: String) {
     let (Some(accounts), Some(volumes)) = (&shared.accounts, shared.volumes.get()) else {
         return;

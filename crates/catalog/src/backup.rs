@@ -85,7 +85,8 @@ pub enum Error {
     Unsupported(#[from] UnsupportedFeature),
     /// The cluster contains records that are not in the document.
     #[error(
-        "the cluster is not empty: it has {count} records that the document does not have, or has with another value, such as {}; import into an empty cluster", .named.join(", ")
+        "the cluster is not empty: it has {count} records that are missing from the document or differ from \
+         it, such as {}; import into an empty cluster", .named.join(", ")
     )]
     NotEmpty {
         /// The number of such records.

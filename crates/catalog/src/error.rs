@@ -113,7 +113,7 @@ pub enum Error {
     },
     /// Workers cannot be paused.
     #[error(
-        "function {0} is a worker, expected one that gets jobs or events: a pause would not stop it"
+        "function {0} is a worker and cannot be paused: pausing only holds back jobs and events"
     )]
     WorkerPause(String),
     /// An operation on a version or alias failed.
@@ -240,6 +240,6 @@ pub(crate) fn refused(code: ErrorCode, message: impl Into<String>) -> Error {
 
 /// Builds the error for a write whose required lease no longer exists.
 pub(crate) fn lost_lease() -> Error {
-    let why = "this node's claim of the application has expired, or a rollback has taken it";
+    let why = "this node lost its claim on the application: the lease expired, or a rollback cancelled the release";
     refused(ErrorCode::Conflict, why)
 }

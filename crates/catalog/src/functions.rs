@@ -220,7 +220,7 @@ impl Rules for Function {
                 schedules::schedule_for(catalog, space, id, fires.revision).await?
         {
             return Err(Error::in_use::<Self>(format!(
-                "Function cannot be deleted because schedule {schedule} is for it."
+                "Function cannot be deleted because schedule {schedule} uses it."
             )));
         }
         if catalog.has_workflows(&running_prefix(space, id)).await? {

@@ -143,7 +143,11 @@ fn check_schedule(catalog: &Catalog, schedule: &ScheduleRecord) -> Result<(), Er
     let now_ms = now_ms();
     let plan = schedule.plan().map_err(refused)?;
     if plan.next_after(now_ms).is_none() {
-        let why = Invalid::new("cron", &schedule.cron, "one that comes once more");
+        let why = Invalid::new(
+            "cron",
+            &schedule.cron,
+            "an expression that matches a future time",
+        );
         return Err(refused(why));
     }
     let min = catalog.schedules.interval_min;
@@ -152,7 +156,7 @@ fn check_schedule(catalog: &Catalog, schedule: &ScheduleRecord) -> Result<(), Er
         && let Some(gap) = plan.shortest_interval(now_ms, SLOTS_CHECKED)
         && gap < min
     {
-        let expected = format!("at least {min:?} from slot to slot (schedules.interval_min)");
+        let expected = format!("at least {min:?} between runs (schedules.interval_min)");
         return Err(refused(match (&schedule.cron, schedule.every) {
             (Some(cron), _) => Invalid::new("cron", cron, expected),
             (None, every) => {

@@ -212,7 +212,7 @@ pub(crate) fn require_publishable(function: &Function) -> Result<(), Error> {
         let noun = Function::NOUN;
         let id = &function.function_id;
         return Err(conflict(format!(
-            "{noun} {id} has volumes and so one instance: only releases publish versions of it."
+            "{noun} {id} has volumes and is limited to one instance, so only releases publish versions of it."
         )));
     }
     Ok(())

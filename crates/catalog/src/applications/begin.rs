@@ -380,7 +380,9 @@ impl Releases {
         };
         let found = find(number).ok_or_else(|| Error::not_found::<Release>(number))?;
         if !found.has_served {
-            let why = format!("release {number} has failed, expected one that was in service");
+            let why = format!(
+                "cannot roll back to release {number}, because it has failed and was never in service"
+            );
             return Err(refused(ErrorCode::Conflict, why));
         }
         let mut release = Release {

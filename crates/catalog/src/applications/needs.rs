@@ -68,7 +68,9 @@ pub(super) fn start_order(release: &Release) -> Result<Vec<FunctionId>, Error> {
             let names = Vec::from_iter(waiting.iter().map(FunctionId::as_str)).join(", ");
             return Err(invalid(
                 first,
-                format!("needs has a cycle among {names}, expected one of them to start first"),
+                format!(
+                    "needs has a cycle among {names}: remove a dependency so that one of them can start first"
+                ),
             ));
         };
         order.push(waiting.remove(next));

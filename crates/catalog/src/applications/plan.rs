@@ -266,7 +266,7 @@ impl Planner {
             for name in record.volumes.keys() {
                 if let Some(other) = users.insert(name, id) {
                     let why = format!(
-                        "volumes.{name} is also a volume of function {other}, expected one function for each name"
+                        "volumes.{name} is also a volume of function {other}: functions cannot share a volume, so use a different name"
                     );
                     return Err(at_field(refused(ErrorCode::InvalidRequest, why)));
                 }
@@ -478,7 +478,9 @@ impl Releases {
         let count = (transaction.writes.len()).max(transaction.preconditions.len());
         if count > max {
             let why = format!(
-                "the release needs {count} operations in one transaction of the store, expected at most {max}: each new or changed function needs about 4 and each other record 2 to 4, so deploy the changes in parts"
+                "the release needs {count} operations in one store transaction, expected at most {max}: each \
+                 new or changed function needs about 4 and each other record 2 to 4, so deploy the changes in \
+                 parts"
             );
             return Err(refused(ErrorCode::InvalidRequest, why));
         }

@@ -103,11 +103,13 @@ pub(super) fn check(key: &str, value: &mut Value) -> Result<(), Error> {
         .find(|kind| key.starts_with(kind.prefix));
     let kind = kind.ok_or_else(|| {
         let known = BACKUP_KINDS.map(|kind| kind.prefix).join(", ");
-        invalid(format!("its key begins with none of {known}"))
+        invalid(format!(
+            "the key has an unknown prefix, expected one of {known}"
+        ))
     })?;
     if !value.is_object() && kind.prefix != accounts::records::user::EMAILS_PREFIX {
         return Err(invalid(
-            "it is no object, expected a record as GET /v1/export writes it".to_owned(),
+            "the value is not an object, expected a record exported by GET /v1/export".to_owned(),
         ));
     }
     (kind.check)(key, value).map_err(invalid)
@@ -134,7 +136,7 @@ fn check_record<R: Record>(key: &str, value: &mut Value) -> Result<(), String> {
         }
         // The parser's message could quote the secret.
         let (field, _) = why.split_once(": ").unwrap_or(("a field", ""));
-        format!("{field} is not as GET /v1/export writes it")
+        format!("{field} does not match the format of GET /v1/export")
     })?;
     match record.key() {
         expected if expected == key => Ok(()),

@@ -42,12 +42,15 @@ impl Backup {
                     .map(Value::to_string)
                     .ok_or_else(|| Error::Record {
                         key: key.clone(),
-                        why: format!("the document has no {}, which opens it", vault::RECORD),
+                        why: format!(
+                            "the document has no {}, which is needed to decrypt this record",
+                            vault::RECORD
+                        ),
                     })?;
                 let opened = self.vault.open_backup_key(from, record.as_bytes());
                 exported_key = Some(opened.map_err(|error| Error::Record {
                     key: key.clone(),
-                    why: format!("{error}; the document's cluster, {from:?}, must be as exported"),
+                    why: format!("{error}; the document's cluster, {from:?}, must be the ID of the exported cluster"),
                 })?);
             }
             let altered = || {

@@ -254,7 +254,7 @@ async fn import_accepts_existing_account_of_importing_admin() {
 async fn invalid_record_is_named_and_nothing_is_imported() {
     let backup = backup();
     for (key, value, why) in [
-        ("sessions/1/2", json!({}), "begins with none of users/"),
+        ("sessions/1/2", json!({}), "expected one of users/"),
         (
             "functions/default/x",
             json!({"space": "default"}),
@@ -265,7 +265,7 @@ async fn invalid_record_is_named_and_nothing_is_imported() {
             document()["functions/default/a"].clone(),
             "its fields belong to the key \"functions/default/a\"",
         ),
-        ("spaces/team", json!(7), "it is no object"),
+        ("spaces/team", json!(7), "is not an object"),
         (
             "spaces/team",
             json!({"limits": {"queued": "9"}}),
@@ -279,7 +279,7 @@ async fn invalid_record_is_named_and_nothing_is_imported() {
         (
             "secrets/default/a",
             json!({"createdAtMs": "hunter2"}),
-            "createdAtMs is not as",
+            "createdAtMs does not match",
         ),
         ("users/2", json!({}), "32 lower-case hexadecimal digits"),
         (

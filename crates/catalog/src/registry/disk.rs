@@ -239,7 +239,7 @@ fn read_file(path: &Path, cluster: &str) -> io::Result<Snapshot> {
     let head: Head = serde_json::from_slice(&head?)?;
     if head.format != FORMAT || head.cluster != cluster {
         return Err(invalid(format!(
-            "it is of cluster {} and format {}",
+            "the snapshot belongs to cluster {} and has format {}",
             head.cluster, head.format
         )));
     }

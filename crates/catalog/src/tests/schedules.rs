@@ -150,7 +150,7 @@ async fn schedule_more_frequent_than_interval_min_is_refused() {
     for (more, expected) in [
         (
             json!({}),
-            r#"every is "30s", expected at least 60s from slot to slot"#,
+            r#"every is "30s", expected at least 60s between runs"#,
         ),
         (
             json!({"every": null, "cron": "*/30 * * * * *"}),

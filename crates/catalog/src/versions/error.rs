@@ -15,7 +15,7 @@ pub enum VersionError {
     },
     /// The function has reached its version limit.
     #[error(
-        "function {function} has {max} versions, the maximum (versions.per_function_max): delete some that no alias names"
+        "function {function} has {max} versions, the maximum (versions.per_function_max): delete versions that no alias uses"
     )]
     TooMany {
         /// The function.
@@ -113,7 +113,7 @@ pub enum VersionError {
     },
     /// The alias has always sent all its calls to the same version.
     #[error(
-        "Alias \"{name}\" of function \"{function}\" has nothing to roll back to: it has named only one version."
+        "Alias \"{name}\" of function \"{function}\" has nothing to roll back to: it has only ever pointed to one version."
     )]
     NoPreviousVersion {
         /// The function.

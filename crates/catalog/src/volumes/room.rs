@@ -68,14 +68,14 @@ impl DiskInventory {
         let reasons = reasons.join("; ");
         Err(match existing.first() {
             Some(volume) if reasons.is_empty() => format!(
-                "volumes.{} is on node {}, which does not answer",
+                "volumes.{} is on node {}, which is unreachable",
                 volume.name, volume.node_name
             ),
             Some(volume) => format!(
                 "volumes.{} does not fit its node ({reasons}): see `hearth volume move`",
                 volume.name
             ),
-            None => format!("volumes needs {needed_mb} MiB, and no node can take it ({reasons})"),
+            None => format!("no node can host the volumes, which need {needed_mb} MiB ({reasons})"),
         })
     }
 
@@ -86,7 +86,7 @@ impl DiskInventory {
         needed_mb: u64,
     ) -> Result<u64, String> {
         if !function.may_run_on(&node.labels) {
-            return Err("it lacks a label of the function's placement".to_owned());
+            return Err("its labels do not match the function's placement".to_owned());
         }
         if needed_mb == 0 {
             return Ok(0);
@@ -98,7 +98,9 @@ impl DiskInventory {
         );
         let available_mb = (node.available_bytes.clone()? / MIB).saturating_sub(promised_mb);
         if available_mb < needed_mb {
-            return Err(format!("it has room for {available_mb} MiB more"));
+            return Err(format!(
+                "only {available_mb} MiB of disk space is available"
+            ));
         }
         Ok(available_mb)
     }
@@ -130,7 +132,7 @@ impl DiskInventory {
             .find(|node| node.disks.iter().any(|(volume, _)| is_unlisted(volume)))
         {
             Some(node) => Err(format!(
-                "volumes.{name} has no record, but node {} has data of it: try again in a minute, and see `hearth volume list`",
+                "volumes.{name} has no record, but node {} still stores its data: try again in a minute, and see `hearth volume list`",
                 node.name
             )),
             None => Ok(()),
@@ -189,7 +191,7 @@ mod tests {
         assert!(
             place(&nodes, &[], 300)
                 .unwrap_err()
-                .contains("node a: it has room for 250 MiB")
+                .contains("node a: only 250 MiB of disk space")
         );
     }
 
@@ -212,7 +214,7 @@ mod tests {
         assert!(
             place(&nodes[1..], &data, 110)
                 .unwrap_err()
-                .contains("node a, which does not answer")
+                .contains("node a, which is unreachable")
         );
     }
 
@@ -222,7 +224,7 @@ mod tests {
         assert!(
             place(&nodes, &[], 64)
                 .unwrap_err()
-                .contains("node a has data of it")
+                .contains("node a still stores its data")
         );
     }
 }

@@ -71,8 +71,8 @@ pub(super) async fn read(
         (status = 200, description = "The alias", body = Alias),
         (status = 201, description = "Created", body = Alias),
         (status = 404, description = "There is no such function", body = Errors),
-        (status = 409, description = "The function has the maximum number of aliases, or other requests change the alias at the same time", body = Errors),
-        (status = 412, description = "`if-match` names another revision", body = Errors),
+        (status = 409, description = "The function has the maximum number of aliases, or a concurrent request changed the alias", body = Errors),
+        (status = 412, description = "`if-match` does not match the current revision", body = Errors),
     ),
 )]
 pub(super) async fn set(
@@ -105,8 +105,8 @@ pub(super) async fn set(
     responses(
         (status = 204, description = "Removed"),
         (status = 404, description = "There is no such alias", body = Errors),
-        (status = 409, description = "A subscription, a schedule or a destination names the alias, or other requests change the alias at the same time", body = Errors),
-        (status = 412, description = "`if-match` names another revision", body = Errors),
+        (status = 409, description = "A subscription, schedule or destination uses the alias, or a concurrent request changed it", body = Errors),
+        (status = 412, description = "`if-match` does not match the current revision", body = Errors),
     ),
 )]
 pub(super) async fn delete(
@@ -130,8 +130,8 @@ pub(super) async fn delete(
     responses(
         (status = 200, description = "The alias", body = Alias),
         (status = 404, description = "There is no such alias", body = Errors),
-        (status = 409, description = "The alias has named only one version, the previous version is deleted, or other requests change the alias at the same time", body = Errors),
-        (status = 412, description = "`if-match` names another revision", body = Errors),
+        (status = 409, description = "The alias has no previous version, that version was deleted, or a concurrent request changed the alias", body = Errors),
+        (status = 412, description = "`if-match` does not match the current revision", body = Errors),
     ),
 )]
 pub(super) async fn roll_back(

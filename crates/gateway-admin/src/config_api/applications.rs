@@ -115,7 +115,7 @@ async fn read(
     responses(
         (status = 204, description = "Removed"),
         (status = 404, description = "There is no such application", body = Errors),
-        (status = 409, description = "A release is under way", body = Errors),
+        (status = 409, description = "A release is in progress", body = Errors),
     ),
 )]
 async fn delete(
@@ -176,10 +176,10 @@ async fn read_release(
     params(("space" = Space, Path, description = "The space"), ("name" = ApplicationName, Path, description = "The application"), ReleaseQuery),
     request_body = ApplicationSpec,
     responses(
-        (status = 200, description = "Nothing differs, or it was a dry run", body = ReleasePlan),
+        (status = 200, description = "There are no changes, or this was a dry run", body = ReleasePlan),
         (status = 202, description = "The release has begun", body = ReleasePlan),
         (status = 404, description = "An image does not exist", body = Errors),
-        (status = 409, description = "Another release is under way, or a record is not the application's", body = Errors),
+        (status = 409, description = "Another release is in progress, or the application does not own one of the records", body = Errors),
     ),
 )]
 async fn deploy(
@@ -215,7 +215,7 @@ async fn deploy(
     params(("space" = Space, Path, description = "The space"), ("name" = ApplicationName, Path, description = "The application"), ReleaseQuery),
     request_body = Option<ReleaseToRestore>,
     responses(
-        (status = 200, description = "Nothing differs, a deploy was only cancelled, or it was a dry run", body = ReleasePlan),
+        (status = 200, description = "There are no changes, a deploy was only cancelled, or this was a dry run", body = ReleasePlan),
         (status = 202, description = "The release has begun", body = ReleasePlan),
         (status = 404, description = "There is no such application or release", body = Errors),
         (status = 409, description = "There is no release to return to, or another one has just begun", body = Errors),
@@ -252,7 +252,7 @@ async fn release(
         (false, false) => ReleaseMode::Apply,
         (true, false) => ReleaseMode::DryRun,
         (true, true) => ReleaseMode::Unbuilt,
-        (false, true) => return Err(Error::invalid("unbuilt is true, expected dryRun=true too")),
+        (false, true) => return Err(Error::invalid("unbuilt=true requires dryRun=true")),
     };
     let author = if shared.requires_token {
         caller.label()

@@ -20,7 +20,7 @@ use super::{JsonLine, read_json};
 /// The version of the export format. Incompatible formats use a different number.
 const FORMAT: u32 = 1;
 
-const WORKFLOWS_WARNING: &str = "workflows are running or waiting, and an export does not have them: use `hearth cluster backup schedule`";
+const WORKFLOWS_WARNING: &str = "workflows are running or waiting, but exports do not include them: use `hearth cluster backup schedule`";
 
 /// The whole configuration of a cluster.
 #[derive(Serialize, Deserialize, ToSchema)]
@@ -67,7 +67,7 @@ pub(super) struct Imported {
     path = "/v1/export",
     operation_id = "export_configuration",
     tag = "config",
-    responses((status = 200, description = "The configuration", body = Export, headers(("x-hearth-warning" = Option<String>, description = "Says that workflows are running, which the export lacks")))),
+    responses((status = 200, description = "The configuration", body = Export, headers(("x-hearth-warning" = Option<String>, description = "Set if workflows are running, which the export does not include")))),
 )]
 pub(super) async fn export(State(shared): State<Arc<GatewayState>>) -> Result<Response, Error> {
     let records = shared.node.backup().export().await.map_err(Failure::from)?;

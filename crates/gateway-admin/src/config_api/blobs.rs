@@ -46,8 +46,8 @@ pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     params(("space" = Space, Path, description = "The space")),
     request_body = BlobDigests,
     responses(
-        (status = 200, description = "Those that are missing", body = BlobDigests),
-        (status = 409, description = "A node is of a version that stores no images", body = Errors),
+        (status = 200, description = "The missing blobs", body = BlobDigests),
+        (status = 409, description = "A node is too old to store images", body = Errors),
     ),
 )]
 async fn find_missing(
@@ -75,8 +75,8 @@ async fn find_missing(
     request_body(description = "The blob, which may be compressed with gzip for the transfer", content(("application/octet-stream"))),
     responses(
         (status = 200, description = "The blob is stored on this node", body = Blob),
-        (status = 408, description = "The upload paused for `limits.body_timeout`", body = Errors),
-        (status = 409, description = "A node is of a version that stores no images", body = Errors),
+        (status = 408, description = "The upload stalled for longer than `limits.body_timeout`", body = Errors),
+        (status = 409, description = "A node is too old to store images", body = Errors),
     ),
 )]
 async fn upload(
@@ -116,8 +116,8 @@ async fn download(
     request_body(description = "The blob", content(("application/octet-stream"))),
     responses(
         (status = 200, description = "The blob is stored on this node", body = Blob),
-        (status = 408, description = "The upload paused for `limits.body_timeout`", body = Errors),
-        (status = 409, description = "A node is of a version that stores no images", body = Errors),
+        (status = 408, description = "The upload stalled for longer than `limits.body_timeout`", body = Errors),
+        (status = 409, description = "A node is too old to store images", body = Errors),
     ),
 )]
 async fn upload_imported(

@@ -65,9 +65,9 @@ async fn list(
     request_body = CertificateUpload,
     responses(
         (status = 200, description = "The certificate is stored", body = CertificateStatus),
-        (status = 400, description = "The key is another certificate's, or the certificate is not valid for the host", body = Errors),
+        (status = 400, description = "The key does not match the certificate, or the certificate is not valid for the host", body = Errors),
         (status = 404, description = "The space has no domain with this host", body = Errors),
-        (status = 409, description = "A node is of a version without certificates, or the space has too many unused ones", body = Errors),
+        (status = 409, description = "A node is too old to support certificates, or the space has too many unused certificates", body = Errors),
     ),
 )]
 async fn upload(
@@ -94,7 +94,7 @@ async fn upload(
     params(("space" = Space, Path, description = "The space"), ("host" = String, Path, description = "The host of a domain")),
     responses(
         (status = 204, description = "Removed"),
-        (status = 404, description = "The space has uploaded none for this host", body = Errors),
+        (status = 404, description = "No certificate was uploaded for this host", body = Errors),
     ),
 )]
 async fn remove(
@@ -155,7 +155,7 @@ async fn show_acme(State(shared): State<Arc<GatewayState>>) -> Result<JsonLine<A
     responses(
         (status = 200, description = "The settings are stored", body = AcmeReport),
         (status = 400, description = "A field is invalid", body = Errors),
-        (status = 409, description = "A node is of a version without certificates", body = Errors),
+        (status = 409, description = "A node is too old to support certificates", body = Errors),
     ),
 )]
 async fn enable_acme(
@@ -178,7 +178,7 @@ async fn enable_acme(
     path = "/v1/cluster/acme",
     operation_id = "disable_acme",
     tag = "config",
-    responses((status = 204, description = "No certificates are ordered", headers(("x-hearth-unchanged" = Option<String>, description = "`true` if that was so before")))),
+    responses((status = 204, description = "No certificates are ordered", headers(("x-hearth-unchanged" = Option<String>, description = "`true` if nothing changed")))),
 )]
 async fn disable_acme(State(shared): State<Arc<GatewayState>>) -> Result<Response, Error> {
     let was_enabled = service(&shared)?.acme().await?.is_some();

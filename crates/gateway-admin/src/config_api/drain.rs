@@ -49,9 +49,9 @@ struct Voter {
     tag = "config",
     params(("name" = String, Path, description = "The node's name"), DrainQuery),
     responses(
-        (status = 200, description = "The node is marked", body = DrainRequested),
+        (status = 200, description = "The node is marked for draining", body = DrainRequested),
         (status = 404, description = "There is no such node", body = Errors),
-        (status = 409, description = "No other node takes work, etcd needs the node for its quorum, or a node is of an earlier version", body = Errors),
+        (status = 409, description = "No other node can take over the work, etcd needs the node for its quorum, or a node is too old", body = Errors),
     ),
 )]
 pub(super) async fn drain(
@@ -69,7 +69,7 @@ pub(super) async fn drain(
         let warning = match read_voters(&shared).await {
             Ok(voters) => drain_blocker(&name, &nodes, &marks.names, &voters),
             Err(error) => Some(format!(
-                "etcd may need {name} for its quorum, since its members are unknown ({error}): try again when etcd answers"
+                "etcd may need {name} for its quorum, since its members are unknown ({error}): try again when etcd is available"
             )),
         };
         if let Some(why) = &warning
@@ -98,8 +98,8 @@ pub(super) async fn drain(
     tag = "config",
     params(("name" = String, Path, description = "The node's name")),
     responses(
-        (status = 204, description = "The node has no mark", headers(("x-hearth-unchanged" = Option<String>, description = "`true` if that was so before"))),
-        (status = 404, description = "There is no such node, and no mark with this name", body = Errors),
+        (status = 204, description = "The node is not drained", headers(("x-hearth-unchanged" = Option<String>, description = "`true` if nothing changed"))),
+        (status = 404, description = "No node with this name is known or drained", body = Errors),
     ),
 )]
 pub(super) async fn undrain(
@@ -219,7 +219,7 @@ fn drain_blocker(
     };
     if !nodes.iter().any(takes_work) {
         return Some(format!(
-            "no node but {name} is alive and not drained, so no function could run: start or undrain another node first"
+            "{name} is the only node that is alive and not drained, so no function could run: start or undrain another node first"
         ));
     }
     let own = voters.iter().find(|voter| voter.belongs_to(name, nodes))?;

@@ -168,9 +168,9 @@ pub(super) async fn read(
     tag = "executions",
     params(("space" = Space, Path, description = "The space"), ("id" = ExecutionId, Path, description = "The execution's id")),
     responses(
-        (status = 200, description = "The execution, which is cancelled now or was before", body = Execution),
+        (status = 200, description = "The cancelled execution, even if it was already cancelled", body = Execution),
         (status = 404, description = "There is no such execution", body = ErrorBody),
-        (status = 409, description = "The execution has already ended in another way", body = ErrorBody),
+        (status = 409, description = "The execution has already finished with another status", body = ErrorBody),
     ),
 )]
 pub(super) async fn cancel(

@@ -24,7 +24,7 @@ use crate::http_check::HttpCheck;
     params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function's id")),
     request_body = CheckFunction,
     responses(
-        (status = 200, description = "The status of the function's answer, or why there was none", body = FunctionChecked),
+        (status = 200, description = "The function's response status, or the reason why it did not respond", body = FunctionChecked),
         (status = 400, description = "The path is not valid", body = Errors),
         (status = 404, description = "There is no such function", body = Errors),
     ),

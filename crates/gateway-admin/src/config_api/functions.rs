@@ -26,7 +26,7 @@ use super::{JsonLine, etag, no_content_response, read_body, record_warnings, ref
     responses(
         (status = 201, description = "Registered", body = Function, headers(("x-hearth-warning" = Option<String>, description = "Unknown fields that were ignored, if the type of the function allows them"))),
         (status = 404, description = "The image does not exist", body = Errors),
-        (status = 409, description = "Other requests change the function at the same time", body = Errors),
+        (status = 409, description = "A concurrent request changed the function", body = Errors),
     ),
 )]
 pub(super) async fn create(
@@ -100,8 +100,8 @@ pub(super) async fn read(
     responses(
         (status = 200, description = "The record", body = Function, headers(("x-hearth-warning" = Option<String>, description = "Unknown fields that were ignored, if the type of the function allows them; or that the change does not reach the function's application"))),
         (status = 404, description = "There is no such function", body = Errors),
-        (status = 409, description = "Other requests change the function at the same time", body = Errors),
-        (status = 412, description = "`if-match` names another revision", body = Errors),
+        (status = 409, description = "A concurrent request changed the function", body = Errors),
+        (status = 412, description = "`if-match` does not match the current revision", body = Errors),
     ),
 )]
 pub(super) async fn replace(
@@ -138,8 +138,8 @@ pub(super) async fn replace(
     responses(
         (status = 204, description = "Removed"),
         (status = 404, description = "There is no such function", body = Errors),
-        (status = 409, description = "Other requests change the function at the same time", body = Errors),
-        (status = 412, description = "`if-match` names another revision", body = Errors),
+        (status = 409, description = "A concurrent request changed the function", body = Errors),
+        (status = 412, description = "`if-match` does not match the current revision", body = Errors),
     ),
 )]
 pub(super) async fn delete(
@@ -164,10 +164,10 @@ pub(super) async fn delete(
     tag = "config",
     params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function's id")),
     responses(
-        (status = 200, description = "The record, also if it was paused already", body = Function),
+        (status = 200, description = "The record, even if it was already paused", body = Function),
         (status = 400, description = "The function is a worker", body = Errors),
         (status = 404, description = "There is no such function", body = Errors),
-        (status = 409, description = "Some nodes are of a version that would ignore the pause", body = Errors),
+        (status = 409, description = "A node is too old to support pausing", body = Errors),
     ),
 )]
 pub(super) async fn pause(
@@ -188,7 +188,7 @@ pub(super) async fn pause(
     tag = "config",
     params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function's id")),
     responses(
-        (status = 200, description = "The record, also if it was not paused", body = Function),
+        (status = 200, description = "The record, even if it was not paused", body = Function),
         (status = 404, description = "There is no such function", body = Errors),
     ),
 )]

@@ -64,7 +64,7 @@ struct ImportedImage {
     responses(
         (status = 200, description = "The images are stored", body = ImportedImages),
         (status = 400, description = "The archive or the name is invalid", body = Errors),
-        (status = 408, description = "The upload paused for `limits.body_timeout`", body = Errors),
+        (status = 408, description = "The upload stalled for longer than `limits.body_timeout`", body = Errors),
         (status = 413, description = "The images exceed `docker.image_disk_max`", body = Errors),
         (status = 503, description = "The disk is full, too few nodes have a copy, or the node runs no containers", body = Errors),
     ),

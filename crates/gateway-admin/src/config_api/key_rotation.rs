@@ -33,7 +33,7 @@ pub(super) async fn preview(
     tag = "config",
     responses(
         (status = 200, description = "The keys are replaced", body = KeyRotation),
-        (status = 409, description = "The cluster's secret is being replaced, or a node is of a version without this route", body = Errors),
+        (status = 409, description = "The cluster secret is being rotated, or a node is too old to rotate keys", body = Errors),
     ),
 )]
 pub(super) async fn rotate(

@@ -132,7 +132,7 @@ pub(super) async fn read_function_logs(
     let follow = query.follow;
     let is_narrowed = query.is_narrowed();
     if follow && (query.until_ms.is_some() || query.limit.is_some()) {
-        let why = "follow=true continues without an end, expected neither untilMs nor limit";
+        let why = "follow=true cannot be combined with untilMs or limit";
         return Err(Error::invalid(why));
     }
     let filter = query.into_filter(space.clone(), Some(id.clone()), LINES_MAX)?;

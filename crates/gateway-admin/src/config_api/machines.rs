@@ -48,7 +48,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
 }
 
 fn machines(shared: &GatewayState) -> Result<&Arc<dyn gateway_core::Machines>, Error> {
-    let message = "this node is in no cluster that `hearth cluster init` made, so it manages no machines and no authority";
+    let message = "this cluster was not created with `hearth cluster init`, so it does not manage machines or a CA";
     shared
         .machines
         .get()
@@ -78,11 +78,12 @@ async fn list(State(shared): State<Arc<GatewayState>>) -> Result<JsonLine<Machin
     operation_id = "remove_machine",
     path = "/v1/cluster/machines/{name}",
     tag = "config",
-    params(("name" = String, Path, description = "The name of its node"), RemoveQuery),
+    params(("name" = String, Path, description = "The name of the machine's node"), RemoveQuery),
     responses(
         (status = 202, description = "The machine is no longer listed"),
         (status = 404, description = "There is no such machine", body = Errors),
-        (status = 409, description = "It is the machine that answers, etcd needs it for its quorum, it has volumes or the last copy of code, or another removal is not finished", body = Errors),
+        (status = 409, description = "The machine is serving this request, is needed for etcd's quorum, or stores volumes or the last copy \
+         of code; or another removal is in progress", body = Errors),
     ),
 )]
 async fn remove(
@@ -117,7 +118,8 @@ async fn remove(
                 String::new()
             };
             return Err(conflict(format!(
-                "no running node other than {name} has the code of {named}{more}: start the nodes that are down, deploy it again, or give it up with --force (?force=true)"
+                "no running node other than {name} has the code of {named}{more}: start the nodes that are \
+                 down, deploy it again, or discard the code with --force (?force=true)"
             )));
         }
     }
@@ -143,7 +145,7 @@ async fn remove(
     path = "/v1/cluster/rotation",
     tag = "config",
     responses(
-        (status = 202, description = "The replacement has begun"),
+        (status = 202, description = "The rotation has started"),
         (status = 404, description = "The cluster was set up by hand", body = Errors),
     ),
 )]
@@ -165,7 +167,7 @@ async fn rotate(State(shared): State<Arc<GatewayState>>) -> Result<StatusCode, E
         (status = 200, description = "The token, which cannot be shown again", body = JoinToken),
         (status = 400, description = "The time is out of range", body = Errors),
         (status = 404, description = "The cluster was set up by hand", body = Errors),
-        (status = 409, description = "There are too many tokens, or the authority is being replaced", body = Errors),
+        (status = 409, description = "There are too many tokens, or the CA is being rotated", body = Errors),
     ),
 )]
 async fn create_token(
@@ -234,7 +236,7 @@ async fn revoke_token(
     tag = "config",
     security(()),
     responses(
-        (status = 200, description = "The authority", body = ClusterAuthority),
+        (status = 200, description = "The CA", body = ClusterAuthority),
         (status = 404, description = "The cluster was set up by hand", body = Errors),
     ),
 )]

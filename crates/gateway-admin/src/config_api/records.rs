@@ -299,8 +299,8 @@ fn describe_change<R: ApiRecord>(verb: &str) -> OperationBuilder {
         .required(Required::False)
         .description(Some("Only if the record has this `ETag`"))
         .schema(Some(String::schema()));
-    let conflict = "Other requests change the record at the same time";
-    let mismatch = "`if-match` names another revision";
+    let conflict = "A concurrent request changed the record";
+    let mismatch = "`if-match` does not match the current revision";
     describe_one::<R>(verb)
         .parameter(if_match)
         .response("409", response::<Errors>(conflict))

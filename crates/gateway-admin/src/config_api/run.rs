@@ -42,10 +42,10 @@ const COMMAND_BYTES_MAX: usize = 32 * 1024;
     params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function's id")),
     request_body(content = RunCommand, description = "The first line"),
     responses(
-        (status = 200, description = "The command's output and its end", content_type = "application/x-ndjson", body = String),
+        (status = 200, description = "The command's output and exit status", content_type = "application/x-ndjson", body = String),
         (status = 400, description = "The first line is not valid, or the function cannot run commands", body = Errors),
         (status = 404, description = "There is no such function", body = Errors),
-        (status = 503, description = "No node has room", body = Errors),
+        (status = 503, description = "No node has enough capacity", body = Errors),
     ),
 )]
 pub(super) async fn run(

@@ -44,8 +44,8 @@ async fn show(State(shared): State<Arc<GatewayState>>) -> Result<JsonLine<Backup
     tag = "config",
     responses(
         (status = 202, description = "The backup is requested", body = BackupReport),
-        (status = 400, description = "The node is the copy of a drill", body = Errors),
-        (status = 409, description = "No backups are scheduled", headers(("x-hearth-unchanged" = Option<String>, description = "`true` if that was so before")), body = Errors),
+        (status = 400, description = "The node is part of a recovery drill", body = Errors),
+        (status = 409, description = "No backups are scheduled", headers(("x-hearth-unchanged" = Option<String>, description = "`true` if nothing changed")), body = Errors),
     ),
 )]
 async fn request_backup(
@@ -66,8 +66,8 @@ async fn request_backup(
     request_body = BackupSchedule,
     responses(
         (status = 200, description = "The backups are scheduled", body = BackupReport),
-        (status = 400, description = "A field is invalid, the destination cannot be used, or the node is the copy of a drill", body = Errors),
-        (status = 409, description = "A node is of a version that takes no backups", body = Errors),
+        (status = 400, description = "A field is invalid, the destination cannot be used, or the node is part of a recovery drill", body = Errors),
+        (status = 409, description = "A node is too old to take backups", body = Errors),
     ),
 )]
 async fn schedule(

@@ -138,8 +138,8 @@ async fn read_function(
     responses(
         (status = 200, description = "The record", body = serde_json::Value, headers(("x-hearth-warning" = Option<String>, description = "Unknown fields that were ignored, if the type of the function allows them"))),
         (status = 404, description = "There is no such function", body = SpacelessError),
-        (status = 409, description = "Other requests change the function at the same time", body = SpacelessError),
-        (status = 412, description = "`if-match` names another revision", body = SpacelessError),
+        (status = 409, description = "A concurrent request changed the function", body = SpacelessError),
+        (status = 412, description = "`if-match` does not match the current revision", body = SpacelessError),
     ),
 )]
 async fn replace_function(
@@ -171,8 +171,8 @@ async fn replace_function(
     responses(
         (status = 204, description = "Removed"),
         (status = 404, description = "There is no such function", body = SpacelessError),
-        (status = 409, description = "Other requests change the function at the same time", body = SpacelessError),
-        (status = 412, description = "`if-match` names another revision", body = SpacelessError),
+        (status = 409, description = "A concurrent request changed the function", body = SpacelessError),
+        (status = 412, description = "`if-match` does not match the current revision", body = SpacelessError),
     ),
 )]
 async fn delete_function(
@@ -261,7 +261,7 @@ async fn list_subscriptions(
     responses(
         (status = 204, description = "Removed"),
         (status = 404, description = "There is no such subscription", body = SpacelessError),
-        (status = 412, description = "`if-match` names another revision", body = SpacelessError),
+        (status = 412, description = "`if-match` does not match the current revision", body = SpacelessError),
     ),
 )]
 async fn delete_subscription(

@@ -82,7 +82,7 @@ pub(super) async fn change(
         && change.viewer_groups.is_none()
     {
         return Err(Error::invalid(format!(
-            "nothing changes, expected {expected}"
+            "the body contains no changes, expected {expected}"
         )));
     }
     if let Some(limits) = &change.limits {

@@ -83,7 +83,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     request_body = NewImage,
     responses(
         (status = 200, description = "The image is stored", body = SentImage),
-        (status = 409, description = "A node is of a version that stores no images", body = Errors),
+        (status = 409, description = "A node is too old to store images", body = Errors),
     ),
 )]
 async fn put(

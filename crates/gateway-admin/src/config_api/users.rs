@@ -202,7 +202,7 @@ pub(super) async fn change(
     tag = "config",
     params(("id" = UserId, Path, description = "The user's id")),
     responses(
-        (status = 204, description = "The user's tokens and keys are refused; the functions are removed"),
+        (status = 204, description = "The user's tokens and keys are revoked, and the functions are being removed"),
         (status = 404, description = "There is no such user", body = Errors),
     ),
 )]
@@ -251,7 +251,7 @@ pub(super) async fn join(
     responses(
         (status = 200, description = "The user", body = User),
         (status = 404, description = "There is no such user", body = Errors),
-        (status = 409, description = "The user is being deleted, or a node is of an earlier version", body = Errors),
+        (status = 409, description = "The user is being deleted, or a node is too old to support viewers", body = Errors),
     ),
 )]
 pub(super) async fn join_as_viewer(
@@ -273,7 +273,7 @@ pub(super) async fn join_as_viewer(
     tag = "config",
     params(("space" = Space, Path, description = "The space"), ("id" = UserId, Path, description = "The user's id")),
     responses(
-        (status = 204, description = "The user is neither a member nor a viewer of the space", headers(("x-hearth-unchanged" = Option<String>, description = "`true` if that was so before"))),
+        (status = 204, description = "The user is neither a member nor a viewer of the space", headers(("x-hearth-unchanged" = Option<String>, description = "`true` if nothing changed"))),
         (status = 404, description = "There is no such user", body = Errors),
         (status = 409, description = "The user is being deleted", body = Errors),
     ),

@@ -24,8 +24,8 @@ use super::{JsonLine, etag, no_content_response, read_body, refused};
         (status = 200, description = "The newest version, because nothing has changed since", body = PublishedVersion),
         (status = 201, description = "Published", body = PublishedVersion),
         (status = 404, description = "There is no such function", body = Errors),
-        (status = 409, description = "The function has the maximum number of versions, or other requests change it at the same time", body = Errors),
-        (status = 412, description = "`if-match` names another revision", body = Errors),
+        (status = 409, description = "The function has the maximum number of versions, or a concurrent request changed it", body = Errors),
+        (status = 412, description = "`if-match` does not match the current revision", body = Errors),
     ),
 )]
 pub(super) async fn publish(
@@ -102,7 +102,7 @@ pub(super) async fn read(
     responses(
         (status = 204, description = "Removed"),
         (status = 404, description = "There is no such version", body = Errors),
-        (status = 409, description = "An alias names the version, or other requests change it at the same time", body = Errors),
+        (status = 409, description = "An alias uses the version, or a concurrent request changed it", body = Errors),
     ),
 )]
 pub(super) async fn delete(

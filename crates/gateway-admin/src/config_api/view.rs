@@ -92,7 +92,7 @@ pub(super) struct RouteQuery {
     tag = "config",
     params(RouteQuery),
     responses(
-        (status = 200, description = "The choice", body = Route),
+        (status = 200, description = "The routing decision", body = Route),
         (status = 404, description = "There is no such function", body = Errors),
     ),
 )]

@@ -28,7 +28,7 @@ pub(super) struct SetQuery {
     tag = "config",
     responses(
         (status = 200, description = "The password", body = VolumePassword),
-        (status = 409, description = "No running node has it", body = Errors),
+        (status = 409, description = "No running node knows the password", body = Errors),
     ),
 )]
 pub(super) async fn show(
@@ -48,8 +48,8 @@ pub(super) async fn show(
     request_body = VolumePassword,
     responses(
         (status = 204, description = "The cluster has the password"),
-        (status = 400, description = "It is not 32 to 1,024 visible ASCII characters", body = Errors),
-        (status = 409, description = "The cluster has another", body = Errors),
+        (status = 400, description = "The password is not 32 to 1,024 visible ASCII characters", body = Errors),
+        (status = 409, description = "The cluster already has a different password", body = Errors),
     ),
 )]
 pub(super) async fn set(

@@ -87,7 +87,7 @@ async fn list(
     responses(
         (status = 204, description = "The volume is deleted"),
         (status = 404, description = "There is no such volume", body = Errors),
-        (status = 409, description = "A function uses it, or its node is away", body = Errors),
+        (status = 409, description = "A function uses the volume, or its node is down", body = Errors),
     ),
 )]
 async fn delete(
@@ -139,7 +139,7 @@ async fn list_backups(
     responses(
         (status = 202, description = "The operation has begun", body = VolumeOperation),
         (status = 404, description = "There is no such volume", body = Errors),
-        (status = 409, description = "No backups are scheduled, or its node is away", body = Errors),
+        (status = 409, description = "No backups are scheduled, or the volume's node is down", body = Errors),
     ),
 )]
 async fn back_up(
@@ -215,7 +215,7 @@ async fn restore(
         (status = 202, description = "The operation has begun", body = VolumeOperation),
         (status = 400, description = "A field is invalid", body = Errors),
         (status = 404, description = "There is no such volume", body = Errors),
-        (status = 409, description = "Its node is away", body = Errors),
+        (status = 409, description = "The volume's node is down", body = Errors),
     ),
 )]
 async fn relocate(
@@ -246,7 +246,7 @@ async fn relocate(
     responses(
         (status = 200, description = "The operation", body = VolumeOperation),
         (status = 404, description = "There is no such operation, or its node has restarted", body = Errors),
-        (status = 502, description = "Its node does not answer", body = Errors),
+        (status = 502, description = "The operation's node is unreachable", body = Errors),
     ),
 )]
 async fn read_operation(

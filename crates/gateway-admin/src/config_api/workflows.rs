@@ -66,7 +66,7 @@ pub(super) async fn operations(
         (status = 200, description = "The workflow, which is resumed or moved", body = Execution),
         (status = 202, description = "The workflow, which still waits for the trial of the live code", body = Execution),
         (status = 404, description = "There is no such execution", body = ErrorBody),
-        (status = 409, description = "It is no failed workflow, needs `force`, or does not fit the live code, and stays as it was", body = ErrorBody),
+        (status = 409, description = "The execution is not a failed workflow, needs `force`, or is incompatible with the live code. Nothing was changed", body = ErrorBody),
     ),
 )]
 pub(super) async fn resume(
@@ -80,7 +80,7 @@ pub(super) async fn resume(
     let options = parse_resume(&decode(sent)?)?;
     let Some(workflows) = find(&shared, &space, id).await? else {
         shared.emitter.executions().get(&space, id).await?;
-        let why = format!("execution {id} is no workflow: retry it");
+        let why = format!("execution {id} is not a workflow: retry it instead");
         let code = ErrorCode::Conflict;
         let effect = Effect::Refused;
         return Err(Failure::new(code, Component::Gateway, effect, why).into());
@@ -103,9 +103,9 @@ pub(super) async fn resume(
     params(("space" = Space, Path, description = "The space"), ("callback" = String, Path, description = "The callback's id")),
     request_body(content = serde_json::Value, description = "The result, which the workflow gets as text"),
     responses(
-        (status = 204, description = "The callback has this result, now or from before"),
+        (status = 204, description = "The callback was completed with this result, by this request or an earlier one"),
         (status = 404, description = "There is no such callback", body = ErrorBody),
-        (status = 409, description = "The callback or its workflow has ended in another way", body = ErrorBody),
+        (status = 409, description = "The callback or its workflow has already finished with another outcome", body = ErrorBody),
     ),
 )]
 pub(super) async fn succeed(
@@ -127,9 +127,9 @@ pub(super) async fn succeed(
     params(("space" = Space, Path, description = "The space"), ("callback" = String, Path, description = "The callback's id")),
     request_body(content = serde_json::Value, description = "An object with `ErrorType`, `ErrorMessage` and `ErrorData`, all optional"),
     responses(
-        (status = 204, description = "The callback has this error, now or from before"),
+        (status = 204, description = "The callback was completed with this error, by this request or an earlier one"),
         (status = 404, description = "There is no such callback", body = ErrorBody),
-        (status = 409, description = "The callback or its workflow has ended in another way", body = ErrorBody),
+        (status = 409, description = "The callback or its workflow has already finished with another outcome", body = ErrorBody),
     ),
 )]
 pub(super) async fn fail(
@@ -232,7 +232,7 @@ pub(super) fn check_name(name: &str, filter: &Filter) -> Result<(), Error> {
     let expected = if !is_name(name) {
         "1 to 64 letters, digits, - and _"
     } else if filter.function_id.is_none() {
-        "the parameter function beside it, since each function has its own names"
+        "the parameter function as well, because workflow names are only unique per function"
     } else {
         return Ok(());
     };

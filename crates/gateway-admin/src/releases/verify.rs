@@ -56,7 +56,7 @@ impl Verifier for NodeVerifier {
         let until = Instant::now() + WARM_UP + self.stop_timeout_before(function);
         let reply = self.invoke(&request, until, true).await;
         let reply = reply.map_err(|failure| Rejection {
-            why: format!("the command did not run to its end: {failure}"),
+            why: format!("the command did not finish: {failure}"),
             output: None,
         })?;
         let why = match reply.ended.as_deref() {

@@ -154,7 +154,7 @@ async fn read(
     responses(
         (status = 201, description = "The function is deleted", body = api::FunctionDeleted),
         (status = 404, description = "The caller has no such function", body = InvokeError),
-        (status = 409, description = "Other requests change the function at the same time", body = InvokeError),
+        (status = 409, description = "A concurrent request changed the function", body = InvokeError),
     ),
 )]
 async fn delete(

@@ -145,10 +145,10 @@ async fn start(
     tag = "users",
     security(()),
     params(
-        ("state" = String, Query, description = "The state of the start"),
+        ("state" = String, Query, description = "The `state` returned when the sign-in started"),
         ("code" = Option<String>, Query, description = "The provider's code"),
     ),
-    responses((status = 303, description = "To `returnTo`, with the same parameters")),
+    responses((status = 303, description = "A redirect to `returnTo` with the same parameters")),
 )]
 async fn callback(
     State(shared): State<Arc<GatewayState>>,

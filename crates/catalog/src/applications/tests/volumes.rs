@@ -76,7 +76,7 @@ async fn invalid_needs_and_shared_volumes_store_nothing() {
             json!({"a": database("a", 64), "b": database("b", 64)}),
             "also a volume of function a",
         ),
-        (json!({"a": database("a", 2048)}), "room for 1024 MiB"),
+        (json!({"a": database("a", 2048)}), "only 1024 MiB"),
     ] {
         let why = shop.refusal(deploy(functions)).await;
         assert!(why.contains(expected), "{why}");

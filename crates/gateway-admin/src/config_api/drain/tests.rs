@@ -29,7 +29,7 @@ fn check(states: &[&str], drained: &[&str], voters: &[(&str, u8, bool)]) -> Stri
 
 #[test]
 fn last_node_that_takes_work_is_refused() {
-    let last = "no node but n1";
+    let last = "n1 is the only node";
     assert!(check(&["alive"], &[], &[]).starts_with(last));
     assert!(check(&["alive", "dead"], &[], &[]).starts_with(last));
     assert!(check(&["alive", "alive"], &["n2"], &[]).starts_with(last));

@@ -564,7 +564,7 @@ async fn invalid_limit_is_refused_by_name() {
         (json!({ "limits": { "queued": 0 } }), "limits.queued is 0"),
         (json!({ "limits": { "requests": 1 } }), "requests"),
         (json!({ "limits": 5 }), "limits"),
-        (json!({}), "nothing changes"),
+        (json!({}), "no changes"),
     ] {
         let answer = node
             .config(Method::PATCH, "/v1/spaces/team", Some(&body))

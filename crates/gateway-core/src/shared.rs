@@ -8,7 +8,7 @@ use accounts::Accounts;
 use actors::invoker::CompletedInvocation;
 use background::Emitter;
 use backups::Backups;
-use catalog::Catalog;
+use catalog::{Catalog, Releases};
 use config::settings::LambdaSettings;
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, header};
@@ -93,6 +93,8 @@ pub struct GatewayState {
     pub tasks: TaskTracker,
     /// Cancelled when the node stops accepting clients, which ends responses that would go on for ever.
     pub closing: CancellationToken,
+    /// Initialized by [`Self::releases`].
+    pub releases: OnceLock<Releases>,
 }
 
 impl GatewayState {
@@ -116,6 +118,12 @@ impl GatewayState {
     /// Reads and changes records.
     pub fn catalog(&self) -> &Catalog {
         self.node.catalog()
+    }
+
+    /// Deploys, rolls back and deletes applications.
+    pub fn releases(&self) -> &Releases {
+        self.releases
+            .get_or_init(|| Releases::new(self.catalog().clone()))
     }
 
     /// The accounts of the cluster, unless the node has none.

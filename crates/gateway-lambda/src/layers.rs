@@ -75,7 +75,7 @@ async fn publish(
     sent.finish("")?;
     check_compatibility(&layer)?;
     code.store(&context).await?;
-    let layer = context.catalog().publish_layer(layer).await?;
+    let layer = context.catalog().layers().publish(layer).await?;
     Ok((
         StatusCode::CREATED,
         describe(&context, &endpoint, &layer).await?,
@@ -129,7 +129,8 @@ async fn delete(
     let version = layer_name::parse_version(&version)?;
     context
         .catalog()
-        .delete_layer(context.space.as_str(), name, version)
+        .layers()
+        .delete(context.space.as_str(), name, version)
         .await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -170,7 +171,8 @@ async fn read_stored(
 ) -> Result<Versioned<LayerVersion>, Error> {
     let stored = context
         .catalog()
-        .layer(context.space.as_str(), name, version)
+        .layers()
+        .get(context.space.as_str(), name, version)
         .await?;
     stored.ok_or_else(|| {
         let arn = context.layer_arn(name);

@@ -264,6 +264,7 @@ impl Edge {
             reserved_hosts: reserved_hosts(settings),
             node_name: headers::text(node.name()),
             node: Arc::new(node),
+            releases: OnceLock::new(),
             requires_token: settings.auth.mode != AuthMode::Off,
             accounts: access.accounts,
             verifier: access.verifier,

@@ -58,7 +58,7 @@ impl Volumes {
         retry_on_conflict!("the volumes", {
             let mut records = Records::read(store).await?;
             let volume = records.require(space, name)?.clone();
-            if let Some(function) = self.args.control.catalog.user_of_volume(&volume).await? {
+            if let Some(function) = self.args.control.catalog.volumes().user_of(&volume).await? {
                 return Err(Error::Conflict(format!(
                     "function {function} uses volume {name}: remove it from the function first"
                 )));

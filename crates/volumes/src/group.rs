@@ -46,7 +46,7 @@ impl Volumes {
         let catalog = &self.args.control.catalog;
         let mut unused = Vec::new();
         for volume in group {
-            if catalog.user_of_volume(volume).await? != volume.function_id {
+            if catalog.volumes().user_of(volume).await? != volume.function_id {
                 unused.push(volume.clone());
             }
         }

@@ -35,7 +35,7 @@ impl Volumes {
             // The function may have become privileged while this operation was queued. If that happens from now on, the volume's
             // record changes and the switch fails.
             let catalog = &self.args.control.catalog;
-            Box::pin(catalog.authorize_volume(space, &operation.name)).await?;
+            Box::pin(catalog.volumes().authorize(space, &operation.name)).await?;
         }
         let group = match (&wanted.new_name, records.find(space, &operation.name)) {
             (Some(name), _) if records.find(space, name).is_some() => {
@@ -59,7 +59,8 @@ impl Volumes {
         self.args
             .control
             .catalog
-            .volume_quota_guards(space, &switch.charged())
+            .volumes()
+            .quota_guards(space, &switch.charged())
             .await?;
         let password = self.password().await?;
         let mut hold = None;

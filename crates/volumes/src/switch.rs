@@ -219,7 +219,8 @@ impl Volumes {
                 .args
                 .control
                 .catalog
-                .volume_quota_guards(&first.space, &switch.charged())
+                .volumes()
+                .quota_guards(&first.space, &switch.charged())
                 .await;
             let mut records = Records::read(store).await?;
             if switch.is_committed(&records) {

@@ -143,7 +143,8 @@ async fn find_layers(context: &Context, arns: Vec<String>) -> Result<Vec<NamedLa
         }
         let stored = context
             .catalog()
-            .layer(context.space.as_str(), name, version)
+            .layers()
+            .get(context.space.as_str(), name, version)
             .await?;
         let name = name.to_owned();
         let content = stored.map(|stored| stored.record.content);

@@ -105,7 +105,11 @@ pub(super) async fn versions(
 
 impl Compatible {
     async fn read(&self, context: &Context) -> Result<Vec<Arc<LayerVersion>>, Error> {
-        let all = context.catalog().layers(context.space.as_str()).await?;
+        let all = context
+            .catalog()
+            .layers()
+            .list(context.space.as_str())
+            .await?;
         let matching = all.into_iter().map(|stored| stored.record).filter(|layer| {
             self.runtime
                 .iter()

@@ -153,7 +153,12 @@ async fn change(
         let mut all = statements(&stored.record);
         edit(&mut all)?;
         let policy = all.iter().map(Value::to_string).collect();
-        if let Some(revision) = context.catalog().set_layer_policy(&stored, policy).await? {
+        if let Some(revision) = context
+            .catalog()
+            .layers()
+            .set_policy(&stored, policy)
+            .await?
+        {
             return Ok(revision.0.to_string());
         }
     })

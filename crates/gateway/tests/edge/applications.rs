@@ -92,7 +92,7 @@ async fn only_an_unbuilt_dry_run_accepts_a_missing_image() {
             404,
             "functions.web.function.provider.image: ",
         ),
-        ("?unbuilt=true", 400, "expected dryRun=true"),
+        ("?unbuilt=true", 400, "requires dryRun=true"),
         ("?dryRun=true&unbuilt=true", 200, "shop.localhost"),
     ] {
         let answer = deploy(&sandbox, query, "missing", "a").await;

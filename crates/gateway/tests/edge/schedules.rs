@@ -143,7 +143,7 @@ async fn invalid_schedule_is_refused_and_not_stored() {
         ),
         (
             json!({"scheduleId": "a", "cron": "0 0 31 2 *", "functionId": "f"}),
-            "cron is \"0 0 31 2 *\", expected one that comes once more",
+            "cron is \"0 0 31 2 *\", expected an expression that matches a future time",
         ),
         (
             json!({"scheduleId": "a", "every": "1s", "functionId": "f", "data": "x".repeat(70_000)}),
@@ -188,13 +188,13 @@ async fn concurrent_schedule_create_and_function_delete_exclude_each_other() {
     )
     .await;
     let delete = |id: &str| Call::new("DELETE", &format!("/v1/spaces/default/functions/{id}"));
-    let in_use = "Function cannot be deleted because schedule a is for it.";
+    let in_use = "Function cannot be deleted because schedule a uses it.";
     is_error(&sandbox.admin(delete("f")).await, 400, in_use);
     let path = format!("{SCHEDULES}/a");
     let moved = Call::new("PUT", &path).body(r#"{"every":"1h","functionId":"g"}"#);
     assert_eq!(sandbox.admin(moved).await.status, 200);
     assert_eq!(sandbox.admin(delete("f")).await.status, 204);
-    let in_use = "Function cannot be deleted because schedule a is for it.";
+    let in_use = "Function cannot be deleted because schedule a uses it.";
     is_error(&sandbox.admin(delete("g")).await, 400, in_use);
     assert_eq!(sandbox.admin(Call::new("DELETE", &path)).await.status, 204);
     assert_eq!(sandbox.admin(delete("g")).await.status, 204);

@@ -1,4 +1,4 @@
-//! Aliases. A change writes one record, so that no node ever sees a part of it.
+//! Function aliases. Each change writes a single record, so nodes never see a partial update.
 
 use config::store::{Entry, Error as StoreError, Precondition};
 use config::{Revision, retry_on_conflict};
@@ -8,27 +8,29 @@ use protocol::{Alias, Function, FunctionUrl, PublishedVersion, Record, Version};
 
 use crate::registry::Registry;
 use crate::versions::{describe_versions, keys_of};
-use crate::{Catalog, Change, Error, Guarded, VersionError, Versioned, WrittenRecord, guards};
+use crate::{
+    Catalog, Change, Error, Guarded, VersionError, Versioned, WrittenRecord, alias_targets,
+    domains, guards,
+};
 
 /// The precondition for setting an alias.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AliasPrecondition {
-    /// None: the alias is created or replaced.
+    /// Create the alias or replace it.
     Any,
-    /// The alias does not exist.
+    /// The alias must not exist.
     Absent,
-    /// It was last changed at this revision.
+    /// The alias must be at this revision.
     At(Revision),
 }
 
 impl Guarded for Alias {}
 
 impl Catalog {
-    /// Creates an alias, or changes where it sends its calls. The record's `previous` is ignored: it follows from the stored
-    /// alias.
+    /// Creates an alias or changes its target. `alias.previous` is ignored, and derived from the stored alias.
     ///
     /// # Errors
-    /// [`Error`]; nothing is stored then.
+    /// Fails if the alias is invalid, a limit is reached, or `expected` does not hold. Nothing is stored in that case.
     pub async fn set_alias(
         &self,
         alias: Alias,
@@ -43,7 +45,7 @@ impl Catalog {
         let id = alias.function_id.as_str();
         let name = alias.name.as_str();
         retry_on_conflict!(describe_versions(id), {
-            let (before, entry, change) = self.alias_before(space, id, name).await?;
+            let (before, entry, change) = self.begin_alias_change(space, id, name).await?;
             match (&before, expected) {
                 (Some(_), AliasPrecondition::Absent) => {
                     let function = id.to_owned();
@@ -54,7 +56,7 @@ impl Catalog {
                 (Some(before), AliasPrecondition::At(at)) if at != before.revision => {
                     return Err(changed(id, name));
                 }
-                (None, _) => self.check_room_for_alias(space, id).await?,
+                (None, _) => self.check_alias_limit(space, id).await?,
                 _ => {}
             }
             self.require_new_features(&alias, before.as_ref().map(|before| &*before.record))?;
@@ -83,11 +85,11 @@ impl Catalog {
         })
     }
 
-    /// Sends all calls of an alias to the version that had them before; a second time undoes the first. With `at`, only if the
-    /// record is at that revision.
+    /// Points an alias back at its previous version. Rolling back again undoes this.
     ///
     /// # Errors
-    /// [`Error`]; nothing is stored then.
+    /// Fails without storing anything if there is no previous version, or if `at` is set and is not the current
+    /// revision.
     pub async fn roll_back(
         &self,
         space: &str,
@@ -96,15 +98,15 @@ impl Catalog {
         at: Option<Revision>,
     ) -> Result<Versioned<Alias>, Error> {
         retry_on_conflict!(describe_versions(id), {
-            let (before, entry, change) = self.alias_before(space, id, name).await?;
+            let (before, entry, change) = self.begin_alias_change(space, id, name).await?;
             let before = expect_at(before, id, name, at)?;
             let mut next = Alias::clone(&before.record);
             let function = id.to_owned();
             let name = next.name.clone();
             if !next.roll_back() {
-                return Err(VersionError::NothingBefore { function, name }.into());
+                return Err(VersionError::NoPreviousVersion { function, name }.into());
             }
-            let gone = |version| VersionError::BeforeIsGone {
+            let gone = |version| VersionError::PreviousVersionDeleted {
                 function: function.clone(),
                 name: name.clone(),
                 version,
@@ -115,10 +117,11 @@ impl Catalog {
         })
     }
 
-    /// Deletes an alias that no record names. With `at`, only if the record is at that revision.
+    /// Deletes an alias.
     ///
     /// # Errors
-    /// [`Error`]; nothing is deleted then.
+    /// Fails without deleting anything if a record refers to the alias, or if `at` is set and is not the current
+    /// revision.
     pub async fn delete_alias(
         &self,
         space: &str,
@@ -127,26 +130,25 @@ impl Catalog {
         at: Option<Revision>,
     ) -> Result<(), Error> {
         retry_on_conflict!(describe_versions(id), {
-            let (before, _, mut change) = self.alias_before(space, id, name).await?;
+            let (before, _, mut change) = self.begin_alias_change(space, id, name).await?;
             let before = expect_at(before, id, name, at)?;
-            self.check_alias_unused(&before.record).await?;
+            alias_targets::check_alias_unused(self, &before.record).await?;
             change.delete(before.record.key());
-            self.require_no_domain((space, id), Some(name), &mut change)
-                .await?;
+            domains::require_no_domain(self, (space, id), Some(name), &mut change).await?;
             let url = FunctionUrl::id_of(id, Some(name));
             change.delete(FunctionUrl::key_of(space, &url));
             if let Some(revision) = self.commit(change).await? {
                 let is_known = |registry: &Registry| registry.aliases_revision >= revision;
-                self.applied_as(revision, is_known).await;
+                self.wait_until_applied(revision, is_known).await;
                 return Ok(());
             }
         })
     }
 
-    /// Reads an alias from the store, or from this node's registry while the store is unreachable.
+    /// Reads an alias, falling back to this node's registry if the store is unavailable.
     ///
     /// # Errors
-    /// [`Error::NotFound`] for the function, [`VersionError::AliasNotFound`] for the alias.
+    /// Returns [`Error::NotFound`] if the function is missing, or [`VersionError::AliasNotFound`] if the alias is.
     pub async fn alias(
         &self,
         space: &str,
@@ -168,10 +170,10 @@ impl Catalog {
         }
     }
 
-    /// Reads the aliases of a function, by name, from the store, or from this node's registry while the store is unreachable.
+    /// Lists a function's aliases by name, falling back to this node's registry if the store is unavailable.
     ///
     /// # Errors
-    /// [`Error::NotFound`] for the function.
+    /// Returns [`Error::NotFound`] if the function does not exist.
     pub async fn aliases(&self, space: &str, id: &str) -> Result<Vec<Versioned<Alias>>, Error> {
         let key = Function::key_of(space, id);
         let prefix = keys_of::<Alias>(space, id);
@@ -202,9 +204,9 @@ impl Catalog {
         Ok(aliases.cloned().collect())
     }
 
-    /// Reads an alias and begins its change. The store refuses the change if the function is gone by then, or if this alias, or
-    /// any version or alias of the function, has changed since.
-    async fn alias_before(
+    /// Reads an alias and starts a change, which conflicts if the function is deleted or any of its versions or aliases
+    /// changes.
+    async fn begin_alias_change(
         &self,
         space: &str,
         id: &str,
@@ -225,11 +227,11 @@ impl Catalog {
         let mut change = Change::default();
         change.expect(function_key, Precondition::Present);
         change.require_unchanged(key, entry.as_ref());
-        change.move_numbers(numbers_key, numbers.as_ref());
+        change.touch_version_counter(numbers_key, numbers.as_ref());
         Ok((stored, entry, change))
     }
 
-    async fn check_room_for_alias(&self, space: &str, id: &str) -> Result<(), Error> {
+    async fn check_alias_limit(&self, space: &str, id: &str) -> Result<(), Error> {
         let max = self.versions.aliases_per_function_max;
         let prefix = keys_of::<Alias>(space, id);
         if self.store.count(&prefix).await? < max {
@@ -239,7 +241,7 @@ impl Catalog {
         Err(VersionError::TooManyAliases { function, max }.into())
     }
 
-    /// Stores an alias if the versions that it names exist; `None` when a concurrent change came first.
+    /// Stores an alias if its target versions exist. Returns `None` on a conflict.
     async fn put_alias(
         &self,
         alias: Alias,
@@ -261,12 +263,12 @@ impl Catalog {
             let known = registry.alias(&alias.space, &alias.function_id, &alias.name);
             known.is_some_and(|known| known.revision >= revision)
         };
-        self.applied_as(revision, is_known).await;
+        self.wait_until_applied(revision, is_known).await;
         Ok(Some(Versioned::new(alias, revision)))
     }
 }
 
-/// The field that names a version.
+/// The field of `target` that refers to `version`.
 fn field_of(target: Option<&Target>, version: Version) -> String {
     let is_canary = |canary: &Canary| canary.version == version;
     let field = match target.filter(|target| target.version != version) {

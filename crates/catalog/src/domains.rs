@@ -1,5 +1,5 @@
-//! Domains. A host belongs to one space, which `hosts/<host>` names. The function, alias and authorizer of a domain must exist,
-//! and cannot be deleted before it. See docs/adr/0068.
+//! Rules for domains. Each host belongs to one space, recorded at `hosts/<host>`. A domain's function, alias and
+//! authorizer must exist, and cannot be deleted while it uses them. See docs/adr/0068.
 
 use accounts::SpaceSettings;
 use config::Settings;
@@ -14,10 +14,10 @@ use crate::registry::{Indexed, Registry};
 use crate::versioned::{damaged, parse};
 use crate::{Catalog, Change, Error, Guarded, Index, Previous, Rules, Versioned, guards};
 
-/// The prefix of the claims of hosts.
+/// The key prefix of host claims.
 pub(crate) const HOSTS_PREFIX: &str = "hosts/";
 
-/// Why a domain is refused.
+/// Why a domain was rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum DomainError {
     /// Another space has a domain with this host.
@@ -35,12 +35,12 @@ pub enum DomainError {
         /// The patterns of the space and the host, separated by commas.
         with_host: String,
     },
-    /// The host has another meaning to the nodes.
+    /// The cluster uses the host for something else.
     #[error("host {host} is reserved for {purpose}, expected another one")]
     Reserved {
         /// The host.
         host: String,
-        /// Its meaning, with the setting.
+        /// What the host is reserved for, and by which setting.
         purpose: &'static str,
     },
     /// The function, the alias or the authorizer does not exist.
@@ -48,9 +48,9 @@ pub enum DomainError {
     UnknownTarget {
         /// The field of the record.
         field: &'static str,
-        /// Its value.
+        /// The field's value.
         value: String,
-        /// What it must name.
+        /// What the field must refer to.
         expected: &'static str,
     },
 }
@@ -65,7 +65,7 @@ impl DomainError {
     }
 }
 
-/// What a node's settings say about domains.
+/// The node's settings for domains.
 #[derive(Debug)]
 pub(crate) struct DomainRules {
     per_space_max: usize,
@@ -90,15 +90,16 @@ impl DomainRules {
     }
 }
 
-/// The owner of a host. Each new or deleted domain of the host writes it, so it is their guard too.
+/// The owner of a host. Creating or deleting one of the host's domains rewrites the claim, so it also serves as their
+/// guard.
 #[derive(Serialize, Deserialize)]
-struct Claim {
+struct HostClaim {
     space: Space,
 }
 
 /// Checks a claim that is imported.
 pub(crate) fn check_claim(_: &str, value: &mut Value) -> Result<(), String> {
-    read_exported::<Claim>(value).map(drop)
+    read_exported::<HostClaim>(value).map(drop)
 }
 
 impl Indexed for Domain {
@@ -137,16 +138,16 @@ impl Rules for Domain {
     ) -> Result<(), Error> {
         if previous.is_none() {
             let host = self.name.host();
-            catalog.refuse_reserved_host(host)?;
-            catalog.claim_host(&self.space, host, change).await?;
+            refuse_reserved_host(catalog, host)?;
+            claim_host(catalog, &self.space, host, change).await?;
             let max = catalog.access.domains.per_space_max;
             let limit = (max, "domains.per_space_max");
             catalog
-                .require_room::<Self>(&self.space, limit, change)
+                .require_capacity::<Self>(&self.space, limit, change)
                 .await?;
         }
         require_targets(self, change);
-        // An update keeps its guard, but may name another function.
+        // Touch the guard on updates too, because the domain may now refer to another function.
         change.touch(self.guards());
         Ok(())
     }
@@ -160,9 +161,9 @@ impl Rules for Domain {
         let key = format!("{HOSTS_PREFIX}{host}");
         let entry = catalog.store.get(&key).await?;
         change.require_unchanged(key.clone(), entry.as_ref());
-        let claim = entry.as_ref().and_then(parse::<Claim>);
+        let claim = entry.as_ref().and_then(parse::<HostClaim>);
         if let Some(claim) = claim.filter(|claim| claim.space.as_str() == space) {
-            if catalog.count_on_host(space, host).await? > 1 {
+            if count_on_host(catalog, space, host).await? > 1 {
                 change.put(key, encode(&claim));
             } else {
                 change.delete(key);
@@ -203,123 +204,121 @@ fn require_targets(domain: &Domain, change: &mut Change) {
     }
 }
 
-impl Catalog {
-    /// Requires that no domain names a function, or this alias of it.
-    pub(crate) async fn require_no_domain(
-        &self,
-        (space, id): (&str, &str),
-        alias: Option<&str>,
-        change: &mut Change,
-    ) -> Result<(), Error> {
-        let key = guards::serves(space);
-        let guard = self.store.get(&key).await?;
-        change.require_unchanged(key, guard.as_ref());
-        if guard.is_none() {
-            return Ok(());
-        }
-        for stored in self.list_stored::<Domain>(space).await? {
-            let domain = &*stored.record;
-            let is_target = domain.function_id.as_str() == id;
-            let is_authorizer = domain.authorizer_id.as_ref().map(FunctionId::as_str) == Some(id);
-            let why = |what: &str| {
-                format!(
-                    "{what} cannot be deleted because domain {} uses it.",
-                    domain.name
-                )
-            };
-            match (alias, &domain.alias) {
-                (None, _) if is_target || is_authorizer => {
-                    return Err(Error::in_use::<Function>(why(&format!("Function {id}"))));
-                }
-                (Some(alias), Some(named)) if is_target && named.as_str() == alias => {
-                    return Err(Error::in_use::<Alias>(why("Alias")));
-                }
-                _ => {}
-            }
-        }
-        Ok(())
+/// Requires that no domain names a function, or this alias of it.
+pub(crate) async fn require_no_domain(
+    catalog: &Catalog,
+    (space, id): (&str, &str),
+    alias: Option<&str>,
+    change: &mut Change,
+) -> Result<(), Error> {
+    let key = guards::serves(space);
+    let guard = catalog.store.get(&key).await?;
+    change.require_unchanged(key, guard.as_ref());
+    if guard.is_none() {
+        return Ok(());
     }
-
-    fn refuse_reserved_host(&self, host: &str) -> Result<(), DomainError> {
-        let peers = self.cluster.peer_hosts();
-        let mut reserved = self.access.domains.reserved.iter();
-        let purpose = match reserved.find(|(reserved, _)| pattern::matches(reserved, host)) {
-            Some((_, purpose)) => *purpose,
-            None if peers.iter().any(|peer| peer.eq_ignore_ascii_case(host)) => NODE_NAME,
-            None if hosted::label(host).is_some() => "Event Gateway's hosted domains",
-            None => return Ok(()),
+    for stored in catalog.list_stored::<Domain>(space).await? {
+        let domain = &*stored.record;
+        let is_target = domain.function_id.as_str() == id;
+        let is_authorizer = domain.authorizer_id.as_ref().map(FunctionId::as_str) == Some(id);
+        let why = |what: &str| {
+            format!(
+                "{what} cannot be deleted because domain {} uses it.",
+                domain.name
+            )
         };
-        let host = host.to_owned();
-        Err(DomainError::Reserved { host, purpose })
-    }
-
-    /// Gives a host to a space. A space that has it needs no permission for further paths.
-    async fn claim_host(
-        &self,
-        space: &Space,
-        host: &str,
-        change: &mut Change,
-    ) -> Result<(), Error> {
-        let key = format!("{HOSTS_PREFIX}{host}");
-        let entry = self.store.get(&key).await?;
-        let owner = entry
-            .as_ref()
-            .and_then(parse::<Claim>)
-            .map(|claim| claim.space);
-        if owner.as_ref() != Some(space) {
-            self.require_allowed_host(space, host, change).await?;
-            // An import can bring a claim without its domains.
-            if let Some(owner) = owner
-                && self.count_on_host(owner.as_str(), host).await? > 0
-            {
-                return Err(DomainError::Taken(host.to_owned()).into());
+        match (alias, &domain.alias) {
+            (None, _) if is_target || is_authorizer => {
+                return Err(Error::in_use::<Function>(why(&format!("Function {id}"))));
             }
-        }
-        change.require_unchanged(key.clone(), entry.as_ref());
-        let space = space.clone();
-        change.put(key, encode(&Claim { space }));
-        Ok(())
-    }
-
-    async fn require_allowed_host(
-        &self,
-        space: &Space,
-        host: &str,
-        change: &mut Change,
-    ) -> Result<(), Error> {
-        if self.has_admin_rights() {
-            return Ok(());
-        }
-        let key = format!("{}{space}", accounts::records::space::PREFIX);
-        let entry = self.store.get(&key).await?;
-        let mut allowed = match &entry {
-            Some(entry) => {
-                parse::<SpaceSettings>(entry)
-                    .ok_or_else(|| damaged(entry))?
-                    .domains
+            (Some(alias), Some(named)) if is_target && named.as_str() == alias => {
+                return Err(Error::in_use::<Alias>(why("Alias")));
             }
-            None => Vec::new(),
-        };
-        if allowed
-            .iter()
-            .any(|allowed| pattern::matches(allowed, host))
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+fn refuse_reserved_host(catalog: &Catalog, host: &str) -> Result<(), DomainError> {
+    let peers = catalog.cluster.peer_hosts();
+    let mut reserved = catalog.access.domains.reserved.iter();
+    let purpose = match reserved.find(|(reserved, _)| pattern::matches(reserved, host)) {
+        Some((_, purpose)) => *purpose,
+        None if peers.iter().any(|peer| peer.eq_ignore_ascii_case(host)) => NODE_NAME,
+        None if hosted::label(host).is_some() => "Event Gateway's hosted domains",
+        None => return Ok(()),
+    };
+    let host = host.to_owned();
+    Err(DomainError::Reserved { host, purpose })
+}
+
+/// Claims a host for a space. A space that already owns the host needs no permission to add paths.
+async fn claim_host(
+    catalog: &Catalog,
+    space: &Space,
+    host: &str,
+    change: &mut Change,
+) -> Result<(), Error> {
+    let key = format!("{HOSTS_PREFIX}{host}");
+    let entry = catalog.store.get(&key).await?;
+    let owner = entry
+        .as_ref()
+        .and_then(parse::<HostClaim>)
+        .map(|claim| claim.space);
+    if owner.as_ref() != Some(space) {
+        require_allowed_host(catalog, space, host, change).await?;
+        // An import can bring a claim without its domains.
+        if let Some(owner) = owner
+            && count_on_host(catalog, owner.as_str(), host).await? > 0
         {
-            change.require_unchanged(key, entry.as_ref());
-            return Ok(());
+            return Err(DomainError::Taken(host.to_owned()).into());
         }
-        allowed.push(host.to_owned());
-        Err(Error::from(DomainError::NotAllowed {
-            host: host.to_owned(),
-            space: space.clone(),
-            with_host: allowed.join(","),
-        }))
     }
+    change.require_unchanged(key.clone(), entry.as_ref());
+    let space = space.clone();
+    change.put(key, encode(&HostClaim { space }));
+    Ok(())
+}
 
-    /// The number of domains that a space has with a host.
-    async fn count_on_host(&self, space: &str, host: &str) -> Result<usize, Error> {
-        let key = Domain::key_of(space, host);
-        let whole = self.store.get(&key).await?;
-        let prefix = format!("{key}/");
-        Ok(usize::from(whole.is_some()) + self.store.count(&prefix).await?)
+async fn require_allowed_host(
+    catalog: &Catalog,
+    space: &Space,
+    host: &str,
+    change: &mut Change,
+) -> Result<(), Error> {
+    if catalog.has_admin_rights() {
+        return Ok(());
     }
+    let key = format!("{}{space}", accounts::records::space::PREFIX);
+    let entry = catalog.store.get(&key).await?;
+    let mut allowed = match &entry {
+        Some(entry) => {
+            parse::<SpaceSettings>(entry)
+                .ok_or_else(|| damaged(entry))?
+                .domains
+        }
+        None => Vec::new(),
+    };
+    if allowed
+        .iter()
+        .any(|allowed| pattern::matches(allowed, host))
+    {
+        change.require_unchanged(key, entry.as_ref());
+        return Ok(());
+    }
+    allowed.push(host.to_owned());
+    Err(Error::from(DomainError::NotAllowed {
+        host: host.to_owned(),
+        space: space.clone(),
+        with_host: allowed.join(","),
+    }))
+}
+
+/// The number of domains that a space has with a host.
+async fn count_on_host(catalog: &Catalog, space: &str, host: &str) -> Result<usize, Error> {
+    let key = Domain::key_of(space, host);
+    let whole = catalog.store.get(&key).await?;
+    let prefix = format!("{key}/");
+    Ok(usize::from(whole.is_some()) + catalog.store.count(&prefix).await?)
 }

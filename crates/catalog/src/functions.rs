@@ -1,5 +1,5 @@
-//! Functions. All records that they name must exist, their image is resolved once, and they cannot be deleted while another
-//! record needs them.
+//! Rules for functions. Every record that a function refers to must exist, its image is resolved once, and it cannot be
+//! deleted while another record depends on it.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,10 @@ use tokio::time::Instant;
 
 use crate::access::{AccessRules, Privilege};
 use crate::registry::Registry;
-use crate::{Catalog, Change, Error, Guarded, Index, Previous, Rules, Versioned, guards};
+use crate::{
+    Catalog, Change, Error, Guarded, Index, Previous, Rules, Versioned, alias_targets, archives,
+    domains, event_sources, event_types, guards, schedules, subscriptions,
+};
 
 impl Guarded for Function {
     fn guards(&self) -> Vec<String> {
@@ -36,13 +39,16 @@ impl Rules for Function {
         }
         let is_privileged = catalog.access.is_privileged(self);
         if let Provider::Container(container) = &mut self.provider {
-            let digest = catalog.resolve_image(&self.space, &container.image, is_privileged);
+            let digest = catalog
+                .images()
+                .resolve(&self.space, &container.image, is_privileged);
             container.digest = Some(digest.await?);
         }
         Ok(())
     }
 
-    /// Another command or environment could read an image that the space may no longer use.
+    /// Rechecks image access, because a new command or environment could read an image that the space may no longer
+    /// use.
     async fn check_adjusted(
         &self,
         previous: Option<&Self>,
@@ -52,14 +58,17 @@ impl Rules for Function {
             Provider::Container(container)
                 if previous.is_none_or(|previous| previous.provider != self.provider) =>
             {
-                let sent = catalog.sent_digests(&self.space).await?;
+                let sent = catalog.images().uploaded_digests(&self.space).await?;
                 if self
                     .image_digest()
                     .is_some_and(|digest| sent.contains(digest))
                 {
                     return Ok(());
                 }
-                catalog.check_image(&self.space, &container.image).await
+                catalog
+                    .images()
+                    .check_access(&self.space, &container.image)
+                    .await
             }
             _ => Ok(()),
         }
@@ -107,7 +116,7 @@ impl Rules for Function {
         }
         let space = self.space.as_str();
         let id = self.function_id.as_str();
-        // Their next invocation would send its checkpoints to AWS.
+        // Otherwise, running workflows would send their next checkpoints to AWS.
         let before = previous.and_then(Previous::record);
         if before.is_some_and(Self::is_durable)
             && !self.is_durable()
@@ -129,9 +138,7 @@ impl Rules for Function {
         let aliases: Vec<_> = self.destination_aliases().collect();
         for (field, named, alias) in aliases {
             let field = format!("{field}.alias");
-            catalog
-                .require_alias(space, (named, alias), &field, change)
-                .await?;
+            alias_targets::require_alias(catalog, space, (named, alias), &field, change).await?;
         }
         for (field, name) in secret_fields(self) {
             let unknown = Error::UnknownSecret {
@@ -140,8 +147,12 @@ impl Rules for Function {
             };
             change.require(SecretRecord::key_of(space, name.as_str()), unknown);
         }
-        catalog.require_package(self, before, change).await?;
-        catalog.check_volumes(self, before, change).boxed().await?;
+        archives::require_package(catalog, self, before, change).await?;
+        catalog
+            .volumes()
+            .check_function(self, before, change)
+            .boxed()
+            .await?;
         if previous.is_none() {
             catalog.require_no_versions(space, id, change).await?;
             if let Some(quotas) = &catalog.quotas
@@ -150,7 +161,7 @@ impl Rules for Function {
                 let max = usize::try_from(max).unwrap_or(usize::MAX);
                 let limit = (max, setting);
                 catalog
-                    .require_room::<Self>(&self.space, limit, change)
+                    .require_capacity::<Self>(&self.space, limit, change)
                     .await?;
             }
         }
@@ -191,24 +202,25 @@ impl Rules for Function {
             catalog.store.get(fires),
         )?;
         if let Some(uses) = &uses
-            && let Some(user) = catalog.user_of_function(space, id, uses.revision).await?
+            && let Some(user) =
+                subscriptions::user_of_function(catalog, space, id, uses.revision).await?
         {
             return Err(Error::in_use::<Self>(why_subscribed(id, &user)));
         }
         if let Some(authorizes) = &authorizes
-            && let Some(event_type) = catalog
-                .authorized_type(space, id, authorizes.revision)
-                .await?
+            && let Some(event_type) =
+                event_types::authorized_type(catalog, space, id, authorizes.revision).await?
         {
             return Err(Error::in_use::<Self>(format!(
                 "Function {id} cannot be deleted because is used as an authorizer for {event_type} event type."
             )));
         }
         if let Some(fires) = &fires
-            && let Some(schedule) = catalog.schedule_for(space, id, fires.revision).await?
+            && let Some(schedule) =
+                schedules::schedule_for(catalog, space, id, fires.revision).await?
         {
             return Err(Error::in_use::<Self>(format!(
-                "Function cannot be deleted because schedule {schedule} is for it."
+                "Function cannot be deleted because schedule {schedule} uses it."
             )));
         }
         if catalog.has_workflows(&running_prefix(space, id)).await? {
@@ -220,20 +232,21 @@ impl Rules for Function {
             change.require_unchanged(key.clone(), guard.as_ref());
             change.delete(key);
         }
-        catalog.require_no_domain((space, id), None, change).await?;
+        domains::require_no_domain(catalog, (space, id), None, change).await?;
         if let Some(stored) = own.as_ref().and_then(Versioned::<Self>::read) {
             catalog
-                .mark_dropped_volumes(&stored.record, None, change)
+                .volumes()
+                .mark_dropped(&stored.record, None, change)
                 .boxed()
                 .await?;
         }
         change.delete(FunctionUrl::key_of(space, id));
-        catalog.delete_mappings_with(space, id, change).await?;
+        event_sources::delete_mappings_with(catalog, space, id, change).await?;
         catalog.delete_versions_with(space, id, change).await
     }
 
-    async fn delete_rest((space, id): (&str, &str), catalog: &Catalog) -> Result<(), Error> {
-        catalog.delete_left_versions(space, id).await
+    async fn delete_remaining((space, id): (&str, &str), catalog: &Catalog) -> Result<(), Error> {
+        catalog.delete_orphaned_versions(space, id).await
     }
 }
 

@@ -1,4 +1,4 @@
-//! Versions of layers. A function has its own copy of what it needs of them, so they are in no registry.
+//! Lambda layer versions. Functions copy what they need from a layer, so layers are not in the registry.
 
 use config::{Revision, retry_on_conflict};
 use protocol::Record;
@@ -10,80 +10,89 @@ use crate::records::describe;
 use crate::versioned::{damaged, parse};
 use crate::{Catalog, Change, Error, Guarded, Versioned};
 
-/// The prefix of the entries with the highest number that each layer ever had, so that no number is used twice.
+/// The key prefix of the layers' version counters, which ensure that no number is reused.
 pub(crate) const NUMBERS_PREFIX: &str = "layernumbers/";
 
 #[derive(Serialize, Deserialize)]
-struct Numbers {
+struct VersionCounter {
     last: u32,
 }
 
 impl Guarded for LayerVersion {}
 
-impl Catalog {
-    /// Stores a layer under its next number, which replaces `layer.version`.
+/// Publishes, reads and deletes the versions of Lambda layers.
+#[derive(Debug, Clone, Copy)]
+pub struct Layers<'a> {
+    pub(crate) catalog: &'a Catalog,
+}
+
+impl Layers<'_> {
+    /// Stores a layer under its next version number, ignoring `layer.version`.
     ///
     /// # Errors
-    /// [`Error`]; nothing is stored then.
-    pub async fn publish_layer(&self, mut layer: LayerVersion) -> Result<LayerVersion, Error> {
+    /// Fails without storing anything if the archive is missing or the space has too many layer versions.
+    pub async fn publish(self, mut layer: LayerVersion) -> Result<LayerVersion, Error> {
         let numbers_key = format!("{NUMBERS_PREFIX}{}/{}", layer.space, layer.name);
         retry_on_conflict!(describe::<LayerVersion>(&layer.name), {
-            let numbers = self.store.get(&numbers_key).await?;
+            let numbers = self.catalog.store.get(&numbers_key).await?;
             layer.version = match &numbers {
                 None => 1,
                 Some(entry) => parse(entry)
-                    .and_then(|Numbers { last }| last.checked_add(1))
+                    .and_then(|VersionCounter { last }| last.checked_add(1))
                     .ok_or_else(|| damaged(entry))?,
             };
             let mut change = Change::default();
             change.require_unchanged(numbers_key.clone(), numbers.as_ref());
-            change.rewrite::<Numbers>(
+            change.rewrite::<VersionCounter>(
                 numbers_key.clone(),
                 numbers.as_ref(),
                 json!({"last": layer.version}).to_string(),
             );
             change.put(layer.key(), json!(layer).to_string());
-            self.require_archive(&layer.space, &layer.content, &mut change)
+            self.catalog
+                .require_archive(&layer.space, &layer.content, &mut change)
                 .await?;
-            if let Some(packages) = self.packages() {
+            if let Some(packages) = self.catalog.packages() {
                 let limit = (
                     packages.settings().layer_versions_max,
                     "packages.layer_versions_max",
                 );
-                self.require_room::<LayerVersion>(&layer.space, limit, &mut change)
+                self.catalog
+                    .require_capacity::<LayerVersion>(&layer.space, limit, &mut change)
                     .await?;
             }
-            if self.commit(change).await?.is_some() {
+            if self.catalog.commit(change).await?.is_some() {
                 return Ok(layer);
             }
         })
     }
 
-    /// Reads a version of a layer.
+    /// Reads a layer version.
     ///
     /// # Errors
-    /// When the store fails.
-    pub async fn layer(
-        &self,
+    /// Fails if the store is unavailable.
+    pub async fn get(
+        self,
         space: &str,
         name: &str,
         version: u32,
     ) -> Result<Option<Versioned<LayerVersion>>, Error> {
-        let entry = self.store.get(&key(space, name, version)).await?;
+        let entry = self.catalog.store.get(&key(space, name, version)).await?;
         Ok(entry.as_ref().map(Versioned::expect).transpose()?)
     }
 
-    /// Replaces the policy of a version that was read, and returns its new revision; `None` if it has changed or is gone.
+    /// Replaces the policy of a layer version and returns the new revision, or `None` if the version was changed or
+    /// deleted.
     ///
     /// # Errors
-    /// When the store fails.
-    pub async fn set_layer_policy(
-        &self,
+    /// Fails if the store is unavailable.
+    pub async fn set_policy(
+        self,
         stored: &Versioned<LayerVersion>,
         policy: Vec<String>,
     ) -> Result<Option<Revision>, Error> {
         let key = stored.record.key();
-        let entry = self.store.get(&key).await?;
+        let entry = self.catalog.store.get(&key).await?;
         let Some(entry) = entry.filter(|entry| entry.revision == stored.revision) else {
             return Ok(None);
         };
@@ -92,34 +101,43 @@ impl Catalog {
         let mut change = Change::default();
         change.require_unchanged(key.clone(), Some(&entry));
         change.rewrite::<LayerVersion>(key, Some(&entry), json!(layer).to_string());
-        self.commit(change).await
+        self.catalog.commit(change).await
     }
 
-    /// Reads the versions of all layers of a space; those of one layer follow each other, oldest first.
+    /// Lists all layer versions in a space, grouped by layer, oldest first.
     ///
     /// # Errors
-    /// When the store fails.
-    pub async fn layers(&self, space: &str) -> Result<Vec<Versioned<LayerVersion>>, Error> {
-        self.list_stored(space).await
+    /// Fails if the store is unavailable.
+    pub async fn list(self, space: &str) -> Result<Vec<Versioned<LayerVersion>>, Error> {
+        self.catalog.list_stored(space).await
     }
 
-    /// Deletes a version of a layer, if it exists. Functions that have it keep it.
+    /// Deletes a layer version if it exists. Functions that use it are unaffected.
     ///
     /// # Errors
-    /// When the store fails.
-    pub async fn delete_layer(&self, space: &str, name: &str, version: u32) -> Result<(), Error> {
-        self.store.delete(&key(space, name, version), None).await?;
+    /// Fails if the store is unavailable.
+    pub async fn delete(self, space: &str, name: &str, version: u32) -> Result<(), Error> {
+        self.catalog
+            .store
+            .delete(&key(space, name, version), None)
+            .await?;
         Ok(())
     }
 
-    /// Deletes all layers of a space, with their numbers.
+    /// Deletes all layers in a space, and their version counters.
     ///
     /// # Errors
-    /// When the store fails; some may be left then.
-    pub async fn delete_layers(&self, space: &str) -> Result<(), Error> {
+    /// Fails if the store is unavailable, possibly after deleting some layers.
+    pub async fn delete_all(self, space: &str) -> Result<(), Error> {
         for prefix in [LayerVersion::PREFIX, NUMBERS_PREFIX] {
-            for entry in self.store.list(&format!("{prefix}{space}/")).await?.entries {
-                self.store.delete(&entry.key, None).await?;
+            for entry in self
+                .catalog
+                .store
+                .list(&format!("{prefix}{space}/"))
+                .await?
+                .entries
+            {
+                self.catalog.store.delete(&entry.key, None).await?;
             }
         }
         Ok(())

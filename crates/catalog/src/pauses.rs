@@ -1,18 +1,18 @@
 //! Pauses and resumes the background work of functions.
 
 use config::retry_on_conflict;
-use protocol::{Function, Record};
+use protocol::{Function, Record, Workload};
 use support::clock::now_ms;
 
 use crate::records::{describe, known_record};
 use crate::{Catalog, Change, Error, Versioned};
 
 impl Catalog {
-    /// Pauses or resumes a function, and changes nothing if it is in that state. This grants no privilege and needs no claim of an
-    /// application, so it also works during a release.
+    /// Pauses or resumes a function. This is idempotent, and later updates preserve the state. It grants no privilege
+    /// and does not claim the application, so it also works during a release.
     ///
     /// # Errors
-    /// When the function is missing or a worker, or some node would ignore the pause.
+    /// Fails if the function is missing or is a worker, or if an older node would ignore the pause.
     pub async fn set_paused(
         &self,
         space: &str,
@@ -25,7 +25,7 @@ impl Catalog {
             let mut function = known_record(&previous)?.clone();
             let revision = if function.is_paused() == is_paused {
                 Some(previous.entry.revision)
-            } else if is_paused && function.worker {
+            } else if is_paused && !Workload::of(&function).takes_calls() {
                 return Err(Error::WorkerPause(id.to_owned()));
             } else {
                 function.set_paused(is_paused, now_ms());

@@ -1,5 +1,5 @@
-//! Schedules. Their function and alias must exist, they may not be due more often than the settings allow, and their progress is
-//! deleted with them.
+//! Rules for schedules. The function and alias must exist, and the interval must respect the configured minimum.
+//! Deleting a schedule deletes its progress.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,9 +11,9 @@ use support::clock::now_ms;
 
 use crate::progress::{Progress, progress_key, progress_prefix, run_key};
 use crate::registry::Registry;
-use crate::{Catalog, Change, Error, Guarded, Index, Previous, Rules, guards};
+use crate::{Catalog, Change, Error, Guarded, Index, Previous, Rules, alias_targets, guards};
 
-/// Slots that are checked to find the shortest time between two.
+/// The number of slots to sample when looking for the shortest interval.
 const SLOTS_CHECKED: usize = 64;
 
 impl Guarded for ScheduleRecord {
@@ -29,21 +29,20 @@ impl Rules for ScheduleRecord {
         registry.table::<Self>()
     }
 
-    /// A schedule that is due at other times than before, or was disabled, starts afresh: slots that it missed until now are
-    /// dropped.
+    /// Changing a schedule's times or re-enabling it resets its progress, which drops any missed slots.
     async fn check(
         &self,
         previous: Option<&Previous<Self>>,
         change: &mut Change,
         catalog: &Catalog,
     ) -> Result<(), Error> {
-        catalog.check_schedule(self)?;
+        check_schedule(catalog, self)?;
         let space = self.space.as_str();
         let id = self.schedule_id.as_str();
         if previous.is_none() {
             let limit = (catalog.schedules.per_space_max, "schedules.per_space_max");
             catalog
-                .require_room::<Self>(&self.space, limit, change)
+                .require_capacity::<Self>(&self.space, limit, change)
                 .await?;
         }
         let keeps_progress = previous.and_then(Previous::record).is_some_and(|before| {
@@ -61,9 +60,7 @@ impl Rules for ScheduleRecord {
             change.require(Function::key_of(space, function_id.as_str()), unknown);
             if let Some(alias) = &self.alias {
                 let target = (function_id, alias);
-                catalog
-                    .require_alias(space, target, "alias", change)
-                    .await?;
+                alias_targets::require_alias(catalog, space, target, "alias", change).await?;
             }
         }
         Ok(())
@@ -81,10 +78,10 @@ impl Rules for ScheduleRecord {
 }
 
 impl Catalog {
-    /// The progress of a schedule; `None` before a node has processed it, and while the store is unreachable.
+    /// Reads a schedule's progress. Returns `None` if no node has processed it yet, or if the store is unavailable.
     ///
     /// # Errors
-    /// When the store refuses.
+    /// Fails on any other store error.
     pub async fn schedule_progress(
         &self,
         space: &str,
@@ -97,10 +94,10 @@ impl Catalog {
         }
     }
 
-    /// The progress of the schedules of a space, by their ids; empty while the store is unreachable.
+    /// Reads the progress of a space's schedules, by ID. The map is empty if the store is unavailable.
     ///
     /// # Errors
-    /// When the store refuses.
+    /// Fails on any other store error.
     pub async fn progress_of_schedules(
         &self,
         space: &str,
@@ -117,53 +114,56 @@ impl Catalog {
         });
         Ok(progress.collect())
     }
+}
 
-    /// Finds a schedule that is for a function, as of the revision of its guard or later.
-    pub(crate) async fn schedule_for(
-        &self,
-        space: &str,
-        function_id: &str,
-        guard: config::Revision,
-    ) -> Result<Option<String>, Error> {
-        let naming = self.naming(space, function_id, guard, Registry::table::<ScheduleRecord>);
-        let schedule = naming.await?.into_iter().next();
-        Ok(schedule.map(|stored| stored.record.schedule_id.to_string()))
-    }
+/// Finds a schedule that is for a function, as of the revision of its guard or later.
+pub(crate) async fn schedule_for(
+    catalog: &Catalog,
+    space: &str,
+    function_id: &str,
+    guard: config::Revision,
+) -> Result<Option<String>, Error> {
+    let naming = catalog.naming(space, function_id, guard, Registry::table::<ScheduleRecord>);
+    let schedule = naming.await?.into_iter().next();
+    Ok(schedule.map(|stored| stored.record.schedule_id.to_string()))
+}
 
-    /// Checks what depends on this node's settings and clock.
-    fn check_schedule(&self, schedule: &ScheduleRecord) -> Result<(), Error> {
-        let refused = |why: Invalid| Error::ScheduleLimit(why.to_string());
-        let data_max = self.schedules.data_max;
-        if let Some(data) = &schedule.data
-            && data.get().len() as u64 > data_max.as_u64()
-        {
-            let bytes = data.get().len();
-            let max = data_max.as_u64();
-            let why =
-                format!("data has {bytes} bytes, expected at most {max} (schedules.data_max)");
-            return Err(Error::ScheduleLimit(why));
-        }
-        let now_ms = now_ms();
-        let plan = schedule.plan().map_err(refused)?;
-        if plan.next_after(now_ms).is_none() {
-            let why = Invalid::new("cron", &schedule.cron, "one that comes once more");
-            return Err(refused(why));
-        }
-        let min = self.schedules.interval_min;
-        // Cron expressions and intervals have a resolution of a second.
-        if min > Duration::from_secs(1)
-            && let Some(gap) = plan.shortest_interval(now_ms, SLOTS_CHECKED)
-            && gap < min
-        {
-            let expected = format!("at least {min:?} from slot to slot (schedules.interval_min)");
-            return Err(refused(match (&schedule.cron, schedule.every) {
-                (Some(cron), _) => Invalid::new("cron", cron, expected),
-                (None, every) => {
-                    let every = every.map(|every| format!("{every:?}"));
-                    Invalid::new("every", &every, expected)
-                }
-            }));
-        }
-        Ok(())
+/// Checks what depends on this node's settings and clock.
+fn check_schedule(catalog: &Catalog, schedule: &ScheduleRecord) -> Result<(), Error> {
+    let refused = |why: Invalid| Error::ScheduleLimit(why.to_string());
+    let data_max = catalog.schedules.data_max;
+    if let Some(data) = &schedule.data
+        && data.get().len() as u64 > data_max.as_u64()
+    {
+        let bytes = data.get().len();
+        let max = data_max.as_u64();
+        let why = format!("data has {bytes} bytes, expected at most {max} (schedules.data_max)");
+        return Err(Error::ScheduleLimit(why));
     }
+    let now_ms = now_ms();
+    let plan = schedule.plan().map_err(refused)?;
+    if plan.next_after(now_ms).is_none() {
+        let why = Invalid::new(
+            "cron",
+            &schedule.cron,
+            "an expression that matches a future time",
+        );
+        return Err(refused(why));
+    }
+    let min = catalog.schedules.interval_min;
+    // Cron expressions and intervals have a resolution of a second.
+    if min > Duration::from_secs(1)
+        && let Some(gap) = plan.shortest_interval(now_ms, SLOTS_CHECKED)
+        && gap < min
+    {
+        let expected = format!("at least {min:?} between runs (schedules.interval_min)");
+        return Err(refused(match (&schedule.cron, schedule.every) {
+            (Some(cron), _) => Invalid::new("cron", cron, expected),
+            (None, every) => {
+                let every = every.map(|every| format!("{every:?}"));
+                Invalid::new("every", &every, expected)
+            }
+        }));
+    }
+    Ok(())
 }

@@ -1,4 +1,4 @@
-//! The images that the cluster stores: those that an admin imported, and those that a space sent. See docs/adr/0064.
+//! Images stored in the cluster, either imported by an admin or uploaded by a space. See docs/adr/0064.
 
 #[cfg(test)]
 mod tests;
@@ -14,25 +14,31 @@ use protocol::{Component, Effect, ErrorCode, Failure, Feature, Space};
 
 use crate::{Catalog, Error};
 
-/// A stored image, with what keeps it.
+/// A stored image, with the names and functions that prevent its removal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListedImage {
-    /// Its blobs.
+    /// The image's blobs.
     pub image: StoredImage,
-    /// Its names.
+    /// The image's names.
     pub names: Vec<String>,
     /// The functions and versions that run it, as `SPACE/FUNCTION[:VERSION]`.
     pub users: Vec<String>,
 }
 
-impl Catalog {
-    /// Makes an image of the blobs that a space has uploaded. `sha256` is that of its configuration. Unless `keep` is set, the image
-    /// is removed once no function uses it.
+/// Stores, shares and resolves container images.
+#[derive(Debug, Clone, Copy)]
+pub struct Images<'a> {
+    pub(crate) catalog: &'a Catalog,
+}
+
+impl<'a> Images<'a> {
+    /// Creates an image from a space's uploaded blobs. `sha256` is the digest of its configuration. Unless `keep` is
+    /// set, the image is removed once no function uses it.
     ///
     /// # Errors
-    /// When the name is invalid, a blob is missing, or the image is not stored durably.
-    pub async fn put_image(
-        &self,
+    /// Fails if the name is invalid, a blob is missing, or the image cannot be stored durably.
+    pub async fn put(
+        self,
         space: &Space,
         name: &str,
         sha256: Digest,
@@ -48,18 +54,19 @@ impl Catalog {
             sha256,
             set_at_ms: support::clock::now_ms(),
             keep,
-            by_admin: self.has_admin_rights(),
+            by_admin: self.catalog.has_admin_rights(),
         };
         let published = Box::pin(self.blobs()?.publish_upload(&name)).await;
         published.map_err(failure)?;
         Ok(name.name)
     }
 
-    /// The images of a space, and the imported ones if it may use them. Without a space, the imported ones.
+    /// Lists a space's images, plus the imported images if it may use them. Without `space`, lists only imported
+    /// images.
     ///
     /// # Errors
-    /// When the store does not answer.
-    pub async fn list_images(&self, space: Option<&Space>) -> Result<Vec<ListedImage>, Failure> {
+    /// Fails if the store is unavailable.
+    pub async fn list(self, space: Option<&Space>) -> Result<Vec<ListedImage>, Failure> {
         let mut listed = self.list_owned(space, space).await?;
         if let Some(own) = space {
             let is_trusted = self.uses_private_images(own).await;
@@ -70,12 +77,12 @@ impl Catalog {
         Ok(listed)
     }
 
-    /// Deletes a name of an image of a space or of the cluster, or all its names by its digest. The image is removed after
-    /// `packages.keep_unused` without a name that keeps it and without a use.
+    /// Deletes one name of an image or, given a digest, all its names. An image that is unused and not kept by a name
+    /// is removed after `packages.keep_unused`.
     ///
     /// # Errors
-    /// When there is no such image, or it would be left in use without a name.
-    pub async fn delete_image(&self, space: Option<&Space>, image: &str) -> Result<(), Failure> {
+    /// Fails if the image does not exist, or is in use and would have no name left.
+    pub async fn delete(self, space: Option<&Space>, image: &str) -> Result<(), Failure> {
         let reference = parse_reference(image)?;
         let is_selected = |name: &str| match &reference {
             Reference::Name(selected) => name == selected,
@@ -104,12 +111,12 @@ impl Catalog {
         Ok(())
     }
 
-    /// Deletes the names of all images of a space.
+    /// Deletes the names of all images in a space.
     ///
     /// # Errors
-    /// When the store does not answer.
-    pub async fn delete_image_names(&self, space: &str) -> Result<(), Error> {
-        let (Some(packages), Ok(space)) = (self.packages(), space.parse::<Space>()) else {
+    /// Fails if the store is unavailable.
+    pub async fn delete_names(self, space: &str) -> Result<(), Error> {
+        let (Some(packages), Ok(space)) = (self.catalog.packages(), space.parse::<Space>()) else {
             return Ok(());
         };
         for name in packages.image_names(Some(&space)).await? {
@@ -118,13 +125,17 @@ impl Catalog {
         Ok(())
     }
 
-    /// Gives the cluster the images that this node has imported, by name. While a node of an earlier version is there, they stay here.
+    /// Publishes this node's imported images to the cluster. They stay local if any node is too old to store images.
     pub(crate) async fn publish_imports(
-        &self,
+        self,
         images: &BTreeMap<String, String>,
     ) -> Result<(), Failure> {
-        let is_supported = self.cluster.nodes_without(Feature::StoredImages).is_empty();
-        let (Some(packages), true) = (self.packages(), is_supported) else {
+        let is_supported = self
+            .catalog
+            .cluster
+            .nodes_without(Feature::StoredImages)
+            .is_empty();
+        let (Some(packages), true) = (self.catalog.packages(), is_supported) else {
             return Ok(());
         };
         let mut names = BTreeMap::<_, Vec<String>>::new();
@@ -142,18 +153,19 @@ impl Catalog {
                 ),
                 ..Failure::from(&error)
             })?;
-            self.cluster.release_tags(names).await;
+            self.catalog.cluster.release_tags(names).await;
         }
         Ok(())
     }
 
-    /// Resolves a reference with the imported images. An image that this node's engine has built or tagged since then counts instead.
-    pub(crate) async fn resolve_imported(&self, image: &str) -> Result<Option<String>, Error> {
+    /// Resolves a reference among the imported images. An image that this node's engine built or tagged later takes
+    /// precedence.
+    pub(crate) async fn resolve_imported(self, image: &str) -> Result<Option<String>, Error> {
         let Some(found) = self.find_stored(None, image).await? else {
             return Ok(None);
         };
         if let Some(name) = &found.name
-            && let Some((digest, tagged_at)) = self.cluster.resolve_tag_here(image).await
+            && let Some((digest, tagged_at)) = self.catalog.cluster.resolve_tag_here(image).await
             && tagged_at > SystemTime::UNIX_EPOCH + Duration::from_millis(name.set_at_ms)
         {
             return Ok(Some(digest));
@@ -161,9 +173,10 @@ impl Catalog {
         Ok(Some(format_digest(found.sha256)))
     }
 
-    /// Resolves a reference with the images of a space. A member must not choose, by a name, what a privileged function runs.
-    pub(crate) async fn resolve_sent(
-        &self,
+    /// Resolves a reference among a space's uploads. Privileged functions ignore names set by members, who must not
+    /// choose their code.
+    pub(crate) async fn resolve_uploaded(
+        self,
         space: &Space,
         image: &str,
         is_privileged: bool,
@@ -175,8 +188,8 @@ impl Catalog {
     }
 
     /// The digests of the images of a space.
-    pub(crate) async fn sent_digests(&self, space: &Space) -> Result<BTreeSet<String>, Error> {
-        let Some(packages) = self.packages() else {
+    pub(crate) async fn uploaded_digests(self, space: &Space) -> Result<BTreeSet<String>, Error> {
+        let Some(packages) = self.catalog.packages() else {
             return Ok(BTreeSet::new());
         };
         let images = packages.images(Some(space)).await?.into_iter();
@@ -184,11 +197,12 @@ impl Catalog {
     }
 
     async fn find_stored(
-        &self,
+        self,
         space: Option<&Space>,
         image: &str,
     ) -> Result<Option<FoundImage>, Error> {
-        let (Some(packages), Ok(reference)) = (self.packages(), image.parse::<Reference>()) else {
+        let (Some(packages), Ok(reference)) = (self.catalog.packages(), image.parse::<Reference>())
+        else {
             return Ok(None);
         };
         Ok(Box::pin(packages.find_image(space, &reference)).await?)
@@ -196,7 +210,7 @@ impl Catalog {
 
     /// The images of an owner, with their users in one space or in all.
     async fn list_owned(
-        &self,
+        self,
         owner: Option<&Space>,
         users_of: Option<&Space>,
     ) -> Result<Vec<ListedImage>, Failure> {
@@ -222,7 +236,7 @@ impl Catalog {
                 image.names.push(name.name);
             }
         }
-        let registry = self.registry.get();
+        let registry = self.catalog.registry.get();
         let mut users = BTreeMap::<Digest, Vec<String>>::new();
         for found in registry.iter().chain(registry.published()) {
             let function = &*found.function;
@@ -247,9 +261,9 @@ impl Catalog {
         Ok(listed)
     }
 
-    fn blobs(&self) -> Result<&Packages, Failure> {
+    fn blobs(self) -> Result<&'a Packages, Failure> {
         let missing = || refused(ErrorCode::InvalidRequest, "this node stores no images");
-        self.packages().ok_or_else(missing)
+        self.catalog.packages().ok_or_else(missing)
     }
 }
 

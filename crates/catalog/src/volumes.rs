@@ -1,4 +1,5 @@
-//! Volumes. One is created and placed when a function first names it, and is deleted only on request. See docs/adr/0085.
+//! Volume records. A volume is created and placed when a function first mounts it, and is only deleted on request. See
+//! docs/adr/0085.
 
 mod claim;
 mod room;
@@ -8,7 +9,7 @@ use protocol::application::{Application, Release};
 use protocol::{ErrorCode, Function, FunctionId, Record, Space, Volume};
 
 pub(crate) use self::claim::Resize;
-use crate::applications::refused;
+use crate::error::refused;
 use crate::registry::{Indexed, Registry};
 use crate::{Catalog, Change, Error, Guarded, Index, Previous, Rules, Versioned, guards};
 
@@ -46,7 +47,8 @@ impl Rules for Volume {
         catalog: &Catalog,
     ) -> Result<(), Error> {
         catalog
-            .require_volume_quota(&self.space, std::slice::from_ref(self), change)
+            .volumes()
+            .require_quota(&self.space, std::slice::from_ref(self), change)
             .await
     }
 
@@ -56,7 +58,7 @@ impl Rules for Volume {
         catalog: &Catalog,
     ) -> Result<(), Error> {
         if let Some(volume) = catalog.read::<Self>(space, name).await?
-            && let Some(id) = catalog.user_of_volume(&volume).await?
+            && let Some(id) = catalog.volumes().user_of(&volume).await?
         {
             return Err(Error::in_use::<Self>(format!(
                 "Volume {name} cannot be deleted because function {id} uses it: remove it from the function first."
@@ -66,68 +68,72 @@ impl Rules for Volume {
     }
 }
 
-impl Catalog {
-    /// The function that names a volume, in its current record or in a release that is under way. The volume's record changes
-    /// whenever a function begins to name it.
+/// Assigns volumes to functions, and enforces their quotas and access rules.
+#[derive(Debug, Clone, Copy)]
+pub struct VolumeRecords<'a> {
+    pub(crate) catalog: &'a Catalog,
+}
+
+impl VolumeRecords<'_> {
+    /// Finds the function that mounts a volume, in its current record or in a release in progress. The volume's record
+    /// changes whenever a function starts using it.
     ///
     /// # Errors
-    /// When the store does not answer.
-    pub async fn user_of_volume(&self, volume: &Volume) -> Result<Option<FunctionId>, Error> {
+    /// Fails if the store is unavailable.
+    pub async fn user_of(self, volume: &Volume) -> Result<Option<FunctionId>, Error> {
         let mut records = self.records_with_volume(volume).await?;
         Ok(records.pop().map(|record| record.function_id))
     }
 
-    /// The records of [`Catalog::user_of_volume`] that name the volume.
-    pub(crate) async fn records_with_volume(
-        &self,
-        volume: &Volume,
-    ) -> Result<Vec<Function>, Error> {
+    /// The function records that mount the volume. See [`Self::user_of`].
+    pub(crate) async fn records_with_volume(self, volume: &Volume) -> Result<Vec<Function>, Error> {
         let Some(id) = &volume.function_id else {
             return Ok(Vec::new());
         };
         let space = volume.space.as_str();
         let mut records = Vec::new();
-        // Releases come first, since a switch moves the name from a release to the current record.
-        for application in self.list_stored::<Application>(space).await? {
+        // Read releases first, because a concurrent switch moves the mount from the release to the current record.
+        for application in self.catalog.list_stored::<Application>(space).await? {
             if let Some(number) = application.record.checking() {
                 let release = Release::id_of(application.record.name.as_str(), number);
-                let release = self.read::<Release>(space, &release).await?;
-                records.extend(release.and_then(|mut it| Some(it.functions.remove(id)?.record)));
+                let release = self.catalog.read::<Release>(space, &release).await?;
+                records.extend(
+                    release.and_then(|mut release| Some(release.functions.remove(id)?.record)),
+                );
             }
         }
-        records.extend(self.read::<Function>(space, id.as_str()).await?);
+        records.extend(self.catalog.read::<Function>(space, id.as_str()).await?);
         records.retain(|record| record.volumes.contains_key(&volume.name));
         Ok(records)
     }
 
-    /// The preconditions and guards with which these new or changed volumes of a space stay within its quota.
+    /// Returns the preconditions and guard writes that keep these new or changed volumes within the space's quota.
     ///
     /// # Errors
-    /// When they add to the space's volumes, and these would exceed a limit.
-    pub async fn volume_quota_guards(
-        &self,
+    /// Fails if they increase the space's usage beyond a limit.
+    pub async fn quota_guards(
+        self,
         space: &Space,
         changed: &[Volume],
     ) -> Result<Transaction, Error> {
         let mut change = Change::default();
-        self.require_volume_quota(space, changed, &mut change)
-            .await?;
+        self.require_quota(space, changed, &mut change).await?;
         Ok(change.transaction)
     }
 
-    /// Requires that a space has room for these new or changed volumes when the change is stored.
-    async fn require_volume_quota(
-        &self,
+    /// Requires that these new or changed volumes fit the space's quota when the change commits.
+    async fn require_quota(
+        self,
         space: &Space,
         changed: &[Volume],
         change: &mut Change,
     ) -> Result<(), Error> {
         let guard = guards::count::<Volume>(space.as_str());
-        let entry = self.store.get(&guard).await?;
-        let stored = self.list_stored::<Volume>(space.as_str()).await?;
-        let before: Vec<&Volume> = stored.iter().map(|it| &*it.record).collect();
+        let entry = self.catalog.store.get(&guard).await?;
+        let stored = self.catalog.list_stored::<Volume>(space.as_str()).await?;
+        let before: Vec<&Volume> = stored.iter().map(|stored| &*stored.record).collect();
         let mut after = before.clone();
-        after.retain(|it| changed.iter().all(|other| other.name != it.name));
+        after.retain(|volume| changed.iter().all(|other| other.name != volume.name));
         after.extend(changed);
         if after.len() > before.len().max(PER_SPACE_MAX) {
             return Err(conflict(format!(
@@ -136,7 +142,7 @@ impl Catalog {
         }
         let total_mb = sum_mb(after);
         if total_mb > sum_mb(before)
-            && let Some(quotas) = &self.quotas
+            && let Some(quotas) = &self.catalog.quotas
             && let Some((max_mb, setting)) = quotas.volumes_mb_max(space).await?
             && total_mb > u64::from(max_mb)
         {
@@ -152,40 +158,43 @@ impl Catalog {
 
     /// Checks the volumes of a record that is stored outside a release, and adds their records to the change. Within a release,
     /// it only marks the volumes that the record drops.
-    pub(crate) async fn check_volumes(
-        &self,
+    pub(crate) async fn check_function(
+        self,
         function: &Function,
         before: Option<&Function>,
         change: &mut Change,
     ) -> Result<(), Error> {
         if let Some(before) = before {
-            self.mark_dropped_volumes(before, Some(function), change)
-                .await?;
+            self.mark_dropped(before, Some(function), change).await?;
         }
-        if self.is_staged || !(function.has_volumes() || before.is_some_and(Function::has_volumes))
+        if self.catalog.is_staged
+            || !(function.has_volumes() || before.is_some_and(Function::has_volumes))
         {
             return Ok(());
         }
-        let registry = self.registry.get();
+        let registry = self.catalog.registry.get();
         let id = &function.function_id;
         let Some(application) = registry.application_of(&function.space, id) else {
             if function.has_volumes()
-                && registry.versions_of(&function.space, id).is_some_and(|it| {
-                    it.versions
-                        .values()
-                        .any(|version| version.release.is_none())
-                })
+                && registry
+                    .versions_of(&function.space, id)
+                    .is_some_and(|published| {
+                        published
+                            .versions
+                            .values()
+                            .any(|version| version.release.is_none())
+                    })
             {
                 return Err(conflict(format!(
                     "function {id} has published versions, which would run without its volumes: delete them first"
                 )));
             }
             return self
-                .claim_volumes(function, before, Resize::Exact, change)
+                .claim(function, before, Resize::Exact, change)
                 .await
                 .map(drop);
         };
-        // The one instance is that of the release, so such an update would have no effect.
+        // The only instance runs the release's version, so this update would have no effect.
         let key = |record: &Function| record.instance_key(|_| None);
         if before.map(key) != Some(key(function)) {
             let name = &application.name;
@@ -197,20 +206,23 @@ impl Catalog {
     }
 }
 
-/// Refuses a version by hand, which would need an instance of its own.
+/// Rejects manually publishing a function with volumes, because the version would need a second instance.
 pub(crate) fn require_publishable(function: &Function) -> Result<(), Error> {
     if function.has_volumes() {
         let noun = Function::NOUN;
         let id = &function.function_id;
         return Err(conflict(format!(
-            "{noun} {id} has volumes and so one instance: only releases publish versions of it."
+            "{noun} {id} has volumes and is limited to one instance, so only releases publish versions of it."
         )));
     }
     Ok(())
 }
 
 fn sum_mb<'a>(volumes: impl IntoIterator<Item = &'a Volume>) -> u64 {
-    volumes.into_iter().map(|it| u64::from(it.size_mb)).sum()
+    volumes
+        .into_iter()
+        .map(|volume| u64::from(volume.size_mb))
+        .sum()
 }
 
 fn conflict(why: String) -> Error {

@@ -1,4 +1,5 @@
-//! Removes the records of deleted users. Their credentials are removed before; any node finishes what another one began.
+//! Removes the records of deleted users, whose credentials are already revoked. Any node can finish an interrupted
+//! deletion.
 
 use std::borrow::Borrow;
 use std::sync::Arc;
@@ -15,9 +16,8 @@ use protocol::{
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;
 
-/// Why a deletion is not finished.
 #[derive(Debug, thiserror::Error)]
-enum Unfinished {
+enum DeletionError {
     #[error(transparent)]
     Catalog(#[from] catalog::Error),
     #[error(transparent)]
@@ -36,7 +36,7 @@ pub async fn sweep(shared: &GatewayState, accounts: &Accounts, interval: Duratio
         // Two nodes may remove the same records at once: a missing record counts as removed.
         tokio::time::sleep(interval).await;
         let mut has_failed = false;
-        let mut log_failure = |user, result: Result<(), Unfinished>| {
+        let mut log_failure = |user, result: Result<(), DeletionError>| {
             let Err(error) = result else { return };
             has_failed = true;
             if let Some(FailureSummary { times, seconds }) = failing.record(Instant::now()) {
@@ -71,11 +71,11 @@ async fn try_remove(
     shared: &GatewayState,
     accounts: &Accounts,
     user: &UserId,
-) -> Result<(), Unfinished> {
+) -> Result<(), DeletionError> {
     let space = user.own_space();
     // The second pass finds records of a call that was admitted before the deletion.
     for _ in 0..2 {
-        empty(shared, &space).await?;
+        empty_space(shared, &space).await?;
     }
     accounts
         .set_space(&space, accounts::SpaceSettings::default())
@@ -85,32 +85,32 @@ async fn try_remove(
     Ok(())
 }
 
-/// Removes records that a slow call created after the deletion, having been admitted before it.
+/// Removes records created by slow requests that were admitted before the deletion.
 async fn remove_late(
     shared: &GatewayState,
     accounts: &Accounts,
     user: &UserId,
-) -> Result<(), Unfinished> {
+) -> Result<(), DeletionError> {
     match accounts.user(user).await {
         // The store decides whether the user is deleted: a backup that was imported since may have restored it.
         Err(accounts::Error::NoUser { .. }) => {
-            empty(shared, &user.own_space()).await?;
+            empty_space(shared, &user.own_space()).await?;
             tracing::info!(%user, "late records of deleted user removed");
             Ok(())
         }
-        result => result.map(drop).map_err(Unfinished::from),
+        result => result.map(drop).map_err(DeletionError::from),
     }
 }
 
-/// Deletes all records of a space, and those that refer to others before these.
-async fn empty(shared: &GatewayState, space: &Space) -> Result<(), Unfinished> {
+/// Deletes all records in a space, dependents first.
+async fn empty_space(shared: &GatewayState, space: &Space) -> Result<(), DeletionError> {
     if let Ok(workflows) = shared.emitter.workflows() {
         Box::pin(workflows.delete_space(space)).await?;
     }
     Box::pin(shared.emitter.executions().delete_delayed(space)).await?;
     let catalog = shared.catalog();
     let space = space.as_str();
-    catalog.forget_applications(space).await?;
+    shared.releases().forget_applications(space).await?;
     delete_all::<Subscription>(catalog, space).await?;
     delete_all::<ScheduleRecord>(catalog, space).await?;
     delete_all::<EventSourceMapping>(catalog, space).await?;
@@ -118,8 +118,8 @@ async fn empty(shared: &GatewayState, space: &Space) -> Result<(), Unfinished> {
     delete_all::<CorsRecord>(catalog, space).await?;
     delete_all::<Domain>(catalog, space).await?;
     delete_all::<Function>(catalog, space).await?;
-    catalog.delete_layers(space).await?;
-    catalog.delete_image_names(space).await?;
+    catalog.layers().delete_all(space).await?;
+    catalog.images().delete_names(space).await?;
     catalog.delete_certificates(space).await?;
     Ok(delete_all::<SecretRecord>(catalog, space).await?)
 }
@@ -142,7 +142,7 @@ pub(crate) async fn begin_delete(shared: &Arc<GatewayState>, id: &UserId) -> Res
     let user = accounts.begin_delete(id).await?;
     let shared = Arc::clone(shared);
     let tasks = shared.tasks.clone();
-    // In a task, so that it continues when the client disconnects. The sweep does what it does not finish.
+    // Spawn a task so that a client disconnect does not cancel the removal. The sweep finishes it after a failure.
     tasks.spawn(async move { remove(&shared, &accounts, &user.id).await });
     Ok(user.email)
 }

@@ -1,4 +1,4 @@
-//! The users' API on port 3000: accounts, their keys, their functions and the executions of these.
+//! The users' API on port 3000: accounts, API keys, and each user's functions and executions.
 
 use std::sync::Arc;
 
@@ -14,15 +14,15 @@ use crate::ignored_input::{self, OnIgnoredSelector, RouteInputs};
 
 mod exchange;
 mod first_admin;
+mod function_body;
+mod functions;
 mod keys;
-mod owned;
-mod ran;
 mod run;
-mod sent;
+mod run_result;
 mod sign_in;
 mod users;
 
-/// The routes, and their description.
+/// Builds the routes and their OpenAPI description.
 pub fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     let routes = OpenApiRouter::new()
         .routes(routes!(about))
@@ -32,7 +32,7 @@ pub fn routes() -> OpenApiRouter<Arc<GatewayState>> {
         .merge(sign_in::routes())
         .merge(users::routes())
         .merge(keys::routes())
-        .merge(owned::routes())
+        .merge(functions::routes())
         .merge(config_api::executions());
     let inputs = RouteInputs::new(&routes.get_openapi().paths, OnIgnoredSelector::Warn);
     routes.layer(middleware::from_fn_with_state(

@@ -230,7 +230,8 @@ impl Volumes {
                 .args
                 .control
                 .catalog
-                .volume_quota_guards(&first.space, &switch.counted_for_quota())
+                .volumes()
+                .quota_guards(&first.space, &switch.counted_for_quota())
                 .await;
             let mut records = Records::read(store).await?;
             if switch.is_committed(&records) {

@@ -1,4 +1,4 @@
-//! Lists the stored records that the access rules would refuse today. They keep working until an admin changes them.
+//! Finds stored records that the current access rules would reject. They keep working until an admin changes them.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -13,21 +13,21 @@ use tokio::time::{Instant, timeout_at};
 use crate::registry::Registry;
 use crate::{Catalog, Error};
 
-/// How long one audit looks up images. The next audit continues with the rest.
+/// The time limit for image lookups in one audit. The next audit checks the remaining images.
 const LOOKUPS_TIMEOUT: Duration = Duration::from_secs(15);
-/// Concurrent lookups of images.
+/// The maximum number of concurrent image lookups.
 const LOOKUPS_MAX: usize = 8;
-/// How long an image counts as usable without another lookup. Registries count each one against their rate limit.
+/// How long a successful lookup is cached. Lookups count against the rate limits of registries.
 const USABLE_TTL: Duration = Duration::from_secs(6 * 3600);
-/// How long it counts as refused; its owner may make it public.
+/// How long a denied lookup is cached. This is short because the owner may make the image public.
 const REFUSED_TTL: Duration = Duration::from_secs(300);
 
 /// The result of [`Catalog::audit`].
 #[derive(Debug, Default)]
 pub struct Audit {
-    /// What an admin should look at.
+    /// The records that an admin should review.
     pub findings: Vec<Finding>,
-    /// The number of images whose lookup did not end.
+    /// The number of images whose lookup failed or timed out.
     pub unchecked_images: usize,
 }
 
@@ -42,15 +42,15 @@ pub enum Finding {
     SystemEvents(Arc<Subscription>),
 }
 
-/// Recent lookups by image reference: whether all spaces may use it, and until when that result holds.
+/// Caches, by image reference, whether all spaces may use an image and when that result expires.
 #[derive(Debug, Default)]
 pub(crate) struct ImageChecks(Mutex<HashMap<String, (bool, Instant)>>);
 
 impl Catalog {
-    /// Checks the records of this node's registry. `member_spaces` are the spaces that users who are not admins can change.
+    /// Audits the records in this node's registry. `member_spaces` are the spaces that non-admins can change.
     ///
     /// # Errors
-    /// When the store does not answer.
+    /// Fails if the store is unavailable.
     pub async fn audit(&self, member_spaces: &BTreeSet<Space>) -> Result<Audit, Error> {
         let mut audit = Audit::default();
         if self.access.is_open {
@@ -73,80 +73,8 @@ impl Catalog {
                 audit.findings.push(finding);
             }
         }
-        self.audit_images(functions, &mut audit).await?;
+        audit_images(self, functions, &mut audit).await?;
         Ok(audit)
-    }
-
-    async fn audit_images(
-        &self,
-        functions: Vec<Arc<Function>>,
-        audit: &mut Audit,
-    ) -> Result<(), Error> {
-        let mut is_trusted = BTreeMap::new();
-        let mut sent: BTreeMap<Space, BTreeSet<String>> = BTreeMap::new();
-        let mut users: BTreeMap<String, Vec<Arc<Function>>> = BTreeMap::new();
-        for function in functions {
-            let (Provider::Container(container), space) = (&function.provider, &function.space)
-            else {
-                continue;
-            };
-            if !is_trusted.contains_key(space) {
-                is_trusted.insert(space.clone(), self.uses_private_images(space).await?);
-            }
-            if !is_trusted[space] {
-                if !sent.contains_key(space) {
-                    let digests = self.sent_digests(space).await?;
-                    sent.insert(space.clone(), digests);
-                }
-                let digest = container.digest.as_ref();
-                if digest.is_some_and(|digest| sent[space].contains(digest)) {
-                    continue;
-                }
-                let image = container.image.clone();
-                users.entry(image).or_default().push(function);
-            }
-        }
-        let now = Instant::now();
-        self.image_checks
-            .0
-            .lock()
-            .retain(|image, (_, until)| now < *until && users.contains_key(image));
-        let lookups = stream::iter(users).map(|(image, functions)| async move {
-            let lookup = Box::pin(self.is_usable(&functions[0].space, &image));
-            let is_usable = timeout_at(now + LOOKUPS_TIMEOUT, lookup).await;
-            (image, functions, is_usable)
-        });
-        let lookups: Vec<_> = lookups.buffered(LOOKUPS_MAX).collect().await;
-        for (image, functions, is_usable) in lookups {
-            match is_usable {
-                Ok(Ok(true)) => {}
-                Ok(Ok(false)) => {
-                    let finding = |function| Finding::Image(function, image.clone());
-                    audit.findings.extend(functions.into_iter().map(finding));
-                }
-                Ok(Err(_)) | Err(_) => audit.unchecked_images += 1,
-            }
-        }
-        Ok(())
-    }
-
-    /// Whether a space that is not in `docker.spaces` may use an image. The result is the same for all such spaces.
-    async fn is_usable(&self, space: &Space, image: &str) -> Result<bool, Error> {
-        let known = self.image_checks.0.lock().get(image).map(|(is, _)| *is);
-        if known == Some(true) || self.name_for_all(image).await?.is_some() {
-            return Ok(true);
-        }
-        if known == Some(false) {
-            return Ok(false);
-        }
-        let (is_usable, ttl) = match self.resolve_unrestricted(space, image).await {
-            Ok(_) => (true, USABLE_TTL),
-            Err(error) if error.code() == ErrorCode::ImageNotFound => (false, REFUSED_TTL),
-            Err(error) => return Err(error),
-        };
-        let check = (is_usable, Instant::now() + ttl);
-        self.image_checks.0.lock().insert(image.to_owned(), check);
-        Ok(is_usable)
     }
 }
 
@@ -154,6 +82,91 @@ impl Catalog {
 fn all_functions(registry: &Registry) -> Vec<Arc<Function>> {
     let all = registry.iter().chain(registry.published());
     let mut all: Vec<_> = all.map(|found| Arc::clone(&found.function)).collect();
-    all.sort_by_cached_key(|it| (it.space.clone(), it.function_id.clone(), it.version));
+    all.sort_by_cached_key(|function| {
+        (
+            function.space.clone(),
+            function.function_id.clone(),
+            function.version,
+        )
+    });
     all
+}
+
+async fn audit_images(
+    catalog: &Catalog,
+    functions: Vec<Arc<Function>>,
+    audit: &mut Audit,
+) -> Result<(), Error> {
+    let mut is_trusted = BTreeMap::new();
+    let mut sent: BTreeMap<Space, BTreeSet<String>> = BTreeMap::new();
+    let mut users: BTreeMap<String, Vec<Arc<Function>>> = BTreeMap::new();
+    for function in functions {
+        let (Provider::Container(container), space) = (&function.provider, &function.space) else {
+            continue;
+        };
+        if !is_trusted.contains_key(space) {
+            is_trusted.insert(
+                space.clone(),
+                catalog.images().uses_private_images(space).await?,
+            );
+        }
+        if !is_trusted[space] {
+            if !sent.contains_key(space) {
+                let digests = catalog.images().uploaded_digests(space).await?;
+                sent.insert(space.clone(), digests);
+            }
+            let digest = container.digest.as_ref();
+            if digest.is_some_and(|digest| sent[space].contains(digest)) {
+                continue;
+            }
+            let image = container.image.clone();
+            users.entry(image).or_default().push(function);
+        }
+    }
+    let now = Instant::now();
+    catalog
+        .image_checks
+        .0
+        .lock()
+        .retain(|image, (_, until)| now < *until && users.contains_key(image));
+    let lookups = stream::iter(users).map(|(image, functions)| async move {
+        let lookup = Box::pin(is_usable(catalog, &functions[0].space, &image));
+        let is_usable = timeout_at(now + LOOKUPS_TIMEOUT, lookup).await;
+        (image, functions, is_usable)
+    });
+    let lookups: Vec<_> = lookups.buffered(LOOKUPS_MAX).collect().await;
+    for (image, functions, is_usable) in lookups {
+        match is_usable {
+            Ok(Ok(true)) => {}
+            Ok(Ok(false)) => {
+                let finding = |function| Finding::Image(function, image.clone());
+                audit.findings.extend(functions.into_iter().map(finding));
+            }
+            Ok(Err(_)) | Err(_) => audit.unchecked_images += 1,
+        }
+    }
+    Ok(())
+}
+
+/// Whether a space that is not in `docker.spaces` may use an image. The result is the same for all such spaces.
+async fn is_usable(catalog: &Catalog, space: &Space, image: &str) -> Result<bool, Error> {
+    let known = catalog.image_checks.0.lock().get(image).map(|(is, _)| *is);
+    if known == Some(true) || catalog.images().shared_reference(image).await?.is_some() {
+        return Ok(true);
+    }
+    if known == Some(false) {
+        return Ok(false);
+    }
+    let (is_usable, ttl) = match catalog.images().resolve_unrestricted(space, image).await {
+        Ok(_) => (true, USABLE_TTL),
+        Err(error) if error.code() == ErrorCode::ImageNotFound => (false, REFUSED_TTL),
+        Err(error) => return Err(error),
+    };
+    let check = (is_usable, Instant::now() + ttl);
+    catalog
+        .image_checks
+        .0
+        .lock()
+        .insert(image.to_owned(), check);
+    Ok(is_usable)
 }

@@ -1,5 +1,6 @@
-//! Which images a space may use. Imported images and the node's registry credentials serve the spaces of `docker.spaces`. All
-//! spaces may use base images, shared images, local images of an engine, public images, and the images that they have sent.
+//! Access control for images. Only the spaces in `docker.spaces` may use imported images and the node's registry
+//! credentials. Every space may use base images, shared images, an engine's local images, public images and its own
+//! uploads.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,33 +12,34 @@ use futures_util::stream::BoxStream;
 use protocol::{ErrorCode, Failure, Space};
 use serde::Deserialize;
 
-use crate::{Catalog, Change, Error};
+use crate::{Change, Error, Images};
 
 /// The prefix of all entries about images. The values of the two kinds below are empty objects.
 pub(crate) const IMAGES_PREFIX: &str = "images/";
-/// Followed by a reference that all spaces may use.
+/// The key prefix of image references that all spaces may use.
 const SHARED_PREFIX: &str = "images/shared/";
-/// Followed by the digest of an imported image that an engine has. An engine does not tell it from one that was built there.
+/// The key prefix of the digests of imported images. An engine cannot distinguish those from images that it built.
 const IMPORTED_PREFIX: &str = "images/imported/";
 
-/// The part of a user's record that decides about its personal space.
+/// The part of a user record that determines which images the user's personal space may use.
 #[derive(Deserialize)]
 struct Owner {
     #[serde(default)]
     role: Role,
 }
 
-impl Catalog {
-    /// Imports the images of an archive, has peers copy them, and returns their digests by tag. `name` is one more tag.
+impl Images<'_> {
+    /// Imports the images in an archive, replicates them to peers, and returns their digests by tag. `name` adds a tag.
     ///
     /// # Errors
-    /// When the archive or the name is invalid, this node or too many peers cannot store images, or the store does not answer.
-    pub async fn import_image(
-        &self,
+    /// Fails if the archive or name is invalid, this node or too many peers cannot store images, or the store is
+    /// unavailable.
+    pub async fn import(
+        self,
         archive: BoxStream<'static, io::Result<Bytes>>,
         name: Option<&str>,
     ) -> Result<BTreeMap<String, String>, Failure> {
-        let images = self.cluster.import_image(archive, name).await?;
+        let images = self.catalog.cluster.import_image(archive, name).await?;
         for (name, digest) in &images {
             let marked = self.mark_imported(name, digest).await;
             marked.map_err(|failure| Failure {
@@ -52,57 +54,59 @@ impl Catalog {
         Ok(images)
     }
 
-    /// The references that all spaces may use.
+    /// Lists the image references that all spaces may use.
     ///
     /// # Errors
-    /// When the store does not answer.
-    pub async fn shared_images(&self) -> Result<Vec<String>, Error> {
-        let entries = self.entries(SHARED_PREFIX).await?.entries;
+    /// Fails if the store is unavailable.
+    pub async fn list_shared(self) -> Result<Vec<String>, Error> {
+        let entries = self.catalog.entries(SHARED_PREFIX).await?.entries;
         let keys = entries.iter().map(|entry| &entry.key);
         let names = keys.filter_map(|key| key.strip_prefix(SHARED_PREFIX));
         Ok(names.map(str::to_owned).collect())
     }
 
-    /// Lets all spaces use whatever a reference resolves to. Returns the reference as it is stored.
+    /// Lets all spaces use whatever image a reference resolves to. Returns the normalized reference.
     ///
     /// # Errors
-    /// When the store does not answer.
-    pub async fn share_image(&self, image: &str) -> Result<String, Error> {
+    /// Fails if the store is unavailable.
+    pub async fn share(self, image: &str) -> Result<String, Error> {
         let image = with_tag(image);
-        self.store
+        self.catalog
+            .store
             .put(&shared_key(&image), "{}".into(), None)
             .await?;
         Ok(image)
     }
 
-    /// Ends the sharing of a reference. Stored functions keep running.
+    /// Stops sharing an image reference. Existing functions keep running.
     ///
     /// # Errors
-    /// [`Error::NotFound`] when it is not shared.
-    pub async fn unshare_image(&self, image: &str) -> Result<(), Error> {
+    /// Returns [`Error::NotFound`] if the image is not shared.
+    pub async fn unshare(self, image: &str) -> Result<(), Error> {
         let noun = "Shared image";
         let id = with_tag(image);
         let key = shared_key(&id);
         let mut change = Change::default();
         change.require(key.clone(), Error::NotFound { noun, id });
         change.delete(key);
-        self.commit(change).await.map(drop)
+        self.catalog.commit(change).await.map(drop)
     }
 
     /// Resolves an image reference to the digest that a function of a space runs.
-    pub(crate) async fn resolve_image(
-        &self,
+    pub(crate) async fn resolve(
+        self,
         space: &Space,
         image: &str,
         is_privileged: bool,
     ) -> Result<String, Error> {
-        let is_base = self.access.base_images.contains(image);
-        if !is_base && let Some(digest) = self.resolve_sent(space, image, is_privileged).await? {
+        let is_base = self.catalog.access.base_images.contains(image);
+        if !is_base && let Some(digest) = self.resolve_uploaded(space, image, is_privileged).await?
+        {
             return Ok(digest);
         }
         let name = if is_base || self.uses_private_images(space).await? {
             image.to_owned()
-        } else if let Some(name) = self.name_for_all(image).await? {
+        } else if let Some(name) = self.shared_reference(image).await? {
             name
         } else {
             return self.resolve_unrestricted(space, image).await;
@@ -111,69 +115,81 @@ impl Catalog {
             return Ok(digest);
         }
         let resolved = if is_base {
-            self.cluster.resolve_base_image(&name).await
+            self.catalog.cluster.resolve_base_image(&name).await
         } else {
-            self.cluster.resolve_image(&name).await
+            self.catalog.cluster.resolve_image(&name).await
         };
         resolved.map_err(Error::Image)
     }
 
     /// Checks that a space may use an image reference.
-    pub(crate) async fn check_image(&self, space: &Space, image: &str) -> Result<(), Error> {
-        if self.uses_private_images(space).await? || self.name_for_all(image).await?.is_some() {
+    pub(crate) async fn check_access(self, space: &Space, image: &str) -> Result<(), Error> {
+        if self.uses_private_images(space).await? || self.shared_reference(image).await?.is_some() {
             return Ok(());
         }
         self.resolve_unrestricted(space, image).await.map(drop)
     }
 
     /// Whether a space may use imported images and the node's credentials.
-    pub(crate) async fn uses_private_images(&self, space: &Space) -> Result<bool, Error> {
-        let named = &self.access.image_spaces;
-        if self.access.is_open || !named.is_empty() {
+    pub(crate) async fn uses_private_images(self, space: &Space) -> Result<bool, Error> {
+        let named = &self.catalog.access.image_spaces;
+        if self.catalog.access.is_open || !named.is_empty() {
             let is_named = |name: &String| name == "*" || name == space.as_str();
-            return Ok(self.access.is_open || named.iter().any(is_named));
+            return Ok(self.catalog.access.is_open || named.iter().any(is_named));
         }
         let Some(owner) = UserId::of_own_space(space) else {
             return Ok(true);
         };
-        let entry = self.entry(&format!("{}{owner}", user::PREFIX)).await?;
-        let owner = entry.and_then(|entry| serde_json::from_slice::<Owner>(&entry.value).ok());
+        let entry = self
+            .catalog
+            .entry(&format!("{}{owner}", user::PREFIX))
+            .await?;
+        let owner = entry.and_then(|entry| entry.decode::<Owner>().ok());
         Ok(owner.is_some_and(|owner| owner.role == Role::Admin))
     }
 
-    /// The reference to resolve, if it is a base image or shared. The whole reference must be equal: a digest beside a shared name
-    /// would find any image that is present.
-    pub(super) async fn name_for_all(&self, image: &str) -> Result<Option<String>, Error> {
-        if self.access.base_images.contains(image) {
+    /// Returns the reference to resolve if `image` is a base image or is shared. The whole reference must match,
+    /// because adding a digest to a shared name could select any local image.
+    pub(super) async fn shared_reference(self, image: &str) -> Result<Option<String>, Error> {
+        if self.catalog.access.base_images.contains(image) {
             return Ok(Some(image.to_owned()));
         }
         let image = with_tag(image);
-        Ok(self.entry(&shared_key(&image)).await?.map(|_| image))
+        Ok(self
+            .catalog
+            .entry(&shared_key(&image))
+            .await?
+            .map(|_| image))
     }
 
     /// Resolves a reference to a local image of an engine, or else to a public one. The error is the same for a private image and
     /// for a missing one.
     pub(super) async fn resolve_unrestricted(
-        &self,
+        self,
         space: &Space,
         image: &str,
     ) -> Result<String, Error> {
-        let here = self.cluster.resolve_local_image(image).await;
+        let here = self.catalog.cluster.resolve_local_image(image).await;
         let digests = match &here {
             Ok(digests) if !digests.is_empty() => digests.clone(),
-            _ => self.cluster.resolve_local_image_at_peers(image).await,
+            _ => {
+                self.catalog
+                    .cluster
+                    .resolve_local_image_at_peers(image)
+                    .await
+            }
         };
         if let Some(digest) = digests.first()
             && !self.is_imported(&digests).await?
         {
             return Ok(digest.clone());
         }
-        let mut failure = match self.cluster.resolve_public_image(image).await {
+        let mut failure = match self.catalog.cluster.resolve_public_image(image).await {
             Ok(digest) => return Ok(digest),
-            // An engine that does not answer may have the image.
+            // Report the engine's error first, since an unavailable engine may have the image.
             Err(failure) => here.err().unwrap_or(failure),
         };
-        // A node without a way to the registry never learns that the image is not there.
+        // Also add the hint if the registry is unreachable: an offline node never gets `ImageNotFound`.
         if matches!(
             failure.code,
             ErrorCode::ImageNotFound | ErrorCode::EngineUnavailable
@@ -185,9 +201,9 @@ impl Catalog {
         Err(Error::Image(failure))
     }
 
-    async fn is_imported(&self, digests: &[String]) -> Result<bool, Error> {
+    async fn is_imported(self, digests: &[String]) -> Result<bool, Error> {
         for digest in digests {
-            if self.entry(&imported_key(digest)).await?.is_some() {
+            if self.catalog.entry(&imported_key(digest)).await?.is_some() {
                 return Ok(true);
             }
         }
@@ -195,18 +211,18 @@ impl Catalog {
     }
 
     /// Marks an imported image, if it would otherwise count as a local image of the engine.
-    async fn mark_imported(&self, name: &str, digest: &str) -> Result<(), Failure> {
-        let digests = self.cluster.resolve_local_image(name).await?;
+    async fn mark_imported(self, name: &str, digest: &str) -> Result<(), Failure> {
+        let digests = self.catalog.cluster.resolve_local_image(name).await?;
         if digests.iter().any(|local| local == digest) {
             let key = imported_key(digest);
-            let stored = self.store.put(&key, "{}".into(), None).await;
+            let stored = self.catalog.store.put(&key, "{}".into(), None).await;
             stored.map_err(|error| Failure::from(&error))?;
         }
         Ok(())
     }
 }
 
-/// Adds the tag that a reference without a tag or digest stands for.
+/// Appends `:latest` to a reference without a tag or digest.
 fn with_tag(image: &str) -> String {
     let name = image.rsplit('/').next().unwrap_or(image);
     if name.contains(':') {

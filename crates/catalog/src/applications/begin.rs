@@ -1,4 +1,4 @@
-//! Begins a release: checks all of it on staged records, and then claims the application.
+//! Starts a release: validates it on staged records, then claims the application.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,69 +9,75 @@ use protocol::application::{
     Application, ApplicationClaim, ApplicationSpec, RecordChange, Release, ReleasePlan,
     ReleasedFunction,
 };
-use protocol::function::{Contract, Provider};
+use protocol::function::Provider;
 use protocol::stored::encode;
 use protocol::workflow::running_prefix;
-use protocol::{ApplicationName, ErrorCode, Feature, Function, FunctionId, Space, Version};
+use protocol::{
+    ApplicationName, ErrorCode, Feature, Function, FunctionId, Space, Version, Workload,
+};
 use support::clock::now_ms;
 
 use super::deploy::Deploy;
 use super::lease::Lease;
-use super::plan::{Owners, dropped_functions, has_new_check, has_new_command, record_change};
+use super::plan::{Ownership, Planner, dropped_functions, has_new_check, has_new_command};
 use super::verify::{drop_default_job_check, invoked_functions};
-use super::{in_field, refused};
+use super::{Releases, in_field};
+use crate::diff::record_change;
+use crate::error::refused;
 use crate::records::describe;
 use crate::versions::is_unchanged;
-use crate::{Catalog, Change, Error, Rules};
+use crate::{Change, Error, Rules};
 
 const APPLICATIONS_PER_SPACE_MAX: usize = 50;
 
-/// The most bytes of the records of a release. The switch writes them twice, and etcd takes 1.5 MiB.
+/// The maximum size of a release's records. The switch writes them twice, and etcd limits a request to 1.5 MiB.
 const RELEASE_BYTES_MAX: usize = 256 * 1024;
 
-/// The most records of an application. Each function costs the lookup of an image, and each route is compared with all others.
+/// The maximum number of records per application. Each function needs an image lookup, and each route is compared with
+/// all others.
 const RECORDS_MAX: usize = 400;
 
-/// How a client ends the name of an image that it has not built yet.
+/// The tag that clients use for an image that they have not built yet.
 const UNBUILT_TAG: &str = ":unbuilt";
 
-/// A deploy or a rollback, as a client asks for it.
+/// A request to deploy or roll back an application.
 #[derive(Debug, Clone)]
 pub struct ReleaseRequest {
     /// The space of the application.
     pub space: Space,
     /// The application.
     pub name: ApplicationName,
-    /// Who asks.
+    /// The user who requested the release.
     pub author: String,
     /// What to put into service.
     pub source: ReleaseSource,
-    /// Whether to do it.
+    /// Whether to apply the release or only plan it.
     pub mode: ReleaseMode,
 }
 
 /// What a release puts into service.
 #[derive(Debug, Clone)]
 pub enum ReleaseSource {
-    /// What a spec says.
+    /// A new application spec.
     Spec(ApplicationSpec),
-    /// An earlier release; without a number, the one before the release in service, unless there is a deploy to cancel.
+    /// An earlier release. Without a number, cancels the deploy in progress, or else restores the release before the
+    /// live one.
     Rollback(Option<u64>),
 }
 
-/// How far a request goes.
+/// Whether a request is applied or only planned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReleaseMode {
-    /// It makes a release.
+    /// Create and run the release.
     Apply,
-    /// It checks and compares, and stores nothing.
+    /// Validate the release and report its changes without storing anything.
     DryRun,
     /// A dry run that does not look up images.
     Unbuilt,
 }
 
-/// What a release does before its claim is stored.
-struct Prepared {
+/// A validated release that has not claimed its application yet.
+struct PreparedRelease {
     /// Creates missing functions, and the versions that run release commands.
     change: Change,
     claim: ApplicationClaim,
@@ -79,18 +85,19 @@ struct Prepared {
     rechecked: BTreeSet<FunctionId>,
 }
 
-impl Catalog {
-    /// Checks a release, and claims its application unless nothing differs or it is a dry run. The caller runs the [`Deploy`].
+impl Releases {
+    /// Validates a release and claims its application, unless it is a dry run or changes nothing. The caller must run
+    /// the returned [`Deploy`].
     ///
     /// # Errors
-    /// When a record is refused or another release is under way; nothing is stored then.
-    pub async fn begin_release(
+    /// Fails without storing anything if a record is rejected or another release is in progress.
+    pub async fn begin(
         &self,
         request: &ReleaseRequest,
     ) -> Result<(ReleasePlan, Option<Deploy>), Error> {
         let space = &request.space;
         let name = &request.name;
-        self.require_features([Feature::Applications])?;
+        self.catalog.require_features([Feature::Applications])?;
         let mut of_spec = None;
         if let ReleaseSource::Spec(spec) = &request.source {
             of_spec = Some(self.release_of_spec(request, spec).boxed().await?);
@@ -115,7 +122,7 @@ impl Catalog {
         }
         let replace = matches!(&request.source, ReleaseSource::Spec(spec) if spec.replace);
         retry_on_conflict!(describe::<Application>(name.as_str()), {
-            let owners = Owners::read(self, (space, name), replace).await?;
+            let owners = Ownership::read(&self.catalog, (space, name), replace).await?;
             let application = &owners.application;
             let would_cancel = is_rollback && application.deploying().is_some();
             if request.mode == ReleaseMode::Apply
@@ -123,7 +130,7 @@ impl Catalog {
             {
                 require_unclaimed(application)?;
             }
-            require_room(&owners)?;
+            require_capacity(&owners)?;
             let mut release = match &of_spec {
                 Some(release) => Release {
                     previous: application.live,
@@ -133,7 +140,7 @@ impl Catalog {
             };
             release.number = application.last_release + 1;
             let prepared = self.prepare_release(&owners, &mut release).boxed().await;
-            // Probably another release has begun meanwhile, which the next attempt names.
+            // Another release probably just started. The next attempt reports which one.
             if matches!(prepared, Err(Error::Contended(_))) {
                 continue;
             }
@@ -148,7 +155,7 @@ impl Catalog {
                     invoked_functions(&release, &application.functions, &prepared.rechecked);
                 return Ok((plan, None));
             }
-            // A step back counts even if the two releases are equal, or the next rollback would get no further.
+            // Record a rollback even if both releases are equal, or repeated rollbacks would never get past them.
             if plan.changes.is_empty() && !is_step_back {
                 return Ok((plan, None));
             }
@@ -176,12 +183,12 @@ impl Catalog {
         })
     }
 
-    /// Ends the release that is under way, unless the rollback would be refused.
+    /// Cancels the release in progress, unless the rollback that replaces it would be rejected.
     async fn cancel_release(&self, request: &ReleaseRequest) -> Result<(), Error> {
         let space = &request.space;
         let name = &request.name;
         retry_on_conflict!(describe::<Application>(name.as_str()), {
-            let owners = Owners::read(self, (space, name), false).await?;
+            let owners = Ownership::read(&self.catalog, (space, name), false).await?;
             let (Some(entry), Some(number)) = (&owners.entry, owners.application.deploying())
             else {
                 return Ok(());
@@ -198,19 +205,19 @@ impl Catalog {
         })
     }
 
-    /// Ends a deploy that has not switched yet, and returns its number. A dry run only returns the number.
+    /// Cancels a deploy that has not switched yet, and returns its number. A dry run only returns the number.
     async fn cancel_deploy(&self, request: &ReleaseRequest) -> Result<Option<u64>, Error> {
         let space = &request.space;
         let name = &request.name;
         retry_on_conflict!(describe::<Application>(name.as_str()), {
-            let owners = Owners::read(self, (space, name), false).await?;
+            let owners = Ownership::read(&self.catalog, (space, name), false).await?;
             let (Some(entry), Some(number)) = (&owners.entry, owners.application.deploying())
             else {
                 return Ok(None);
             };
             let id = Release::id_of(name.as_str(), number);
-            let release = self.read::<Release>(space.as_str(), &id).await?;
-            // Cancelling only a rollback would keep the release that both want to leave.
+            let release = self.catalog.read::<Release>(space.as_str(), &id).await?;
+            // Merely cancelling a rollback would leave in service the release that both rollbacks want to replace.
             if release.is_none_or(|release| release.has_served || release.restores.is_some()) {
                 return Ok(None);
             }
@@ -222,7 +229,7 @@ impl Catalog {
         })
     }
 
-    /// Takes the claim of a stored application from a release, and ends it; false if another change came first.
+    /// Takes over a release's claim and cleans up after it. Returns `false` on a conflict.
     async fn cancel_claim(
         &self,
         request: &ReleaseRequest,
@@ -244,7 +251,7 @@ impl Catalog {
         Ok(true)
     }
 
-    /// Reads a spec, and resolves its images.
+    /// Builds a release from a spec, resolving its images.
     async fn release_of_spec(
         &self,
         request: &ReleaseRequest,
@@ -270,7 +277,7 @@ impl Catalog {
         for (id, function) in &mut functions {
             let resolved = match request.mode {
                 ReleaseMode::Unbuilt => self.reuse_digest(&mut function.record).await,
-                _ => function.record.prepare(self).boxed().await,
+                _ => function.record.prepare(&self.catalog).boxed().await,
             };
             resolved.map_err(|error| in_field(id, "function", error))?;
         }
@@ -291,38 +298,42 @@ impl Catalog {
         })
     }
 
-    /// Gives containers, web servers, workers and functions with attempts their defaults. A function of the release in service, or one
-    /// that is taken over, keeps its values.
+    /// Fills in the defaults for containers, servers, workers and functions with retries. Live and adopted functions
+    /// keep their current values.
     async fn fill_release_defaults(
         &self,
         request: &ReleaseRequest,
         functions: &mut BTreeMap<FunctionId, ReleasedFunction>,
     ) -> Result<(), Error> {
         let space = request.space.as_str();
-        let mut live = match self.read(space, request.name.as_str()).await? {
+        let mut live = match self.catalog.read(space, request.name.as_str()).await? {
             Some(application) => self.live_functions(&application).await?,
             None => BTreeMap::new(),
         };
-        let has_stop_timeout = self.require_features([Feature::StopTimeout]).is_ok();
+        let has_stop_timeout = self
+            .catalog
+            .require_features([Feature::StopTimeout])
+            .is_ok();
         for (id, function) in functions {
             let record = &mut function.record;
-            let is_server =
-                !function.domains.is_empty() && record.contract() == Some(Contract::Http);
-            let is_program = is_server || record.worker || record.has_volumes();
+            let is_program =
+                Workload::with_domain(record, !function.domains.is_empty()).gets_server_defaults();
             let is_container = matches!(record.provider, Provider::Container(_));
             if !is_program && !is_container && !record.has_attempts() {
                 continue;
             }
             let previous = match live.remove(id) {
                 Some(live) => Some(live.record),
-                None => self.read::<Function>(space, id.as_str()).await?,
+                None => self.catalog.read::<Function>(space, id.as_str()).await?,
             };
             let previous = previous.as_ref();
-            record.fill_unstaged_defaults(previous, self);
+            record.fill_unstaged_defaults(previous, &self.catalog);
             if !is_program {
                 continue;
             }
-            record.fill_server_defaults(previous, |name| self.access.is_member_capability(name));
+            record.fill_server_defaults(previous, |name| {
+                self.catalog.access.is_member_capability(name)
+            });
             if has_stop_timeout {
                 record.fill_stop_timeout(previous);
             }
@@ -330,12 +341,12 @@ impl Catalog {
         Ok(())
     }
 
-    /// Assumes that an image with the name of the stored one is the same, and so is one that is not built. Otherwise that would
-    /// count as a change, for which the caller may lack the rights, or the transaction the room.
+    /// Reuses the stored digest if the image has the same name or is not built yet. Otherwise the image would count as
+    /// a change, which could exceed the caller's rights or the transaction size limit.
     async fn reuse_digest(&self, function: &mut Function) -> Result<(), Error> {
         let space = function.space.as_str();
         let id = function.function_id.as_str();
-        let stored = self.read::<Function>(space, id).await?;
+        let stored = self.catalog.read::<Function>(space, id).await?;
         if let Some(Provider::Container(stored)) = stored.map(|stored| stored.provider)
             && let Provider::Container(container) = &mut function.provider
             && (container.image == stored.image || container.image.ends_with(UNBUILT_TAG))
@@ -350,7 +361,7 @@ impl Catalog {
     async fn release_to_restore(
         &self,
         request: &ReleaseRequest,
-        owners: &Owners,
+        owners: &Ownership,
     ) -> Result<Release, Error> {
         let space = request.space.as_str();
         let name = request.name.as_str();
@@ -369,7 +380,9 @@ impl Catalog {
         };
         let found = find(number).ok_or_else(|| Error::not_found::<Release>(number))?;
         if !found.has_served {
-            let why = format!("release {number} has failed, expected one that was in service");
+            let why = format!(
+                "cannot roll back to release {number}, because it has failed and was never in service"
+            );
             return Err(refused(ErrorCode::Conflict, why));
         }
         let mut release = Release {
@@ -381,12 +394,19 @@ impl Catalog {
         };
         for (id, function) in &mut release.functions {
             drop_default_job_check(function);
-            // A version that is gone is published again, and the space may no longer use its image. A function that was deleted
-            // since then may have another version with that number.
+            // A deleted version is republished, so check that the space may still use its image. If the function was
+            // recreated, the number may now belong to a different version.
             let version = function.version.map_or(0, Version::number);
-            let stored = self.stored_version(space, id.as_str(), version).await?;
+            let stored = self
+                .catalog
+                .stored_version(space, id.as_str(), version)
+                .await?;
             if stored.is_none_or(|stored| !is_unchanged(&stored.record, &function.record)) {
-                let checked = function.record.check_adjusted(None, self).boxed().await;
+                let checked = function
+                    .record
+                    .check_adjusted(None, &self.catalog)
+                    .boxed()
+                    .await;
                 checked.map_err(|error| in_field(id, "function", error))?;
             }
         }
@@ -403,34 +423,36 @@ impl Catalog {
         };
         let id = Release::id_of(application.name.as_str(), number);
         let live = self
+            .catalog
             .read::<Release>(application.space.as_str(), &id)
             .await?;
         Ok(live.map(|live| live.functions).unwrap_or_default())
     }
 
-    /// Stages every step of a release, each on top of the one before, and sets its changes.
+    /// Stages each step of a release on top of the previous one, and fills in `release.changes`.
     async fn prepare_release(
         &self,
-        owners: &Owners,
+        owners: &Ownership,
         release: &mut Release,
-    ) -> Result<Prepared, Error> {
-        let (staged, staging) = self.stage();
+    ) -> Result<PreparedRelease, Error> {
+        let planner = Planner::new(&self.catalog);
         let mut claim = ApplicationClaim {
             release: Some(release.number),
             ..ApplicationClaim::default()
         };
         self.check_needs(&owners.application, release).await?;
-        let mut changes: Vec<RecordChange> = staged.stage_volumes(release).boxed().await?;
+        let mut changes: Vec<RecordChange> = planner.stage_volumes(release).boxed().await?;
         let mut commands = BTreeMap::new();
         let live = self.live_functions(&owners.application).await?;
         for (id, wanted) in &mut release.functions {
-            let change = staged
+            let change = planner
                 .stage_function(owners, live.get(id), wanted, &mut claim)
                 .await;
             changes.extend(change.map_err(|error| in_field(id, "function", error))?);
-            // A disk follows its record only at a start, and a failed release or a rollback may have left it another size.
-            if changes.iter().any(|it| {
-                it.kind == "volume" && wanted.record.volumes.contains_key(it.name.as_str())
+            // Force a new version, because a disk is only resized when an instance starts. A failed release or a
+            // rollback may have left it at another size.
+            if changes.iter().any(|change| {
+                change.kind == "volume" && wanted.record.volumes.contains_key(change.name.as_str())
             }) && release.restores.is_none()
             {
                 wanted.version = None;
@@ -447,38 +469,47 @@ impl Catalog {
                 && (wanted.version.is_none() || is_new_command)
                 && let Some(record) = wanted.command_record()
             {
-                let version = staged.publish_for(release.number, &record).boxed().await;
+                let version = planner
+                    .catalog
+                    .publish_for(release.number, &record)
+                    .boxed()
+                    .await;
                 let version = version.map_err(|error| in_field(id, "function", error))?;
                 commands.insert(id.clone(), version);
             }
         }
-        let change = self.bounded(staging.transaction())?;
+        let change = self.check_size(planner.transaction())?;
 
-        let (staged, staging) = staged.stage();
+        let planner = Planner::new(&planner.catalog);
         let mut trial = release.clone();
-        staged.stage_versions(&mut trial, None).await?;
-        self.bounded(staging.transaction())?;
+        planner.stage_versions(&mut trial, None).await?;
+        self.check_size(planner.transaction())?;
 
-        let (staged, staging) = staged.stage();
-        changes.extend(staged.stage_switch(owners, &trial).boxed().await?);
-        self.bounded(staging.transaction())?;
+        let planner = Planner::new(&planner.catalog);
+        changes.extend(planner.stage_switch(owners, &trial).boxed().await?);
+        self.check_size(planner.transaction())?;
 
         for id in dropped_functions(&owners.application, release) {
-            // Nothing may block a rollback, and workflows block no deploy: the function is retained for them.
+            // Nothing may block a rollback. Running workflows do not block a deploy either: the function is retained
+            // for them.
             let space = release.space.as_str();
             let is_rollback = release.restores.is_some();
             if !is_rollback
                 && !self
+                    .catalog
                     .has_workflows(&running_prefix(space, id.as_str()))
                     .await?
             {
-                let removed = staged.remove::<Function>(space, id.as_str()).await;
+                let removed = planner
+                    .catalog
+                    .delete_if_present::<Function>(space, id.as_str())
+                    .await;
                 removed.map_err(|error| in_field(&id, "function", error))?;
             }
             changes.push(record_change("delete", "function", id.as_str(), Vec::new()));
         }
         release.changes = changes;
-        Ok(Prepared {
+        Ok(PreparedRelease {
             change,
             claim,
             commands,
@@ -503,7 +534,7 @@ fn count_records(function: &ReleasedFunction) -> usize {
     1 + function.domains.len() + function.subscriptions.len() + function.schedules.len()
 }
 
-fn require_room(owners: &Owners) -> Result<(), Error> {
+fn require_capacity(owners: &Ownership) -> Result<(), Error> {
     if owners.entry.is_some() || owners.others.len() < APPLICATIONS_PER_SPACE_MAX {
         return Ok(());
     }

@@ -1,4 +1,5 @@
-//! Runs a release that has claimed its application: publishes its versions, and switches once `verify.rs` has passed them.
+//! Runs a release that has claimed its application: publishes its versions, and switches to them once they pass their
+//! checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,14 +12,16 @@ use protocol::{
     Subscription, Version,
 };
 
-use super::lease::{Lease, lost_lease};
-use super::plan::{Owners, dropped_functions, ids_of};
+use super::Releases;
+use super::lease::Lease;
+use super::plan::{Ownership, Planner, dropped_functions, ids_of, set_live};
 use super::verify::{Rejection, Verifier};
+use crate::error::lost_lease;
 use crate::records::describe;
 use crate::registry::Registry;
-use crate::{Catalog, Change, Error, Rules};
+use crate::{Change, Error, Rules};
 
-/// How long functions stay after the switch that removed their routes, for nodes that see it later.
+/// How long to keep functions after the switch removed their routes, because other nodes see the switch later.
 const REMOVAL_DELAY: Duration = Duration::from_secs(1);
 
 const ERROR_CHARS_MAX: usize = 4000;
@@ -33,15 +36,15 @@ pub struct Deploy {
     pub(super) commands: BTreeMap<FunctionId, Version>,
     /// The functions whose command or check has changed. They are checked even if their version stays.
     pub(super) rechecked: BTreeSet<FunctionId>,
-    /// The versions in service before it.
+    /// The versions that were live before this release.
     pub(super) in_service: BTreeMap<FunctionId, Version>,
 }
 
 impl Deploy {
-    /// Runs the release to its end, and stores whether it succeeded.
+    /// Runs the release to completion and stores its outcome.
     ///
     /// # Errors
-    /// When the end cannot be stored. [`Catalog::recover_application`] then ends the release, on any node.
+    /// Fails if the outcome cannot be stored. Any node then cleans up with [`Releases::recover_application`].
     pub async fn run<V: Verifier>(&self, verifier: &V) -> Result<(), Error> {
         let work = self.release_or_reject(verifier).boxed();
         self.lease.hold(work).await?;
@@ -58,7 +61,8 @@ impl Deploy {
         };
         let why: String = rejection.why.chars().take(ERROR_CHARS_MAX).collect();
         tracing::info!(%space, %application, release = number, error = %why, "release failed");
-        // A switch whose answer was lost has happened by now, or is refused because of this write.
+        // If the response to the switch was lost, the switch has either committed by now or will conflict with this
+        // write.
         let reject = |release: &mut Release| {
             if !release.has_served {
                 release.error = Some(why.clone());
@@ -78,45 +82,48 @@ impl Deploy {
         Ok(())
     }
 
-    /// Publishes the new versions or `only` one, lists those of the release in the application, and returns the release with them.
+    /// Publishes the new versions, or just the one of `only`, and records them in the application. Returns the updated
+    /// release.
     pub(super) async fn publish(
         &self,
         release: &Release,
         only: Option<&FunctionId>,
     ) -> Result<Release, Error> {
-        let catalog = &self.lease.catalog;
+        let catalog = self.lease.catalog();
         retry_on_conflict!(describe::<Application>(self.lease.name.as_str()), {
             let mut release = release.clone();
-            let (staged, staging) = catalog.stage();
-            staged.stage_versions(&mut release, only).await?;
-            let mut change = catalog.bounded(staging.transaction())?;
+            let planner = Planner::new(catalog);
+            planner.stage_versions(&mut release, only).await?;
+            let mut change = self.lease.releases.check_size(planner.transaction())?;
             if catalog.require_features([Feature::ReleaseVersions]).is_ok() {
                 let owners =
-                    Owners::read(catalog, (&release.space, &release.application), false).await?;
+                    Ownership::read(catalog, (&release.space, &release.application), false).await?;
                 let mut next = owners.application.clone();
-                // An earlier version of Hearth may have made the release in service.
+                // The live release may be missing from the list if an older Hearth version deployed it.
                 next.releases
                     .extend(next.live.map(|live| (live, next.functions.clone())));
                 next.releases.insert(release.number, release.versions());
                 change.replace(owners.entry.as_ref(), &next);
             }
-            if change.transaction.writes.is_empty() || catalog.commit_applied(change).await? {
+            if change.transaction.writes.is_empty()
+                || self.lease.releases.commit_applied(change).await?
+            {
                 return Ok(release);
             }
         })
     }
 
-    /// Creates the aliases that nothing calls yet. Nodes watch each kind of record separately, and must know an alias before a
-    /// route that names it.
+    /// Creates the aliases of new functions before the switch. Nodes watch each kind of record separately, and must see
+    /// an alias before any route that refers to it.
     async fn create_aliases(&self, release: &Release) -> Result<(), Error> {
-        let catalog = &self.lease.catalog;
+        let catalog = self.lease.catalog();
         let space = &release.space;
         for (id, version) in release.versions() {
             let alias_id = Alias::id_of(id.as_str(), LIVE_ALIAS);
             if !self.in_service.contains_key(&id)
                 && (catalog.read::<Alias>(space.as_str(), &alias_id).await?).is_none()
             {
-                catalog.set_live(space, &id, version).await?;
+                set_live(catalog, space, &id, version).await?;
             }
         }
         Ok(())
@@ -124,36 +131,36 @@ impl Deploy {
 
     /// Puts the release into service with one transaction. Returns whether functions are left to delete.
     async fn switch(&self, release: &Release) -> Result<bool, Error> {
-        let catalog = &self.lease.catalog;
+        let catalog = self.lease.catalog();
         let place = (&release.space, &release.application);
         let served = Release {
             has_served: true,
             ..release.clone()
         };
         retry_on_conflict!(describe::<Application>(self.lease.name.as_str()), {
-            let owners = Owners::read(catalog, place, self.replace).await?;
+            let owners = Ownership::read(catalog, place, self.replace).await?;
             let entry = catalog.store.get(&release.key()).await?;
             let entry = entry.ok_or_else(lost_lease)?;
-            let (staged, staging) = catalog.stage();
-            staged.stage_switch(&owners, release).boxed().await?;
-            let mut change = catalog.bounded(staging.transaction())?;
+            let planner = Planner::new(catalog);
+            planner.stage_switch(&owners, release).boxed().await?;
+            let mut change = self.lease.releases.check_size(planner.transaction())?;
             owners.store(&switched(&owners.application, release), &mut change);
             change.replace(Some(&entry), &served);
-            if catalog.commit_applied(change).await? {
+            if self.lease.releases.commit_applied(change).await? {
                 return Ok(!dropped_functions(&owners.application, release).is_empty());
             }
         })
     }
 }
 
-impl Catalog {
-    /// Commits a change of several kinds of records, and waits until this node's registry has all of it. False when a concurrent
-    /// change came first.
+impl Releases {
+    /// Commits a change that spans several kinds of record, and waits until this node's registry reflects all of it.
+    /// Returns `false` on a conflict.
     pub(super) async fn commit_applied(&self, change: Change) -> Result<bool, Error> {
         let keys = change.transaction.writes.iter().map(|write| write.key());
         let kinds = keys.filter_map(|key| key.split_inclusive('/').next());
         let kinds: BTreeSet<String> = kinds.map(str::to_owned).collect();
-        let Some(revision) = self.commit(change).await? else {
+        let Some(revision) = self.catalog.commit(change).await? else {
             return Ok(false);
         };
         let is_known = |registry: &Registry| {
@@ -170,17 +177,17 @@ impl Catalog {
             .into_iter();
             known.all(|(prefix, reached)| reached >= revision || !kinds.contains(prefix))
         };
-        self.applied_as(revision, is_known).await;
+        self.catalog.wait_until_applied(revision, is_known).await;
         Ok(true)
     }
 }
 
-/// The prefix of a kind of record, and the revision up to which a registry has it.
+/// The key prefix of a kind of record, and the revision that the registry has reached for it.
 fn progress<R: Rules>(registry: &Registry) -> (&'static str, config::Revision) {
     (R::PREFIX, R::index(registry).revision())
 }
 
-/// An application with a release in service.
+/// The state of an application after it switches to `release`.
 fn switched(before: &Application, release: &Release) -> Application {
     let mut next = Application {
         live: Some(release.number),

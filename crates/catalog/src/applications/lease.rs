@@ -1,5 +1,5 @@
-//! The lease behind a claim of an application. Its holder renews it, and each write of the holder requires it, so a node that was
-//! only slow changes nothing after another one has taken over.
+//! The lease that backs a claim on an application. The holder renews it, and each of its writes requires it to exist. A
+//! slow node therefore cannot change anything after another node takes over.
 
 use std::sync::Arc;
 
@@ -10,31 +10,31 @@ use parking_lot::Mutex;
 use protocol::application::Application;
 use protocol::stored::encode;
 use protocol::time::duration_ms;
-use protocol::{ApplicationName, ErrorCode, Record, Space};
+use protocol::{ApplicationName, Record, Space};
 use serde::{Deserialize, Serialize};
 use support::clock::now_ms;
 
-use super::refused;
+use super::Releases;
+use crate::error::lost_lease;
 use crate::records::describe;
 use crate::versioned::parse;
 use crate::{Catalog, Change, Error, Versioned};
 
-/// A lease as the store has it.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct StoredLease {
-    /// Only nodes of earlier versions read it.
+    /// Only older Hearth versions read this field.
     expires_at_ms: u64,
     /// What its holder is doing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     step: Option<String>,
 }
 
-/// A lease of this node.
+/// A lease held by this node.
 #[derive(Debug)]
 pub(super) struct Lease {
-    /// Changes records only while the lease exists.
-    pub(super) catalog: Catalog,
+    /// A handle whose writes succeed only while the lease exists.
+    pub(super) releases: Releases,
     pub(super) space: Space,
     pub(super) name: ApplicationName,
     pub(super) key: String,
@@ -42,9 +42,10 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    /// Gives the claim of an application a new lease, and adds that to the change that stores the application.
+    /// Assigns a new lease to the application's claim, and adds the lease to `change`, which must also store the
+    /// application.
     pub(super) fn grant(
-        catalog: &Catalog,
+        releases: &Releases,
         application: &mut Application,
         change: &mut Change,
     ) -> Self {
@@ -52,10 +53,10 @@ impl Lease {
         let key = key_of(application, &id);
         application.claim.get_or_insert_default().lease = id;
         let lease = Self {
-            catalog: Catalog {
+            releases: releases.with_catalog(Catalog {
                 lease: Some(key.as_str().into()),
-                ..catalog.clone()
-            },
+                ..releases.catalog.clone()
+            }),
             space: application.space.clone(),
             name: application.name.clone(),
             key,
@@ -65,7 +66,11 @@ impl Lease {
         lease
     }
 
-    /// Renews the lease while `work` runs, and drops that if the lease is gone.
+    pub(super) fn catalog(&self) -> &Catalog {
+        &self.releases.catalog
+    }
+
+    /// Renews the lease while `work` runs. Cancels `work` if the lease is lost.
     pub(super) async fn hold<T>(
         &self,
         work: impl Future<Output = Result<T, Error>>,
@@ -76,7 +81,7 @@ impl Lease {
         }
     }
 
-    /// Tells clients what the holder is doing.
+    /// Publishes the current step, which clients display as progress.
     pub(super) async fn set_step(&self, step: &str) -> Result<(), Error> {
         *self.step.lock() = Some(step.to_owned());
         self.renew().await.then_some(()).ok_or_else(lost_lease)
@@ -90,23 +95,23 @@ impl Lease {
     ) -> Result<(), Error> {
         let key = R::key_of(self.space.as_str(), id);
         retry_on_conflict!(describe::<R>(id), {
-            let entry = self.catalog.store.get(&key).await?;
+            let entry = self.catalog().store.get(&key).await?;
             let entry = entry.ok_or_else(|| Error::not_found::<R>(id))?;
             let mut record = Arc::unwrap_or_clone(Versioned::<R>::expect(&entry)?.record);
             edit(&mut record);
             let mut change = Change::default();
             change.replace(Some(&entry), &record);
-            if self.catalog.commit(change).await?.is_some() {
+            if self.catalog().commit(change).await?.is_some() {
                 return Ok(());
             }
         })
     }
 
-    /// False if the lease is gone.
+    /// Returns `false` if the lease was lost.
     async fn renew(&self) -> bool {
         let value = self.value().into();
         let present = Some(Precondition::Present);
-        let renewed = self.catalog.store.put(&self.key, value, present).await;
+        let renewed = self.catalog().store.put(&self.key, value, present).await;
         !matches!(renewed, Err(StoreError::Precondition { .. }))
     }
 
@@ -118,20 +123,25 @@ impl Lease {
     }
 }
 
-impl Catalog {
+impl Releases {
     /// Takes over the claim of an application if its lease has expired.
     pub(super) async fn take_expired(
         &self,
         space: &str,
         name: &str,
     ) -> Result<Option<Lease>, Error> {
-        let Some(entry) = self.store.get(&Application::key_of(space, name)).await? else {
+        let Some(entry) = self
+            .catalog
+            .store
+            .get(&Application::key_of(space, name))
+            .await?
+        else {
             return Ok(None);
         };
         let Some(key) = lease_key(&Versioned::<Application>::expect(&entry)?.record) else {
             return Ok(None);
         };
-        let old = self.store.get(&key).await?;
+        let old = self.catalog.store.get(&key).await?;
         if self.is_valid_lease(old.as_ref()) {
             return Ok(None);
         }
@@ -140,7 +150,7 @@ impl Catalog {
         self.take_claim(&entry, change).await
     }
 
-    /// Takes over the claim of a stored application with a change; `None` if another change came first.
+    /// Takes over an application's claim as part of `change`. Returns `None` on a conflict.
     pub(super) async fn take_claim(
         &self,
         entry: &Entry,
@@ -152,7 +162,7 @@ impl Catalog {
         }
         let lease = Lease::grant(self, &mut application, &mut change);
         change.replace(Some(entry), &application);
-        Ok(self.commit(change).await?.map(|_| lease))
+        Ok(self.catalog.commit(change).await?.map(|_| lease))
     }
 
     /// Whether an application has a claim whose lease is valid.
@@ -160,7 +170,7 @@ impl Catalog {
         Ok(self.is_valid_lease(self.lease_entry(application).await?.as_ref()))
     }
 
-    /// What the holder of an application's claim is doing.
+    /// The current step of the node that holds the application's claim.
     pub(super) async fn step_of(&self, application: &Application) -> Result<Option<String>, Error> {
         let entry = self.lease_entry(application).await?;
         Ok(entry.and_then(|entry| parse::<StoredLease>(&entry)?.step))
@@ -170,7 +180,7 @@ impl Catalog {
         let Some(entry) = entry else { return false };
         let mut timers = self.lease_timers.lock();
         let timer = ClaimTimer::observe(timers.remove(&entry.key), entry.revision);
-        // Every node reads all leases within a lifetime, so such old timers are of leases that have ended.
+        // Every node reads all leases at least once per lifetime, so timers this old belong to deleted leases.
         timers.retain(|_, other| !other.has_expired(4 * claim::LIFETIME));
         timers.insert(entry.key.clone(), timer);
         !timer.has_expired(claim::LIFETIME)
@@ -178,16 +188,10 @@ impl Catalog {
 
     async fn lease_entry(&self, application: &Application) -> Result<Option<Entry>, Error> {
         match lease_key(application) {
-            Some(key) => Ok(self.store.get(&key).await?),
+            Some(key) => Ok(self.catalog.store.get(&key).await?),
             None => Ok(None),
         }
     }
-}
-
-/// The error of a write whose lease is gone.
-pub(crate) fn lost_lease() -> Error {
-    let why = "this node's claim of the application has expired, or a rollback has taken it";
-    refused(ErrorCode::Conflict, why)
 }
 
 /// The key of the lease of an application's claim.

@@ -1,13 +1,14 @@
-//! `needs`: which workers a release starts first, and in which order.
+//! Validates `needs`, and derives the order in which a release starts its workers.
 
 use protocol::application::{Application, Release};
 use protocol::{ErrorCode, Function, FunctionId};
 
-use super::{in_field, refused};
-use crate::{Catalog, Error};
+use super::{Releases, in_field};
+use crate::Error;
+use crate::error::refused;
 
-impl Catalog {
-    /// Checks that functions need only workers with a port, of the release or elsewhere in the space, and not each other.
+impl Releases {
+    /// Checks that `needs` lists only workers with a port, from this release or the same space, and has no cycle.
     pub(super) async fn check_needs(
         &self,
         application: &Application,
@@ -22,7 +23,8 @@ impl Catalog {
                     Some(own) => Some(own.record.clone()),
                     None if application.has_function(needed.as_str()) => None,
                     None => {
-                        self.read::<Function>(release.space.as_str(), needed.as_str())
+                        self.catalog
+                            .read::<Function>(release.space.as_str(), needed.as_str())
                             .await?
                     }
                 };
@@ -41,9 +43,12 @@ impl Catalog {
     }
 }
 
-/// The functions that others need, each after those that it needs itself.
+/// Sorts the functions that others need so that dependencies come first.
 pub(super) fn start_order(release: &Release) -> Result<Vec<FunctionId>, Error> {
-    let all = release.functions.values().flat_map(|it| &it.record.needs);
+    let all = release
+        .functions
+        .values()
+        .flat_map(|function| &function.record.needs);
     let mut waiting: Vec<_> = all.cloned().collect();
     waiting.sort();
     waiting.dedup();
@@ -51,13 +56,21 @@ pub(super) fn start_order(release: &Release) -> Result<Vec<FunctionId>, Error> {
     while let Some(first) = waiting.first() {
         let is_next = |id: &FunctionId| {
             let function = release.functions.get(id);
-            function.is_none_or(|it| it.record.needs.iter().all(|needed| order.contains(needed)))
+            function.is_none_or(|function| {
+                function
+                    .record
+                    .needs
+                    .iter()
+                    .all(|needed| order.contains(needed))
+            })
         };
         let Some(next) = waiting.iter().position(is_next) else {
             let names = Vec::from_iter(waiting.iter().map(FunctionId::as_str)).join(", ");
             return Err(invalid(
                 first,
-                format!("needs has a cycle among {names}, expected one of them to start first"),
+                format!(
+                    "needs has a cycle among {names}: remove a dependency so that one of them can start first"
+                ),
             ));
         };
         order.push(waiting.remove(next));

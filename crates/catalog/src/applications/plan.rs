@@ -2,9 +2,10 @@
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use config::store::retry::ContentionError;
-use config::store::{Entry, Transaction};
+use config::store::{ETCD_OPERATIONS_MAX, Entry, Transaction};
 use futures_util::FutureExt;
 use protocol::application::{
     Application, ApplicationClaim, LIVE_ALIAS, RecordChange, Release, ReleasedFunction, live_alias,
@@ -12,53 +13,54 @@ use protocol::application::{
 use protocol::version::Target;
 use protocol::{
     Alias, ApplicationName, Domain, ErrorCode, Feature, Function, FunctionId, PublishedVersion,
-    Record, ScheduleRecord, Space, Subscription, Version,
+    Record, ScheduleRecord, Space, Subscription, Version, Workload,
 };
-use serde::Serialize;
-use serde_json::{Value, json};
 
-use super::{in_field, refused};
+use super::{Releases, in_field};
+use crate::diff::{changed_fields, record_change};
+use crate::error::refused;
+use crate::staging::Staging;
 use crate::versions::is_unchanged;
 use crate::volumes::Resize;
 use crate::{AliasPrecondition, Catalog, Change, Error, Rules, Versioned, guards};
 
-/// The most writes, and the most preconditions, of one step of a release. etcd takes 128; the rest is for the application's own
-/// records, and for the store's.
-const OPERATIONS_MAX: usize = 120;
+/// The maximum number of writes, and of preconditions, in one step of a release. The remainder of etcd's limit is
+/// reserved for the application's own records and the store's.
+const OPERATIONS_MAX: usize = ETCD_OPERATIONS_MAX - 8;
 
-/// The same for the embedded store, and for a managed etcd, which is started with a limit of 2,048.
+/// The limit for the embedded store, and for a managed etcd, which is configured to allow 2,048 operations.
 const OWN_STORE_OPERATIONS_MAX: usize = 2000;
 
-/// An application as a change found it, with the others of its space.
+/// A snapshot of the applications in a space, used to decide which one owns a record.
 #[derive(Debug)]
-pub(super) struct Owners {
+pub(super) struct Ownership {
     pub(super) application: Application,
     /// `None` for a new application.
     pub(super) entry: Option<Entry>,
     pub(super) others: Vec<Application>,
-    /// Whether records of no application may be taken over.
+    /// Whether the application may adopt records that have no owner.
     replace: bool,
-    /// Moves whenever an application of the space takes records.
+    /// Changes whenever an application in the space acquires records.
     guard: Option<Entry>,
 }
 
 /// A kind of record that calls a function of an application.
 pub(super) trait Trigger: Rules {
-    /// Its name in a [`RecordChange`].
+    /// The name of this kind in a [`RecordChange`].
     const KIND: &'static str;
 
-    /// The ids of those that belong to an application.
+    /// The IDs of the triggers that an application owns.
     fn owned(application: &Application) -> &BTreeSet<String>;
 
-    /// Those that call a function of a release.
+    /// The triggers that a release defines for a function.
     fn wanted(function: &ReleasedFunction) -> &[Self];
 
-    /// The record as people name it.
+    /// A human-readable name for the record.
     fn label(&self) -> String {
         self.id().to_string()
     }
 
-    /// Takes over the fields that the stored record keeps in an update.
+    /// Copies the fields that an update preserves from the stored record.
     fn inherit(&mut self, _stored: &Self) {}
 }
 
@@ -109,7 +111,7 @@ impl Trigger for ScheduleRecord {
     }
 }
 
-impl Owners {
+impl Ownership {
     pub(super) async fn read(
         catalog: &Catalog,
         (space, name): (&Space, &ApplicationName),
@@ -135,7 +137,8 @@ impl Owners {
         Ok(owners)
     }
 
-    /// Adds the application's next state to a change, which then requires that no application has taken records since.
+    /// Adds the application's next state to `change`, which conflicts if any application has acquired records in the
+    /// meantime.
     pub(super) fn store(&self, next: &Application, change: &mut Change) {
         let guard = guards::count::<Application>(next.space.as_str());
         change.require_unchanged(guard.clone(), self.guard.as_ref());
@@ -143,7 +146,7 @@ impl Owners {
         change.replace(self.entry.as_ref(), next);
     }
 
-    /// Checks that the application may write a record, and returns whether that belongs to it already.
+    /// Checks that the application may write a record. Returns whether it already owns the record.
     fn require_free<R: Record>(
         &self,
         label: &str,
@@ -163,13 +166,29 @@ impl Owners {
     }
 }
 
-/// These methods are for a staged catalog, unless they say otherwise.
-impl Catalog {
-    /// Creates a function if it is missing, since only then its versions run. Sets the version to a stored one with the wanted record,
-    /// or else to `None`. Returns how the function differs from what is in service, where it is `before`.
+/// Stages one step of a release in memory, without writing to the store.
+pub(super) struct Planner {
+    /// A staged catalog, which sees the changes made so far.
+    pub(super) catalog: Catalog,
+    staging: Arc<Staging>,
+}
+
+impl Planner {
+    /// Starts a step on top of `base`, which may be the catalog of the previous step.
+    pub(super) fn new(base: &Catalog) -> Self {
+        let (catalog, staging) = base.stage();
+        Self { catalog, staging }
+    }
+
+    pub(super) fn transaction(&self) -> Transaction {
+        self.staging.transaction()
+    }
+
+    /// Creates the function if it is missing, because its versions cannot run otherwise. Sets `wanted.version` to a
+    /// matching stored version, if any. Returns how the function differs from `before`, its live state.
     pub(super) async fn stage_function(
         &self,
-        owners: &Owners,
+        owners: &Ownership,
         before: Option<&ReleasedFunction>,
         wanted: &mut ReleasedFunction,
         claim: &mut ApplicationClaim,
@@ -177,16 +196,16 @@ impl Catalog {
         let function_id = wanted.record.function_id.clone();
         let space = owners.application.space.as_str();
         let id = function_id.as_str();
-        let current = self.read::<Function>(space, id).await?;
+        let current = self.catalog.read::<Function>(space, id).await?;
         let is_own = owners.require_free::<Function>(id, current.is_some(), |application| {
             application.has_function(id)
         })?;
         let restored = wanted.version.take();
         let Some(current) = current else {
-            // Its destinations may not exist yet.
+            // The function's destinations may not exist yet.
             let mut record = wanted.current_record();
             record.delivery = None;
-            self.create(record).boxed().await?;
+            self.catalog.create(record).boxed().await?;
             claim.leftovers.insert(function_id.clone());
             return Ok(Some(record_change("create", "function", id, Vec::new())));
         };
@@ -198,7 +217,10 @@ impl Catalog {
         for version in [live, restored] {
             let Some(version) = version else { continue };
             let version_id = PublishedVersion::id_of(id, version);
-            let Some(mut published) = self.read::<PublishedVersion>(space, &version_id).await?
+            let Some(mut published) = self
+                .catalog
+                .read::<PublishedVersion>(space, &version_id)
+                .await?
             else {
                 continue;
             };
@@ -212,7 +234,8 @@ impl Catalog {
             }
         }
         let is_in_service = wanted.version.is_some() && wanted.version == live;
-        if is_in_service && self.live_target(space, id).await? != live.map(Target::all_to) {
+        if is_in_service && live_target(&self.catalog, space, id).await? != live.map(Target::all_to)
+        {
             fields.insert("alias".to_owned());
         }
         if has_new_command(before, wanted) {
@@ -225,7 +248,7 @@ impl Catalog {
         Ok(differs.then(|| record_change("update", "function", id, fields)))
     }
 
-    /// Gives the functions of a release their volumes. These stay, whatever becomes of the release.
+    /// Assigns volumes to the functions of a release. The volumes remain even if the release fails.
     pub(super) async fn stage_volumes(
         &self,
         release: &Release,
@@ -236,35 +259,39 @@ impl Catalog {
         for (id, wanted) in &release.functions {
             let record = &wanted.record;
             let at_field = |error| in_field(id, "function", error);
-            if !record.has_volumes() {
+            if !Workload::of(record).is_pinned() {
                 continue;
             }
 
             for name in record.volumes.keys() {
                 if let Some(other) = users.insert(name, id) {
                     let why = format!(
-                        "volumes.{name} is also a volume of function {other}, expected one function for each name"
+                        "volumes.{name} is also a volume of function {other}: functions cannot share a volume, so use a different name"
                     );
                     return Err(at_field(refused(ErrorCode::InvalidRequest, why)));
                 }
             }
             let before = self
+                .catalog
                 .read::<Function>(release.space.as_str(), id.as_str())
                 .await?;
             let mut change = Change::default();
             changes.extend(
-                self.claim_volumes(record, before.as_ref(), resize, &mut change)
+                self.catalog
+                    .volumes()
+                    .claim(record, before.as_ref(), resize, &mut change)
                     .await
                     .map_err(at_field)?,
             );
-            self.commit(change)
+            self.catalog
+                .commit(change)
                 .await?
                 .ok_or_else(|| ContentionError(format!("the volumes of function {id}")))?;
         }
         Ok(changes)
     }
 
-    /// Publishes the versions that a release lacks, or `only` that of one function.
+    /// Publishes the missing versions of a release, restricted to the function `only` if that is set.
     pub(super) async fn stage_versions(
         &self,
         release: &mut Release,
@@ -272,7 +299,10 @@ impl Catalog {
     ) -> Result<(), Error> {
         for (id, wanted) in &mut release.functions {
             if wanted.version.is_none() && only.is_none_or(|only| only == id) {
-                let published = self.publish_for(release.number, &wanted.record).boxed();
+                let published = self
+                    .catalog
+                    .publish_for(release.number, &wanted.record)
+                    .boxed();
                 let published = published.await;
                 wanted.version = Some(published.map_err(|error| in_field(id, "function", error))?);
             }
@@ -280,22 +310,25 @@ impl Catalog {
         Ok(())
     }
 
-    /// Puts a release into service, but for the deletion of functions. Returns the changes of all but its functions.
+    /// Stages the switch to a release, without deleting functions. Returns the changes to its triggers.
     pub(super) async fn stage_switch(
         &self,
-        owners: &Owners,
+        owners: &Ownership,
         release: &Release,
     ) -> Result<Vec<RecordChange>, Error> {
         let space = &release.space;
         for (id, version) in release.versions() {
-            let set = self.set_live(space, &id, version).boxed().await;
+            let set = set_live(&self.catalog, space, &id, version).boxed().await;
             set.map_err(|error| in_field(&id, "function", error))?;
         }
         for (id, wanted) in &release.functions {
             let record = wanted.current_record();
-            let current = self.read::<Function>(space.as_str(), id.as_str()).await?;
+            let current = self
+                .catalog
+                .read::<Function>(space.as_str(), id.as_str())
+                .await?;
             if current.map(Function::without_pause).as_ref() != Some(&record) {
-                let updated = self.update(record, None).boxed().await;
+                let updated = self.catalog.update(record, None).boxed().await;
                 updated.map_err(|error| in_field(id, "function", error))?;
             }
         }
@@ -308,56 +341,19 @@ impl Catalog {
         Ok(changes)
     }
 
-    /// Sends all calls of a function's alias `live` to a version. For any catalog.
-    pub(super) async fn set_live(
-        &self,
-        space: &Space,
-        id: &FunctionId,
-        version: Version,
-    ) -> Result<(), Error> {
-        let target = Some(Target::all_to(version));
-        if self.live_target(space.as_str(), id.as_str()).await? != target {
-            let alias = Alias {
-                space: space.clone(),
-                function_id: id.clone(),
-                name: live_alias(),
-                description: None,
-                target,
-                previous: None,
-            };
-            self.set_alias(alias, AliasPrecondition::Any).await?;
-        }
-        Ok(())
-    }
-
-    /// Where a function's alias `live` sends its calls. For any catalog.
-    pub(super) async fn live_target(&self, space: &str, id: &str) -> Result<Option<Target>, Error> {
-        let alias_id = Alias::id_of(id, LIVE_ALIAS);
-        let alias = self.read::<Alias>(space, &alias_id).await?;
-        Ok(alias.and_then(|alias| alias.target))
-    }
-
-    /// Deletes a record unless it is gone. For any catalog.
-    pub(super) async fn remove<R: Rules>(&self, space: &str, id: &str) -> Result<(), Error> {
-        match self.delete::<R>(space, id, None).boxed().await {
-            Err(Error::NotFound { .. }) => Ok(()),
-            result => result,
-        }
-    }
-
     /// Deletions come first, since their paths may conflict with new ones.
     async fn stage_triggers<R: Trigger>(
         &self,
-        owners: &Owners,
+        owners: &Ownership,
         release: &Release,
     ) -> Result<Vec<RecordChange>, Error> {
         let space = release.space.as_str();
         let kept = ids_of::<R>(release);
         let mut changes = Vec::new();
         for id in R::owned(&owners.application).difference(&kept) {
-            let stored = self.read::<R>(space, id).await?;
+            let stored = self.catalog.read::<R>(space, id).await?;
             let label = stored.map_or_else(|| id.clone(), |record| record.label());
-            self.remove::<R>(space, id).await?;
+            self.catalog.delete_if_present::<R>(space, id).await?;
             changes.push(record_change("delete", R::KIND, &label, Vec::new()));
         }
         let field = format!("{}s", R::KIND);
@@ -372,19 +368,19 @@ impl Catalog {
 
     async fn stage_trigger<R: Trigger>(
         &self,
-        owners: &Owners,
+        owners: &Ownership,
         wanted: &R,
     ) -> Result<Option<RecordChange>, Error> {
         let space = wanted.space().as_str();
         let record_id = wanted.id();
         let label = wanted.label();
         let id: &str = record_id.borrow();
-        let stored = self.read::<R>(space, id).await?;
+        let stored = self.catalog.read::<R>(space, id).await?;
         let is_own = owners.require_free::<R>(&label, stored.is_some(), |application| {
             R::owned(application).contains(id)
         })?;
         let Some(stored) = stored else {
-            self.create(wanted.clone()).boxed().await?;
+            self.catalog.create(wanted.clone()).boxed().await?;
             return Ok(Some(record_change("create", R::KIND, &label, Vec::new())));
         };
         let mut before = stored.clone();
@@ -393,11 +389,11 @@ impl Catalog {
         wanted.inherit(&stored);
         let fields = changed_fields(&before, &wanted);
         if !fields.is_empty() {
-            let updated = self.update(wanted.clone(), None).boxed().await;
-            // A route that moves to another function.
+            let updated = self.catalog.update(wanted.clone(), None).boxed().await;
+            // A route cannot be updated to call another function, so recreate it.
             if matches!(updated, Err(Error::Identity { .. })) {
-                self.remove::<R>(space, id).await?;
-                self.create(wanted).boxed().await?;
+                self.catalog.delete_if_present::<R>(space, id).await?;
+                self.catalog.create(wanted).boxed().await?;
             } else {
                 updated?;
             }
@@ -414,7 +410,7 @@ pub(super) fn has_new_command(
     before.is_some_and(|before| before.command != wanted.command)
 }
 
-/// A missing check is no change: a client leaves it out to skip it once.
+/// A missing check does not count as a change, because clients omit it to skip it once.
 pub(super) fn has_new_check(before: Option<&ReleasedFunction>, wanted: &ReleasedFunction) -> bool {
     wanted.check.is_some() && before.is_some_and(|before| before.check != wanted.check)
 }
@@ -432,11 +428,48 @@ pub(super) fn dropped_functions(application: &Application, release: &Release) ->
     dropped.cloned().collect()
 }
 
-impl Catalog {
-    /// Turns what was staged into a change, if the store takes it.
-    pub(super) fn bounded(&self, transaction: Transaction) -> Result<Change, Error> {
-        let is_own = self.store.etcd().is_none()
-            || (self.has_managed_etcd && self.require_features([Feature::LargeReleases]).is_ok());
+/// Points a function's `live` alias at a version.
+pub(super) async fn set_live(
+    catalog: &Catalog,
+    space: &Space,
+    id: &FunctionId,
+    version: Version,
+) -> Result<(), Error> {
+    let target = Some(Target::all_to(version));
+    if live_target(catalog, space.as_str(), id.as_str()).await? != target {
+        let alias = Alias {
+            space: space.clone(),
+            function_id: id.clone(),
+            name: live_alias(),
+            description: None,
+            target,
+            previous: None,
+        };
+        catalog.set_alias(alias, AliasPrecondition::Any).await?;
+    }
+    Ok(())
+}
+
+/// Reads the target of a function's `live` alias.
+pub(super) async fn live_target(
+    catalog: &Catalog,
+    space: &str,
+    id: &str,
+) -> Result<Option<Target>, Error> {
+    let alias_id = Alias::id_of(id, LIVE_ALIAS);
+    let alias = catalog.read::<Alias>(space, &alias_id).await?;
+    Ok(alias.and_then(|alias| alias.target))
+}
+
+impl Releases {
+    /// Converts a staged transaction to a change, unless it exceeds the store's operation limit.
+    pub(super) fn check_size(&self, transaction: Transaction) -> Result<Change, Error> {
+        let is_own = self.catalog.store.etcd().is_none()
+            || (self.catalog.has_managed_etcd
+                && self
+                    .catalog
+                    .require_features([Feature::LargeReleases])
+                    .is_ok());
         let max = if is_own {
             OWN_STORE_OPERATIONS_MAX
         } else {
@@ -445,7 +478,9 @@ impl Catalog {
         let count = (transaction.writes.len()).max(transaction.preconditions.len());
         if count > max {
             let why = format!(
-                "the release needs {count} operations in one transaction of the store, expected at most {max}: each new or changed function needs about 4 and each other record 2 to 4, so deploy the changes in parts"
+                "the release needs {count} operations in one store transaction, expected at most {max}: each \
+                 new or changed function needs about 4 and each other record 2 to 4, so deploy the changes in \
+                 parts"
             );
             return Err(refused(ErrorCode::InvalidRequest, why));
         }
@@ -454,45 +489,4 @@ impl Catalog {
             ..Change::default()
         })
     }
-}
-
-pub(crate) fn record_change(
-    action: &str,
-    kind: &str,
-    name: &str,
-    fields: impl IntoIterator<Item = String>,
-) -> RecordChange {
-    RecordChange {
-        action: action.to_owned(),
-        kind: kind.to_owned(),
-        name: name.to_owned(),
-        fields: fields.into_iter().collect(),
-    }
-}
-
-/// The paths of the fields in which two records differ, two levels deep.
-pub(crate) fn changed_fields<R: Serialize>(before: &R, after: &R) -> BTreeSet<String> {
-    let before = json!(before);
-    let after = json!(after);
-    let mut fields = BTreeSet::new();
-    for outer in changed_keys(&before, &after) {
-        let inner = changed_keys(&before[outer.as_str()], &after[outer.as_str()]);
-        // Otherwise opening a route to everybody would read like guarding it.
-        if ["jwt", "authorizerId"].contains(&outer.as_str()) && after.get(&outer).is_none() {
-            fields.insert(format!("{outer} removed"));
-        }
-        if inner.is_empty() {
-            fields.insert(outer);
-        } else {
-            fields.extend(inner.iter().map(|inner| format!("{outer}.{inner}")));
-        }
-    }
-    fields
-}
-
-fn changed_keys(before: &Value, after: &Value) -> Vec<String> {
-    let objects = [before, after].into_iter().filter_map(Value::as_object);
-    let keys = objects.flat_map(serde_json::Map::keys);
-    let changed = keys.filter(|key| before.get(key.as_str()) != after.get(key.as_str()));
-    changed.cloned().collect()
 }

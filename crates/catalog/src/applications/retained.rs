@@ -1,4 +1,4 @@
-//! What workflows keep of earlier releases, and the deletion of functions that nothing needs any more.
+//! Retains the parts of old releases that workflows need, and deletes their functions once they are unused.
 
 use std::collections::BTreeSet;
 
@@ -7,37 +7,39 @@ use protocol::workflow::{release_prefix, resumable_prefix, resumable_until};
 use protocol::{ApplicationName, Function, Space};
 use support::clock::now_ms;
 
-use super::plan::Owners;
-use crate::{Catalog, Error};
+use super::Releases;
+use super::plan::Ownership;
+use crate::Error;
 
-/// The most versions that an application lists for its workflows, so that its record stays within 1 MiB. The calls of workflows of
-/// still older releases go to the release in service.
+/// The maximum number of versions that an application retains for workflows, which keeps its record within 1 MiB.
+/// Workflows from even older releases call the live release.
 const HELD_VERSIONS_MAX: usize = 6000;
 
-impl Catalog {
-    /// The applications that have functions of earlier releases, by this node's registry.
+impl Releases {
+    /// Lists the applications that retain functions from old releases, according to this node's registry.
     pub fn applications_with_retained(&self) -> Vec<(Space, ApplicationName)> {
-        let registry = self.registry.load();
+        let registry = self.catalog.registry.load();
         let all = registry
             .table::<Application>()
             .iter()
             .map(|stored| &stored.record);
-        let retaining = all.filter(|it| !it.retained.is_empty() && it.claim.is_none());
+        let retaining = all
+            .filter(|application| !application.retained.is_empty() && application.claim.is_none());
         retaining
-            .map(|it| (it.space.clone(), it.name.clone()))
+            .map(|application| (application.space.clone(), application.name.clone()))
             .collect()
     }
 
-    /// Deletes one function of an earlier release, if nothing needs it any more.
+    /// Deletes at most one retained function that is no longer needed.
     ///
     /// # Errors
-    /// When the store does not answer.
+    /// Fails if the store is unavailable.
     pub async fn delete_retained(
         &self,
         space: &Space,
         name: &ApplicationName,
     ) -> Result<(), Error> {
-        let owners = Owners::read(self, (space, name), false).await?;
+        let owners = Ownership::read(&self.catalog, (space, name), false).await?;
         let application = &owners.application;
         let held = self.held_releases(application).await?;
         for id in application
@@ -45,27 +47,27 @@ impl Catalog {
             .iter()
             .filter(|_| application.claim.is_none())
         {
-            let (staged, staging) = self.stage();
-            // A node that does not know `retained` leaves a function there when it puts it back into service.
+            let (staged, staging) = self.catalog.stage();
+            // An older node that does not know `retained` leaves a function in that list when it redeploys it.
             if !application.functions.contains_key(id)
                 && (is_held(application, &held, id.as_str())
                     || staged
-                        .remove::<Function>(space.as_str(), id.as_str())
+                        .delete_if_present::<Function>(space.as_str(), id.as_str())
                         .await
                         .is_err())
             {
                 continue;
             }
             let mut next = application.clone();
-            let mut change = self.bounded(staging.transaction())?;
+            let mut change = self.check_size(staging.transaction())?;
             next.retained.remove(id);
             owners.store(&next, &mut change);
-            return self.commit(change).await.map(drop);
+            return self.catalog.commit(change).await.map(drop);
         }
         Ok(())
     }
 
-    /// The releases with which running workflows began.
+    /// The releases that still have running workflows.
     pub(super) async fn held_releases(
         &self,
         application: &Application,
@@ -74,7 +76,7 @@ impl Catalog {
         let mut count = 0;
         for (number, versions) in application.releases.iter().rev() {
             let prefix = release_prefix(&application.release_id(*number));
-            if count < HELD_VERSIONS_MAX && self.has_workflows(&prefix).await? {
+            if count < HELD_VERSIONS_MAX && self.catalog.has_workflows(&prefix).await? {
                 held.insert(*number);
                 count += versions.len();
             }
@@ -82,13 +84,16 @@ impl Catalog {
         Ok(held)
     }
 
-    /// The releases whose versions are kept for failed workflows, in the room that the `held` ones leave.
+    /// The releases to keep so that failed workflows can resume, within the part of the limit that `held` leaves
+    /// unused.
     pub(super) async fn resumable_releases(
         &self,
         application: &Application,
         held: &BTreeSet<u64>,
     ) -> Result<BTreeSet<u64>, Error> {
-        let of_held = held.iter().filter_map(|it| application.releases.get(it));
+        let of_held = held
+            .iter()
+            .filter_map(|number| application.releases.get(number));
         let mut count: usize = of_held.map(|versions| versions.len()).sum();
         let mut resumable = BTreeSet::new();
         for (number, versions) in application.releases.iter().rev() {
@@ -98,7 +103,11 @@ impl Catalog {
             let release = application.release_id(*number);
             let prefix = resumable_prefix(&release);
             let after = resumable_until(&release, now_ms());
-            let first = self.store.list_page(&prefix, Some(&after), 1).await?;
+            let first = self
+                .catalog
+                .store
+                .list_page(&prefix, Some(&after), 1)
+                .await?;
             if !first.is_empty() {
                 resumable.insert(*number);
                 count += versions.len();

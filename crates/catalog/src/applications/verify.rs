@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use protocol::application::{Application, Release, ReleaseId, ReleasedFunction, VersionCheck};
-use protocol::{Function, FunctionId, Version};
+use protocol::workload::Kind;
+use protocol::{Function, FunctionId, Version, Workload};
 
 use super::Deploy;
 use super::needs::start_order;
@@ -14,15 +15,15 @@ use crate::{Error, Rules};
 /// A version that must pass its check before the switch.
 #[derive(Debug, Clone)]
 pub struct Candidate {
-    /// Its record, with the version.
+    /// The function record, with its version set.
     pub function: Function,
-    /// Its release.
+    /// The release being checked.
     pub release: ReleaseId,
-    /// The check.
+    /// The check to run.
     pub check: VersionCheck,
-    /// Whether it has no check of its own, so that any answer passes.
+    /// Whether any response passes, because the function defines no check.
     pub accepts_any_status: bool,
-    /// The host of its first domain.
+    /// The host of the function's first domain.
     pub host: Option<String>,
 }
 
@@ -35,10 +36,10 @@ pub struct Rejection {
     pub output: Option<String>,
 }
 
-/// Runs the code of a release. Each call ends within a bounded time.
+/// Runs the code of a release. Every method must finish in bounded time.
 pub trait Verifier: Sync + 'static {
-    /// Runs a version whose program is a release command, at most once, and to its end even if the future is dropped. Returns its
-    /// last output.
+    /// Runs a release command at most once, and returns the tail of its output. The command keeps running if the future
+    /// is dropped.
     fn run_command(
         &self,
         release: ReleaseId,
@@ -80,26 +81,29 @@ impl Deploy {
         }
         let mut rest: Vec<FunctionId> = release.functions.keys().cloned().collect();
         rest.retain(|id| !needed.contains(id));
-        // A function with volumes is down from its command or its check on, so these come as late as they can.
-        rest.sort_by_key(|id| release.functions[id].record.has_volumes());
+        // A function with volumes goes down when its command or check starts, so handle those last.
+        rest.sort_by_key(|id| Workload::of(&release.functions[id].record).is_pinned());
         for id in &rest {
             self.run_command(verifier, id, &mut release).await?;
         }
-        // Only now, since nodes start a new version of a running function at once.
+        // Publish only after the commands, because nodes immediately start the new version of a running function.
         let release = self.publish(&release, None).boxed().await?;
         rest.retain(|id| self.is_changed(id));
         let candidates = rest
             .iter()
             .filter_map(|id| self.candidate(&release.functions[id]));
-        let (workers, others): (Vec<_>, Vec<_>) = candidates.partition(|it| it.function.worker);
-        let (with_volumes, others): (Vec<_>, Vec<_>) =
-            others.into_iter().partition(|it| it.function.has_volumes());
+        let (workers, others): (Vec<_>, Vec<_>) =
+            candidates.partition(|candidate| !Workload::of(&candidate.function).takes_calls());
+        let (with_volumes, others): (Vec<_>, Vec<_>) = others
+            .into_iter()
+            .partition(|candidate| Workload::of(&candidate.function).is_pinned());
         self.check_all(verifier, "checking", &others).await?;
         self.check_all(verifier, "starting", &with_volumes).await?;
         // A worker takes real work as soon as it runs, so it comes last.
         if !workers.is_empty() {
-            let begin =
-                |it: &mut Application| it.claim.get_or_insert_default().starts_workers = true;
+            let begin = |application: &mut Application| {
+                application.claim.get_or_insert_default().starts_workers = true;
+            };
             self.lease.edit(self.lease.name.as_str(), begin).await?;
             self.check_all(verifier, "starting", &workers).await?;
         }
@@ -122,7 +126,7 @@ impl Deploy {
                 ..wanted.record.clone()
             };
             // `check_all` does this for a function with volumes.
-            if !worker.has_volumes() {
+            if !Workload::of(&worker).is_pinned() {
                 self.mark_started(&worker).await?;
             }
             return self
@@ -132,8 +136,8 @@ impl Deploy {
         let is_awaited = release
             .functions
             .iter()
-            .any(|(user, it)| it.record.needs.contains(id) && self.is_changed(user));
-        let registry = self.lease.catalog.registry.get();
+            .any(|(user, function)| function.record.needs.contains(id) && self.is_changed(user));
+        let registry = self.lease.catalog().registry.get();
         // A database that is down must not block a rollback.
         if is_awaited
             && release.restores.is_none()
@@ -156,7 +160,7 @@ impl Deploy {
         release: &mut Release,
     ) -> Result<(), Rejection> {
         let wanted = &self.release.functions[id];
-        wanted.record.wait_until_usable(&self.lease.catalog).await;
+        wanted.record.wait_until_usable(self.lease.catalog()).await;
         let (Some(version), Some(mut function)) = (self.commands.get(id), wanted.command_record())
         else {
             return Ok(());
@@ -165,7 +169,7 @@ impl Deploy {
         self.lease
             .set_step(&format!("running the release command of {id}"))
             .await?;
-        if function.has_volumes() {
+        if Workload::of(&function).is_pinned() {
             self.mark_started(&function).await?;
         }
         let ran = verifier.run_command(release.release_id(), &function).await;
@@ -184,7 +188,7 @@ impl Deploy {
         let mut names = Vec::new();
         let mut checks = Vec::new();
         for candidate in candidates {
-            if candidate.function.has_volumes() {
+            if Workload::of(&candidate.function).is_pinned() {
                 self.mark_started(&candidate.function).await?;
             }
             names.push(candidate.function.function_id.as_str());
@@ -198,7 +202,7 @@ impl Deploy {
         try_join_all(checks).await.map(drop)
     }
 
-    /// Gives a version the volumes and the private name of its function, until the claim ends.
+    /// Hands the function's volumes and private name to this version for the duration of the claim.
     async fn mark_started(&self, function: &Function) -> Result<(), Error> {
         let mark = |application: &mut Application| {
             let started = &mut application.claim.get_or_insert_default().started;
@@ -238,13 +242,13 @@ impl Deploy {
         }
     }
 
-    /// The check that a version starts.
+    /// Builds a check that only verifies that a version starts.
     fn start_check(&self, function: Function) -> Candidate {
         Candidate {
-            check: if function.worker {
-                VersionCheck::Invoke(serde_json::Value::Null)
-            } else {
+            check: if Workload::of(&function).takes_calls() {
                 VersionCheck::Responds("/".to_owned())
+            } else {
+                VersionCheck::Invoke(serde_json::Value::Null)
             },
             accepts_any_status: true,
             function,
@@ -261,7 +265,7 @@ pub(super) fn invoked_functions(
     rechecked: &BTreeSet<FunctionId>,
 ) -> Vec<FunctionId> {
     let invoked = release.functions.iter().filter(|(_, wanted)| {
-        !wanted.record.worker
+        Workload::of(&wanted.record).takes_calls()
             && (wanted.check.is_some() || needs_start_check(wanted))
             && is_changed(wanted, in_service, rechecked)
     });
@@ -296,15 +300,21 @@ fn is_changed(
 /// Without a check, nothing would show that a worker does not stay up, or that the only instance of a server does not start.
 /// A scheduled job is exempt, because any request may run it.
 fn needs_start_check(wanted: &ReleasedFunction) -> bool {
-    wanted.record.worker || (wanted.record.has_volumes() && !wanted.is_scheduled_job())
+    let workload = Workload::of(&wanted.record);
+    match workload.kind {
+        Kind::Worker => true,
+        Kind::Function { .. } | Kind::Server { .. } => {
+            workload.stops_first() && !wanted.is_scheduled_job()
+        }
+    }
 }
 
 async fn check<V: Verifier>(verifier: &V, candidate: &Candidate) -> Result<(), Rejection> {
     let checked = verifier.check(candidate).await;
-    let field = if candidate.function.worker {
-        "function.worker"
-    } else {
+    let field = if Workload::of(&candidate.function).takes_calls() {
         "check"
+    } else {
+        "function.worker"
     };
     checked.map_err(|rejection| rejection.in_field(&candidate.function.function_id, field))
 }

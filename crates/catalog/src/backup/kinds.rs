@@ -1,4 +1,4 @@
-//! The kinds of records that a configuration has, how each is checked, and the guards that come with it.
+//! The kinds of exported record, with their validation and guards.
 
 use protocol::certificate::AcmeSettings;
 use protocol::json::read_exported;
@@ -10,17 +10,17 @@ use super::Error;
 use crate::Guarded;
 use crate::kinds::BACKUP_KINDS;
 
-/// Checks that a value can be stored at its key, and rewrites its numbers as nodes read them.
+/// Validates a value for its key, and normalizes its numbers to the form that nodes read.
 type Check = fn(&str, &mut Value) -> Result<(), String>;
 
-/// One kind of records.
+/// How to import one kind of record.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Kind {
     pub(super) prefix: &'static str,
     /// Whether the records belong to accounts: the account of the importing admin may exist before an import.
     is_account: bool,
     check: Check,
-    /// The guards that move with a record.
+    /// The guards to write along with a record.
     guards: fn(&Value) -> Vec<String>,
     /// The features that a record uses.
     features: fn(&Value) -> Vec<Feature>,
@@ -103,11 +103,13 @@ pub(super) fn check(key: &str, value: &mut Value) -> Result<(), Error> {
         .find(|kind| key.starts_with(kind.prefix));
     let kind = kind.ok_or_else(|| {
         let known = BACKUP_KINDS.map(|kind| kind.prefix).join(", ");
-        invalid(format!("its key begins with none of {known}"))
+        invalid(format!(
+            "the key has an unknown prefix, expected one of {known}"
+        ))
     })?;
     if !value.is_object() && kind.prefix != accounts::records::user::EMAILS_PREFIX {
         return Err(invalid(
-            "it is no object, expected a record as GET /v1/export writes it".to_owned(),
+            "the value is not an object, expected a record exported by GET /v1/export".to_owned(),
         ));
     }
     (kind.check)(key, value).map_err(invalid)
@@ -134,7 +136,7 @@ fn check_record<R: Record>(key: &str, value: &mut Value) -> Result<(), String> {
         }
         // The parser's message could quote the secret.
         let (field, _) = why.split_once(": ").unwrap_or(("a field", ""));
-        format!("{field} is not as GET /v1/export writes it")
+        format!("{field} does not match the format of GET /v1/export")
     })?;
     match record.key() {
         expected if expected == key => Ok(()),
@@ -142,12 +144,12 @@ fn check_record<R: Record>(key: &str, value: &mut Value) -> Result<(), String> {
     }
 }
 
-/// Checks the highest number that a version of a function or a layer ever had.
+/// Validates the version counter of a function or layer.
 pub(crate) fn check_numbers(_: &str, value: &mut Value) -> Result<(), String> {
     #[derive(Deserialize)]
-    struct Numbers {
+    struct VersionCounter {
         #[serde(rename = "last")]
         _last: u32,
     }
-    read_exported::<Numbers>(value).map(drop)
+    read_exported::<VersionCounter>(value).map(drop)
 }

@@ -1,25 +1,25 @@
-//! What the records of functions are to their applications, and in which release a call stays. See docs/adr/0076.
+//! Relates function versions to their application, and keeps calls within a release. See docs/adr/0076.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use protocol::application::{Application, LIVE_ALIAS, ReleaseId};
 use protocol::version::Target;
-use protocol::{Alias, AliasName, Function, FunctionId, Space, Version};
+use protocol::{Alias, AliasName, Function, FunctionId, Space, Version, Workload};
 
 use super::{RegisteredFunction, Registry};
 use crate::Versioned;
 
-/// What a record of a function is to its application.
+/// The role of a function record in its application.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// It has no application, or is a version that was published by hand.
+    /// A function outside any application, or a manually published version.
     Standalone,
-    /// Its release has not switched yet.
+    /// A version whose release has not switched yet.
     Candidate,
-    /// It is the current record, or a version that the release in service or an alias names.
+    /// The current record, or a version used by the live release or by an alias.
     Live,
-    /// It is a version of an earlier release.
+    /// A version from an earlier release.
     Superseded,
 }
 
@@ -39,7 +39,8 @@ impl Registry {
         owners.first().map(|stored| &*stored.record)
     }
 
-    /// The record that a call runs. One without a version shares the instances of the version in service, if the records are equal.
+    /// The record that a call runs. A call without a version uses the live version's instances if both records are
+    /// equal.
     pub fn callee(
         &self,
         space: &Space,
@@ -60,12 +61,12 @@ impl Registry {
         self.at(
             space,
             id,
-            application.and_then(|it| it.functions.get(id).copied()),
+            application.and_then(|application| application.functions.get(id).copied()),
         )
     }
 
-    /// The record that has the function's volumes and private name now: the version that a release has started, or else the one in
-    /// service.
+    /// The record that currently owns the function's volumes and private name: the version that a release in progress
+    /// has started, or else the live one.
     pub fn active_record(
         &self,
         space: &Space,
@@ -73,8 +74,8 @@ impl Registry {
     ) -> Option<&Arc<RegisteredFunction>> {
         let checking = self
             .application_of(space, id)
-            .filter(|it| it.checking().is_some());
-        match checking.and_then(|it| it.claim.as_ref()?.started.get(id)) {
+            .filter(|application| application.checking().is_some());
+        match checking.and_then(|application| application.claim.as_ref()?.started.get(id)) {
             Some(version) => self.version(space, id, *version),
             None => self.in_service(space, id),
         }
@@ -92,7 +93,7 @@ impl Registry {
         self.function(space, id).into_iter().chain(versions)
     }
 
-    /// What a record is to its application.
+    /// Determines the role of a record in its application.
     pub fn role(&self, registered: &RegisteredFunction) -> Role {
         let function = &registered.function;
         let space = &function.space;
@@ -112,7 +113,7 @@ impl Registry {
             let mut aliases = self
                 .versions_of(space, id)
                 .into_iter()
-                .flat_map(|it| it.aliases.values());
+                .flat_map(|versions| versions.aliases.values());
             aliases.any(|alias| alias.record.versions().any(|named| named == version))
         };
         if application.functions.get(id) == Some(&version) {
@@ -126,7 +127,7 @@ impl Registry {
         }
     }
 
-    /// Whether a worker must stop, since a release starts another version of it that runs alone.
+    /// Whether a worker must stop because a release is starting another version that must run exclusively.
     pub fn is_displaced(&self, worker: &Function) -> bool {
         let space = &worker.space;
         let id = &worker.function_id;
@@ -141,12 +142,14 @@ impl Registry {
                 application.version_in(application.checking()?, id.as_str())?,
             )
         });
-        successor.is_some_and(|it| {
-            it.function.version != worker.version && it.function.is_single_worker()
+        successor.is_some_and(|successor| {
+            successor.function.version != worker.version
+                && Workload::of(&successor.function).is_exclusive_worker()
         })
     }
 
-    /// The release whose code a version is. Of several it is the `inherited` one, else the one in service, else the newest.
+    /// Finds the release that a version belongs to. If there are several, prefers `inherited`, then the live one, then
+    /// the newest.
     pub fn release_running(
         &self,
         space: &Space,
@@ -156,8 +159,8 @@ impl Registry {
     ) -> Option<ReleaseId> {
         let version = version?;
         let application = self.application_of(space, id)?;
-        let inherited =
-            inherited.filter(|it| it.space == *space && it.application == application.name);
+        let inherited = inherited
+            .filter(|release| release.space == *space && release.application == application.name);
         let preferred = [inherited.map(|release| release.number), application.live];
         let mut numbers = preferred
             .into_iter()
@@ -168,7 +171,7 @@ impl Registry {
         Some(application.release_id(number))
     }
 
-    /// The version that a release has of a function, if that still exists.
+    /// The function's version in a release, if that version still exists.
     pub fn version_in(
         &self,
         release: &ReleaseId,
@@ -180,7 +183,7 @@ impl Registry {
         self.version(space, id, version).map(|_| version)
     }
 
-    /// Whether a release is under way, and has not switched.
+    /// Whether a release is in progress and has not switched yet.
     pub fn is_checking(&self, release: &ReleaseId) -> bool {
         self.owner_of(release).and_then(Application::checking) == Some(release.number)
     }
@@ -206,7 +209,7 @@ pub(super) fn same_as_current(
             ..function.clone().without_pause()
         };
         let scaling = copy.scaling.get_or_insert_default();
-        // Its default follows `min`.
+        // Ignore the default `max`, which depends on `min`.
         (scaling.min, scaling.max) = (
             None,
             scaling

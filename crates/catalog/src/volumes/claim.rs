@@ -1,4 +1,4 @@
-//! Gives a function the volumes that it names: creates missing ones, takes over unused ones, and sets their sizes.
+//! Assigns volumes to a function: creates missing ones, adopts unused ones, and sets their sizes.
 
 use std::sync::Arc;
 
@@ -7,11 +7,11 @@ use protocol::{DiskId, Function, Record, Volume};
 use support::clock::now_ms;
 
 use super::conflict;
-use super::room::Room;
-use crate::applications::record_change;
-use crate::{Catalog, Change, Error, Versioned};
+use super::room::DiskInventory;
+use crate::diff::record_change;
+use crate::{Change, Error, Versioned, VolumeRecords};
 
-/// How the size of an existing volume follows its function's record.
+/// Whether to resize existing volumes to match the function's record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Resize {
     Exact,
@@ -19,10 +19,10 @@ pub(crate) enum Resize {
     Never,
 }
 
-impl Catalog {
+impl VolumeRecords<'_> {
     /// Adds the records of a function's volumes to a change, and returns how they differ. `before` is its current record.
-    pub(crate) async fn claim_volumes(
-        &self,
+    pub(crate) async fn claim(
+        self,
         function: &Function,
         before: Option<&Function>,
         resize: Resize,
@@ -34,6 +34,7 @@ impl Catalog {
         let space = &function.space;
         let id = &function.function_id;
         let entries = self
+            .catalog
             .store
             .list(&Volume::prefix_of(space.as_str()))
             .await?
@@ -45,35 +46,35 @@ impl Catalog {
             ));
         }
         let mut own = of_space.clone();
-        own.retain(|it| function.volumes.contains_key(&it.name));
+        own.retain(|volume| function.volumes.contains_key(&volume.name));
         self.require_unshared(function, &own).await?;
         self.authorize_mounts(function, before, &own).await?;
-        let is_privileged = self.access.is_privileged(function);
+        let is_privileged = self.catalog.access.is_privileged(function);
         let size_mb = |volume: &Volume| match resize {
             Resize::Exact => function.volumes[&volume.name].size_mb,
             Resize::Never => volume.size_mb,
         };
-        let is_complete =
-            own.len() == function.volumes.len() && own.iter().all(|it| it.size_mb == size_mb(it));
-        let is_placed =
-            resize == Resize::Never || before.is_some_and(|it| it.placement == function.placement);
+        let is_complete = own.len() == function.volumes.len()
+            && own.iter().all(|volume| volume.size_mb == size_mb(volume));
+        let is_placed = resize == Resize::Never
+            || before.is_some_and(|before| before.placement == function.placement);
         let (node_id, node_name) = match own.first() {
             Some(first) if is_complete && is_placed => {
                 (first.node_id.clone(), first.node_name.clone())
             }
             _ => {
-                let room = Room::new(
-                    self.cluster.volume_nodes().await,
-                    &self.registry.load(),
+                let inventory = DiskInventory::new(
+                    self.catalog.cluster.volume_nodes().await,
+                    &self.catalog.registry.load(),
                     &of_space,
                 );
-                room.place(function, &own, size_mb).map_err(conflict)?
+                inventory.place(function, &own, size_mb).map_err(conflict)?
             }
         };
         let mut written = Vec::new();
         let mut changes = Vec::new();
         for (name, spec) in &function.volumes {
-            let stored = own.iter().find(|it| it.name == *name);
+            let stored = own.iter().find(|volume| volume.name == *name);
             let volume = match stored {
                 Some(stored) => Volume {
                     function_id: Some(id.clone()),
@@ -95,26 +96,29 @@ impl Catalog {
                     created_at_ms: now_ms(),
                 },
             };
-            let was_named = before.is_some_and(|it| it.volumes.contains_key(name));
+            let was_named = before.is_some_and(|before| before.volumes.contains_key(name));
             if !was_named || stored != Some(&volume) {
                 changes.extend(difference(stored, &volume, was_named));
-                change.replace(entries.iter().find(|it| it.key == volume.key()), &volume);
+                change.replace(
+                    entries.iter().find(|entry| entry.key == volume.key()),
+                    &volume,
+                );
                 written.push(volume);
             }
         }
         if !written.is_empty() {
-            self.require_volume_quota(space, &written, change).await?;
+            self.require_quota(space, &written, change).await?;
         }
         Ok(changes)
     }
 
     /// Requires that existing volumes are on one node, and that no other function names them.
-    async fn require_unshared(&self, function: &Function, volumes: &[Volume]) -> Result<(), Error> {
+    async fn require_unshared(self, function: &Function, volumes: &[Volume]) -> Result<(), Error> {
         for volume in volumes {
             let name = &volume.name;
             let first = &volumes[0];
             if volume.function_id.as_ref() != Some(&function.function_id)
-                && let Some(other) = self.user_of_volume(volume).await?
+                && let Some(other) = self.user_of(volume).await?
             {
                 return Err(conflict(format!(
                     "volumes.{name} belongs to function {other}, expected a name that no other function of the space uses"

@@ -12,7 +12,7 @@ use protocol::api::{self, Errors};
 use protocol::{Alias, AliasName, FunctionId, Space};
 
 use super::versions::invalid;
-use super::{JsonLine, gone, read_body, tags};
+use super::{JsonLine, etag, no_content_response, read_body};
 
 /// List the aliases of a function.
 #[utoipa::path(
@@ -56,7 +56,7 @@ pub(super) async fn read(
     PathParams((space, id, name)): PathParams<(String, String, String)>,
 ) -> Result<Response, Error> {
     let catalog = shared.catalog();
-    Ok(tags::record(&catalog.alias(&space, &id, &name).await?))
+    Ok(etag::record(&catalog.alias(&space, &id, &name).await?))
 }
 
 /// Create an alias, or change the versions that it routes invocations to. Each invocation is routed by the old record or by the new one.
@@ -71,8 +71,8 @@ pub(super) async fn read(
         (status = 200, description = "The alias", body = Alias),
         (status = 201, description = "Created", body = Alias),
         (status = 404, description = "There is no such function", body = Errors),
-        (status = 409, description = "The function has the maximum number of aliases, or other requests change the alias at the same time", body = Errors),
-        (status = 412, description = "`if-match` names another revision", body = Errors),
+        (status = 409, description = "The function has the maximum number of aliases, or a concurrent request changed the alias", body = Errors),
+        (status = 412, description = "`if-match` does not match the current revision", body = Errors),
     ),
 )]
 pub(super) async fn set(
@@ -92,7 +92,7 @@ pub(super) async fn set(
     } else {
         StatusCode::OK
     };
-    Ok((status, tags::record(&written.stored)).into_response())
+    Ok((status, etag::record(&written.stored)).into_response())
 }
 
 /// Delete an alias; its versions remain.
@@ -105,8 +105,8 @@ pub(super) async fn set(
     responses(
         (status = 204, description = "Removed"),
         (status = 404, description = "There is no such alias", body = Errors),
-        (status = 409, description = "A subscription, a schedule or a destination names the alias, or other requests change the alias at the same time", body = Errors),
-        (status = 412, description = "`if-match` names another revision", body = Errors),
+        (status = 409, description = "A subscription, schedule or destination uses the alias, or a concurrent request changed it", body = Errors),
+        (status = 412, description = "`if-match` does not match the current revision", body = Errors),
     ),
 )]
 pub(super) async fn delete(
@@ -117,10 +117,10 @@ pub(super) async fn delete(
     let expected = expected_revision(&shared, (&space, &id, &name), &fields).await?;
     let catalog = shared.catalog();
     catalog.delete_alias(&space, &id, &name, expected).await?;
-    Ok(gone())
+    Ok(no_content_response())
 }
 
-/// Roll back an alias to the version that all its invocations went to before. Repeat to undo.
+/// Roll back an alias to its previous version. Repeat to undo.
 #[utoipa::path(
     post,
     operation_id = "roll_back_alias",
@@ -130,8 +130,8 @@ pub(super) async fn delete(
     responses(
         (status = 200, description = "The alias", body = Alias),
         (status = 404, description = "There is no such alias", body = Errors),
-        (status = 409, description = "The alias has named only one version, the previous version is deleted, or other requests change the alias at the same time", body = Errors),
-        (status = 412, description = "`if-match` names another revision", body = Errors),
+        (status = 409, description = "The alias has no previous version, that version was deleted, or a concurrent request changed the alias", body = Errors),
+        (status = 412, description = "`if-match` does not match the current revision", body = Errors),
     ),
 )]
 pub(super) async fn roll_back(
@@ -142,7 +142,7 @@ pub(super) async fn roll_back(
     let expected = expected_revision(&shared, (&space, &id, &name), &fields).await?;
     let catalog = shared.catalog();
     let rolled_back = catalog.roll_back(&space, &id, &name, expected).await?;
-    Ok(tags::record(&rolled_back))
+    Ok(etag::record(&rolled_back))
 }
 
 fn parse(space: &str, id: &str, name: &str, body: &[u8]) -> Result<Alias, Error> {
@@ -165,5 +165,5 @@ async fn expected_revision(
     let function = id.to_owned();
     let name = name.to_owned();
     let changed = VersionError::AliasChanged { function, name };
-    tags::expected(fields, current, catalog::Error::Version(changed)).await
+    etag::expected(fields, current, catalog::Error::Version(changed)).await
 }

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 
-use super::{JsonLine, gone, read_body, read_json, record_warnings};
+use super::{JsonLine, no_content_response, read_body, read_json, record_warnings};
 
 /// The author of a release on a node without authentication.
 const ANONYMOUS: &str = "anonymous";
@@ -34,7 +34,7 @@ struct Applications {
 /// The releases of an application.
 #[derive(Serialize, ToSchema)]
 struct Releases {
-    /// The releases that are kept, the newest first.
+    /// The retained releases, newest first.
     releases: Vec<ReleaseView>,
 }
 
@@ -42,7 +42,7 @@ struct Releases {
 #[derive(Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct ReleaseToRestore {
-    /// The release; when absent, the one that was in service before the current one.
+    /// The release number. Defaults to the release that was live before the current one.
     release: Option<u64>,
 }
 
@@ -50,10 +50,10 @@ struct ReleaseToRestore {
 #[into_params(parameter_in = Query)]
 #[serde(rename_all = "camelCase")]
 struct ReleaseQuery {
-    /// Check and compare, and store nothing.
+    /// Validate the release and report its changes without storing anything.
     #[serde(default)]
     dry_run: bool,
-    /// With `dryRun`: do not look up images, which are still to be built.
+    /// Skip image lookups, because the images are not built yet. Requires `dryRun`.
     #[serde(default)]
     unbuilt: bool,
 }
@@ -115,16 +115,16 @@ async fn read(
     responses(
         (status = 204, description = "Removed"),
         (status = 404, description = "There is no such application", body = Errors),
-        (status = 409, description = "A release is under way", body = Errors),
+        (status = 409, description = "A release is in progress", body = Errors),
     ),
 )]
 async fn delete(
     State(shared): State<Arc<GatewayState>>,
     PathParams((space, name)): PathParams<(Space, ApplicationName)>,
 ) -> Result<Response, Error> {
-    let deleted = shared.catalog().delete_application(&space, &name);
+    let deleted = shared.releases().delete_application(&space, &name);
     deleted.boxed().await?;
-    Ok(gone())
+    Ok(no_content_response())
 }
 
 /// List the releases of an application.
@@ -143,7 +143,7 @@ async fn list_releases(
     State(shared): State<Arc<GatewayState>>,
     PathParams((space, name)): PathParams<(String, String)>,
 ) -> Result<JsonLine<Releases>, Error> {
-    let releases = shared.catalog().releases(&space, &name).await?;
+    let releases = shared.releases().list(&space, &name).await?;
     Ok(JsonLine(Releases { releases }))
 }
 
@@ -163,7 +163,7 @@ async fn read_release(
     State(shared): State<Arc<GatewayState>>,
     PathParams((space, name, number)): PathParams<(String, String, u64)>,
 ) -> Result<JsonLine<ReleaseView>, Error> {
-    let release = shared.catalog().release(&space, &name, number).await?;
+    let release = shared.releases().get(&space, &name, number).await?;
     Ok(JsonLine(release))
 }
 
@@ -176,10 +176,10 @@ async fn read_release(
     params(("space" = Space, Path, description = "The space"), ("name" = ApplicationName, Path, description = "The application"), ReleaseQuery),
     request_body = ApplicationSpec,
     responses(
-        (status = 200, description = "Nothing differs, or it was a dry run", body = ReleasePlan),
+        (status = 200, description = "There are no changes, or this was a dry run", body = ReleasePlan),
         (status = 202, description = "The release has begun", body = ReleasePlan),
         (status = 404, description = "An image does not exist", body = Errors),
-        (status = 409, description = "Another release is under way, or a record is not the application's", body = Errors),
+        (status = 409, description = "Another release is in progress, or the application does not own one of the records", body = Errors),
     ),
 )]
 async fn deploy(
@@ -194,7 +194,7 @@ async fn deploy(
     let issuers: Vec<_> = spec
         .functions
         .values()
-        .filter_map(|it| Some(it.jwt.as_ref()?.issuer.clone()))
+        .filter_map(|function| Some(function.jwt.as_ref()?.issuer.clone()))
         .collect();
     let found = record_warnings::of_application(&spec, &place.0);
     let response = release(&shared, &caller, place, &query, ReleaseSource::Spec(spec)).await?;
@@ -202,10 +202,11 @@ async fn deploy(
     Ok(super::issuers::with_warnings(&shared, issuers, response).await)
 }
 
-/// Put an earlier release into service again, as a new release.
+/// Roll back by redeploying an earlier release as a new one.
 ///
-/// A release that is under way is cancelled; its running release command finishes. If that is a deploy and the request names no
-/// release, nothing else happens: the only change is `{"action": "cancel", "kind": "release", "name": NUMBER}`.
+/// Cancels any release in progress, but lets its running release command finish. If that release is a deploy and the
+/// request names no release, the cancellation is the only change: `{"action": "cancel", "kind": "release", "name":
+/// NUMBER}`.
 #[utoipa::path(
     post,
     operation_id = "roll_back_application",
@@ -214,7 +215,7 @@ async fn deploy(
     params(("space" = Space, Path, description = "The space"), ("name" = ApplicationName, Path, description = "The application"), ReleaseQuery),
     request_body = Option<ReleaseToRestore>,
     responses(
-        (status = 200, description = "Nothing differs, a deploy was only cancelled, or it was a dry run", body = ReleasePlan),
+        (status = 200, description = "There are no changes, a deploy was only cancelled, or this was a dry run", body = ReleasePlan),
         (status = 202, description = "The release has begun", body = ReleasePlan),
         (status = 404, description = "There is no such application or release", body = Errors),
         (status = 409, description = "There is no release to return to, or another one has just begun", body = Errors),
@@ -251,7 +252,7 @@ async fn release(
         (false, false) => ReleaseMode::Apply,
         (true, false) => ReleaseMode::DryRun,
         (true, true) => ReleaseMode::Unbuilt,
-        (false, true) => return Err(Error::invalid("unbuilt is true, expected dryRun=true too")),
+        (false, true) => return Err(Error::invalid("unbuilt=true requires dryRun=true")),
     };
     let author = if shared.requires_token {
         caller.label()
@@ -265,8 +266,7 @@ async fn release(
         source,
         mode,
     };
-    let catalog = shared.catalog().on_behalf_of(caller);
-    let plan = crate::releases::start(shared, &catalog, request).await?;
+    let plan = crate::releases::start(shared, caller, request).await?;
     let status = match plan.release {
         Some(_) => StatusCode::ACCEPTED,
         None => StatusCode::OK,

@@ -1,4 +1,4 @@
-//! The configurations and layers of images by their digest, for sending an image and for backups.
+//! Uploads and downloads image configurations and layers by digest, for deploys and backups.
 
 use std::sync::Arc;
 
@@ -20,10 +20,10 @@ use super::images::{body_channel, feed};
 use super::stored_images::parse_space;
 use super::{JsonLine, read_json};
 
-/// Some configurations and layers.
+/// A list of image configurations and layers.
 #[derive(Serialize, Deserialize, ToSchema)]
 struct BlobDigests {
-    /// The SHA-256 of each, in hexadecimal digits. That of a layer is its diff ID.
+    /// The SHA-256 of each blob in hexadecimal. For a layer, this is its diff ID.
     #[schema(value_type = Vec<String>)]
     blobs: Vec<Digest>,
 }
@@ -46,8 +46,8 @@ pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     params(("space" = Space, Path, description = "The space")),
     request_body = BlobDigests,
     responses(
-        (status = 200, description = "Those that are missing", body = BlobDigests),
-        (status = 409, description = "A node is of a version that stores no images", body = Errors),
+        (status = 200, description = "The missing blobs", body = BlobDigests),
+        (status = 409, description = "A node is too old to store images", body = Errors),
     ),
 )]
 async fn find_missing(
@@ -63,9 +63,9 @@ async fn find_missing(
     Ok(JsonLine(BlobDigests { blobs }))
 }
 
-/// Upload the configuration or a layer of an image.
+/// Upload an image configuration or layer.
 ///
-/// It counts against `packages.space_max`, and is removed unless an image has it within `packages.keep_unused`.
+/// The blob counts against `packages.space_max`, and is removed unless an image uses it within `packages.keep_unused`.
 #[utoipa::path(
     put,
     operation_id = "upload_blob",
@@ -75,8 +75,8 @@ async fn find_missing(
     request_body(description = "The blob, which may be compressed with gzip for the transfer", content(("application/octet-stream"))),
     responses(
         (status = 200, description = "The blob is stored on this node", body = Blob),
-        (status = 408, description = "The upload paused for `limits.body_timeout`", body = Errors),
-        (status = 409, description = "A node is of a version that stores no images", body = Errors),
+        (status = 408, description = "The upload stalled for longer than `limits.body_timeout`", body = Errors),
+        (status = 409, description = "A node is too old to store images", body = Errors),
     ),
 )]
 async fn upload(
@@ -116,8 +116,8 @@ async fn download(
     request_body(description = "The blob", content(("application/octet-stream"))),
     responses(
         (status = 200, description = "The blob is stored on this node", body = Blob),
-        (status = 408, description = "The upload paused for `limits.body_timeout`", body = Errors),
-        (status = 409, description = "A node is of a version that stores no images", body = Errors),
+        (status = 408, description = "The upload stalled for longer than `limits.body_timeout`", body = Errors),
+        (status = 409, description = "A node is too old to store images", body = Errors),
     ),
 )]
 async fn upload_imported(

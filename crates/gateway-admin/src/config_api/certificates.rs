@@ -16,7 +16,7 @@ use utoipa_axum::router::OpenApiRouter;
 use vault::Plaintext;
 
 use super::stored_images::parse_space;
-use super::{JsonLine, gone, read_json, removed};
+use super::{JsonLine, no_content_response, read_json, removed};
 
 pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
@@ -29,7 +29,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
 /// A certificate and its key, each at most 32 KiB.
 #[derive(Deserialize, ToSchema)]
 struct CertificateUpload {
-    /// The certificates as PEM, the host's first.
+    /// The certificate chain as PEM, leaf certificate first.
     chain: String,
     /// The private key as PEM, without a password.
     key: String,
@@ -54,7 +54,8 @@ async fn list(
 
 /// Upload a certificate for a host.
 ///
-/// It replaces an earlier upload, and goes before one from ACME until it expires. No API returns the key.
+/// The certificate replaces any earlier upload, and takes precedence over ACME until it expires. No API returns the
+/// key.
 #[utoipa::path(
     put,
     path = "/v1/spaces/{space}/certificates/{host}",
@@ -64,9 +65,9 @@ async fn list(
     request_body = CertificateUpload,
     responses(
         (status = 200, description = "The certificate is stored", body = CertificateStatus),
-        (status = 400, description = "The key is another certificate's, or the certificate is not valid for the host", body = Errors),
+        (status = 400, description = "The key does not match the certificate, or the certificate is not valid for the host", body = Errors),
         (status = 404, description = "The space has no domain with this host", body = Errors),
-        (status = 409, description = "A node is of a version without certificates, or the space has too many unused ones", body = Errors),
+        (status = 409, description = "A node is too old to support certificates, or the space has too many unused certificates", body = Errors),
     ),
 )]
 async fn upload(
@@ -93,7 +94,7 @@ async fn upload(
     params(("space" = Space, Path, description = "The space"), ("host" = String, Path, description = "The host of a domain")),
     responses(
         (status = 204, description = "Removed"),
-        (status = 404, description = "The space has uploaded none for this host", body = Errors),
+        (status = 404, description = "No certificate was uploaded for this host", body = Errors),
     ),
 )]
 async fn remove(
@@ -102,12 +103,12 @@ async fn remove(
 ) -> Result<Response, Error> {
     let space = parse_space(&space)?;
     service(&shared)?.remove(&space, &host).await?;
-    Ok(gone())
+    Ok(no_content_response())
 }
 
-/// Repeat the failed order of a host.
+/// Retry a host's failed certificate order.
 ///
-/// It begins now, but no sooner than a minute after the failure.
+/// The retry starts immediately, or one minute after the failure if that is later.
 #[utoipa::path(
     post,
     path = "/v1/spaces/{space}/certificates/{host}/retry",
@@ -142,9 +143,9 @@ async fn show_acme(State(shared): State<Arc<GatewayState>>) -> Result<JsonLine<A
     Ok(JsonLine(AcmeReport { acme }))
 }
 
-/// Order certificates for all domains by ACME.
+/// Enable ACME certificates for all domains.
 ///
-/// This agrees to the terms of service of the certificate authority. Failed orders are repeated at once.
+/// This accepts the CA's terms of service. Failed orders are retried immediately.
 #[utoipa::path(
     put,
     path = "/v1/cluster/acme",
@@ -154,7 +155,7 @@ async fn show_acme(State(shared): State<Arc<GatewayState>>) -> Result<JsonLine<A
     responses(
         (status = 200, description = "The settings are stored", body = AcmeReport),
         (status = 400, description = "A field is invalid", body = Errors),
-        (status = 409, description = "A node is of a version without certificates", body = Errors),
+        (status = 409, description = "A node is too old to support certificates", body = Errors),
     ),
 )]
 async fn enable_acme(
@@ -171,13 +172,13 @@ async fn enable_acme(
 
 /// Stop ordering and renewing certificates.
 ///
-/// The issued ones are still served.
+/// Existing certificates are still served.
 #[utoipa::path(
     delete,
     path = "/v1/cluster/acme",
     operation_id = "disable_acme",
     tag = "config",
-    responses((status = 204, description = "No certificates are ordered", headers(("x-hearth-unchanged" = Option<String>, description = "`true` if that was so before")))),
+    responses((status = 204, description = "No certificates are ordered", headers(("x-hearth-unchanged" = Option<String>, description = "`true` if nothing changed")))),
 )]
 async fn disable_acme(State(shared): State<Arc<GatewayState>>) -> Result<Response, Error> {
     let was_enabled = service(&shared)?.acme().await?.is_some();

@@ -1,4 +1,4 @@
-//! Drains a node for maintenance, and lets it take work again.
+//! Drains a node for maintenance, and returns it to service.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -21,7 +21,7 @@ use super::{JsonLine, removed};
 #[cfg(test)]
 mod tests;
 
-/// How long a member of etcd may take to report, and its host name to resolve.
+/// The timeout for an etcd member's status, and for resolving its host name.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Deserialize, IntoParams)]
@@ -31,7 +31,7 @@ pub(super) struct DrainQuery {
     force: Option<bool>,
 }
 
-/// A member of etcd that has a vote.
+/// A voting member of etcd.
 struct Voter {
     name: String,
     hosts: Vec<IpAddr>,
@@ -39,9 +39,9 @@ struct Voter {
     is_up: bool,
 }
 
-/// Drain a node: it keeps running, but moves its work and its code to the others.
+/// Drain a node: keep it running, but move its work and code to other nodes.
 ///
-/// The answer does not wait for that. `GET /v1/cluster` shows the node as `drained` once it is empty.
+/// The request returns immediately. `GET /v1/cluster` shows the node as `drained` once it is empty.
 #[utoipa::path(
     put,
     operation_id = "drain_node",
@@ -49,9 +49,9 @@ struct Voter {
     tag = "config",
     params(("name" = String, Path, description = "The node's name"), DrainQuery),
     responses(
-        (status = 200, description = "The node is marked", body = DrainRequested),
+        (status = 200, description = "The node is marked for draining", body = DrainRequested),
         (status = 404, description = "There is no such node", body = Errors),
-        (status = 409, description = "No other node takes work, etcd needs the node for its quorum, or a node is of an earlier version", body = Errors),
+        (status = 409, description = "No other node can take over the work, etcd needs the node for its quorum, or a node is too old", body = Errors),
     ),
 )]
 pub(super) async fn drain(
@@ -67,9 +67,9 @@ pub(super) async fn drain(
     retry_on_conflict!("the list of drained nodes", {
         let marks = drains.marks().await?;
         let warning = match read_voters(&shared).await {
-            Ok(voters) => objection(&name, &nodes, &marks.names, &voters),
+            Ok(voters) => drain_blocker(&name, &nodes, &marks.names, &voters),
             Err(error) => Some(format!(
-                "etcd may need {name} for its quorum, since its members are unknown ({error}): try again when etcd answers"
+                "etcd may need {name} for its quorum, since its members are unknown ({error}): try again when etcd is available"
             )),
         };
         if let Some(why) = &warning
@@ -90,7 +90,7 @@ pub(super) async fn drain(
     })
 }
 
-/// Let a drained node take work again.
+/// Return a drained node to service.
 #[utoipa::path(
     delete,
     operation_id = "undrain_node",
@@ -98,15 +98,15 @@ pub(super) async fn drain(
     tag = "config",
     params(("name" = String, Path, description = "The node's name")),
     responses(
-        (status = 204, description = "The node has no mark", headers(("x-hearth-unchanged" = Option<String>, description = "`true` if that was so before"))),
-        (status = 404, description = "There is no such node, and no mark with this name", body = Errors),
+        (status = 204, description = "The node is not drained", headers(("x-hearth-unchanged" = Option<String>, description = "`true` if nothing changed"))),
+        (status = 404, description = "No node with this name is known or drained", body = Errors),
     ),
 )]
 pub(super) async fn undrain(
     State(shared): State<Arc<GatewayState>>,
     PathParams(name): PathParams<String>,
 ) -> Result<Response, Error> {
-    // Gossip forgets a node that has been off for long.
+    // Check the marks first, because gossip forgets nodes that have been down for a long time.
     let marks = shared.catalog().drains().marks().await?;
     if !marks.names.contains(&name) {
         require_node(&shared.node.cluster().nodes, &name)?;
@@ -120,8 +120,8 @@ pub(crate) async fn delete_drain_mark(shared: &GatewayState, node_name: &str) ->
     Ok(shared.catalog().drains().unmark(node_name).await?)
 }
 
-/// Describes the functions, versions and layers with an archive or a stored image that no other live node and no bucket has. The
-/// node may be dead or unknown.
+/// Lists the functions, versions and layers whose code is not stored on any other live node or in a bucket. The node
+/// may be dead or unknown.
 pub(crate) async fn code_only_on(
     shared: &GatewayState,
     node_name: &str,
@@ -207,8 +207,8 @@ async fn resolve_hosts(member: &MemberHealth) -> Vec<IpAddr> {
     hosts
 }
 
-/// Why a node must not be switched off, and the remedy. The nodes in `drained` count as off.
-fn objection(
+/// Explains why a node cannot be shut down, and what to do about it. Nodes in `drained` count as down.
+fn drain_blocker(
     name: &str,
     nodes: &[ClusterNode],
     drained: &BTreeSet<String>,
@@ -219,7 +219,7 @@ fn objection(
     };
     if !nodes.iter().any(takes_work) {
         return Some(format!(
-            "no node but {name} is alive and not drained, so no function could run: start or undrain another node first"
+            "{name} is the only node that is alive and not drained, so no function could run: start or undrain another node first"
         ));
     }
     let own = voters.iter().find(|voter| voter.belongs_to(name, nodes))?;
@@ -243,7 +243,8 @@ impl Voter {
     fn belongs_to(&self, node_name: &str, nodes: &[ClusterNode]) -> bool {
         let has_host = |node: &ClusterNode| {
             let address = node.peer_address.parse::<SocketAddr>();
-            node.name == node_name && address.is_ok_and(|it| self.hosts.contains(&it.ip()))
+            node.name == node_name
+                && address.is_ok_and(|address| self.hosts.contains(&address.ip()))
         };
         self.name == node_name || nodes.iter().any(has_host)
     }

@@ -48,7 +48,7 @@ pub(crate) struct Page {
     since: Option<u64>,
     /// Only executions after this one: `next` of the previous page.
     after: Option<String>,
-    /// The most executions to return; 100 if it is omitted.
+    /// The maximum number of executions to return. Defaults to 100.
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
 }
@@ -160,7 +160,7 @@ pub(super) async fn read(
     }))
 }
 
-/// Cancel an execution, whether it waits or runs.
+/// Cancel a queued or running execution.
 #[utoipa::path(
     delete,
     operation_id = "cancel_execution",
@@ -168,9 +168,9 @@ pub(super) async fn read(
     tag = "executions",
     params(("space" = Space, Path, description = "The space"), ("id" = ExecutionId, Path, description = "The execution's id")),
     responses(
-        (status = 200, description = "The execution, which is cancelled now or was before", body = Execution),
+        (status = 200, description = "The cancelled execution, even if it was already cancelled", body = Execution),
         (status = 404, description = "There is no such execution", body = ErrorBody),
-        (status = 409, description = "The execution has already ended in another way", body = ErrorBody),
+        (status = 409, description = "The execution has already finished with another status", body = ErrorBody),
     ),
 )]
 pub(super) async fn cancel(

@@ -1,4 +1,4 @@
-//! Sends `GET` to a function that no route leads to, so that a web application can be tried before it serves.
+//! Sends a `GET` directly to a function, so that a web application can be tested before it receives traffic.
 
 use std::sync::Arc;
 
@@ -13,8 +13,9 @@ use protocol::subscription::PATH_BYTES_MAX;
 use protocol::{ErrorCode, FunctionId, InvocationId, Space};
 
 use super::{JsonLine, read_json};
+use crate::http_check::HttpCheck;
 
-/// Send `GET` of a path to a function, and report the status of its answer.
+/// Send a `GET` request to a function and report the response status.
 #[utoipa::path(
     post,
     operation_id = "check_function",
@@ -23,7 +24,7 @@ use super::{JsonLine, read_json};
     params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function's id")),
     request_body = CheckFunction,
     responses(
-        (status = 200, description = "The status of the function's answer, or why there was none", body = FunctionChecked),
+        (status = 200, description = "The function's response status, or the reason why it did not respond", body = FunctionChecked),
         (status = 400, description = "The path is not valid", body = Errors),
         (status = 404, description = "There is no such function", body = Errors),
     ),
@@ -38,22 +39,49 @@ pub(super) async fn check(
     };
     let CheckFunction { path } = read_json(&shared, request, "an object with a path").await?;
     let not_found = |_: InvalidId| Error::function_not_found(&id);
-    let request = invoker::Request {
+    let mut request = invoker::Request {
         id: InvocationId::random(),
         space: space.parse::<Space>().map_err(not_found)?,
         function_id: id.parse::<FunctionId>().map_err(not_found)?,
         version: None,
         payload: Bytes::new(),
         content_type: String::new(),
-        call: Some(Arc::new(get_call(path)?)),
+        call: Some(Arc::new(get_call(path.clone())?)),
         trace: TraceContext::default(),
         begun: None,
         is_from_release: false,
     };
+    let registered = shared
+        .node
+        .registry()
+        .function(&request.space, &request.function_id)
+        .cloned();
+    // A server with `health` serves plain requests whatever its event format, because periodic checks require that.
+    let check = registered
+        .as_ref()
+        .map(|registered| &*registered.function)
+        .filter(|function| function.health.is_none())
+        .map(|function| HttpCheck {
+            function,
+            host: None,
+        });
+    if let Some(check) = &check
+        && let Some(payload) = check.event(&path, &request.id, shared.emitter.aws_account())
+    {
+        request.payload = payload;
+        request.content_type = "application/json".to_owned();
+        request.call = None;
+    }
     let outcome = shared.node.invoke(request).await;
     shared.invocations.record(&outcome);
     let (status, error) = match outcome {
-        Ok(completed) => (Some(completed.reply.status), None),
+        Ok(completed) => {
+            let reply = &completed.reply;
+            (
+                Some(check.map_or(reply.status, |check| check.status(reply))),
+                None,
+            )
+        }
         Err(failed) if failed.failure.code == ErrorCode::FunctionNotFound => {
             return Err(Error::from(failed.failure));
         }

@@ -13,7 +13,7 @@ use protocol::api::{self, Errors, Functions};
 use protocol::{Function, FunctionId, Space};
 
 use super::filter::MetadataFilter;
-use super::{JsonLine, gone, read_body, record_warnings, refused, tags};
+use super::{JsonLine, etag, no_content_response, read_body, record_warnings, refused};
 
 /// Create a function.
 #[utoipa::path(
@@ -26,7 +26,7 @@ use super::{JsonLine, gone, read_body, record_warnings, refused, tags};
     responses(
         (status = 201, description = "Registered", body = Function, headers(("x-hearth-warning" = Option<String>, description = "Unknown fields that were ignored, if the type of the function allows them"))),
         (status = 404, description = "The image does not exist", body = Errors),
-        (status = 409, description = "Other requests change the function at the same time", body = Errors),
+        (status = 409, description = "A concurrent request changed the function", body = Errors),
     ),
 )]
 pub(super) async fn create(
@@ -39,7 +39,7 @@ pub(super) async fn create(
     let (function, unknown) = parse(&space, None, &body)?;
     let catalog = shared.catalog().on_behalf_of(&caller);
     let stored = catalog.create(function).await?;
-    let created = (StatusCode::CREATED, tags::record(&stored)).into_response();
+    let created = (StatusCode::CREATED, etag::record(&stored)).into_response();
     let found = record_warnings::of_function(&stored.record, &body, &unknown);
     Ok(warnings::attach(created, found))
 }
@@ -84,7 +84,7 @@ pub(super) async fn read(
     State(shared): State<Arc<GatewayState>>,
     PathParams((space, id)): PathParams<(String, String)>,
 ) -> Result<Response, Error> {
-    Ok(tags::record(
+    Ok(etag::record(
         &shared.catalog().get::<Function>(&space, &id).await?,
     ))
 }
@@ -100,8 +100,8 @@ pub(super) async fn read(
     responses(
         (status = 200, description = "The record", body = Function, headers(("x-hearth-warning" = Option<String>, description = "Unknown fields that were ignored, if the type of the function allows them; or that the change does not reach the function's application"))),
         (status = 404, description = "There is no such function", body = Errors),
-        (status = 409, description = "Other requests change the function at the same time", body = Errors),
-        (status = 412, description = "`if-match` names another revision", body = Errors),
+        (status = 409, description = "A concurrent request changed the function", body = Errors),
+        (status = 412, description = "`if-match` does not match the current revision", body = Errors),
     ),
 )]
 pub(super) async fn replace(
@@ -113,7 +113,7 @@ pub(super) async fn replace(
     let (fields, body) = read_body(&shared, request).await?;
     let (function, unknown) = parse(&space, Some(&id), &body)?;
     let catalog = shared.catalog().on_behalf_of(&caller);
-    let expected = tags::expected_revision::<Function>(&shared, &space, &id, &fields).await?;
+    let expected = etag::expected_revision::<Function>(&shared, &space, &id, &fields).await?;
     let stored = catalog.update(function, expected).await?;
     let mut found = record_warnings::of_function(&stored.record, &body, &unknown);
     let registry = shared.node.registry();
@@ -125,7 +125,7 @@ pub(super) async fn replace(
         );
         found.push(text);
     }
-    Ok(warnings::attach(tags::record(&stored), found))
+    Ok(warnings::attach(etag::record(&stored), found))
 }
 
 /// Delete a function.
@@ -138,8 +138,8 @@ pub(super) async fn replace(
     responses(
         (status = 204, description = "Removed"),
         (status = 404, description = "There is no such function", body = Errors),
-        (status = 409, description = "Other requests change the function at the same time", body = Errors),
-        (status = 412, description = "`if-match` names another revision", body = Errors),
+        (status = 409, description = "A concurrent request changed the function", body = Errors),
+        (status = 412, description = "`if-match` does not match the current revision", body = Errors),
     ),
 )]
 pub(super) async fn delete(
@@ -147,16 +147,16 @@ pub(super) async fn delete(
     PathParams((space, id)): PathParams<(String, String)>,
     fields: HeaderMap,
 ) -> Result<Response, Error> {
-    let expected = tags::expected_revision::<Function>(&shared, &space, &id, &fields).await?;
+    let expected = etag::expected_revision::<Function>(&shared, &space, &id, &fields).await?;
     let catalog = shared.catalog();
     catalog.delete::<Function>(&space, &id, expected).await?;
-    Ok(gone())
+    Ok(no_content_response())
 }
 
-/// Pause the background work of a function.
+/// Pause a function's background work.
 ///
-/// Its events, jobs and workflows are accepted and wait, in all versions, and its SQS queues are not polled. Running work and
-/// synchronous calls go on.
+/// Events, jobs and workflows for all its versions are still accepted, but wait, and its SQS queues are not polled.
+/// Running work and synchronous calls continue.
 #[utoipa::path(
     post,
     operation_id = "pause_function",
@@ -164,10 +164,10 @@ pub(super) async fn delete(
     tag = "config",
     params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function's id")),
     responses(
-        (status = 200, description = "The record, also if it was paused already", body = Function),
+        (status = 200, description = "The record, even if it was already paused", body = Function),
         (status = 400, description = "The function is a worker", body = Errors),
         (status = 404, description = "There is no such function", body = Errors),
-        (status = 409, description = "Some nodes are of a version that would ignore the pause", body = Errors),
+        (status = 409, description = "A node is too old to support pausing", body = Errors),
     ),
 )]
 pub(super) async fn pause(
@@ -175,12 +175,12 @@ pub(super) async fn pause(
     PathParams((space, id)): PathParams<(String, String)>,
 ) -> Result<Response, Error> {
     let stored = shared.catalog().set_paused(&space, &id, true).await?;
-    Ok(tags::record(&stored))
+    Ok(etag::record(&stored))
 }
 
-/// Resume the background work of a function.
+/// Resume a function's background work.
 ///
-/// The maximum age of its waiting work starts anew.
+/// The maximum age of waiting work is counted from now.
 #[utoipa::path(
     post,
     operation_id = "resume_function",
@@ -188,7 +188,7 @@ pub(super) async fn pause(
     tag = "config",
     params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function's id")),
     responses(
-        (status = 200, description = "The record, also if it was not paused", body = Function),
+        (status = 200, description = "The record, even if it was not paused", body = Function),
         (status = 404, description = "There is no such function", body = Errors),
     ),
 )]
@@ -197,7 +197,7 @@ pub(super) async fn resume(
     PathParams((space, id)): PathParams<(String, String)>,
 ) -> Result<Response, Error> {
     let stored = shared.catalog().set_paused(&space, &id, false).await?;
-    Ok(tags::record(&stored))
+    Ok(etag::record(&stored))
 }
 
 /// The function, and the unknown fields that are ignored.

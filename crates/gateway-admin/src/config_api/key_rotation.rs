@@ -1,4 +1,4 @@
-//! Replaces the keys for data and tokens, which a stolen machine knew.
+//! Rotates the data and signing keys, for example after a machine was stolen.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use protocol::api::{Errors, KeyRotation};
 
 use super::JsonLine;
 
-/// List what a rotation of the cluster's keys would end, and what must be changed at its source.
+/// Preview what a key rotation would revoke, and what must be changed at its source.
 #[utoipa::path(
     get,
     path = "/v1/cluster/key-rotation",
@@ -22,9 +22,10 @@ pub(super) async fn preview(
     affected(&shared).await.map(JsonLine)
 }
 
-/// Replace the keys that encrypt secrets, sign tokens and order certificates.
+/// Rotate the keys that encrypt secrets, sign tokens and order certificates.
 ///
-/// All tokens of users and all access keys for AWS clients end. Sessions, API keys and stored secrets stay. Repeat it after a failure.
+/// Revokes all user tokens and all access keys for AWS clients. Sessions, API keys and stored secrets remain valid.
+/// Retry the request if it fails.
 #[utoipa::path(
     post,
     path = "/v1/cluster/key-rotation",
@@ -32,15 +33,15 @@ pub(super) async fn preview(
     tag = "config",
     responses(
         (status = 200, description = "The keys are replaced", body = KeyRotation),
-        (status = 409, description = "The cluster's secret is being replaced, or a node is of a version without this route", body = Errors),
+        (status = 409, description = "The cluster secret is being rotated, or a node is too old to rotate keys", body = Errors),
     ),
 )]
 pub(super) async fn rotate(
     State(shared): State<Arc<GatewayState>>,
 ) -> Result<JsonLine<KeyRotation>, Error> {
     let affected = affected(&shared).await?;
-    // First, since it seals the other new keys.
-    Box::pin(shared.catalog().rotate_data_key()).await?;
+    // Rotate the data key first, because it encrypts the other new keys.
+    Box::pin(shared.catalog().secrets().rotate_data_key()).await?;
     if let Some(accounts) = &shared.accounts {
         Box::pin(accounts.revoke_signing_keys()).await?;
         accounts.revoke_access_keys().await?;
@@ -54,7 +55,7 @@ pub(super) async fn rotate(
 
 async fn affected(shared: &GatewayState) -> Result<KeyRotation, Error> {
     let mut affected = KeyRotation {
-        secrets: shared.catalog().secret_names().await?,
+        secrets: shared.catalog().secrets().names().await?,
         ..KeyRotation::default()
     };
     if let Some(accounts) = &shared.accounts {

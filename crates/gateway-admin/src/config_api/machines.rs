@@ -1,4 +1,4 @@
-//! The machines of a cluster that `hearth cluster init` made, its join tokens and its credentials.
+//! Manages the machines, join tokens and credentials of a cluster created with `hearth cluster init`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,13 +18,13 @@ use super::drain::{code_only_on, conflict, delete_drain_mark, volumes_on};
 
 const DAY_SECONDS: u64 = 24 * 60 * 60;
 const TOKEN_SECONDS_MAX: u64 = 365 * DAY_SECONDS;
-/// How many functions the refusal of a removal names.
+/// The maximum number of functions listed when a removal is rejected.
 const NAMED_MAX: usize = 5;
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct RemoveQuery {
-    /// Whether to remove the machine even if no other has some of its code.
+    /// Remove the machine even if it stores the only copy of some code.
     force: Option<bool>,
 }
 
@@ -48,7 +48,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
 }
 
 fn machines(shared: &GatewayState) -> Result<&Arc<dyn gateway_core::Machines>, Error> {
-    let message = "this node is in no cluster that `hearth cluster init` made, so it manages no machines and no authority";
+    let message = "this cluster was not created with `hearth cluster init`, so it does not manage machines or a CA";
     shared
         .machines
         .get()
@@ -70,19 +70,20 @@ async fn list(State(shared): State<Arc<GatewayState>>) -> Result<JsonLine<Machin
     Ok(JsonLine(machines(&shared)?.list().await))
 }
 
-/// Remove a machine, and lock it out.
+/// Remove a machine and revoke its access.
 ///
-/// Drain a running one first. The machine is locked out when `GET /v1/cluster/machines` no longer has `isRotating`.
+/// Drain a running machine first. Access is revoked once `GET /v1/cluster/machines` no longer reports `isRotating`.
 #[utoipa::path(
     delete,
     operation_id = "remove_machine",
     path = "/v1/cluster/machines/{name}",
     tag = "config",
-    params(("name" = String, Path, description = "The name of its node"), RemoveQuery),
+    params(("name" = String, Path, description = "The name of the machine's node"), RemoveQuery),
     responses(
         (status = 202, description = "The machine is no longer listed"),
         (status = 404, description = "There is no such machine", body = Errors),
-        (status = 409, description = "It is the machine that answers, etcd needs it for its quorum, it has volumes or the last copy of code, or another removal is not finished", body = Errors),
+        (status = 409, description = "The machine is serving this request, is needed for etcd's quorum, or stores volumes or the last copy \
+         of code; or another removal is in progress", body = Errors),
     ),
 )]
 async fn remove(
@@ -117,12 +118,13 @@ async fn remove(
                 String::new()
             };
             return Err(conflict(format!(
-                "no running node other than {name} has the code of {named}{more}: start the nodes that are down, deploy it again, or give it up with --force (?force=true)"
+                "no running node other than {name} has the code of {named}{more}: start the nodes that are \
+                 down, deploy it again, or discard the code with --force (?force=true)"
             )));
         }
     }
     machines.remove(&name).await?;
-    // Otherwise a machine that takes the name would be drained.
+    // Otherwise a new machine with the same name would start out drained.
     if let Err(error) = delete_drain_mark(&shared, &name).await {
         tracing::warn!(
             ?error,
@@ -133,16 +135,17 @@ async fn remove(
     Ok(StatusCode::ACCEPTED)
 }
 
-/// Replace the cluster's secret and its authority.
+/// Rotate the cluster's secret and CA.
 ///
-/// It is finished when `GET /v1/cluster/machines` no longer has `isRotating`. Join tokens end.
+/// The rotation is complete once `GET /v1/cluster/machines` no longer reports `isRotating`. All join tokens are
+/// revoked.
 #[utoipa::path(
     post,
     operation_id = "rotate_cluster_credentials",
     path = "/v1/cluster/rotation",
     tag = "config",
     responses(
-        (status = 202, description = "The replacement has begun"),
+        (status = 202, description = "The rotation has started"),
         (status = 404, description = "The cluster was set up by hand", body = Errors),
     ),
 )]
@@ -151,9 +154,9 @@ async fn rotate(State(shared): State<Arc<GatewayState>>) -> Result<StatusCode, E
     Ok(StatusCode::ACCEPTED)
 }
 
-/// Create a token with which any number of machines can join.
+/// Create a join token, which any number of machines can use.
 ///
-/// It ends early with the session, key or role of its creator.
+/// The token is revoked early if its creator loses their session, key or admin role.
 #[utoipa::path(
     post,
     operation_id = "create_join_token",
@@ -164,7 +167,7 @@ async fn rotate(State(shared): State<Arc<GatewayState>>) -> Result<StatusCode, E
         (status = 200, description = "The token, which cannot be shown again", body = JoinToken),
         (status = 400, description = "The time is out of range", body = Errors),
         (status = 404, description = "The cluster was set up by hand", body = Errors),
-        (status = 409, description = "There are too many tokens, or the authority is being replaced", body = Errors),
+        (status = 409, description = "There are too many tokens, or the CA is being rotated", body = Errors),
     ),
 )]
 async fn create_token(
@@ -233,7 +236,7 @@ async fn revoke_token(
     tag = "config",
     security(()),
     responses(
-        (status = 200, description = "The authority", body = ClusterAuthority),
+        (status = 200, description = "The CA", body = ClusterAuthority),
         (status = 404, description = "The cluster was set up by hand", body = Errors),
     ),
 )]

@@ -25,14 +25,15 @@ use protocol::{Failure, Function, FunctionId, InvocationId, Space};
 
 const FIRST_LINE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The most bytes of a command with its arguments, which must fit into the head of a message to a peer.
+/// The maximum size of a command line, which must fit into the header of a peer message.
 const COMMAND_BYTES_MAX: usize = 32 * 1024;
 
-/// Run a command in a new instance of the version in service.
+/// Run a command in a new instance of the live version.
 ///
-/// Request and response are lines of JSON, which flow at the same time; empty lines mean nothing. After the first line, the request
-/// has `{"stdin": "BASE64"}` and `{"resize": {"rows": 24, "columns": 80}}`. The response has `{"stdout": "BASE64"}` and
-/// `{"stderr": "BASE64"}`, and ends with `{"exit": {"code": 0}}` or `{"error": "TEXT"}`. Closing the connection kills the command.
+/// The request and response are JSON Lines, streamed in both directions. Empty lines are ignored. After the first line,
+/// the client sends `{"stdin": "BASE64"}` and `{"resize": {"rows": 24, "columns": 80}}`. The server sends `{"stdout":
+/// "BASE64"}` and `{"stderr": "BASE64"}`, and finally `{"exit": {"code": 0}}` or `{"error": "TEXT"}`. Closing the
+/// connection kills the command.
 #[utoipa::path(
     post,
     operation_id = "run_command",
@@ -41,10 +42,10 @@ const COMMAND_BYTES_MAX: usize = 32 * 1024;
     params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function's id")),
     request_body(content = RunCommand, description = "The first line"),
     responses(
-        (status = 200, description = "The command's output and its end", content_type = "application/x-ndjson", body = String),
+        (status = 200, description = "The command's output and exit status", content_type = "application/x-ndjson", body = String),
         (status = 400, description = "The first line is not valid, or the function cannot run commands", body = Errors),
         (status = 404, description = "There is no such function", body = Errors),
-        (status = 503, description = "No node has room", body = Errors),
+        (status = 503, description = "No node has enough capacity", body = Errors),
     ),
 )]
 pub(super) async fn run(
@@ -60,13 +61,13 @@ pub(super) async fn run(
     let mut body = request.into_body().into_data_stream();
     let read = tokio::time::timeout(FIRST_LINE_TIMEOUT, read_command(&mut body)).await;
     let (command, rest) = read.map_err(|_| Error::body_slow(FIRST_LINE_TIMEOUT))??;
-    // Its arguments may be secrets.
+    // Record only the program, because the arguments may contain secrets.
     note.detail("program", command.command.first());
     let function = shared
         .node
         .registry()
         .in_service(&space, &function_id)
-        .map(|it| Arc::clone(&it.function));
+        .map(|registered| Arc::clone(&registered.function));
     let function = function.ok_or_else(|| Error::function_not_found(&id))?;
     authorize(&shared, &caller, &function)?;
     if function.with_user_command(&command).is_none() {
@@ -102,7 +103,7 @@ pub(super) async fn run(
 
 fn error_line(failure: &Failure) -> Bytes {
     let line = json_line(&RunOutput::Error(failure.to_string()));
-    // Ends a line that was cut.
+    // The newline terminates any partial line.
     [&b"\n"[..], &line].concat().into()
 }
 

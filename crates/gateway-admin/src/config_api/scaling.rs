@@ -29,14 +29,14 @@ pub(super) async fn read(
     let space = function.space.clone();
     let function_id = function.function_id.clone();
     let nodes = shared.node.scaling(&space, &function_id).await;
-    // Of an application's function, only the version in service has its `min`.
+    // In an application, only the live version carries `scaling.min`.
     let live = shared
         .node
         .registry()
         .in_service(&space, &function_id)
         .cloned();
-    let live = live.filter(|it| it.function.version.is_some());
-    let scaling = live.map_or_else(|| function.scaling(), |it| it.function.scaling());
+    let live = live.filter(|live| live.function.version.is_some());
+    let scaling = live.map_or_else(|| function.scaling(), |live| live.function.scaling());
     let is_unsatisfied =
         !function.placement.is_empty() && !has_live_node(&function, &shared.node.cluster().nodes);
     Ok(JsonLine(FunctionScaling {

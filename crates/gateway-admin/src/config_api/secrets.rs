@@ -1,4 +1,4 @@
-//! Secrets: set, listed without their values, and removed.
+//! Sets, lists and deletes secrets. No route returns their values.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,10 +22,10 @@ use utoipa::{IntoParams, ToSchema};
 use vault::Plaintext;
 
 use super::run::one_off_request;
-use super::{JsonLine, gone, read_body};
+use super::{JsonLine, no_content_response, read_body};
 
-/// Each secret is one of the 128 operations that any etcd takes at once.
-const SET_AT_ONCE_MAX: usize = 100;
+/// Each secret is one operation, and a request must fit into one etcd transaction.
+const BATCH_LEN_MAX: usize = 100;
 
 const EXPECTED: &str = r#"expected {"value": "TEXT"} or {"base64": "BYTES"}"#;
 
@@ -39,29 +39,29 @@ struct SetOptions {
 
 /// The value of a secret, in exactly one of the two fields.
 #[derive(ToSchema)]
-#[schema(as = SecretValue)]
 #[expect(
     dead_code,
     reason = "only describes the body, which is read field by field"
 )]
-pub(super) struct Sent {
+pub(super) struct SecretValue {
     /// The value as text.
     value: Option<String>,
-    /// The value in base64, for bytes that are no text.
+    /// The value in base64, for binary data.
     base64: Option<String>,
 }
 
 /// Set a secret.
 ///
-/// Creates the secret or replaces its value; functions that use it get new instances. One with `health` must first pass its check
-/// with the new value, and a server with a domain must start with it. Workers are not tried. No API returns the value.
+/// Creates the secret or replaces its value. Functions that use it get new instances. The value is tried first: a
+/// function with `health` must pass its check, and a server with a domain must start. Workers and functions with
+/// volumes are not tried. No API returns the value.
 #[utoipa::path(
     put,
     operation_id = "set_secret",
     path = "/v1/spaces/{space}/secrets/{name}",
     tag = "config",
     params(("space" = Space, Path, description = "The space"), ("name" = SecretName, Path, description = "The secret's name"), SetOptions),
-    request_body = Sent,
+    request_body = SecretValue,
     responses(
         (status = 200, description = "The value is replaced", body = api::Secret),
         (status = 201, description = "The secret is created", body = api::Secret),
@@ -87,19 +87,20 @@ pub(super) async fn set(
     } else {
         StatusCode::OK
     };
-    Ok((status, JsonLine(shown(&shared, &written.stored))).into_response())
+    Ok((status, JsonLine(secret_view(&shared, &written.stored))).into_response())
 }
 
-/// Set several secrets, all or none.
+/// Set several secrets atomically.
 ///
-/// The body has up to 100 values by name. Functions with `health` and servers with a domain are tried with all new values together. Other secrets stay.
+/// The body maps up to 100 names to values. Functions with `health` and servers with a domain are tried with all new
+/// values together, unless they have volumes. Other secrets are unchanged.
 #[utoipa::path(
     patch,
     operation_id = "set_secrets",
     path = "/v1/spaces/{space}/secrets",
     tag = "config",
     params(("space" = Space, Path, description = "The space"), SetOptions),
-    request_body = BTreeMap<String, Sent>,
+    request_body = BTreeMap<String, SecretValue>,
     responses(
         (status = 200, description = "The secrets that were set", body = api::Secrets),
         (status = 409, description = "A function fails its trial with the values, or the space would have too many secrets", body = Errors),
@@ -119,10 +120,10 @@ pub(super) async fn set_several(
         serde_json::from_slice(&body).map_err(|_| {
             Error::invalid(r#"the body cannot be read, expected {"NAME": {"value": "TEXT"}}"#)
         })?;
-    if !(1..=SET_AT_ONCE_MAX).contains(&sent.len()) {
+    if !(1..=BATCH_LEN_MAX).contains(&sent.len()) {
         let count = sent.len();
         return Err(Error::invalid(format!(
-            "the body has {count} secrets, expected 1 to {SET_AT_ONCE_MAX}"
+            "the body has {count} secrets, expected 1 to {BATCH_LEN_MAX}"
         )));
     }
     let values = sent.into_iter().map(|(name, fields)| {
@@ -136,7 +137,7 @@ pub(super) async fn set_several(
     let written = store(&shared, &caller, &space, values, is_forced).await?;
     let secrets = written
         .iter()
-        .map(|it| shown(&shared, &it.stored))
+        .map(|secret| secret_view(&shared, &secret.stored))
         .collect();
     Ok(JsonLine(api::Secrets { secrets }))
 }
@@ -151,18 +152,18 @@ async fn store(
     let catalog = shared.catalog().on_behalf_of(caller);
     let mut secrets = Vec::new();
     for (name, value) in values {
-        secrets.push(catalog.seal_secret(space, &name, &value).await?);
+        secrets.push(catalog.secrets().seal(space, &name, &value).await?);
     }
     if !is_forced {
-        for function in catalog.functions_to_check(&secrets) {
+        for function in catalog.secrets().functions_to_check(&secrets) {
             check(shared, &function, &secrets).await?;
         }
-        catalog.allow_gradual_change(&mut secrets);
+        catalog.secrets().allow_gradual_change(&mut secrets);
     }
-    Ok(catalog.store_secrets(space, &secrets).await?)
+    Ok(catalog.secrets().save(space, &secrets).await?)
 }
 
-/// Starts an instance with new values, which takes no calls.
+/// Starts a trial instance with the new values. The instance receives no calls.
 async fn check(
     shared: &GatewayState,
     function: &Function,
@@ -216,7 +217,10 @@ pub(super) async fn list(
     PathParams(space): PathParams<String>,
 ) -> Result<JsonLine<api::Secrets>, Error> {
     let stored = shared.catalog().list::<SecretRecord>(&space).await?;
-    let secrets = stored.iter().map(|stored| shown(&shared, stored)).collect();
+    let secrets = stored
+        .iter()
+        .map(|stored| secret_view(&shared, stored))
+        .collect();
     Ok(JsonLine(api::Secrets { secrets }))
 }
 
@@ -241,7 +245,7 @@ pub(super) async fn delete(
         .catalog()
         .delete::<SecretRecord>(&space, &name, None)
         .await?;
-    Ok(gone())
+    Ok(no_content_response())
 }
 
 fn parse_id<T: std::str::FromStr<Err = protocol::id::InvalidId>>(text: &str) -> Result<T, Error> {
@@ -284,15 +288,15 @@ fn value_of(mut fields: Map<String, Value>) -> Result<Plaintext, String> {
 }
 
 /// A secret without its value, with the functions that use it as far as this node knows.
-fn shown(shared: &GatewayState, stored: &Versioned<SecretRecord>) -> api::Secret {
+fn secret_view(shared: &GatewayState, stored: &Versioned<SecretRecord>) -> api::Secret {
     let secret = &stored.record;
     api::Secret {
         name: secret.name.clone(),
         version: secret.version.clone(),
         created_at: rfc3339(secret.created_at_ms),
         updated_at: rfc3339(secret.updated_at_ms),
-        functions: shared.catalog().functions_with_secret(secret),
-        workers: shared.catalog().workers_with_secret(secret),
+        functions: shared.catalog().secrets().functions_using(secret),
+        workers: shared.catalog().secrets().residents_using(secret),
     }
 }
 

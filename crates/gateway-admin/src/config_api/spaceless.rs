@@ -1,6 +1,6 @@
-//! The routes without a space, as Event Gateway had them before it had spaces: the same records of the space `default`, in the
-//! format of that time. There the type is inside the provider, a create answers 200, an error is `{"error"}`, and a subscription's
-//! id is `event-function` or `event-METHOD-path`.
+//! Event Gateway's legacy routes, which predate spaces. They serve the `default` space in the old format: the type is
+//! inside the provider, creating returns 200, errors are `{"error"}`, and subscription IDs are `event-function` or
+//! `event-METHOD-path`.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -18,11 +18,11 @@ use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 
 use super::filter::MetadataFilter;
-use super::{JsonLine, gone, read_body, record_warnings, tags};
+use super::{JsonLine, etag, no_content_response, read_body, record_warnings};
 
 const SPACE: &str = "default";
 
-/// Names of provider fields, before there were spaces and since.
+/// The legacy and current names of renamed provider fields.
 const RENAMED: [(&str, &str); 1] = [("awsAccessKeyID", "awsAccessKeyId")];
 
 /// An error that is written in the format of these routes.
@@ -51,7 +51,6 @@ impl IntoResponse for Spaceless {
     }
 }
 
-/// The routes.
 pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(list_functions, create_function))
@@ -78,7 +77,7 @@ async fn create_function(
     let (function, unknown) = parse_function(None, &body)?;
     let catalog = shared.catalog().on_behalf_of(&caller);
     let stored = catalog.create(function).await?;
-    let created = tags::tagged(function_record(&stored.record), stored.revision);
+    let created = etag::tagged(function_record(&stored.record), stored.revision);
     let found = record_warnings::of_function(&stored.record, &body, &unknown);
     Ok(warnings::attach(created, found))
 }
@@ -122,7 +121,7 @@ async fn read_function(
     PathParams(id): PathParams<String>,
 ) -> Result<Response, Spaceless> {
     let stored = shared.catalog().get::<Function>(SPACE, &id).await?;
-    Ok(tags::tagged(
+    Ok(etag::tagged(
         function_record(&stored.record),
         stored.revision,
     ))
@@ -139,8 +138,8 @@ async fn read_function(
     responses(
         (status = 200, description = "The record", body = serde_json::Value, headers(("x-hearth-warning" = Option<String>, description = "Unknown fields that were ignored, if the type of the function allows them"))),
         (status = 404, description = "There is no such function", body = SpacelessError),
-        (status = 409, description = "Other requests change the function at the same time", body = SpacelessError),
-        (status = 412, description = "`if-match` names another revision", body = SpacelessError),
+        (status = 409, description = "A concurrent request changed the function", body = SpacelessError),
+        (status = 412, description = "`if-match` does not match the current revision", body = SpacelessError),
     ),
 )]
 async fn replace_function(
@@ -155,9 +154,9 @@ async fn replace_function(
     shared.catalog().get::<Function>(SPACE, &id).await?;
     let (function, unknown) = parse_function(Some(&id), &body)?;
     let catalog = shared.catalog().on_behalf_of(&caller);
-    let expected = tags::expected_revision::<Function>(&shared, SPACE, &id, &fields).await?;
+    let expected = etag::expected_revision::<Function>(&shared, SPACE, &id, &fields).await?;
     let stored = catalog.update(function, expected).await?;
-    let replaced = tags::tagged(function_record(&stored.record), stored.revision);
+    let replaced = etag::tagged(function_record(&stored.record), stored.revision);
     let found = record_warnings::of_function(&stored.record, &body, &unknown);
     Ok(warnings::attach(replaced, found))
 }
@@ -172,8 +171,8 @@ async fn replace_function(
     responses(
         (status = 204, description = "Removed"),
         (status = 404, description = "There is no such function", body = SpacelessError),
-        (status = 409, description = "Other requests change the function at the same time", body = SpacelessError),
-        (status = 412, description = "`if-match` names another revision", body = SpacelessError),
+        (status = 409, description = "A concurrent request changed the function", body = SpacelessError),
+        (status = 412, description = "`if-match` does not match the current revision", body = SpacelessError),
     ),
 )]
 async fn delete_function(
@@ -181,10 +180,10 @@ async fn delete_function(
     PathParams(id): PathParams<String>,
     fields: HeaderMap,
 ) -> Result<Response, Spaceless> {
-    let expected = tags::expected_revision::<Function>(&shared, SPACE, &id, &fields).await?;
+    let expected = etag::expected_revision::<Function>(&shared, SPACE, &id, &fields).await?;
     let catalog = shared.catalog();
     catalog.delete::<Function>(SPACE, &id, expected).await?;
-    Ok(gone())
+    Ok(no_content_response())
 }
 
 /// Create a subscription in the space `default`.
@@ -218,7 +217,7 @@ async fn create_subscription(
             let mut found = record_warnings::of_subscription(&stored.record, &sent);
             found.extend(record_warnings::overridden(&sent, "space", SPACE));
             Ok(warnings::attach(
-                tags::tagged(record, stored.revision),
+                etag::tagged(record, stored.revision),
                 found,
             ))
         }
@@ -262,7 +261,7 @@ async fn list_subscriptions(
     responses(
         (status = 204, description = "Removed"),
         (status = 404, description = "There is no such subscription", body = SpacelessError),
-        (status = 412, description = "`if-match` names another revision", body = SpacelessError),
+        (status = 412, description = "`if-match` does not match the current revision", body = SpacelessError),
     ),
 )]
 async fn delete_subscription(
@@ -278,7 +277,7 @@ async fn delete_subscription(
     let not_found = || catalog::Error::not_found::<Subscription>(id);
     let subscription_id = &subscription.ok_or_else(not_found)?.subscription_id;
     let expected =
-        tags::expected_revision::<Subscription>(&shared, SPACE, subscription_id.as_str(), &fields)
+        etag::expected_revision::<Subscription>(&shared, SPACE, subscription_id.as_str(), &fields)
             .await?;
     match shared
         .catalog()
@@ -288,7 +287,7 @@ async fn delete_subscription(
         Err(catalog::Error::NotFound { .. }) => Err(not_found().into()),
         deleted => {
             deleted?;
-            Ok(gone())
+            Ok(no_content_response())
         }
     }
 }
@@ -357,7 +356,7 @@ fn object(record: &impl serde::Serialize) -> Map<String, Value> {
     }
 }
 
-/// Whether neither method nor path were given: then the path is the root of all events.
+/// Whether the subscription has no method and only the default path `/`.
 fn is_plain(subscription: &Subscription) -> bool {
     subscription.method.is_none() && subscription.path == "/"
 }

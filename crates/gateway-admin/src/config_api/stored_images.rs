@@ -1,4 +1,4 @@
-//! The images that the cluster stores: those that a space has sent, and the imported ones.
+//! Manages the uploaded and imported images that the cluster stores.
 
 use std::sync::Arc;
 
@@ -15,12 +15,12 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 
-use super::{JsonLine, gone, read_json};
+use super::{JsonLine, no_content_response, read_json};
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct NameQuery {
-    /// The name of the image, as functions have it in `provider.image`.
+    /// The image name, as in `provider.image`.
     name: String,
 }
 
@@ -29,14 +29,14 @@ pub(super) struct NameQuery {
 struct NewImage {
     /// The digest of its configuration: `sha256:` and 64 hexadecimal digits.
     digest: String,
-    /// Whether the image stays while no function or version uses it; true when absent.
+    /// Whether to keep the image while no function or version uses it. Defaults to true.
     keep: Option<bool>,
 }
 
-/// An image that a space has sent.
+/// An image uploaded by a space.
 #[derive(Serialize, ToSchema)]
 struct SentImage {
-    /// Its name, in the shortest spelling.
+    /// The image name in its shortest form.
     name: String,
     /// The digest that the name resolves to.
     digest: String,
@@ -45,7 +45,7 @@ struct SentImage {
 /// Images that the cluster stores.
 #[derive(Serialize, ToSchema)]
 pub(super) struct StoredImages {
-    /// Those of the space, then the imported ones.
+    /// The space's images, followed by the imported images.
     images: Vec<StoredImage>,
 }
 
@@ -53,14 +53,14 @@ pub(super) struct StoredImages {
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 struct StoredImage {
-    /// What functions have as `provider.digest`.
+    /// The digest, as in `provider.digest`.
     digest: String,
-    /// The space that has sent it; absent for an imported image.
+    /// The space that uploaded the image. Absent for imported images.
     #[serde(skip_serializing_if = "Option::is_none")]
     space: Option<Space>,
-    /// Its names. An image without a name and without a use is removed after `packages.keep_unused`.
+    /// The image's names. An unused image without a name is removed after `packages.keep_unused`.
     names: Vec<String>,
-    /// The size of its configuration and layers in bytes, with those that other images have too.
+    /// The size of the configuration and layers in bytes, including layers shared with other images.
     size: u64,
     /// The functions and versions that run it, as `SPACE/FUNCTION[:VERSION]`.
     used_by: Vec<String>,
@@ -70,9 +70,10 @@ pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new().routes(routes!(put, list, delete))
 }
 
-/// Make an image of uploaded blobs, and give it a name in a space.
+/// Create a named image from uploaded blobs.
 ///
-/// It succeeds when `packages.copies_min` nodes have the image, or all live nodes if they are fewer. Only this space can use it.
+/// Succeeds once `packages.copies_min` nodes store the image, or all live nodes if there are fewer. Only this space can
+/// use it.
 #[utoipa::path(
     put,
     operation_id = "put_image",
@@ -82,7 +83,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     request_body = NewImage,
     responses(
         (status = 200, description = "The image is stored", body = SentImage),
-        (status = 409, description = "A node is of a version that stores no images", body = Errors),
+        (status = 409, description = "A node is too old to store images", body = Errors),
     ),
 )]
 async fn put(
@@ -103,7 +104,10 @@ async fn put(
     let catalog = shared.catalog().on_behalf_of(&caller);
     catalog.require_features([Feature::StoredImages])?;
     let keep = image.keep.unwrap_or(true);
-    let name = catalog.put_image(&space, &query.name, sha256, keep).await?;
+    let name = catalog
+        .images()
+        .put(&space, &query.name, sha256, keep)
+        .await?;
     let digest = format_digest(sha256);
     tracing::info!(%space, image = name, digest, "image received");
     Ok(JsonLine(SentImage { name, digest }))
@@ -123,10 +127,10 @@ async fn list(
     PathParams(space): PathParams<String>,
 ) -> Result<JsonLine<StoredImages>, Error> {
     let space = parse_space(&space)?;
-    Ok(shown(shared.catalog().list_images(Some(&space)).await?))
+    Ok(shown(shared.catalog().images().list(Some(&space)).await?))
 }
 
-/// Delete a name of an image of a space, or all its names by its digest.
+/// Delete one name of a space's image or, given a digest, all its names.
 #[utoipa::path(
     delete,
     operation_id = "delete_image",
@@ -146,9 +150,9 @@ async fn delete(
 ) -> Result<Response, Error> {
     let space = parse_space(&space)?;
     let catalog = shared.catalog();
-    catalog.delete_image(Some(&space), &query.name).await?;
+    catalog.images().delete(Some(&space), &query.name).await?;
     tracing::info!(%space, image = query.name, "image deleted");
-    Ok(gone())
+    Ok(no_content_response())
 }
 
 /// List the imported images.
@@ -162,10 +166,10 @@ async fn delete(
 pub(super) async fn list_imported(
     State(shared): State<Arc<GatewayState>>,
 ) -> Result<JsonLine<StoredImages>, Error> {
-    Ok(shown(shared.catalog().list_images(None).await?))
+    Ok(shown(shared.catalog().images().list(None).await?))
 }
 
-/// Delete a name of an imported image, or all its names by its digest.
+/// Delete one name of an imported image or, given a digest, all its names.
 #[utoipa::path(
     delete,
     operation_id = "delete_imported_image",
@@ -182,9 +186,9 @@ pub(super) async fn delete_imported(
     State(shared): State<Arc<GatewayState>>,
     Query(query): Query<NameQuery>,
 ) -> Result<Response, Error> {
-    shared.catalog().delete_image(None, &query.name).await?;
+    shared.catalog().images().delete(None, &query.name).await?;
     tracing::info!(image = query.name, "image deleted");
-    Ok(gone())
+    Ok(no_content_response())
 }
 
 fn shown(listed: Vec<ListedImage>) -> JsonLine<StoredImages> {

@@ -1,4 +1,4 @@
-//! The trust rules of a space. Like its members, only admins change them.
+//! The trust rules of a space. As with membership, only admins can change them.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use protocol::{Feature, Space, TrustRule};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{JsonLine, gone, read_json};
+use super::{JsonLine, no_content_response, read_json};
 
 /// The trust rules of a space.
 #[derive(Serialize, ToSchema)]
@@ -67,7 +67,7 @@ pub(super) async fn create(
     Ok((StatusCode::CREATED, JsonLine(rule)))
 }
 
-/// Delete a trust rule, and end its tokens.
+/// Delete a trust rule and revoke its tokens.
 #[utoipa::path(
     delete,
     path = "/v1/spaces/{space}/trust-rules/{name}",
@@ -84,5 +84,5 @@ pub(super) async fn delete(
     PathParams((space, name)): PathParams<(Space, String)>,
 ) -> Result<Response, Error> {
     shared.accounts()?.remove_trust_rule(&space, &name).await?;
-    Ok(gone())
+    Ok(no_content_response())
 }

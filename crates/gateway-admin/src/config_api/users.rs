@@ -14,20 +14,18 @@ use protocol::{Feature, Space, UserLimits};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::{JsonLine, gone, read_json, removed};
+use super::{JsonLine, no_content_response, read_json, removed};
 use crate::deletion::begin_delete;
 
 /// The default number of users on a page.
 const PAGE_LEN: usize = 100;
 
-/// The most users on a page.
 const PAGE_LEN_MAX: usize = 1000;
 
 /// A user that an admin creates.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[schema(as = NewUser)]
-struct New {
+struct NewUser {
     /// The user's email.
     email: String,
     /// The user's password: 8 characters or more.
@@ -40,8 +38,7 @@ struct New {
 /// The changes to a user.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[schema(as = UserChange)]
-struct Change {
+struct UserChange {
     /// The new role.
     role: Option<Role>,
     /// The new password, which ends the user's sessions.
@@ -55,7 +52,7 @@ struct Change {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(super) struct Page {
-    /// The most users to return; 100 if it is omitted.
+    /// The maximum number of users to return. Defaults to 100.
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
     /// Only users after this one: `next` of the previous page.
@@ -106,7 +103,7 @@ pub(super) async fn list(
     path = "/v1/users",
     operation_id = "create_user",
     tag = "config",
-    request_body = New,
+    request_body = NewUser,
     responses(
         (status = 201, description = "The user is created", body = User),
         (status = 409, description = "There is an account with this email", body = Errors),
@@ -119,7 +116,7 @@ pub(super) async fn create(
     request: Request,
 ) -> Result<Response, Error> {
     let expected = r#"{"email","password","role"?}"#;
-    let new: New = read_json(&shared, request, expected).await?;
+    let new: NewUser = read_json(&shared, request, expected).await?;
     let accounts = shared.accounts()?;
     let created = accounts.sign_up(Some(&caller), &new.email, &new.password);
     let mut user = created.await?;
@@ -159,7 +156,7 @@ pub(super) async fn read(
     operation_id = "change_user",
     tag = "config",
     params(("id" = UserId, Path, description = "The user's id")),
-    request_body = Change,
+    request_body = UserChange,
     responses(
         (status = 200, description = "The user", body = User),
         (status = 404, description = "There is no such user", body = Errors),
@@ -174,7 +171,7 @@ pub(super) async fn change(
 ) -> Result<JsonLine<User>, Error> {
     let expected =
         r#"{"role"?,"password"?,"limits"?:{"rate"?:{"perSecond","burst"?},"concurrent"?}}"#;
-    let change: Change = read_json(&shared, request, expected).await?;
+    let change: UserChange = read_json(&shared, request, expected).await?;
     if let Some(limits) = &change.limits {
         limits.check().map_err(Error::invalid)?;
     }
@@ -197,7 +194,7 @@ pub(super) async fn change(
     Ok(JsonLine(user))
 }
 
-/// Delete a user and everything that it owns.
+/// Delete a user and everything they own.
 #[utoipa::path(
     delete,
     path = "/v1/users/{id}",
@@ -205,7 +202,7 @@ pub(super) async fn change(
     tag = "config",
     params(("id" = UserId, Path, description = "The user's id")),
     responses(
-        (status = 204, description = "The user's tokens and keys are refused; the functions are removed"),
+        (status = 204, description = "The user's tokens and keys are revoked, and the functions are being removed"),
         (status = 404, description = "There is no such user", body = Errors),
     ),
 )]
@@ -216,7 +213,7 @@ pub(super) async fn delete(
 ) -> Result<Response, Error> {
     note_user(&shared, &note, &id).await?;
     begin_delete(&shared, &id).await?;
-    Ok(gone())
+    Ok(no_content_response())
 }
 
 /// Add a user to a space.
@@ -241,10 +238,10 @@ pub(super) async fn join(
     Ok(JsonLine(shared.accounts()?.join_space(&id, &space).await?))
 }
 
-/// Make a user a viewer of a space, who reads and changes nothing.
+/// Give a user read-only access to a space.
 ///
-/// A member becomes a viewer too. `DELETE /v1/spaces/{space}/members/{id}` removes a viewer.
-// Not an option of `join`: a node of an earlier version would ignore that, and add a member.
+/// An existing member is downgraded to a viewer. Use `DELETE /v1/spaces/{space}/members/{id}` to remove a viewer.
+// This is a separate route because an older node would ignore an option on `join`, and add a full member.
 #[utoipa::path(
     put,
     path = "/v1/spaces/{space}/viewers/{id}",
@@ -254,7 +251,7 @@ pub(super) async fn join(
     responses(
         (status = 200, description = "The user", body = User),
         (status = 404, description = "There is no such user", body = Errors),
-        (status = 409, description = "The user is being deleted, or a node is of an earlier version", body = Errors),
+        (status = 409, description = "The user is being deleted, or a node is too old to support viewers", body = Errors),
     ),
 )]
 pub(super) async fn join_as_viewer(
@@ -276,7 +273,7 @@ pub(super) async fn join_as_viewer(
     tag = "config",
     params(("space" = Space, Path, description = "The space"), ("id" = UserId, Path, description = "The user's id")),
     responses(
-        (status = 204, description = "The user is neither a member nor a viewer of the space", headers(("x-hearth-unchanged" = Option<String>, description = "`true` if that was so before"))),
+        (status = 204, description = "The user is neither a member nor a viewer of the space", headers(("x-hearth-unchanged" = Option<String>, description = "`true` if nothing changed"))),
         (status = 404, description = "There is no such user", body = Errors),
         (status = 409, description = "The user is being deleted", body = Errors),
     ),
@@ -293,7 +290,7 @@ pub(super) async fn leave(
     ))
 }
 
-/// Reads a user before a change, and names it in the audit entry, which outlasts its id.
+/// Reads a user before a change, and records the email in the audit entry, which outlives the user's ID.
 async fn note_user(shared: &GatewayState, note: &AuditNote, id: &UserId) -> Result<User, Error> {
     let user = shared.accounts()?.user(id).await?;
     note.target(&user.email);

@@ -10,7 +10,7 @@ use http::StatusCode;
 use protocol::api::{self, Errors};
 use protocol::{Function, FunctionId, PublishedVersion, Space, Version, version};
 
-use super::{JsonLine, gone, read_body, refused, tags};
+use super::{JsonLine, etag, no_content_response, read_body, refused};
 
 /// Publish a version of a function, an immutable copy of its record. If nothing has changed since the newest version, that one is returned.
 #[utoipa::path(
@@ -24,8 +24,8 @@ use super::{JsonLine, gone, read_body, refused, tags};
         (status = 200, description = "The newest version, because nothing has changed since", body = PublishedVersion),
         (status = 201, description = "Published", body = PublishedVersion),
         (status = 404, description = "There is no such function", body = Errors),
-        (status = 409, description = "The function has the maximum number of versions, or other requests change it at the same time", body = Errors),
-        (status = 412, description = "`if-match` names another revision", body = Errors),
+        (status = 409, description = "The function has the maximum number of versions, or a concurrent request changed it", body = Errors),
+        (status = 412, description = "`if-match` does not match the current revision", body = Errors),
     ),
 )]
 pub(super) async fn publish(
@@ -35,7 +35,7 @@ pub(super) async fn publish(
 ) -> Result<Response, Error> {
     let (fields, body) = read_body(&shared, request).await?;
     let description = version::description(&body).map_err(|why| invalid(why, &body))?;
-    let expected = tags::expected_revision::<Function>(&shared, &space, &id, &fields).await?;
+    let expected = etag::expected_revision::<Function>(&shared, &space, &id, &fields).await?;
     let catalog = shared.catalog();
     let written = catalog.publish(&space, &id, description, expected).await?;
     let status = if written.is_new {
@@ -43,7 +43,7 @@ pub(super) async fn publish(
     } else {
         StatusCode::OK
     };
-    Ok((status, tags::record(&written.stored)).into_response())
+    Ok((status, etag::record(&written.stored)).into_response())
 }
 
 /// List the versions of a function.
@@ -89,7 +89,7 @@ pub(super) async fn read(
 ) -> Result<Response, Error> {
     let version = number(&version)?;
     let catalog = shared.catalog();
-    Ok(tags::record(&catalog.version(&space, &id, version).await?))
+    Ok(etag::record(&catalog.version(&space, &id, version).await?))
 }
 
 /// Delete a version that no alias names; its instances drain.
@@ -102,7 +102,7 @@ pub(super) async fn read(
     responses(
         (status = 204, description = "Removed"),
         (status = 404, description = "There is no such version", body = Errors),
-        (status = 409, description = "An alias names the version, or other requests change it at the same time", body = Errors),
+        (status = 409, description = "An alias uses the version, or a concurrent request changed it", body = Errors),
     ),
 )]
 pub(super) async fn delete(
@@ -112,7 +112,7 @@ pub(super) async fn delete(
     let version = number(&version)?;
     let catalog = shared.catalog();
     catalog.delete_version(&space, &id, version).await?;
-    Ok(gone())
+    Ok(no_content_response())
 }
 
 fn number(text: &str) -> Result<Version, Error> {

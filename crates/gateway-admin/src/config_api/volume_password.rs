@@ -1,4 +1,4 @@
-//! The password of the backups of volumes.
+//! The password that encrypts volume backups.
 
 use std::sync::Arc;
 
@@ -14,13 +14,13 @@ use super::{JsonLine, read_body};
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct SetQuery {
-    /// Whether to use the password from now on even if the cluster has another. No repository is changed.
+    /// Use this password from now on, even if the cluster has a different one. Existing repositories are not changed.
     force: Option<bool>,
 }
 
-/// Show the password of the backups of volumes.
+/// Show the password for volume backups.
 ///
-/// It is created if the cluster has none. Keep a copy, since it is in no backup.
+/// Generates one if necessary. Keep a copy, because no backup contains it.
 #[utoipa::path(
     post,
     path = "/v1/cluster/backups/password",
@@ -28,7 +28,7 @@ pub(super) struct SetQuery {
     tag = "config",
     responses(
         (status = 200, description = "The password", body = VolumePassword),
-        (status = 409, description = "No running node has it", body = Errors),
+        (status = 409, description = "No running node knows the password", body = Errors),
     ),
 )]
 pub(super) async fn show(
@@ -38,7 +38,7 @@ pub(super) async fn show(
     Ok(JsonLine(VolumePassword { password }))
 }
 
-/// Give a recovered cluster the password of the backups of volumes.
+/// Set the password for volume backups on a recovered cluster.
 #[utoipa::path(
     put,
     path = "/v1/cluster/backups/password",
@@ -48,8 +48,8 @@ pub(super) async fn show(
     request_body = VolumePassword,
     responses(
         (status = 204, description = "The cluster has the password"),
-        (status = 400, description = "It is not 32 to 1,024 visible ASCII characters", body = Errors),
-        (status = 409, description = "The cluster has another", body = Errors),
+        (status = 400, description = "The password is not 32 to 1,024 visible ASCII characters", body = Errors),
+        (status = 409, description = "The cluster already has a different password", body = Errors),
     ),
 )]
 pub(super) async fn set(

@@ -17,7 +17,7 @@ use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 
-use super::{JsonLine, gone, read_json};
+use super::{JsonLine, no_content_response, read_json};
 
 mod audit;
 
@@ -26,7 +26,7 @@ type Accepted = (StatusCode, JsonLine<VolumeOperation>);
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct DeleteQuery {
-    /// Whether to delete the volume even if its node is away. For admins.
+    /// Delete the volume even if its node is down. Requires an admin.
     force: Option<bool>,
 }
 
@@ -56,7 +56,7 @@ async fn list_all(State(shared): State<Arc<GatewayState>>) -> Result<JsonLine<Vo
     Ok(JsonLine(VolumeList { volumes }))
 }
 
-/// List the volumes of a space, with their use and their last backups.
+/// List a space's volumes, with their usage and latest backups.
 #[utoipa::path(
     get,
     path = "/v1/spaces/{space}/volumes",
@@ -77,7 +77,7 @@ async fn list(
 
 /// Delete a volume and its data.
 ///
-/// Its backups stay.
+/// Backups of the volume are kept.
 #[utoipa::path(
     delete,
     path = "/v1/spaces/{space}/volumes/{name}",
@@ -87,7 +87,7 @@ async fn list(
     responses(
         (status = 204, description = "The volume is deleted"),
         (status = 404, description = "There is no such volume", body = Errors),
-        (status = 409, description = "A function uses it, or its node is away", body = Errors),
+        (status = 409, description = "A function uses the volume, or its node is down", body = Errors),
     ),
 )]
 async fn delete(
@@ -103,12 +103,12 @@ async fn delete(
         require_admin(&caller)?;
     }
     let catalog = shared.catalog().on_behalf_of(&caller);
-    catalog.authorize_volume(&space, &name).await?;
+    catalog.volumes().authorize(&space, &name).await?;
     shared.volumes()?.delete(&space, &name, force).await?;
-    Ok(gone())
+    Ok(no_content_response())
 }
 
-/// List the backups of a volume, which may be deleted.
+/// List the backups of an existing or deleted volume.
 #[utoipa::path(
     get,
     path = "/v1/spaces/{space}/volumes/{name}/backups",
@@ -129,7 +129,7 @@ async fn list_backups(
     Ok(JsonLine(VolumeBackups { backups }))
 }
 
-/// Back up a volume, with the others of its function.
+/// Back up a volume, together with its function's other volumes.
 #[utoipa::path(
     post,
     path = "/v1/spaces/{space}/volumes/{name}/backups",
@@ -139,7 +139,7 @@ async fn list_backups(
     responses(
         (status = 202, description = "The operation has begun", body = VolumeOperation),
         (status = 404, description = "There is no such volume", body = Errors),
-        (status = 409, description = "No backups are scheduled, or its node is away", body = Errors),
+        (status = 409, description = "No backups are scheduled, or the volume's node is down", body = Errors),
     ),
 )]
 async fn back_up(
@@ -155,9 +155,9 @@ async fn back_up(
     ))
 }
 
-/// Restore a volume from a backup, with the others of its function.
+/// Restore a volume from a backup, together with its function's other volumes.
 ///
-/// The replaced data stays as a volume of another name.
+/// The replaced data is kept as a volume with a different name.
 #[utoipa::path(
     post,
     path = "/v1/spaces/{space}/volumes/{name}/restore",
@@ -189,7 +189,7 @@ async fn restore(
         require_admin(&caller)?;
     }
     let catalog = shared.catalog().on_behalf_of(&caller);
-    catalog.authorize_volume(&space, &name).await?;
+    catalog.volumes().authorize(&space, &name).await?;
     let volumes = shared.volumes()?;
     Ok(accepted(
         &shared,
@@ -201,9 +201,9 @@ async fn restore(
     ))
 }
 
-/// Move a volume to another node, with the others of its function.
+/// Move a volume to another node, together with its function's other volumes.
 ///
-/// The function is down during the copy. For admins.
+/// The function is down during the copy. Requires an admin.
 #[utoipa::path(
     post,
     path = "/v1/spaces/{space}/volumes/{name}/move",
@@ -215,7 +215,7 @@ async fn restore(
         (status = 202, description = "The operation has begun", body = VolumeOperation),
         (status = 400, description = "A field is invalid", body = Errors),
         (status = 404, description = "There is no such volume", body = Errors),
-        (status = 409, description = "Its node is away", body = Errors),
+        (status = 409, description = "The volume's node is down", body = Errors),
     ),
 )]
 async fn relocate(
@@ -246,7 +246,7 @@ async fn relocate(
     responses(
         (status = 200, description = "The operation", body = VolumeOperation),
         (status = 404, description = "There is no such operation, or its node has restarted", body = Errors),
-        (status = 502, description = "Its node does not answer", body = Errors),
+        (status = 502, description = "The operation's node is unreachable", body = Errors),
     ),
 )]
 async fn read_operation(

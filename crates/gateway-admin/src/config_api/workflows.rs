@@ -1,4 +1,4 @@
-//! What executions have if they are workflows: a timeline, callbacks and resumption. The functions API has the same routes.
+//! Routes for workflow timelines, callbacks and resumption. The functions API serves them too.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use super::{JsonLine, decode};
 pub(super) struct Page {
     /// Only operations after this many: `next` of the previous page.
     after: Option<usize>,
-    /// The most operations to return; 100 if it is omitted.
+    /// The maximum number of operations to return. Defaults to 100.
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
 }
@@ -66,7 +66,7 @@ pub(super) async fn operations(
         (status = 200, description = "The workflow, which is resumed or moved", body = Execution),
         (status = 202, description = "The workflow, which still waits for the trial of the live code", body = Execution),
         (status = 404, description = "There is no such execution", body = ErrorBody),
-        (status = 409, description = "It is no failed workflow, needs `force`, or does not fit the live code, and stays as it was", body = ErrorBody),
+        (status = 409, description = "The execution is not a failed workflow, needs `force`, or is incompatible with the live code. Nothing was changed", body = ErrorBody),
     ),
 )]
 pub(super) async fn resume(
@@ -80,7 +80,7 @@ pub(super) async fn resume(
     let options = parse_resume(&decode(sent)?)?;
     let Some(workflows) = find(&shared, &space, id).await? else {
         shared.emitter.executions().get(&space, id).await?;
-        let why = format!("execution {id} is no workflow: retry it");
+        let why = format!("execution {id} is not a workflow: retry it instead");
         let code = ErrorCode::Conflict;
         let effect = Effect::Refused;
         return Err(Failure::new(code, Component::Gateway, effect, why).into());
@@ -103,9 +103,9 @@ pub(super) async fn resume(
     params(("space" = Space, Path, description = "The space"), ("callback" = String, Path, description = "The callback's id")),
     request_body(content = serde_json::Value, description = "The result, which the workflow gets as text"),
     responses(
-        (status = 204, description = "The callback has this result, now or from before"),
+        (status = 204, description = "The callback was completed with this result, by this request or an earlier one"),
         (status = 404, description = "There is no such callback", body = ErrorBody),
-        (status = 409, description = "The callback or its workflow has ended in another way", body = ErrorBody),
+        (status = 409, description = "The callback or its workflow has already finished with another outcome", body = ErrorBody),
     ),
 )]
 pub(super) async fn succeed(
@@ -127,9 +127,9 @@ pub(super) async fn succeed(
     params(("space" = Space, Path, description = "The space"), ("callback" = String, Path, description = "The callback's id")),
     request_body(content = serde_json::Value, description = "An object with `ErrorType`, `ErrorMessage` and `ErrorData`, all optional"),
     responses(
-        (status = 204, description = "The callback has this error, now or from before"),
+        (status = 204, description = "The callback was completed with this error, by this request or an earlier one"),
         (status = 404, description = "There is no such callback", body = ErrorBody),
-        (status = 409, description = "The callback or its workflow has ended in another way", body = ErrorBody),
+        (status = 409, description = "The callback or its workflow has already finished with another outcome", body = ErrorBody),
     ),
 )]
 pub(super) async fn fail(
@@ -142,7 +142,7 @@ pub(super) async fn fail(
     send(&shared, path, CallbackAction::fail(&sent)).await
 }
 
-/// Keep a callback of a workflow from timing out for lack of heartbeats.
+/// Send a heartbeat to keep a workflow callback from timing out.
 #[utoipa::path(
     post,
     operation_id = "heartbeat_callback",
@@ -177,7 +177,7 @@ async fn send(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Finds a workflow by an id that may be that of another execution.
+/// Returns the workflow service if `id` belongs to a workflow rather than an ordinary execution.
 pub(super) async fn find<'a>(
     shared: &'a GatewayState,
     space: &Space,
@@ -193,7 +193,8 @@ pub(super) async fn find<'a>(
     }
 }
 
-/// A workflow with its input, and its whole result or its error. `bytes_max` limits the error, and the input unless it has failed.
+/// Describes a workflow with its input and its full result or error. `bytes_max` limits the error, and also the input
+/// unless the workflow failed.
 pub(super) fn detail(state: &workflows::State, bytes_max: usize) -> api::ExecutionDetail {
     let head = &state.head;
     let outcome = state.outcome();
@@ -231,7 +232,7 @@ pub(super) fn check_name(name: &str, filter: &Filter) -> Result<(), Error> {
     let expected = if !is_name(name) {
         "1 to 64 letters, digits, - and _"
     } else if filter.function_id.is_none() {
-        "the parameter function beside it, since each function has its own names"
+        "the parameter function as well, because workflow names are only unique per function"
     } else {
         return Ok(());
     };
@@ -249,7 +250,7 @@ pub(super) async fn add_to_page(
     let statuses = filter.status.map(|wanted| {
         Status::ALL
             .into_iter()
-            .filter(|it| it.of_execution() == wanted)
+            .filter(|status| status.of_execution() == wanted)
             .collect()
     });
     let (Ok(workflows), false) = (
@@ -270,7 +271,7 @@ pub(super) async fn add_to_page(
     let mut executions = page.executions;
     let mut next = page.next.max(more.next);
     executions.extend(more.heads.iter().map(Head::to_execution));
-    // Both lists are complete down to the later of their ends.
+    // The merged list is only complete down to the newer of the two page boundaries.
     executions.retain(|execution| Some(execution.id) >= next);
     executions.sort_by_key(|execution| std::cmp::Reverse(execution.id));
     if executions.len() > len_max {
@@ -280,7 +281,7 @@ pub(super) async fn add_to_page(
     Ok(api::Executions { executions, next })
 }
 
-/// Reads the options of a resumption. Only an object has them: serde would also read an array as the fields.
+/// Parses the resume options. Requires an object explicitly, because serde would also accept an array.
 fn parse_resume(body: &[u8]) -> Result<Resume, Error> {
     let refused = |why: String| {
         Error::invalid(format!(

@@ -1,4 +1,5 @@
-//! `/api/v1/oidc`: people sign in through the identity provider. Each step may reach another node. See docs/adr/0084.
+//! `/api/v1/oidc`: single sign-on through the identity provider. Each step may be served by a different node. See
+//! docs/adr/0084.
 
 use std::sync::Arc;
 
@@ -17,10 +18,10 @@ use url::{Url, form_urlencoded};
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 
-use super::users::{Given, tokens_response};
+use super::users::{TokenResponse, tokens_response};
 use crate::config_api::read_json;
 
-/// A SHA-256 in base64url.
+/// The length of a SHA-256 in base64url.
 const CHALLENGE_LEN: usize = 43;
 
 pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
@@ -31,23 +32,24 @@ pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
         .routes(routes!(finish))
 }
 
-/// How people sign in.
+/// The available sign-in methods.
 #[derive(Serialize, ToSchema)]
 struct SignInMethods {
-    /// Whether passwords are on.
+    /// Whether password login is enabled.
     passwords: bool,
     /// The identity provider, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     issuer: Option<String>,
 }
 
-/// The start of a sign-in.
+/// A request to start signing in.
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct SignInStart {
     /// The SHA-256 of the client's PKCE verifier, in base64url.
     code_challenge: String,
-    /// Where the browser brings `code` and `state`: the console of this cluster, or `http://127.0.0.1:PORT/callback`.
+    /// Where to redirect the browser with `code` and `state`: this cluster's console, or
+    /// `http://127.0.0.1:PORT/callback`.
     return_to: String,
 }
 
@@ -60,14 +62,14 @@ struct SignInStarted {
     state: String,
 }
 
-/// The end of a sign-in.
+/// A request to finish signing in.
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct SignInCode {
     /// The provider's code.
     #[schema(value_type = String)]
     code: Secret,
-    /// The state of the start.
+    /// The `state` returned when the sign-in started.
     state: String,
     /// The PKCE verifier.
     #[schema(value_type = String)]
@@ -76,12 +78,12 @@ struct SignInCode {
 
 /// The sealed content of `state`.
 #[derive(Serialize, Deserialize)]
-struct Pending {
+struct PendingSignIn {
     attempt: Attempt,
     return_to: String,
 }
 
-/// Show how people sign in.
+/// Show the available sign-in methods.
 #[utoipa::path(
     get,
     path = "/api/v1/oidc",
@@ -96,7 +98,7 @@ async fn methods(State(shared): State<Arc<GatewayState>>) -> Result<Json<SignInM
         issuer: shared
             .sign_in
             .as_ref()
-            .and_then(|it| it.settings().issuer.clone()),
+            .and_then(|provider| provider.settings().issuer.clone()),
     }))
 }
 
@@ -123,7 +125,7 @@ async fn start(
         )));
     }
     check_return(&shared, provider, &sent.return_to)?;
-    let pending = Pending {
+    let pending = PendingSignIn {
         attempt: Attempt::new(sent.code_challenge),
         return_to: sent.return_to,
     };
@@ -135,7 +137,7 @@ async fn start(
     Ok(Json(SignInStarted { url, state }))
 }
 
-/// Pass the provider's answer on to the client that started the sign-in.
+/// Forward the provider's response to the client that started the sign-in.
 #[utoipa::path(
     get,
     path = "/api/v1/oidc/callback",
@@ -143,10 +145,10 @@ async fn start(
     tag = "users",
     security(()),
     params(
-        ("state" = String, Query, description = "The state of the start"),
+        ("state" = String, Query, description = "The `state` returned when the sign-in started"),
         ("code" = Option<String>, Query, description = "The provider's code"),
     ),
-    responses((status = 303, description = "To `returnTo`, with the same parameters")),
+    responses((status = 303, description = "A redirect to `returnTo` with the same parameters")),
 )]
 async fn callback(
     State(shared): State<Arc<GatewayState>>,
@@ -158,7 +160,7 @@ async fn callback(
         .find(|(name, _)| name == "state")
         .unwrap_or_default()
         .1;
-    let pending: Pending = shared.accounts()?.open_state(&state).await?;
+    let pending: PendingSignIn = shared.accounts()?.open_state(&state).await?;
     let query = form_urlencoded::Serializer::new(String::new())
         .extend_pairs(pairs)
         .finish();
@@ -173,7 +175,7 @@ async fn callback(
     tag = "users",
     security(()),
     request_body = SignInCode,
-    responses((status = 201, description = "The tokens of a new session", body = Given)),
+    responses((status = 201, description = "The tokens of a new session", body = TokenResponse)),
 )]
 async fn finish(
     State(shared): State<Arc<GatewayState>>,
@@ -184,7 +186,7 @@ async fn finish(
         read_json(&shared, request, r#"{"code","state","codeVerifier"}"#).await?;
     let provider = provider(&shared)?;
     let accounts = shared.accounts()?;
-    let pending: Pending = accounts.open_state(&sent.state).await?;
+    let pending: PendingSignIn = accounts.open_state(&sent.state).await?;
     let person = provider
         .finish(&pending.attempt, &sent.code, &sent.code_verifier)
         .await?;
@@ -212,7 +214,7 @@ async fn finish(
 }
 
 fn provider(shared: &GatewayState) -> Result<&SignIn, Error> {
-    // An earlier version would extend the session at each refresh.
+    // An older node would extend the session at each refresh.
     shared.catalog().require_features([Feature::Oidc])?;
     shared
         .sign_in
@@ -227,7 +229,7 @@ fn check_return(shared: &GatewayState, provider: &SignIn, return_to: &str) -> Re
         .settings()
         .redirect_url
         .as_deref()
-        .and_then(|it| Url::parse(it).ok());
+        .and_then(|url| Url::parse(url).ok());
     let redirect = redirect.ok_or_else(Error::plain_not_found)?;
     let own = redirect.origin().ascii_serialization();
     let host = redirect.host_str().unwrap_or_default();
@@ -250,9 +252,9 @@ fn check_return(shared: &GatewayState, provider: &SignIn, return_to: &str) -> Re
             Some("/callback") => is_local,
             Some("/console/") => {
                 is_local
-                    || consoles
-                        .iter()
-                        .any(|it| Url::parse(it).is_ok_and(|it| it.origin() == url.origin()))
+                    || consoles.iter().any(|console| {
+                        Url::parse(console).is_ok_and(|console| console.origin() == url.origin())
+                    })
             }
             _ => false,
         }

@@ -23,7 +23,6 @@ use crate::deletion::begin_delete;
 /// The body that a sign-up and a login expect.
 const CREDENTIALS: &str = r#"{"email","password"}"#;
 
-/// The routes.
 pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(sign_up))
@@ -85,14 +84,14 @@ impl Message {
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 #[schema(as = Tokens)]
-pub(super) struct Given<'a> {
+pub(super) struct TokenResponse<'a> {
     /// `User logged successfully.`
     message: &'a str,
     /// The token to call with: `Authorization: Bearer TOKEN`.
     token: &'a str,
     /// How long the token is valid.
     expires_in_seconds: u64,
-    /// The token that gets the next `token`. It works once.
+    /// A single-use token for obtaining the next `token`.
     refresh_token: &'a str,
 }
 
@@ -144,7 +143,7 @@ async fn sign_up(
     tag = "users",
     security(()),
     request_body = Credentials,
-    responses((status = 201, description = "The tokens of a new session", body = Given)),
+    responses((status = 201, description = "The tokens of a new session", body = TokenResponse)),
 )]
 async fn login(
     State(shared): State<Arc<GatewayState>>,
@@ -175,7 +174,7 @@ async fn login(
     tag = "users",
     security(()),
     request_body = Refresh,
-    responses((status = 201, description = "The next tokens", body = Given)),
+    responses((status = 201, description = "The next tokens", body = TokenResponse)),
 )]
 async fn refresh(
     State(shared): State<Arc<GatewayState>>,
@@ -222,8 +221,8 @@ async fn me(Extension(caller): Extension<Caller>) -> Result<Json<Me>, Error> {
 
 /// Delete the caller's account.
 ///
-/// This node refuses all tokens and keys of the account as soon as it responds, and every node that reaches the config store does
-/// so within a second. The functions are removed, and their containers drained, afterwards.
+/// This node rejects the account's tokens and keys immediately, and every node that can reach the config store does so
+/// within a second. The account's functions are then removed and their containers drained.
 #[utoipa::path(
     delete,
     path = "/api/v1/users/me",
@@ -243,7 +242,7 @@ async fn delete(
 
 /// Change the caller's password.
 ///
-/// All sessions of the user end, including this one.
+/// Revokes all of the user's sessions, including this one.
 #[utoipa::path(
     post,
     path = "/api/v1/users/me/password",
@@ -269,7 +268,7 @@ async fn change_password(
 
 /// A response with tokens, which no cache may store.
 pub(super) fn tokens_response(status: StatusCode, message: &str, tokens: &Tokens) -> Response {
-    let body = Given {
+    let body = TokenResponse {
         message,
         token: tokens.token.expose(),
         expires_in_seconds: tokens.expires_in.as_secs(),

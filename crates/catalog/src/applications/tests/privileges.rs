@@ -57,13 +57,14 @@ async fn delete(catalog: &Catalog, id: &str) {
 }
 
 async fn release(catalog: &Catalog, request: ReleaseRequest) -> Result<(), Error> {
-    let (_, begun) = Box::pin(catalog.begin_release(&request)).await?;
+    let (_, begun) = Box::pin(Releases::new(catalog.clone()).begin(&request)).await?;
     begun.unwrap().run(&Runs::default()).await
 }
 
 async fn authorize_data(catalog: &Catalog) -> Result<(), Error> {
     catalog
-        .authorize_volume(&Space::default_space(), &"data".parse().unwrap())
+        .volumes()
+        .authorize(&Space::default_space(), &"data".parse().unwrap())
         .await
 }
 

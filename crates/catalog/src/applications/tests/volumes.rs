@@ -76,7 +76,7 @@ async fn invalid_needs_and_shared_volumes_store_nothing() {
             json!({"a": database("a", 64), "b": database("b", 64)}),
             "also a volume of function a",
         ),
-        (json!({"a": database("a", 2048)}), "room for 1024 MiB"),
+        (json!({"a": database("a", 2048)}), "only 1024 MiB"),
     ] {
         let why = shop.refusal(deploy(functions)).await;
         assert!(why.contains(expected), "{why}");
@@ -86,7 +86,6 @@ async fn invalid_needs_and_shared_volumes_store_nothing() {
 #[tokio::test(start_paused = true)]
 async fn volume_outlives_releases_and_its_application() {
     let shop = Shop::with_images(Arc::default());
-    let catalog = &shop.node.catalog;
     assert_eq!(
         shop.apply(deploy(json!({"db": database("broken", 64)})))
             .await
@@ -108,7 +107,7 @@ async fn volume_outlives_releases_and_its_application() {
     );
     let space = Space::default_space();
     let name = "shop".parse().unwrap();
-    Box::pin(catalog.delete_application(&space, &name))
+    Box::pin(shop.releases.delete_application(&space, &name))
         .await
         .unwrap();
     shop.apply(renamed()).await;
@@ -146,4 +145,44 @@ async fn size_of_a_failed_release_is_undone_with_a_restart() {
         assert_eq!(shop.take_runs(), format!("check {program}"));
     }
     assert_eq!(shop.volume().await.size_mb, 64);
+}
+
+#[tokio::test(start_paused = true)]
+async fn secret_is_not_tried_on_workloads_with_volumes() {
+    let shop = Shop::with_images(Arc::default());
+    let catalog = &shop.node.catalog;
+    let space = Space::default_space();
+    let name = "key".parse().unwrap();
+    let value = b"value".to_vec().into();
+    let secret = catalog.set_secret(&space, &name, &value).await.unwrap();
+    let mut functions = json!({});
+    for (id, mut record, has_volume, has_domain) in [
+        ("stateless", json!({"health": "/up"}), false, false),
+        ("health", json!({"health": "/up"}), true, false),
+        ("both", json!({"health": "/up"}), true, true),
+        ("domain", json!({}), true, true),
+        ("plain", json!({}), true, false),
+        ("database", json!({"worker": true}), true, false),
+    ] {
+        record["type"] = json!("container");
+        record["provider"] = json!({"image": "app", "secrets": [{"name": "key"}]});
+        if has_volume {
+            record["volumes"] = json!({id: {"path": "/data", "sizeMb": 64}});
+        }
+        let domains = Vec::from_iter(has_domain.then(|| format!("{id}.example")));
+        functions[id] = json!({"function": record, "domains": domains});
+    }
+    assert_eq!(
+        shop.apply(deploy(functions)).await.status,
+        ReleaseStatus::Live
+    );
+
+    let tried = catalog
+        .secrets()
+        .functions_to_check(&[Arc::unwrap_or_clone(secret.stored.record)]);
+    let ids: Vec<_> = tried
+        .iter()
+        .map(|function| function.function_id.as_str())
+        .collect();
+    assert_eq!(ids, ["stateless"]);
 }

@@ -6,12 +6,12 @@ use super::*;
 struct Disk {
     path: PathBuf,
     snapshot: Snapshot,
-    written: Option<Written>,
+    written: Option<FileState>,
     _dir: tempfile::TempDir,
 }
 
 impl Disk {
-    /// With this number of records, which are written.
+    /// Creates a snapshot with this many records, and writes it to disk.
     fn new(records: usize) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut disk = Self {

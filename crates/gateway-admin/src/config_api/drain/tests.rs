@@ -15,7 +15,7 @@ fn nodes(states: &[&str]) -> Vec<ClusterNode> {
     nodes
 }
 
-/// What speaks against draining n1. A voter has a name, the last byte of its address, and whether it is up.
+/// Returns why n1 cannot be drained. Each voter is a name, the last byte of its address, and whether it is up.
 fn check(states: &[&str], drained: &[&str], voters: &[(&str, u8, bool)]) -> String {
     let drained: BTreeSet<String> = drained.iter().map(|name| (*name).to_owned()).collect();
     let voters = voters.iter().map(|&(name, host, is_up)| Voter {
@@ -24,12 +24,12 @@ fn check(states: &[&str], drained: &[&str], voters: &[(&str, u8, bool)]) -> Stri
         is_up,
     });
     let voters: Vec<Voter> = voters.collect();
-    objection("n1", &nodes(states), &drained, &voters).unwrap_or_default()
+    drain_blocker("n1", &nodes(states), &drained, &voters).unwrap_or_default()
 }
 
 #[test]
 fn last_node_that_takes_work_is_refused() {
-    let last = "no node but n1";
+    let last = "n1 is the only node";
     assert!(check(&["alive"], &[], &[]).starts_with(last));
     assert!(check(&["alive", "dead"], &[], &[]).starts_with(last));
     assert!(check(&["alive", "alive"], &["n2"], &[]).starts_with(last));

@@ -17,7 +17,7 @@ use utoipa::ToSchema;
     dead_code,
     reason = "only describes the body, which is read field by field"
 )]
-pub(super) struct Wanted {
+pub(super) struct NewFunction {
     /// The image reference.
     #[schema(example = "hello-world")]
     image: String,
@@ -35,7 +35,7 @@ pub(super) struct Wanted {
     working_directory: Option<String>,
     /// Environment variables.
     env: Option<BTreeMap<String, String>>,
-    /// Secrets of the user's space that its instances get.
+    /// The secrets from the user's space to pass to instances.
     secrets: Option<Vec<SecretUse>>,
     /// Limits.
     limits: Option<LimitsSpec>,
@@ -49,7 +49,7 @@ pub(super) struct Wanted {
     delivery: Option<DeliverySpec>,
     /// The format in which it receives events.
     event_format: Option<EventFormat>,
-    /// Notes of its owner.
+    /// Arbitrary key-value pairs.
     metadata: Option<BTreeMap<String, String>>,
 }
 

@@ -15,10 +15,9 @@ use protocol::function::Provider;
 use protocol::{Function, FunctionId, Space, api};
 use utoipa_axum::router::OpenApiRouter;
 
-use super::{run, sent};
+use super::{function_body, run};
 use crate::config_api::{self, read_body};
 
-/// The routes.
 pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(create))
@@ -64,7 +63,7 @@ impl FromRequestParts<Arc<GatewayState>> for Owner {
     path = "/api/v1/functions",
     operation_id = "create_own_function",
     tag = "users",
-    request_body = sent::Wanted,
+    request_body = function_body::NewFunction,
     responses(
         (status = 201, description = "The function is created", body = api::FunctionCreated),
         (status = 404, description = "The image does not exist", body = InvokeError),
@@ -79,7 +78,7 @@ async fn create(
     let space = owner.may(Scope::Write)?;
     let (fields, body) = read_body(&shared, request).await?;
     let body = body::plain(&fields, body, &shared.limits)?;
-    let function = sent::parse(space, &body)?;
+    let function = function_body::parse(space, &body)?;
     let function_id = function.function_id.clone();
     let catalog = shared.catalog().on_behalf_of(&owner.caller);
     let created = catalog.create(function).await;
@@ -155,7 +154,7 @@ async fn read(
     responses(
         (status = 201, description = "The function is deleted", body = api::FunctionDeleted),
         (status = 404, description = "The caller has no such function", body = InvokeError),
-        (status = 409, description = "Other requests change the function at the same time", body = InvokeError),
+        (status = 409, description = "A concurrent request changed the function", body = InvokeError),
     ),
 )]
 async fn delete(

@@ -194,7 +194,7 @@ impl Emitted {
     }
 
     /// Waits until all accepted events were delivered and none is queued, and checks that no refused one was delivered.
-    async fn received_messages(&self, hook: &Webhook, nodes: &[Node]) {
+    async fn came(&self, hook: &Webhook, nodes: &[Node]) {
         let accepted = self.accepted();
         let came = || -> BTreeSet<u64> {
             let envelopes = hook.envelopes();
@@ -203,7 +203,7 @@ impl Emitted {
         };
         let what = format!("all {} accepted events came", accepted.len());
         until(&what, DRAINED * 2, || async {
-            received_messages().is_superset(&accepted)
+            came().is_superset(&accepted)
         })
         .await;
         until("nothing waits", DRAINED * 2, || async {
@@ -214,7 +214,7 @@ impl Emitted {
         })
         .await;
         let refused = self.refused.lock();
-        assert!(received_messages().is_disjoint(&refused), "{refused:?}");
+        assert!(came().is_disjoint(&refused), "{refused:?}");
     }
 }
 
@@ -240,7 +240,7 @@ async fn event_accepted_while_draining_is_kept_on_disk() {
     hook.now(Reaction::Answer(""));
     node.restart();
     node.wait_ready(DRAINED).await;
-    emitted.received_messages(&hook, &[node]).await;
+    emitted.came(&hook, &[node]).await;
 }
 
 /// The same with a queue in etcd, from which the other nodes deliver the event.
@@ -254,5 +254,5 @@ async fn event_accepted_while_draining_is_delivered_by_others() {
     let late = emitted.accepted().range(first..).count();
     assert!(late > 0, "it accepts until node.drain_delay is over");
     hook.now(Reaction::Answer(""));
-    emitted.received_messages(&hook, &nodes[1..]).await;
+    emitted.came(&hook, &nodes[1..]).await;
 }

@@ -163,7 +163,7 @@ async fn without_passwords_only_a_recovered_admin_logs_in() {
     let hour_ago = support::clock::now_ms() - 3_600_000;
     accounts
         .change_user(&tokens.user, &[], |record| {
-            record.recovered_at_ms = Some(hour_ago)
+            record.recovered_at_ms = Some(hour_ago);
         })
         .await
         .unwrap();

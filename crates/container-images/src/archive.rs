@@ -32,9 +32,9 @@ pub struct Archive {
 /// The original files of an image.
 #[derive(Debug)]
 pub struct Parts {
-    /// The digest of its configuration.
+    /// The digest of the image configuration.
     pub id: String,
-    /// The digests of its manifests or indexes.
+    /// The digests of the image's manifests or indexes.
     pub digests: Vec<String>,
     /// The image configuration.
     pub config: Part,
@@ -46,9 +46,9 @@ pub struct Parts {
 #[derive(Debug)]
 pub(crate) struct ArchivedImage {
     pub(crate) configuration: Configuration,
-    /// The file of its configuration.
+    /// The name of the configuration file.
     config_file: String,
-    /// The files of its layers, lowest first.
+    /// The names of the layer files, lowest first.
     pub(crate) layers: Vec<String>,
     pub(crate) tags: Vec<String>,
     /// The digests of its manifests or indexes. An engine with containerd's image store uses one as the image id.
@@ -112,7 +112,7 @@ fn incomplete(error: io::Error) -> Error {
     Error::Unavailable(format!("the archive did not arrive: {error}"))
 }
 
-/// The images of an archive, at least one, and each once.
+/// Lists the distinct images in an archive. Fails if there are none.
 fn list(files: &Files) -> Result<Vec<ArchivedImage>, Error> {
     let listed = match (files.contains(DOCKER_MANIFEST), files.contains(OCI_INDEX)) {
         (true, _) => list_docker(files)?,
@@ -204,7 +204,8 @@ fn read_oci(files: &Files, entry: &Descriptor) -> Result<ArchivedImage, Error> {
     Err(manifest::nested_too_deeply())
 }
 
-/// OCI's annotation has a whole reference or only a tag such as `latest`, which names no image.
+/// Returns the image name from an entry's annotations. Ignores a bare tag such as `latest`, which OCI also allows
+/// there.
 fn tag(entry: &Descriptor) -> Option<String> {
     let keys = [
         "io.containerd.image.name",

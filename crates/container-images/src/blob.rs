@@ -24,7 +24,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
     joined.map_err(|error| Error::Unavailable(error.to_string()))?
 }
 
-/// Writes a stream to a file without a name in `dir`, and rewinds the file.
+/// Writes a stream to an anonymous file in `dir`, and rewinds the file.
 pub(crate) async fn spool(
     stream: impl Stream<Item = Result<Bytes, Error>>,
     dir: PathBuf,
@@ -43,7 +43,8 @@ pub(crate) async fn spool(
     Ok(file.into_std().await)
 }
 
-/// Detects gzip and zstd by their first bytes: archives have no media types, and those of registries are often wrong.
+/// Detects gzip and zstd by their magic bytes, because archives carry no media types and registries often report wrong
+/// ones.
 pub(crate) fn decompress<'a>(reader: impl Read + 'a) -> Result<Box<dyn Read + 'a>, Error> {
     let mut reader = BufReader::with_capacity(BUFFER_BYTES, reader);
     Ok(match reader.fill_buf()? {

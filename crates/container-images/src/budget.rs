@@ -17,7 +17,7 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    /// A budget for `what`, which ends when the guard is dropped.
+    /// Creates a budget for `what`. Dropping the guard cancels it.
     pub(crate) fn new(what: &'static str, bytes_max: u64) -> (Self, DropGuard) {
         let cancelled = CancellationToken::new();
         let guard = cancelled.clone().drop_guard();

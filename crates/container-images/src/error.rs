@@ -9,13 +9,13 @@ pub enum Error {
     /// The registry does not have the image, or denies access to it.
     #[error("{0}")]
     NotFound(String),
-    /// The source failed, and may work later.
+    /// A transient failure of the image's source.
     #[error("{0}")]
     Unavailable(String),
     /// A name, an archive, a manifest or a configuration is malformed.
     #[error("{0}")]
     Invalid(String),
-    /// The image is for another kind of machine.
+    /// The image was built for another OS or architecture.
     #[error(
         "the image is for {found}, expected {expected}; build it with --platform {expected}",
         expected = crate::manifest::Platform::of_machine()
@@ -32,7 +32,7 @@ pub enum Error {
         /// What is wrong with it.
         why: String,
     },
-    /// Something does not fit into the store.
+    /// An archive or image exceeds the store's size limit.
     #[error(
         "{what} would take more than {bytes_max} bytes; raise docker.image_disk_max or use a smaller image"
     )]

@@ -25,9 +25,9 @@ use crate::blob::{self, Entry};
 use crate::budget::Budget;
 use crate::digest::{Digest, HashingReader};
 
-/// Begins the name of an entry that deletes a file of lower layers.
+/// The name prefix of an entry that deletes a file from lower layers.
 const WHITEOUT: &[u8] = b".wh.";
-/// After [`WHITEOUT`]: hides all that lower layers have in the directory.
+/// Follows [`WHITEOUT`] in the name of an entry that hides the directory's contents in all lower layers.
 const OPAQUE: &[u8] = b".wh..opq";
 /// The extended attribute with which overlayfs does the same.
 const OPAQUE_ATTRIBUTE: &str = "trusted.overlay.opaque";

@@ -14,9 +14,9 @@ use crate::digest::Digest;
 
 /// The largest document; registries accept manifests of 4 MiB.
 pub(crate) const DOCUMENT_BYTES_MAX: u64 = 4 * 1024 * 1024;
-/// The most documents from the first index to the manifest.
+/// The maximum length of the chain from the first index to the manifest.
 pub(crate) const DEPTH_MAX: usize = 4;
-/// Docker builds no image with more layers.
+/// Matches Docker's limit on layers.
 const LAYERS_MAX: usize = 128;
 
 pub(crate) fn parse<T: DeserializeOwned>(what: &str, json: &[u8]) -> Result<T, Error> {
@@ -154,7 +154,7 @@ impl Configuration {
         Err(Error::Platform { found })
     }
 
-    /// An engine may emulate another platform.
+    /// Parses the configuration without checking the platform, which an engine may emulate.
     pub(crate) fn parse_any_platform(json: &[u8], layer_count: usize) -> Result<Self, Error> {
         let file: ConfigurationFile = parse("the image's configuration", json)?;
         let diff_ids = file.rootfs.diff_ids.unwrap_or_default();
@@ -187,7 +187,7 @@ pub(crate) fn parse_reference(text: &str) -> Result<oci_spec::distribution::Refe
     })
 }
 
-/// The form of a tag that is the same for all ways to write it.
+/// Normalizes a tag to its fully qualified form.
 pub(crate) fn full_tag(text: &str) -> Result<String, Error> {
     let reference = parse_reference(text)?;
     if reference.digest().is_some() || text.starts_with("sha256:") {

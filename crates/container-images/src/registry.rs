@@ -70,7 +70,7 @@ impl Registry {
     /// Logs in to the registry of `image`. A `digest` replaces the image's tag.
     ///
     /// # Errors
-    /// When the reference is invalid, or the registry is unreachable or refuses the credentials.
+    /// Fails if the reference is invalid, or the registry is unreachable or rejects the credentials.
     pub async fn connect(
         image: &str,
         digest: Option<&str>,

@@ -65,11 +65,11 @@ struct Shared {
 struct State {
     index: Index,
     leases: BTreeMap<String, Weak<Image>>,
-    /// A pull or import holds a clone for each layer that it needs, which keeps the layer.
+    /// A pull or import clones the slot of each layer that it needs, which protects the layer from garbage collection.
     layers: BTreeMap<Digest, LayerSlot>,
     /// The layers that have a directory in `shifted`.
     shifted: BTreeSet<Digest>,
-    /// The layers that came with the image of a space.
+    /// The layers that were added by a space's private image.
     private_layers: BTreeSet<Digest>,
     /// The finished layers of unfinished pulls, with the time at which they were last needed; oldest first.
     finished: Vec<(Instant, LayerLease)>,
@@ -90,10 +90,11 @@ struct Writer {
 }
 
 impl Store {
-    /// Opens or creates a store. It removes nothing, so the caller can lease the images of running containers first.
+    /// Opens or creates a store. Nothing is removed yet, so the caller can lease the images of running containers
+    /// first.
     ///
     /// # Errors
-    /// When the directory cannot be used, or its index is damaged.
+    /// Fails if the directory is unusable or the index is corrupt.
     pub fn open(dir: &Path, bytes_max: u64) -> io::Result<Self> {
         fs::create_dir_all(dir)?;
         // Layers have set-user-ID programs, which the machine's users must not reach.
@@ -134,7 +135,8 @@ impl Store {
         if dir.join(SHIFTED).try_exists()? {
             state.shifted = list_layers(&dir.join(SHIFTED))?;
         }
-        // An earlier version removes a layer without that directory, which is collected if it has a slot.
+        // Older versions remove a layer but leave its `shifted` directory. Create a slot so that it is
+        // garbage-collected.
         for diff_id in &state.shifted {
             state.layers.entry(diff_id.clone()).or_default();
         }

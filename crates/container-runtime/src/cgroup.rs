@@ -34,7 +34,7 @@ const CONTROLLERS: &str = "+cpu +memory +pids";
 /// The kernel's default period of a CPU quota, and its smallest quota, in microseconds.
 const CPU_PERIOD_US: f64 = 100_000.0;
 const CPU_QUOTA_US_MIN: f64 = 1_000.0;
-/// A process that waits for a disk freezes and dies only afterwards.
+/// A process that is blocked on disk I/O cannot be frozen or killed until the I/O completes.
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(1);
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Processes that start while others are moved to [`LEAF`] need another round.
@@ -105,7 +105,7 @@ impl Cgroup {
             .iter()
             .any(|dir| match fs::read(dir.join("cgroup.procs")) {
                 Ok(list) => !list.is_empty(),
-                // The second is the error of one that is being removed.
+                // `ENODEV` means that the cgroup is being removed.
                 Err(error) => !matches!(
                     Errno::from_io_error(&error),
                     Some(Errno::NOENT | Errno::NODEV)
@@ -183,8 +183,8 @@ impl Cgroup {
         Ok(parent)
     }
 
-    /// Passes the controllers of a version 2 root on to its children. Only the machine's own root can do that while it has
-    /// processes, so those of a container's root move to a child first.
+    /// Enables the controllers for the children of a cgroup v2 root. Only the host's root cgroup may do so while it
+    /// contains processes, so inside a container they are first moved to a child.
     fn enable_controllers(&self) -> io::Result<()> {
         let enable = || self.write("cgroup.subtree_control", CONTROLLERS);
         let is_busy = |error: &io::Error| error.kind() == ErrorKind::ResourceBusy;
@@ -201,7 +201,7 @@ impl Cgroup {
             outcome => outcome.map(|()| true),
         });
         match outcome {
-            // The kernel's error says more than that time ran out.
+            // Try once more to return the kernel's error, which is more useful than a timeout.
             Err(error) if error.kind() == ErrorKind::TimedOut => enable(),
             outcome => outcome,
         }

@@ -111,7 +111,7 @@ impl Container {
         let state: State<L> = serde_json::from_slice(&json).ok()?;
         let pid = Pid::from_raw(state.pid.try_into().ok()?)?;
         let pidfd = pidfd_open(pid, PidfdFlags::empty()).ok()?;
-        // Another process may have the number by now.
+        // The PID may have been reused.
         if !resources.cgroup.contains(pid) {
             return None;
         }

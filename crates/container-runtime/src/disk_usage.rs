@@ -9,7 +9,7 @@ use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, Stat, openat, stat, 
 
 use crate::Cgroup;
 
-/// The least that a file counts, so that empty files cannot use up the inodes.
+/// The minimum size charged per file, so that empty files cannot exhaust the inodes.
 const FILE_BYTES_MIN: u64 = 4096;
 /// Each level needs an open file. A deeper tree counts as larger than any limit.
 const DEPTH_MAX: usize = 128;
@@ -46,7 +46,7 @@ fn deleted_bytes_of(pids: impl Iterator<Item = i32>, volume_devices: &[u64]) -> 
     sizes.sum()
 }
 
-/// `linked` has the inodes with several names that were counted.
+/// `linked` tracks the hard-linked inodes that were already counted.
 fn walk(
     parent: BorrowedFd<'_>,
     name: impl rustix::path::Arg,

@@ -143,7 +143,7 @@ fn complete_files(
 ) -> Result<User, Error> {
     // The image chooses these paths and their symbolic links, so they are used while /proc, /sys and /dev are still missing.
     if let Some(entry) = &program.passwd_entry {
-        // A number needs no entry, so the program can run without it.
+        // A numeric user ID works without an entry, so ignore errors.
         let _ = user::add_entry("/etc/passwd", entry);
     }
     let user = User::look_up(&program.user)?;

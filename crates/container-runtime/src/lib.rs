@@ -11,7 +11,8 @@
 //! - Paths chosen by an image are used only after `pivot_root` and before `/proc`, `/sys` and `/dev` are attached, so
 //!   that symbolic links cannot reach the host.
 //! - A thread that changes its namespaces exits afterwards, so that no other work runs in them (ADR 0045).
-//! - The init process creates its user namespace last, because the earlier steps need host privileges.
+//! - The init process creates its user namespace last, so that the container's root user has no privileges over the
+//!   other namespaces.
 //! - Volume files are opened only through `volume/tree.rs`, because a container controls their paths and links.
 //! - A disk never has two loop devices, because two independent mounts would corrupt it.
 //! - The ID range in `id_map.rs` never changes, because files on disk are owned by those IDs (ADR 0083).

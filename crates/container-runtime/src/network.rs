@@ -29,7 +29,7 @@ pub struct Bridge {
     subnet: Ipv4Net,
     /// The MTU of new ports. The bridge itself takes the smallest of its ports.
     mtu: u32,
-    /// Addresses are taken in turn, so that one is used again as late as possible.
+    /// Addresses are allocated round-robin, to delay their reuse.
     next: AtomicU32,
 }
 

@@ -111,7 +111,7 @@ impl Runtime {
     /// Like [`Runtime::check`], for a container with a user namespace.
     ///
     /// # Errors
-    /// What keeps such containers from running on this machine.
+    /// Returns the reason why such containers cannot run on this machine.
     pub fn check_user_namespace(&self) -> Result<(), Error> {
         let mut sandbox = self.prepare(None)?;
         let layers = ["empty", "shifted"].map(|name| sandbox.container().dir().join(name));

@@ -40,7 +40,7 @@ pub struct Started {
     pub socket_diagnostics: Option<OwnedFd>,
 }
 
-/// So many fit the options of a mount. Docker builds at most 127.
+/// The number of layers that fit in the mount options. Docker builds at most 127.
 const LAYERS_MAX: usize = 200;
 /// How much a container with volumes can print before it blocks while the node is down. This is the default of
 /// `fs.pipe-max-size`.

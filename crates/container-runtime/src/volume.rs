@@ -17,5 +17,6 @@ pub use self::pause::Pause;
 pub use self::tree::{Owners, Tree};
 pub use self::unpack::{read_archive, unpack};
 
-/// The directory of a volume's file system that containers get. The root has `lost+found`, which PostgreSQL refuses.
+/// The subdirectory of a volume that is mounted in containers. The root contains `lost+found`, which PostgreSQL
+/// rejects.
 pub(crate) const DATA_DIR: &str = "data";

@@ -5,9 +5,10 @@
 //! `containers/volumes.rs` manages disks, and `private_names.rs` redirects `NAME.internal` to the inner listener.
 //!
 //! # Invariants
-//! - Engine calls have a concurrency limit and a timeout, because an engine can hang.
-//! - Each container is labelled with its cluster, node and generation. A node touches only its own containers, because
-//!   nodes may share an engine.
+//! - Engine calls have a timeout and a concurrency limit, because an engine can hang. Streams bypass both, and calls
+//!   that mostly wait bypass the concurrency limit, so that they cannot delay a start.
+//! - Each engine container is labelled with its cluster, node and generation. A node touches only its own containers,
+//!   because nodes may share an engine.
 //! - Disk usage is measured without following links, because containers control their targets.
 //! - A disk is attached only under its lock, after all processes of the previous container have exited, so it never has
 //!   two writers (ADR 0086).

@@ -82,7 +82,8 @@ impl Native {
         let opened = blocking(&setup.tasks, move || {
             let runtime = Runtime::open(&dir, &binary, INIT_COMMAND)?;
             let recovered = runtime.recover()?;
-            // Running containers prove as much as the check, which a full disk would fail.
+            // Skip the check if containers are already running. They prove the same, and the check would fail on a
+            // full disk.
             if recovered.is_empty() {
                 runtime.check()?;
             }

@@ -63,7 +63,7 @@ pub(crate) struct Args {
 #[derive(Debug)]
 pub(crate) struct Names {
     args: Args,
-    /// Weak, since the runtime has this.
+    /// A weak reference, because the runtime owns this struct.
     runtime: Weak<dyn NameRuntime>,
     addresses: Mutex<AddressTable>,
     /// Held while `addresses` is changed and stored.
@@ -73,7 +73,7 @@ pub(crate) struct Names {
     client_added: Notify,
     /// Notified when a container may lack a name.
     hosts_outdated: Notify,
-    /// Each connection whose container is not identified yet has a clone, by source.
+    /// Counts the unidentified connections per source address. Each holds a clone of the `Arc`.
     unidentified: Mutex<HashMap<IpAddr, Arc<()>>>,
 }
 

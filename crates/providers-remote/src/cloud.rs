@@ -128,7 +128,7 @@ impl RetryPolicy {
     }
 }
 
-/// The pause in a refusal after which the next attempt gets a new credential.
+/// The `retry_after_ms` value that requests an immediate retry with a new credential.
 pub(crate) const NEW_CREDENTIAL_PAUSE_MS: u64 = 0;
 
 impl Attempts<'_> {

@@ -46,10 +46,10 @@ pub use http_client::OutboundPolicy;
 /// Authenticates calls of a platform's webhooks, and recognizes the platform's refusals.
 #[boxed_async]
 pub(crate) trait Authorize: Send + Sync + fmt::Debug + 'static {
-    /// Refuses a payload that the platform does not accept.
+    /// Validates a payload.
     ///
     /// # Errors
-    /// When it does not.
+    /// Fails if the platform would reject it.
     fn check(&self, payload: &Bytes) -> Result<(), Error>;
 
     /// The header that authenticates a call of the function; `None` if it needs none. This runs within the call's time limit.
@@ -58,7 +58,7 @@ pub(crate) trait Authorize: Send + Sync + fmt::Debug + 'static {
     /// When there is no credential; the function is not called then.
     async fn credential(&self, function: &Function) -> Result<Option<Credential>, Error>;
 
-    /// The error of an answer by which the platform, and not the function, refuses the call; `None` if the function answered.
+    /// Returns an error if the platform rejected the call, or `None` if the response came from the function.
     fn refusal(&self, function: &Function, answer: &Answer) -> Option<Error>;
 
     /// Drops the state of a function.

@@ -3,9 +3,11 @@
 //!
 //! # Invariants
 //! - Errors show only the origin of a URL, because the rest may contain credentials.
-//! - Only calls that another cloud did not accept are retried here, because any other call may already have run.
+//! - An invocation is retried here only if another cloud did not accept it, because it may otherwise run twice. The
+//!   node's own S3 requests are safe to repeat, and are retried after any transient failure.
 //! - AWS credentials are loaded at the first request, after its space is authorised, so a node that does not use AWS
-//!   never looks for them. The credential chain reads the `AWS_*` variables itself.
+//!   never looks for them. The credential chain reads the `AWS_*` variables itself, so that it behaves like other AWS
+//!   programs (ADR 0040).
 
 #![cfg_attr(
     not(all(

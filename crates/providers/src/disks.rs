@@ -43,7 +43,7 @@ pub struct DiskSnapshot {
     pub pause: Duration,
 }
 
-/// Keeps disks. It knows no store, and removes a complete disk only when it is told to.
+/// Manages a node's disks, independently of the cluster's store. A complete disk is removed only on request.
 #[boxed_async]
 pub trait Disks: Send + Sync + fmt::Debug + 'static {
     /// Creates a disk, copying content and owner from the mount path in the function's image. Succeeds if the disk
@@ -78,16 +78,16 @@ pub trait Disks: Send + Sync + fmt::Debug + 'static {
     /// When a container has it.
     async fn delete(&self, disk: &DiskId) -> Result<(), Error>;
 
-    /// Lists the complete disks. It is quick, so the use may be some seconds old.
+    /// Lists the complete disks. Usage may be cached and a few seconds old.
     ///
     /// # Errors
-    /// When they cannot be read.
+    /// Fails if the disks cannot be read.
     async fn list(&self) -> Result<Vec<DiskStatus>, Error>;
 
-    /// The size that one more disk can have, if all others fill up.
+    /// Returns the maximum size of a new disk, assuming that all existing disks fill up.
     ///
     /// # Errors
-    /// When this node cannot keep disks, and what it lacks.
+    /// Fails if this node does not support volumes, and names the missing requirement.
     async fn available_bytes(&self) -> Result<u64, Error>;
 }
 

@@ -157,7 +157,8 @@ pub enum Error {
         /// What was found.
         why: String,
     },
-    /// The function's answer is larger than `limits.answer_max`, or than `limits.stream_max` if it is streamed.
+    /// The response exceeds `limits.answer_max`, or `limits.stream_max` if it is streamed. The Lambda API matches on
+    /// the words "answer is larger than".
     #[error("the function's answer is larger than {bytes_max} bytes")]
     AnswerTooLarge {
         /// The limit.
@@ -266,7 +267,7 @@ impl From<&Error> for Failure {
                 retry_after_ms: Some(milliseconds),
                 ..
             } => failure.retry_after_ms(*milliseconds),
-            // With a pause, a job waits instead of using an attempt.
+            // With a retry delay, a job waits without consuming an attempt.
             Error::StillWorking => failure.retry_after_ms(STILL_WORKING_PAUSE_MS),
             Error::Throttled { retry_after_ms, .. } => {
                 failure.retry_after_ms(retry_after_ms.unwrap_or(THROTTLE_PAUSE_MS))

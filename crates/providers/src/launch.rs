@@ -214,11 +214,11 @@ pub trait Launch: Send + Sync + fmt::Debug + 'static {
     /// within `docker.resolve_timeout`.
     async fn resolve_remote(&self, image: &str) -> Result<String, Error>;
 
-    /// The digests of an image in this node's engine that no registry credential of the node can have put there, such as one that
-    /// was built there. The first is the one to store. Empty for all other references.
+    /// Returns the digests of an image in this node's engine, if it cannot have been pulled with the node's registry
+    /// credentials (for example, a local build). Callers store the first digest. Empty for all other references.
     ///
     /// # Errors
-    /// When the provider does not answer.
+    /// Fails if the provider does not respond.
     async fn resolve_local(&self, _image: &str) -> Result<Vec<String>, Error> {
         Ok(Vec::new())
     }

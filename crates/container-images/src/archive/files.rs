@@ -1,4 +1,5 @@
-//! The files of an image archive. Their contents are joined in one file, so that no name of the archive reaches the file system.
+//! The files of an image archive. Their contents are concatenated into one temporary file, so untrusted names never
+//! reach the file system.
 
 use std::collections::HashMap;
 use std::fs::File;

@@ -14,10 +14,10 @@ use tar::{EntryType, Header};
 use super::pax;
 use super::shift::OwnerMap;
 
-/// Linux has no longer list of extended attributes, and no larger value.
+/// Linux's size limit for both the list of extended attributes and each value.
 pub(super) const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 const CAPABILITY: &str = "security.capability";
-/// The time of a directory without an entry. Its fraction tells it from the others, which have whole seconds.
+/// The mtime that marks a directory without a tar entry. All other directories have mtimes in whole seconds.
 pub(super) const IMPLIED_TIME: Timespec = Timespec {
     tv_sec: 0,
     tv_nsec: 1,
@@ -82,7 +82,7 @@ impl Attributes {
         let len = llistxattr(path, &mut *buffer)?;
         let names = String::from_utf8_lossy(&buffer[..len]).into_owned();
         let mut extended = Vec::new();
-        // File capabilities that the machine's root has set hold in every user namespace.
+        // File capabilities set by the host's root are valid in every user namespace.
         for name in names.split('\0').filter(|name| is_kept(name)) {
             let len = lgetxattr(path, name, &mut *buffer)?;
             extended.push((name.to_owned(), buffer[..len].to_vec()));
@@ -96,9 +96,9 @@ impl Attributes {
         })
     }
 
-    /// Sets them on a file that was just created as `kind`.
+    /// Applies the attributes to a file that was just created as `kind`.
     pub(super) fn apply(&self, path: &Path, kind: EntryType) -> io::Result<()> {
-        // First, because a change of the owner clears set-user-ID bits and capabilities.
+        // Change the owner first, because that clears set-user-ID bits and capabilities.
         lchown(path, Some(self.uid), Some(self.gid))?;
         if !kind.is_symlink() {
             fs::set_permissions(path, Permissions::from_mode(self.mode))?;
@@ -137,7 +137,7 @@ fn has_free_space(file: &Path) -> bool {
     disk.is_some_and(|disk| disk.f_bavail > 256)
 }
 
-/// Other attributes would give instructions to overlayfs or to the machine's security modules.
+/// Whether to preserve an extended attribute. The others could control overlayfs or the host's security modules.
 pub(super) fn is_kept(name: &str) -> bool {
     name == CAPABILITY || (name.starts_with("user.") && !name.starts_with("user.overlay."))
 }

@@ -1,7 +1,8 @@
-//! Gives a directory that a layer only implies the owner and mode that it has in the layers below.
+//! Restores the owner and mode of implied directories, which appear in a layer's paths but have no tar entry. They must
+//! inherit both from the layers below.
 //!
-//! overlayfs shows the highest copy of a directory. Images with different lower layers share an unpacked layer, so that copy cannot
-//! be changed. The image gets one more layer instead, which has only directories.
+//! overlayfs shows the topmost copy of a directory. That copy cannot be changed, because images with different lower
+//! layers share it. Instead, a correction layer that contains only directories is added to the image.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -16,7 +17,7 @@ use super::OPAQUE_ATTRIBUTE;
 use crate::Error;
 use crate::budget::Budget;
 
-/// Builds the archive of that layer for unpacked layers, highest first; `None` if the image needs none.
+/// Builds the correction layer's archive for `layers`, given highest first. Returns `None` if no correction is needed.
 pub(crate) fn correction(layers: &[PathBuf], budget: &Budget) -> Result<Option<Vec<u8>>, Error> {
     let mut directories = Vec::new();
     find_corrections(layers, Path::new(""), &mut directories, budget)?;
@@ -97,7 +98,8 @@ fn copies_of(parents: &[PathBuf], name: &OsStr) -> io::Result<(Vec<PathBuf>, Vec
     Ok((paths, copies))
 }
 
-/// Entries get whole seconds. Any fraction counts, because stored layers may have the time at which they were unpacked.
+/// Detects an implied directory by its fractional mtime. Any fraction counts, because stored layers may carry the time
+/// at which they were unpacked.
 fn is_implied(directory: &Metadata) -> bool {
     directory.mtime_nsec() != 0
 }

@@ -39,7 +39,7 @@ pub(crate) fn pack(root: &Path, to: impl Write) -> io::Result<()> {
 
 struct Packer<W: Write> {
     archive: Builder<W>,
-    /// The first name of each inode that has several.
+    /// The first path seen for each inode with several hard links.
     linked: HashMap<u64, PathBuf>,
     buffer: Vec<u8>,
 }

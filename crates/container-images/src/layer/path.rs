@@ -10,7 +10,7 @@ use std::path::{Component, Path, PathBuf};
 
 use crate::Error;
 
-/// Linux follows as many symbolic links in one path.
+/// Matches Linux's limit on symbolic links in one path.
 const LINKS_MAX: usize = 40;
 /// Removing a tree takes a descriptor and a stack frame for each level.
 const DEPTH_MAX: usize = 256;

@@ -1,7 +1,8 @@
-//! Builds the lower directory that gives the files of a layer other owners, without a copy of their content.
+//! Builds an overlayfs lower directory that changes the owners of a layer's files without copying their content.
 //!
-//! It is mounted directly above its layer. Its regular files are sparse, and marked so that overlayfs with `metacopy=on` reads their
-//! content from the layer. Whiteouts and opaque directories stay in the layer, where they hide only what is below both.
+//! The directory is mounted directly above its layer. It holds sparse files, marked so that overlayfs with
+//! `metacopy=on` reads their content from the layer. Whiteouts and opaque directories stay in the layer, where they
+//! hide only what is below both.
 
 use std::collections::HashMap;
 use std::fs::{self, File, Metadata};
@@ -22,7 +23,7 @@ const METACOPY_ATTRIBUTE: &str = "trusted.overlay.metacopy";
 /// Creates the directory `shifted` for an unpacked layer. No link is followed.
 pub(crate) fn shift(layer: &Path, shifted: &Path, map: OwnerMap) -> io::Result<()> {
     let mut buffer = vec![0; ATTRIBUTE_BYTES_MAX];
-    // The first name of each inode that has several.
+    // The first path seen for each inode with several hard links.
     let mut linked: HashMap<u64, PathBuf> = HashMap::new();
     fs::create_dir(shifted)?;
     let mut pending = vec![(layer.to_owned(), shifted.to_owned())];

@@ -36,7 +36,7 @@ struct Download<'a> {
     body: Option<Response>,
     /// The bytes that were passed on.
     received: usize,
-    /// How many of those `body` still has, since the registry ignored the range.
+    /// The bytes to skip at the start of `body`, because the registry ignored the `Range` header.
     repeated: usize,
     hash: Sha256,
 }
@@ -58,7 +58,7 @@ impl Download<'_> {
         Ok(None)
     }
 
-    /// The next new bytes, which may be none; `None` at the end.
+    /// Reads the next chunk, which is empty if all of it was skipped. Returns `None` at the end.
     async fn read(&mut self) -> Result<Option<Bytes>, RequestError> {
         let mut body = match self.body.take() {
             Some(body) => body,

@@ -29,12 +29,13 @@ impl RequestError {
     }
 }
 
-/// Whether a later request may get another status. 416 refuses only the continuation of a download.
+/// Whether a retry may succeed. Status 416 only rejects the attempt to resume a download.
 pub(super) fn is_temporary(response: &Response) -> bool {
     matches!(response.status().as_u16(), 408 | 416 | 429 | 500..)
 }
 
-/// Quotes no body but a registry's own errors: a user chooses the host, and must not read other services through the node.
+/// Converts an error response. Only bodies in the registry error format are quoted, because users choose the host and
+/// must not be able to read other services through the node.
 pub(super) async fn failure(response: Response) -> RequestError {
     let status = response.status();
     let is_temporary = is_temporary(&response);

@@ -10,7 +10,7 @@ use crate::Error;
 
 /// Docker's default for a download.
 const ATTEMPTS_MAX: u32 = 5;
-/// All pauses of a lookup take under 6 s, so that they fit the default of `docker.resolve_timeout`.
+/// The backoff adds up to less than 6 s, which fits the default `docker.resolve_timeout`.
 const LOOKUP_PAUSES: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
 const DOWNLOAD_PAUSES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(8));
 
@@ -39,7 +39,8 @@ impl Retries {
         }
     }
 
-    /// Prepares the next attempt, or returns the error. A refusal counts only with a new token: the old one may have expired.
+    /// Prepares the next attempt, or returns the error. A 401 is final only with a fresh token, since the old one may
+    /// have expired.
     pub(super) async fn recover(
         &mut self,
         registry: &Registry,

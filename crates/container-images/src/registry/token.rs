@@ -24,7 +24,7 @@ struct Answer {
     access_token: Option<String>,
 }
 
-/// Answers the challenge of the registry. One that has no token service gets the password itself.
+/// Responds to the registry's authentication challenge. Uses basic authentication if there is no token service.
 pub(super) async fn request(
     client: &Client,
     reference: &Reference,

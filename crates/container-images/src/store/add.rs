@@ -13,7 +13,7 @@ use crate::digest::Digest;
 use crate::manifest::Configuration;
 use crate::{Error, layer};
 
-/// An unpacked layer, which is kept while this exists.
+/// Protects an unpacked layer from garbage collection.
 #[derive(Debug, Clone)]
 pub(super) struct LayerLease {
     pub(super) diff_id: Digest,
@@ -26,9 +26,9 @@ pub(super) struct NewImage {
     pub(super) configuration: Configuration,
     pub(super) layers: Vec<LayerLease>,
     pub(super) digests: Vec<String>,
-    /// Full names.
+    /// Fully qualified image names.
     pub(super) tags: Vec<String>,
-    /// The only space that may use it.
+    /// The owning space, if the image is private.
     pub(super) space: Option<String>,
 }
 
@@ -84,7 +84,7 @@ impl Store {
         let root = scratch.path().join("layer");
         let bytes = layer::unpack(blob, diff_id, &root, budget)?;
         let mut writer = self.0.writer.lock();
-        // An old record would vouch for this layer before it is durable.
+        // After a crash, a stale index entry would make this layer look complete although it was never flushed.
         self.save_stale_index(&mut writer)?;
         self.discard_layer(diff_id, &mut writer)?;
         #[expect(
@@ -103,7 +103,7 @@ impl Store {
         let store = self.clone();
         let images = blocking(move || store.write_images(&images)).await?;
         for image in &images {
-            // A start that needs them tries again, and reports the error.
+            // A start that needs the shifted layers retries, and reports the error.
             if let Err(error) = self.shifted_layers(image).await {
                 tracing::debug!(image = image.id, %error, "owners of an image not shifted");
             }
@@ -133,7 +133,7 @@ impl Store {
     }
 
     fn write_images(&self, images: &[NewImage]) -> Result<Vec<Arc<Image>>, Error> {
-        // One call for all layers, in place of one for each of their files.
+        // One `syncfs` for all layers is cheaper than an `fsync` per file.
         rustix::fs::syncfs(File::open(&self.0.dir)?)?;
         let _writer = self.0.writer.lock();
         let (mut index, last_use) = {
@@ -151,7 +151,7 @@ impl Store {
         }
         index.save(&self.0.dir)?;
         let mut state = self.0.state.lock();
-        // The copy lacks the uses since it was made.
+        // Update the live index instead of replacing it, because the saved copy lacks the most recent uses.
         insert(&mut state.index, images, last_use, now);
         state.present = None;
         drop(state);

@@ -14,11 +14,11 @@ use crate::digest::Digest;
 const FINISHED_TTL: Duration = Duration::from_secs(3600);
 
 impl Store {
-    /// Removes images, least recently used first, until the rest is within the limit; leased and tagged ones stay. Also removes
-    /// what failed or interrupted pulls and imports left, except recent layers that another pull can continue with.
+    /// Evicts images, least recently used first, until the store is within its limit. Leased and tagged images are
+    /// retained. Also cleans up after failed pulls and imports, except for recent layers that a retry can reuse.
     ///
     /// # Errors
-    /// When the disk fails.
+    /// Fails on a disk error.
     pub async fn collect(&self) -> Result<(), Error> {
         let store = self.clone();
         blocking(move || {
@@ -89,7 +89,7 @@ impl Store {
 }
 
 impl State {
-    /// Keeps the newest ones, up to `bytes_max`.
+    /// Releases layers of unfinished pulls, retaining the newest up to `bytes_max`.
     fn release_finished_layers(&mut self, bytes_max: u64) {
         let mut bytes: u64 = self.finished.iter().map(|(_, layer)| layer.bytes).sum();
         self.finished.retain(|(needed_at, layer)| {

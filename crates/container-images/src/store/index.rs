@@ -41,7 +41,8 @@ pub struct Tag {
 }
 
 impl Index {
-    /// A damaged file is an error: an empty index would have the layers of imported images and running containers removed.
+    /// Loads the index. A corrupt file is an error, because with an empty index, garbage collection would remove the
+    /// layers of imported images and running containers.
     pub(super) fn load(dir: &Path) -> io::Result<Self> {
         let path = dir.join(FILE);
         match fs::read(&path) {

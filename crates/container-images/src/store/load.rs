@@ -50,7 +50,8 @@ impl Store {
         Ok(self.commit(vec![image]).await?.remove(0))
     }
 
-    /// Whether only spaces have brought a layer. A registry must then show that it has the layer too.
+    /// Whether a layer belongs only to private images. A pull must then download it to prove that the registry has it
+    /// too.
     pub(super) fn needs_proof(&self, diff_id: &Digest) -> bool {
         let state = self.0.state.lock();
         let is_public = state.index.images.iter().any(|(id, record)| {
@@ -59,7 +60,7 @@ impl Store {
         state.private_layers.contains(diff_id) && !is_public
     }
 
-    /// The slot keeps the mark until the layer is added.
+    /// Marks a layer as private. Hold the returned slot until the layer is added, or the mark may be removed.
     fn mark_private(&self, diff_id: &Digest) -> LayerSlot {
         let mut state = self.0.state.lock();
         state.private_layers.insert(diff_id.clone());

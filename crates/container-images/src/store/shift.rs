@@ -17,16 +17,16 @@ impl Store {
         self.0.owner_map.get_or_init(|| map);
     }
 
-    /// The lower directories, lowest first, with which overlayfs and `metacopy=on` show an image with mapped owners; `None` without a
-    /// map. Builds those that are missing, and otherwise does no I/O.
+    /// Returns the lower directories, lowest first, that present an image with mapped owners under `metacopy=on`, or
+    /// `None` if no owner map is set. Does I/O only to build missing directories.
     ///
     /// # Errors
-    /// When the disk fails.
+    /// Fails on a disk error.
     pub async fn shifted_layers(&self, image: &Image) -> Result<Option<Vec<PathBuf>>, Error> {
         let Some(&map) = self.0.owner_map.get() else {
             return Ok(None);
         };
-        // All callers lock in the order of the digests. A lock also keeps its layer.
+        // Lock in digest order to avoid deadlocks. Each lock also protects its layer from garbage collection.
         let mut locks = Vec::new();
         for slot in self.unshifted(image).into_values() {
             locks.push(slot.lock_owned().await);
@@ -63,7 +63,8 @@ impl Store {
         for diff_id in &diff_ids {
             layer::shift::shift(&self.layer_dir(diff_id), &unfinished(diff_id), map)?;
         }
-        // A directory that has its name counts as complete, also after a power failure.
+        // Flush before renaming, because a directory under its final name is considered complete, even after a power
+        // failure.
         rustix::fs::syncfs(File::open(&self.0.dir)?)?;
         for diff_id in diff_ids {
             #[expect(clippy::disallowed_methods, reason = "a lost one is built again")]

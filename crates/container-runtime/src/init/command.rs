@@ -57,7 +57,7 @@ fn find(name: &str, search_path: &str) -> Result<PathBuf, Error> {
     let paths = search_path
         .split(':')
         .map(|dir| Path::new(".").join(dir).join(name));
-    // The first executable one. Otherwise the first one, whose start then fails as in a shell.
+    // Prefer the first executable match. Otherwise use the first match, which then fails as it would in a shell.
     paths
         .filter(|path| path.is_file())
         .min_by_key(|path| access(path, Access::EXEC_OK).is_err())

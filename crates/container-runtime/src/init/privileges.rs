@@ -11,8 +11,9 @@ use super::user::User;
 use crate::Error;
 use crate::error::Context;
 
-/// Stay in the bounding set: Linux refuses to run a file with a capability outside it, and images give these two to web servers and
-/// `ping`. `no_new_privs` keeps the program from gaining them. No others stay, since entry points read the set to decide what to try.
+/// Capabilities that stay in the bounding set. Linux refuses to run a file with a capability outside that set, and
+/// images grant these two to web servers and `ping`. `no_new_privs` prevents the program from gaining them. All others
+/// are dropped, since entry points read the set to decide what to try.
 pub(super) const TOLERATED: CapabilitySet =
     CapabilitySet::NET_BIND_SERVICE.union(CapabilitySet::NET_RAW);
 

@@ -97,7 +97,8 @@ fn mount_overlay(request: &Mount) -> io::Result<()> {
             lower.push(File::open(layer)?);
         }
     }
-    // Options must fit 4 KiB, and paths may contain their separators. Descriptors are short and plain.
+    // Mount options must fit in 4 KiB, and layer paths may contain option separators, so refer to layers by
+    // descriptor.
     let path = |layer: &File| format!("{DESCRIPTORS}/{}", layer.as_raw_fd());
     let paths = lower.iter().map(path).collect::<Vec<_>>().join(":");
     // Without `volatile`, the end of each container would flush the whole disk.

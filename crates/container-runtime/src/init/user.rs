@@ -90,7 +90,7 @@ fn entries(table: &str) -> impl Iterator<Item = (u32, Vec<&str>)> {
         })
 }
 
-/// To the kernel, the highest number means "stay root".
+/// Rejects `u32::MAX`, which the kernel reads as "leave unchanged", so the program would stay root.
 fn parse_id(text: &str) -> Option<u32> {
     text.parse().ok().filter(|id| *id != u32::MAX)
 }

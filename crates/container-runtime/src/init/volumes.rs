@@ -22,7 +22,7 @@ const FLAGS: MountFlags = MountFlags::NODEV.union(MountFlags::NOSUID);
 const STAGE: &str = "volume";
 
 impl Volumes {
-    /// To be called while the machine's devices are in reach.
+    /// Must be called before `pivot_root`, while the host's devices are still accessible.
     pub(super) fn open(devices: &[VolumeDevice]) -> Result<Self, Error> {
         let open = |device: &VolumeDevice| -> io::Result<_> {
             fs::create_dir_all(STAGE)?;
@@ -46,7 +46,8 @@ impl Volumes {
             })
     }
 
-    /// Links of the image can lead to a place that a later mount covers. What the program wrote there would be lost.
+    /// Checks that no later mount hides a volume, which symbolic links in the image can cause. Data written there would
+    /// be lost.
     pub(super) fn check_visible(self) -> Result<(), Error> {
         for (VolumeDevice { target, number, .. }, _) in self.0 {
             if !fs::metadata(&target).is_ok_and(|dir| dir.dev() == number) {

@@ -37,7 +37,8 @@ const MIB: u64 = 1 << 20;
 const BLOCK_BYTES: u64 = 4096;
 /// Where the superblock has the number of blocks.
 const BLOCK_COUNT_OFFSET: u64 = 1028;
-/// An image is larger than its volume by this part and these MiB, for inodes (3%), the journal (2%) and ext4's reserve (2%).
+/// An image exceeds its volume's size by `1 / OVERHEAD_PART` plus `OVERHEAD_MB`, for inodes (3%), the journal (2%) and
+/// ext4's reserve (2%).
 const OVERHEAD_PART: u64 = 12;
 const OVERHEAD_MB: u64 = 8;
 /// The unmount of the last container writes its cached files first.
@@ -242,7 +243,7 @@ fn is_attached(image: &Path, lock: &File) -> io::Result<bool> {
 fn repair(image: &Path, options: &str, lock: &File) -> io::Result<()> {
     let output = output_of("e2fsck", options, &[image], lock)?;
     match output.status.code() {
-        // With the last three, it has corrected all errors.
+        // Exit codes 1 to 3 mean that all errors were corrected.
         Some(0..=3) => Ok(()),
         _ => Err(failure("e2fsck", &output)),
     }

@@ -12,7 +12,7 @@ use rustix::io::Errno;
 
 use super::tree::{Owners, Tree};
 
-/// The root first, each directory before its entries, and those by name.
+/// A tree's entries in depth-first order, with siblings sorted by name.
 #[derive(Debug, Default)]
 pub(super) struct Listing(pub(super) Vec<Entry>);
 
@@ -33,7 +33,7 @@ pub(super) struct Entry {
     pub(super) target: PathBuf,
 }
 
-/// Ends long work by returning an error.
+/// A cancellation check. Returning an error aborts the operation.
 pub(super) type Check<'a> = &'a (dyn Fn() -> io::Result<()> + Sync);
 
 /// The memory of a listing: enough for about seven million files.

@@ -30,7 +30,7 @@ pub struct Mirror {
 struct CopiedFile {
     /// The `ctime` of the original; `None` if that says nothing about the copy.
     ctime: Option<(i64, i64)>,
-    /// The original has holes between them, whatever the copy has there.
+    /// The original's data ranges. Everything between them is a hole, even if the copy has stale data there.
     ranges: Vec<Range<u64>>,
 }
 
@@ -41,7 +41,8 @@ struct Job {
     is_new: bool,
 }
 
-/// A write may end after it has set the time, and a second one may get the same time.
+/// A more recent `ctime` is not trusted: a write may finish after setting it, and a second write may get the same
+/// timestamp.
 const SETTLE_SECONDS: i64 = 2;
 const JOB_BYTES: usize = 16 << 20;
 /// Sized so that two buffers fit in the CPU cache.

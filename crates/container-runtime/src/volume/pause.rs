@@ -10,7 +10,8 @@ use crate::Cgroup;
 #[derive(Debug)]
 pub struct Pause {
     cgroup: Cgroup,
-    /// A shell that thaws it when its input closes. Without one, the node's next start does.
+    /// A shell that thaws the container when its stdin closes. If it could not be spawned, the node's next start thaws
+    /// the container.
     watchdog: Option<Child>,
 }
 

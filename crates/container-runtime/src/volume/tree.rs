@@ -85,7 +85,7 @@ impl Tree {
         self.open_with(path, OFlags::DIRECTORY, BENEATH).map(Self)
     }
 
-    /// A pipe that has taken the file's place does not block.
+    /// Opens a regular file. Does not block if the file was replaced by a FIFO.
     pub(super) fn file(&self, path: &Path) -> io::Result<File> {
         let file = File::from(self.open_with(path, OFlags::NONBLOCK | OFlags::NOCTTY, BENEATH)?);
         if !file.metadata()?.is_file() {
@@ -94,7 +94,8 @@ impl Tree {
         Ok(file)
     }
 
-    /// The directory of an entry, and a path to the entry that is valid while that is open. Only its last part can be a link.
+    /// Returns an entry's parent directory, and a path to the entry that is valid while that directory is open. Only
+    /// the last component can be a link.
     pub(super) fn locate(&self, path: &Path) -> io::Result<(Self, PathBuf)> {
         let parent = self.dir(support::files::parent(path))?;
         let located = parent.path().join(path.file_name().unwrap_or_default());
@@ -121,7 +122,8 @@ impl Tree {
 }
 
 impl Owners {
-    /// Converts an ID of either kind to this one, so an interrupted conversion can be repeated. One beyond the range stays.
+    /// Converts a plain or shifted ID to this kind. This is idempotent, so an interrupted conversion can be repeated.
+    /// IDs out of range are unchanged.
     pub(super) fn convert(self, id: u32) -> u32 {
         match self {
             Self::Shifted if id < ID_COUNT => id + ROOT_ID,

@@ -47,7 +47,7 @@ pub(crate) fn compile_in_background(
         let compiler = SandboxedCompiler {
             launch: Clone::clone(launch),
             function: Arc::clone(function),
-            // The last file and the archive's directory come on top.
+            // Leave headroom for the last file and the archive's central directory.
             output_bytes_max: OUTPUT_BYTES_MAX.min(setup.answer_limits.whole / 2),
         };
         packages.compile_in_background(function, compiler);

@@ -32,17 +32,18 @@ pub(crate) trait DiskUser: Send + Sync {
 
 /// How often the free space is read, which is one system call.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// The least time between two measurements of the containers, and the time while the free space does not change.
+/// The minimum interval between container measurements. `QUIET_INTERVAL` applies while free space is unchanged.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 const QUIET_INTERVAL: Duration = Duration::from_secs(10);
 const CHANGE_BYTES_MIN: u64 = 1 << 20;
-/// The pause after a measurement is this multiple of its duration, or the second one while the disk is short, up to a maximum.
+/// The pause after a measurement, as a multiple of its duration, capped at `PAUSE_MAX`. `SHORT_PAUSE_FACTOR` applies
+/// while disk space is low.
 const PAUSE_FACTOR: u32 = 20;
 const SHORT_PAUSE_FACTOR: u32 = 2;
 const PAUSE_MAX: Duration = Duration::from_secs(20);
 /// How long to wait for the space of killed containers before others are killed too.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(20);
-/// A container that wrote less is not why the disk is short.
+/// Containers that wrote less than this are never stopped for low disk space.
 const CULPRIT_BYTES_MIN: u64 = 4 << 20;
 /// Below this much free space, a container may be unable to create its own directories.
 const FULL_BYTES: u64 = 1 << 20;

@@ -110,7 +110,7 @@ impl Firewall {
         let Some(IpAddr::V4(gateway)) = gateway else {
             return;
         };
-        // The networks of an engine on another machine are there.
+        // If the gateway address is not local, the engine and its networks are on another machine.
         if UdpSocket::bind((gateway, 0)).is_err() {
             if self.0.is_wanted {
                 self.report_failure(bridge, &Error::GatewayNotLocal(gateway));
@@ -230,7 +230,7 @@ impl Firewall {
 
     /// Returns whether all rules were set.
     async fn set_rules(&self, bridge: &str, rules: &[String]) -> bool {
-        // Each part is worth having without the other.
+        // Attempt both rule sets even if one fails, since each is useful alone.
         let others = destinations::block(Tables::Ipv4, bridge, rules).await;
         let outcome = self.block_machine(bridge).await.and(others);
         if outcome.is_ok() {

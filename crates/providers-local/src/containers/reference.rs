@@ -11,7 +11,7 @@ pub(crate) struct Reference<'a> {
 
 /// The registry of image names that have none.
 pub(crate) const DEFAULT_REGISTRY: &str = "docker.io";
-/// Another name of it.
+/// An alias of the default registry.
 pub(crate) const DEFAULT_REGISTRY_INDEX: &str = "index.docker.io";
 
 impl<'a> Reference<'a> {

@@ -33,7 +33,7 @@ pub(crate) trait Storage: Clone + std::fmt::Debug + Send + Sync + 'static {
     /// Frees what a disk has outside of its directory.
     async fn discard(&self, disk: &DiskId) -> io::Result<()>;
 
-    /// Whether a container has the disk. None gets it without its lock.
+    /// Whether a container is using the disk. No container can acquire the disk without its lock.
     async fn is_in_use(&self, state: &DiskState) -> io::Result<bool>;
 
     async fn used_bytes(&self, state: &DiskState) -> u64;
@@ -276,7 +276,7 @@ impl<S: Storage> Disks for NodeDisks<S> {
                 } else {
                     0
                 },
-                // While the engine does not answer, its containers may run.
+                // If the engine does not respond, assume that its containers are still running.
                 is_in_use: is_own && self.0.is_in_use(&state).await.unwrap_or(true),
                 volume: Volume {
                     size_mb: state.size_mb,

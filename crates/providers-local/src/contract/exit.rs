@@ -130,8 +130,8 @@ pub(crate) fn out_of_disk(cause: &str) -> String {
 pub(crate) const BROKEN_RUNTIME: &str =
     "the instance was stopped: its runtime broke the protocol of the Runtime API";
 
-/// Whether an exit code shows that the function exited or crashed by itself. Code 0 without an answer rather follows a request to
-/// stop.
+/// Whether an exit code shows that the function exited or crashed by itself. Code 0 without a response more likely
+/// follows a stop request.
 fn is_own(code: i64) -> bool {
     code > 0 && !SENT_SIGNALS.contains(&(code - 128))
 }

@@ -49,8 +49,8 @@ struct Shared {
 /// How long connecting may take. The path is local, so a longer silence means that nothing listens.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long after a broken connection the provider may learn that the instance exited, and how long that may take if nothing
-/// listens at its address any more.
+/// How long to wait for an exit report after a connection breaks. `END_TIMEOUT` applies if the instance is no longer
+/// listening.
 const END_DELAY: Duration = Duration::from_millis(250);
 const END_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -249,8 +249,8 @@ impl Invoke for HttpInstance {
     }
 }
 
-/// How long a streamed answer may last, if that is not what remains of its call's time: the default timeout does not cut a
-/// visitor's download.
+/// Returns the extended time limit of a streamed response, if any. The default timeout must not interrupt a client's
+/// download.
 fn unlimited_stream_time(function: &Function, invocation: &Invocation) -> Option<Duration> {
     (invocation.is_visit() && !function.has_own_timeout()).then_some(RequestStream::DURATION_MAX)
 }

@@ -281,7 +281,7 @@ impl Instance {
         };
         (report.status, report.produced_bytes) = match &answer {
             Answer::Whole { body, .. } => (Status::Success, body.len()),
-            // Until its end has arrived.
+            // A stream counts as failed until it completes.
             Answer::Stream(_) => (Status::Failure, 0),
             Answer::Failed(_) | Answer::TooLarge | Answer::Malformed(_) => (Status::Error, 0),
         };

@@ -17,7 +17,7 @@ mod accepted;
 pub(crate) enum NotReady<E> {
     /// The instance exited before it became ready.
     Ended(E),
-    /// The time was over; the error of the last attempt.
+    /// The deadline passed. Holds the error of the last attempt.
     TimedOut(String),
 }
 

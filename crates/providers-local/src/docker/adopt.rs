@@ -27,9 +27,9 @@ pub(super) async fn adopt(
     found: &FoundInstance,
     function: &Function,
 ) -> Result<Arc<dyn Invoke>, Error> {
-    // A paused container of another function was paused by someone else, and is not adopted.
-    // Thawed before it is recorded: the event of its pause may still arrive, and would count as someone else's.
-    // A snapshot pauses one with volumes.
+    // Thaw only containers that the node may have paused itself, for `scaling.freeze` or a volume snapshot. Other
+    // paused containers are not adopted. Thaw before registering the instance, because a late pause event would look
+    // like an external pause.
     if function.scaling().freeze || function.has_volumes() {
         freeze::thaw_inherited(&docker.shared.engine, found.id.as_str()).await?;
     }

@@ -24,9 +24,9 @@ pub(crate) struct Engine {
     state: watch::Sender<State>,
     /// Wakes the monitor when a call got no answer.
     call_failed: Notify,
-    /// Processors of the engine's machine. It refuses containers with a higher limit.
+    /// The number of CPUs on the engine's machine. The engine rejects containers with a higher limit.
     cpus: OnceLock<f64>,
-    /// Where it keeps containers.
+    /// The engine's data directory.
     dir: OnceLock<PathBuf>,
     /// Whether the files of containers have other owners on its machine than inside.
     remaps_users: OnceLock<bool>,
@@ -145,8 +145,8 @@ impl Engine {
         self.call_failed.notified().await;
     }
 
-    /// Checks whether the engine answers, and also returns the state before. A success counts at once. The monitor decides about
-    /// a failure, since a busy engine may answer late.
+    /// Probes the engine, and also returns its previous state. A success marks the engine as up. Failures are left to
+    /// the monitor, since a busy engine may respond late.
     pub(crate) async fn probe(&self, within: Duration) -> (State, Result<(), ProbeError>) {
         let before = *self.state.borrow();
         let outcome = match tokio::time::timeout(within, self.ping(before)).await {

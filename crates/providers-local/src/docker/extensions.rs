@@ -81,7 +81,7 @@ async fn run(
             while let Some(Ok(piece)) = output.next().await {
                 process.write(&piece.into_bytes()).await;
             }
-            // Dropped only now: without this half of the connection the other one would end.
+            // Keep the input half open until now, because dropping it closes the output too.
             drop(input);
         }),
         Ok(StartExecResults::Detached) => {}

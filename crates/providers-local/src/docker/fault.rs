@@ -32,7 +32,7 @@ const NETWORK_ERRORS: [&str; 7] = [
     "netavark",
 ];
 
-/// The error of a refusal that the node is the reason for; `None` if the function may be.
+/// Returns a node fault if the engine's error was caused by the node, or `None` if the function may be at fault.
 pub(super) fn of_node(status: u16, message: &str) -> Option<Error> {
     let text = message.to_lowercase();
     // Docker and Podman append these to the errors of the OCI runtime.

@@ -44,7 +44,7 @@ pub(super) struct Images {
     changed: Notify,
     /// Held during a pull: simultaneous starts of one function pull once, and different images are pulled one after the other.
     pulling: tokio::sync::Mutex<()>,
-    /// The same for loads from the cluster's blobs, which outlast their starts.
+    /// Held while an image is loaded from the cluster's blobs. A load can outlast the start that triggered it.
     loading: tokio::sync::Mutex<()>,
 }
 

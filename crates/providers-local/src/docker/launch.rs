@@ -160,7 +160,8 @@ pub(super) async fn create(
             Some(Route::Loopback) => Some(reach::free_port()?),
             Some(Route::Bridge(_)) | None => None,
         };
-        // Without a local bridge it needs a published port, which a running sandbox cannot get. Nor can it get private names.
+        // A running sandbox cannot be given private names, or the published port that is needed without a local
+        // bridge.
         let sandbox = if network.bridge.is_some() && hosts.is_empty() && attempt == 1 && !is_retry {
             shared.spares.take(&network.id, &name).await
         } else {
@@ -221,7 +222,7 @@ pub(super) async fn create(
         shared.instances.set_sandbox(&id, sandbox);
     }
     Box::pin(volumes::check_mounts(docker, spec, &id)).await?;
-    // Base images have such a directory, and with a read-only root it is a mount.
+    // Base images already have a writable `/tmp`, and with a read-only root it is a tmpfs.
     let function = &spec.function;
     let is_lambda_image = contract == Contract::Lambda && function.package().is_none();
     if is_lambda_image && function.user().is_some() && !function.sandbox().read_only_root {

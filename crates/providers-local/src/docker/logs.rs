@@ -100,7 +100,7 @@ async fn read_until_exit(
                     reader.write(&piece).await;
                 }
             }
-            // Dropped only now: without this half of the connection the other one would end.
+            // Keep the input half open until now, because dropping it closes the output too.
             drop(input);
         }
         // The stream ends with the container, but also when the engine restarts while the container keeps running.

@@ -15,7 +15,8 @@ use crate::private_names::{HostEntry, NameRuntime};
 
 /// How often the rule is checked if that takes a container.
 const SCRIPT_INTERVAL: Duration = Duration::from_secs(60);
-/// How long a new connection waits for the engine. One that does not answer starts no containers either.
+/// How long a new connection waits for the engine. An unresponsive engine cannot start a container that reuses the
+/// address either.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The lock of iptables-legacy.
 const XTABLES_LOCK: &str = "/run/xtables.lock";

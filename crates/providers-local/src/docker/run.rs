@@ -90,7 +90,7 @@ pub(super) async fn start(
         let created = launch::create(docker, spec, Contract::Stdio, attempt, phases).await?;
         let began = Instant::now();
         let options = AttachContainerOptionsBuilder::new()
-            // The default takes Ctrl-P from the command.
+            // The default detach sequence would intercept Ctrl-P.
             .detach_keys("ctrl-@,ctrl-]")
             .stream(true)
             .stdin(true)

@@ -48,8 +48,8 @@ pub(super) async fn claim(
     Ok(locks)
 }
 
-/// Checks that a created container writes to its disks. The engine replaces a missing volume with an empty one, and gives a `VOLUME`
-/// of the image one of its own, even inside ours.
+/// Checks that a created container will write to its disks. The engine replaces a missing volume with an empty one, and
+/// creates an anonymous volume for each `VOLUME` in the image, even inside one of ours.
 pub(super) async fn check_mounts(
     docker: &Docker,
     spec: &LaunchSpec,
@@ -100,7 +100,7 @@ async fn prepare(
             .store()
             .log_kept_size(function, &state, &"its content is larger");
     }
-    // A command may delete files.
+    // Allow one-off commands on a full volume, so that they can delete files.
     if used_mb > state.size_mb.into() && contract != Contract::Stdio {
         return Err(io::Error::other(format!(
             "it {}",

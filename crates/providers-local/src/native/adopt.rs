@@ -26,7 +26,7 @@ pub(super) struct Labels {
     pub(super) image: String,
     pub(super) is_adoptable: bool,
     pub(super) token: Option<StoredToken>,
-    /// The devices of its volumes. With any, it outlives the node.
+    /// The device numbers of the volumes. A container with volumes outlives the node.
     #[serde(default)]
     pub(super) volume_devices: Vec<u64>,
     /// With volumes, its `limits.stopTimeoutSeconds`, which also holds if it is not adopted.

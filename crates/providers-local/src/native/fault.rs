@@ -23,8 +23,8 @@ pub(super) fn classify(
     })
 }
 
-/// Why this machine runs containers only without a user namespace. A fault that passes, such as a full disk, is no such reason:
-/// containers would lack their namespace until the node restarts.
+/// Returns why user namespaces do not work on this machine. Ignores transient failures such as a full disk, which would
+/// otherwise disable them until the node restarts.
 pub(super) fn user_namespace_failure(runtime: &Runtime) -> Option<String> {
     runtime.check_user_namespace().err()?;
     runtime.check().ok()?;

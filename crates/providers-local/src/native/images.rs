@@ -154,7 +154,7 @@ impl Images {
     /// Resolves a reference with the store and the engine.
     pub(super) async fn resolve_present(&self, image: &str) -> Result<Option<String>, Error> {
         let digest = Reference::parse(image).digest.unwrap_or(image);
-        // The ids of the images of spaces begin otherwise.
+        // The prefix check excludes private image IDs, which start with the name of a space.
         if digest.starts_with("sha256:") && self.lease(digest).is_some() {
             return Ok(Some(digest.to_owned()));
         }

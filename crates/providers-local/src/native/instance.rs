@@ -42,11 +42,11 @@ pub(super) struct Instance {
     disk: Arc<DiskUse>,
     /// The function's `limits.stopTimeoutSeconds`.
     stop_timeout: OnceLock<Duration>,
-    /// Holding it keeps its layers on the disk.
+    /// A lease that protects the image's layers from garbage collection.
     image: Arc<Image>,
-    /// The same for the directories of its zip package.
+    /// A lease on the unpacked zip package.
     _package: Option<UnpackedPackage>,
-    /// Both are missing while a container of an earlier run waits for its adoption.
+    /// `writer` and `token` are `None` while a recovered container awaits adoption.
     writer: Mutex<Option<Writer>>,
     token: Mutex<Option<InstanceToken>>,
 }

@@ -20,9 +20,9 @@ use crate::containers::{BRIDGE_PREFIX, Setup};
 pub(super) enum Network {
     /// The container can reach its node and other machines.
     Open,
-    /// Only its node, which calls it.
+    /// The container can communicate only with its node, which calls it.
     Internal,
-    /// Nothing.
+    /// The container has only a loopback interface.
     Loopback,
 }
 

@@ -110,7 +110,7 @@ async fn create_and_start(
     let started = blocking(&setup.tasks, move || {
         match spare.sandbox.into_inner().start(program, limits) {
             Ok(started) => Ok(DropInBackground::new(started, &shared.setup.tasks)),
-            // The init process advises this field if the program is missing.
+            // The init process mentions `provider.command` when the program is missing.
             Err(container::Error::Invalid(why))
                 if contract == Contract::Lambda && why.contains("provider.command") =>
             {

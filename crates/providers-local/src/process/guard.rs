@@ -39,7 +39,7 @@ struct Task {
     payload_bytes: Option<usize>,
     /// Whether standard output is a socket, which also has the command's input.
     is_session: bool,
-    /// The same, with the frames of a terminal.
+    /// The terminal size, for a session whose socket carries terminal frames.
     terminal: Option<TerminalSize>,
     command: Vec<OsString>,
 }

@@ -393,8 +393,8 @@ pub(super) fn spawn(
         .stdin(Stdio::from(OwnedFd::from(guard_end)))
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
-    // A group of its own: the terminal's interrupt is for the node, which then drains. For a terminal the guard begins a session,
-    // which the leader of a group cannot.
+    // Use a separate process group, so that Ctrl-C reaches only the node, which then drains. Skip this with a
+    // terminal, because the guard must start a session and a group leader cannot.
     if spec.terminal.is_none() {
         command.process_group(0);
     }

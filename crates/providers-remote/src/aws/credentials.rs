@@ -57,7 +57,7 @@ impl NodeCredentials {
         }
     }
 
-    /// Checks that a space may use them.
+    /// Checks that a space may use the node's credentials.
     pub(super) fn check_space(&self, space: &Space) -> Result<(), RequestError> {
         let is_listed = |spaces: &Vec<String>| spaces.iter().any(|name| name == space.as_str());
         if self.spaces.as_ref().is_none_or(is_listed) {
@@ -69,7 +69,7 @@ impl NodeCredentials {
         }
     }
 
-    /// Returns them; the first call looks for them.
+    /// Returns the node's credentials, loading them on first use.
     pub(super) async fn current(&self) -> Result<Credentials, RequestError> {
         match &self.source {
             Source::Fixed(credentials) => Ok(credentials.clone()),

@@ -37,7 +37,7 @@ pub(super) fn to_error(call: &Call<'_>, response: &ApiResponse) -> Error {
                 retry_after_ms: pause.map(milliseconds),
             }
         }
-        // With `answered`, a queued delivery would end.
+        // Leave `answered` unset, so that a queued delivery is retried.
         Class::Transient => Error::Refused {
             why,
             answered: None,

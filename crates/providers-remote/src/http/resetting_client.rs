@@ -1,5 +1,5 @@
-//! Reuses the connections of a library's client safely. The library closes a connection on which unexpected data has arrived. But
-//! a body after an answer that must have none can arrive later, and would then be read as the answer to the next call.
+//! Makes connection reuse in `reqwest` safe. The library closes a connection on which unexpected data has arrived. But
+//! if a response must have no body and the server sends one late, it would be read as the response to the next call.
 
 use std::collections::HashSet;
 

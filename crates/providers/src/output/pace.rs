@@ -25,7 +25,7 @@ pub(super) struct Paces {
 #[derive(Debug)]
 pub(super) struct Pace {
     cost_per_second: u64,
-    /// When the allowance covers all that the space's readers have done.
+    /// The time at which the space's rate limit will have paid for all work done so far.
     paid_until: Arc<Mutex<Instant>>,
     cost_since_pause: usize,
 }

@@ -163,7 +163,7 @@ impl OwnedRun {
     pub fn extend_deadline(&mut self, until: Instant) {
         let mut runs = self.running.runs.lock();
         runs.calls.set_deadline(self.number, until);
-        // A run without an answer would be remembered until that time.
+        // Otherwise an unanswered run would be tracked until the extended deadline.
         self.is_answered = true;
     }
 

@@ -50,7 +50,7 @@ pub(super) struct Follower {
 #[derive(Debug)]
 pub(super) enum Next {
     Line(Bytes),
-    /// So many lines were removed before it read them.
+    /// The number of lines that were evicted before the follower read them.
     Missed(u64),
 }
 
@@ -218,7 +218,7 @@ impl OutputStore {
         })
     }
 
-    /// Drops the oldest lines of the output that was unread the longest, in the space that has the most.
+    /// Evicts the oldest lines of the least recently read function, in the space that uses the most memory.
     fn shrink(&mut self) {
         let mut spaces: HashMap<&Space, usize> = HashMap::new();
         for ((space, _), output) in self.functions.iter().filter(|(_, output)| output.bytes > 0) {

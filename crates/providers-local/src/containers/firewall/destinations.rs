@@ -26,7 +26,7 @@ pub struct BlockedDestinations {
 /// Finds the addresses and ports that only nodes may use.
 #[boxed_async]
 pub trait ClusterEndpoints: fmt::Debug + Send + Sync {
-    /// Returns those that can be found within a few seconds.
+    /// Returns the endpoints that can be resolved within a few seconds.
     async fn look_up(&self) -> Vec<SocketAddr>;
 }
 
@@ -115,7 +115,8 @@ impl Destinations {
             rules.extend(port_rules(&network, endpoint.port(), "DROP"));
         }
         for network in metadata.iter().filter(|_| self.blocks_link_local) {
-            // Several clouds have their name servers there. An engine may be configured with others than the machine.
+            // Allow DNS, because several clouds run their resolvers at these addresses, and the engine may use
+            // different resolvers than the host.
             rules.extend(port_rules(network, 53, "RETURN"));
             rules.push(format!("-d {network} -j DROP"));
         }

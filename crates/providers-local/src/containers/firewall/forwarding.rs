@@ -103,7 +103,7 @@ async fn connect(tables: Tables, bridge: &Bridge) -> Result<(), Error> {
         .ensure(Position::Last, "POSTROUTING", &masquerade(name, &subnet))
         .await?;
     if fs::read_to_string(switch)?.trim() == "0" {
-        // The machine routed nothing so far, and must not begin to route for others.
+        // Forwarding was off, so drop by default to avoid routing unrelated traffic.
         tables.run(&["-P", "FORWARD", "DROP"]).await?;
         if tables == Tables::Ipv6 {
             keep_advertised_routes()?;

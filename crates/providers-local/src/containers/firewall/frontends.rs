@@ -117,7 +117,7 @@ fn is_ufw_enabled() -> bool {
     lines.any(|line| line.replace('"', "").eq_ignore_ascii_case("ENABLED=yes"))
 }
 
-/// The machine's firewalld does not see the bridges of such a node.
+/// Whether the node runs in its own network namespace, where the host's firewalld cannot see its bridges.
 fn has_own_network_namespace() -> bool {
     let [first, own] = ["/proc/1/ns/net", "/proc/self/ns/net"].map(fs::read_link);
     matches!((first, own), (Ok(first), Ok(own)) if first != own)

@@ -23,7 +23,7 @@ const LIVE_PASSES: usize = 2;
 pub(crate) struct Copies {
     store: DiskStore,
     disks: Vec<(Tree, Mirror, ScratchDir)>,
-    /// Each of them ends the work.
+    /// Cancelling any of these tokens aborts the copy.
     cancels: Vec<CancellationToken>,
 }
 
@@ -68,7 +68,7 @@ impl Copies {
         }
     }
 
-    /// Completes them while these containers are paused. The caller has locked the disks.
+    /// Completes the copies while `writers` are paused. The caller must hold the disk locks.
     pub(crate) async fn finish(mut self, writers: Vec<Cgroup>) -> io::Result<DiskSnapshot> {
         let tasks = self.store.tasks.clone();
         let finish = move || {
@@ -154,7 +154,7 @@ pub(crate) fn archives_of(store: &DiskStore, trees: Vec<Tree>) -> Vec<DiskArchiv
     trees.into_iter().map(archive).collect()
 }
 
-/// Keeps further containers from the disks, and reads their states again.
+/// Locks the disks so that no new container can mount them, and reloads their states.
 pub(crate) async fn lock_all(
     store: &DiskStore,
     states: &[DiskState],

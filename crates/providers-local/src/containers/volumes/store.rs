@@ -39,9 +39,9 @@ pub(crate) struct DiskState {
     pub(super) runtime: String,
     /// The current size. The size in the volume's record is applied at the next start, if possible.
     pub(crate) size_mb: u32,
-    /// How many containers it was given to.
+    /// The number of times the disk was assigned to a container.
     pub(crate) mounts: u64,
-    /// Native: the last of them. It has the disk while any process is left.
+    /// Native runtime only: the cgroup of the last container. The disk is in use while that cgroup has processes.
     pub(crate) holder: Option<Cgroup>,
     /// Native: `None` while the owners are being converted.
     pub(crate) owners: Option<Owners>,
@@ -264,7 +264,7 @@ impl DiskLock {
         files::replace(&self.dir.join(STATE_FILE), serde_json::to_vec(state)?)
     }
 
-    /// The mark becomes the state, so that a disk never has both.
+    /// Renames the incomplete marker to the state file, so that a disk never has both.
     pub(super) fn complete(&self, state: &DiskState) -> io::Result<()> {
         let mark = self.dir.join(INCOMPLETE_FILE);
         files::replace(&mark, serde_json::to_vec(state)?)?;

@@ -95,7 +95,7 @@ impl Exchange {
         let mut run = running
             .enter_call(&invocation.id, &invocation.trace, until)
             .into_owned(running);
-        // A run without an answer would be remembered until that time.
+        // Otherwise the run would be tracked until its distant deadline.
         run.mark_answered();
         let mut head = Vec::new();
         shared.write_head(&mut head, invocation);

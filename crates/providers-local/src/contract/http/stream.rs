@@ -24,7 +24,7 @@ pub(super) struct Streaming {
     pub(super) is_reusable: bool,
     pub(super) kept_for: Option<Duration>,
     pub(super) bounds: RequestTimeouts,
-    /// When it is cut.
+    /// The deadline for the whole response.
     pub(super) until: Instant,
     pub(super) run: OwnedRun,
 }

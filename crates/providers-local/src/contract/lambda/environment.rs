@@ -68,7 +68,7 @@ impl Lambda {
             ("LAMBDA_TASK_ROOT", TASK_ROOT.to_owned()),
             ("LAMBDA_RUNTIME_DIR", RUNTIME_DIR.to_owned()),
         ];
-        // If it is set at all, a runtime forks, or asks from several tasks at once.
+        // Omit the variable for a single slot, because any value makes a runtime fork or poll from several tasks.
         if slots > 1 {
             variables.push(("AWS_LAMBDA_MAX_CONCURRENCY", slots.to_string()));
         }

@@ -118,7 +118,7 @@ impl Extensions {
     ) -> Result<String, ExtensionError> {
         self.is_used.store(true, Ordering::Release);
         self.update(|table| {
-            // One without events delays nothing, so it may lose the race with its runtime's first request.
+            // An extension without events delays nothing, so it may register after the runtime's first request.
             if table.phase != Phase::Init && !event_types.is_empty() {
                 return Err(ExtensionError::RegistrationClosed);
             }

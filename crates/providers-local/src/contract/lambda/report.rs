@@ -18,7 +18,7 @@ use super::InstanceAccess;
 use super::shared::Shared;
 
 const OUTPUT_DELAY: Duration = Duration::from_millis(10);
-/// Room for a usual `REPORT` line.
+/// The buffer capacity for a typical `REPORT` line.
 const REPORT_BYTES: usize = 192;
 
 /// The ended invocations of an instance that are not reported yet.

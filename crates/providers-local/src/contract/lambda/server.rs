@@ -101,7 +101,7 @@ impl Server {
         super::ExtensionProcess::new(&self.shared, name).map_err(|error| error.to_string())
     }
 
-    /// Says who keeps the instance from being ready.
+    /// Names the extension or runtime that timed out. `protocol::lambda_error` matches on the words "in time".
     pub(crate) fn describe_init_timeout(&self) -> String {
         match self.shared.extensions.working() {
             Some(name) => {

@@ -29,7 +29,7 @@ pub(super) struct Shared {
     function: String,
     /// Set when the runtime asks for its first invocation, or reports why it cannot.
     pub(super) ready: SetOnce<Result<(), String>>,
-    /// The error object with which the runtime reported that.
+    /// The error object that the runtime posted to `init/error`.
     pub(super) init_error: SetOnce<String>,
     /// The instance's address. Requests from others are refused.
     pub(super) caller: SetOnce<IpAddr>,
@@ -88,7 +88,7 @@ pub(super) struct PendingAnswer {
     pub(super) answer: oneshot::Sender<Answer>,
     /// Whether the answer may be streamed.
     pub(super) may_stream: bool,
-    /// The end of its timeout.
+    /// The invocation's deadline.
     pub(super) until: Instant,
 }
 

@@ -12,12 +12,13 @@ pub(super) struct Unfinished(VecDeque<RespondedInvocation>);
 #[derive(Debug, Clone, Copy)]
 struct RespondedInvocation {
     at: Instant,
-    /// The end of its timeout.
+    /// The invocation's deadline.
     until: Instant,
 }
 
 impl Unfinished {
-    /// Adds an invocation, unless the runtime has asked already: it has only `idle_slots` that neither ask nor run one.
+    /// Tracks an invocation, unless the runtime has already requested the next one. `idle_slots` counts the slots that
+    /// are neither polling nor running an invocation.
     pub(super) fn add(&mut self, until: Instant, idle_slots: usize) {
         if self.0.len() < idle_slots {
             let at = Instant::now();

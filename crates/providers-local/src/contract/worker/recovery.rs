@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// A program that does not answer within this time is taken for another one.
+/// A program that does not respond within this time is assumed not to be a known database.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A usual port, a request that needs no password, and what the answer contains until the database is ready.

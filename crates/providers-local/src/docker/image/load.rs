@@ -151,7 +151,7 @@ fn member(path: &str, size: u64, content: Pieces) -> io::Result<Pieces> {
     Ok(header.chain(content).chain(padding).boxed())
 }
 
-/// Leaves out an empty one, which would end a chunked body.
+/// Wraps a chunk in a stream. Skips an empty chunk, which would terminate a chunked body.
 fn piece(bytes: Bytes) -> Pieces {
     stream::iter((!bytes.is_empty()).then_some(Ok(bytes))).boxed()
 }

@@ -55,7 +55,7 @@ pub(crate) async fn find(
     Ok(None)
 }
 
-/// Finds no image that the engine has only under [`private`] names.
+/// Inspects an image, ignoring images that have only [`private`] names.
 pub(crate) async fn inspect(engine: &Engine, name: &str) -> Result<Option<ImageInspect>, Error> {
     let inspected = inspect_any(engine, name).await?;
     Ok(inspected.filter(|image| {

@@ -7,16 +7,17 @@ use sha2::{Digest, Sha256};
 /// No host has this name (RFC 2606).
 const REGISTRY: &str = "hearth.invalid/";
 
-/// The name of an image of a space or of the cluster. Not every space would be a valid repository.
+/// Returns the private name of an image. The owner is hashed, because not every space name is a valid repository name.
 pub(super) fn name(space: Option<&Space>, digest: &str) -> String {
     let repository = hex::encode(Sha256::digest(owner(space)));
     let tag = digest.trim_start_matches("sha256:");
     format!("{REGISTRY}{}:{tag}", &repository[..32])
 }
 
-/// White space that follows the configuration of the image with such a name, so that the image gets an id of its own:
-/// - An engine that has an id pulls nothing for a manifest that names it, from any registry.
-/// - An engine refuses to remove an image with two names by its id.
+/// Returns whitespace to append to an image's configuration, so that each private name yields a distinct image ID. This
+/// is needed because:
+/// - An engine that already has an ID skips the pull for any manifest that names it, from any registry.
+/// - An engine refuses to remove an image by ID if it has two names.
 pub(super) fn config_suffix(name: &str) -> Vec<u8> {
     let mut suffix = Vec::new();
     for byte in Sha256::digest(name).iter().copied() {

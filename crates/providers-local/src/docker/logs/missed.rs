@@ -109,8 +109,8 @@ impl LastRead {
         }
     }
 
-    /// The lines of the log that came by no connection: those after the last line read, up to the one with which the `next` piece
-    /// begins. That one is not older than the connection.
+    /// Returns the log lines that neither connection delivered: after the last line read, and before the line that
+    /// starts `next`. Only lines logged since `attached_us` can match `next`.
     pub(super) fn missed(
         &self,
         mut log: Vec<Output>,

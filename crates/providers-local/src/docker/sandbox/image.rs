@@ -12,7 +12,7 @@ use futures_util::TryStreamExt;
 
 use crate::docker::engine::{CallError, Engine};
 
-/// Another program needs another tag: nodes of several versions may share an engine.
+/// Change the tag whenever the program changes, because nodes of different versions may share an engine.
 pub(super) const NAME: &str = "hearth-sandbox:1";
 /// The image through which the engine reads and writes disks. Its program is `sync(); _exit(0);`, for which the API has no call.
 pub(in crate::docker) const SYNC_NAME: &str = "hearth-sync:1";
@@ -87,7 +87,7 @@ fn assemble<const N: usize>(
     aarch64: [u32; N],
 ) -> Option<Vec<u8>> {
     match architecture {
-        // Podman has the names of Go.
+        // Podman uses Go's architecture names.
         "x86_64" | "amd64" => Some(executable(EM_X86_64, &x86_64.concat())),
         "aarch64" | "arm64" => Some(executable(
             EM_AARCH64,

@@ -22,7 +22,8 @@ const PROGRAM_DIRS: [&str; 6] = [
     "/lib64",
     "/etc/alternatives",
 ];
-/// The last line of a script that succeeded. The engine removes the container with its exit code.
+/// The last line that a successful script prints. The exit code is unavailable, because the engine removes the
+/// container automatically.
 const SUCCESS: &str = "succeeded";
 const MEMORY_BYTES: i64 = 256 << 20;
 

@@ -64,7 +64,8 @@ pub(super) async fn from_archive(
         .await
 }
 
-/// Checks an archive, and moves its entries to [`DISK_DIR`]: the engine ignores the owner and mode of `.`. It also knows no holes.
+/// Validates an archive and moves its entries under [`DISK_DIR`], because the engine ignores the owner and mode of `.`.
+/// Also expands sparse files, which the engine does not support.
 fn rewrite(input: ArchiveReader, out: &mut dyn Write, mut bytes_max: u64) -> io::Result<()> {
     let moved = |path: &Path| -> PathBuf { Path::new(DISK_DIR).join(path).components().collect() };
     // The directories above the current entry. The engine would follow a link in their place.

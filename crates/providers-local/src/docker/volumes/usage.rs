@@ -71,7 +71,7 @@ pub(super) fn describe_full(state: &DiskState) -> String {
     )
 }
 
-/// Records the use of disks, and returns those that have grown. One that cannot be measured keeps its figure.
+/// Measures disk usage, and returns the disks that have grown. A disk that cannot be measured keeps its previous value.
 pub(super) async fn measure(docker: &Docker, states: &[DiskState]) -> Vec<(DiskId, u64)> {
     let shared = &docker.shared;
     let mut grown = Vec::new();

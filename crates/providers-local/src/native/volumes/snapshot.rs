@@ -27,7 +27,7 @@ pub(super) async fn take(
         .iter()
         .map(|mounted| mounted.file_system.data())
         .collect::<io::Result<_>>()?;
-    // A clone needs as much, if the container rewrites all its files.
+    // A reflink clone needs as much disk space as a copy if the container rewrites all its files.
     if lacks_room(storage, states).await? {
         return Ok(in_place(store, states, archives_of(store, trees)));
     }

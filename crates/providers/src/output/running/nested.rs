@@ -45,7 +45,7 @@ struct TraceParent {
     span_id: u64,
 }
 
-/// The calls of which one made a request.
+/// The calls that may have made a request.
 #[derive(Debug)]
 struct Candidates {
     /// Weak, since a function that calls itself would keep its own calls alive.
@@ -160,7 +160,8 @@ impl RunningInvocations {
         let chains = calls.iter().map(|call| call.chain.as_deref());
         let shortest = chains.min_by_key(|chain| chain.map_or(0, |chain| chain.hops))?;
         let mut chain = Chain::made_by(shortest, function);
-        // A visitor's call must not follow a check into a release that is not in service.
+        // Inherit a release only if all candidates agree, so that a client's call cannot follow a release check into a
+        // release that is not in service.
         let mut releases = calls
             .iter()
             .map(|call| call.chain.as_ref()?.release.as_ref());

@@ -79,7 +79,7 @@ impl Archive {
         blocking(move || {
             let files = Files::read(file, &scratch, &expanded).map_err(|error| match error {
                 Error::Invalid(why) => Error::Invalid(format!(
-                    "{why}; expected a whole tar archive of docker save, podman save or buildah push"
+                    "{why}; expected a complete tar archive from docker save, podman save or buildah push"
                 )),
                 error => error,
             })?;
@@ -109,7 +109,7 @@ impl Archive {
 }
 
 fn incomplete(error: io::Error) -> Error {
-    Error::Unavailable(format!("the archive did not arrive: {error}"))
+    Error::Unavailable(format!("failed to receive the archive: {error}"))
 }
 
 /// Lists the distinct images in an archive. Fails if there are none.

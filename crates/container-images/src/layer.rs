@@ -55,7 +55,7 @@ pub(crate) fn unpack(
         tree.add(&name, entry, headers)
             .map_err(|error| in_entry(&name, error))
     })?;
-    diff_id.verify("its content", &content.finish())?;
+    diff_id.verify("the layer content", &content.finish())?;
     for (directory, time) in &tree.directory_times {
         attributes::set_time(directory, *time)?;
     }
@@ -104,7 +104,7 @@ impl Tree<'_> {
             EntryType::Link => return self.add_hard_link(&path, &link_target(entry)?),
             // A container gets its devices from the runtime.
             EntryType::Char | EntryType::Block => return Ok(()),
-            kind => return Err(Error::Invalid(format!("its type {kind:?} is unknown"))),
+            kind => return Err(Error::Invalid(format!("unknown entry type {kind:?}"))),
         }
         let attributes = Attributes::read(entry.header(), headers).map_err(Error::unreadable)?;
         attributes.apply(&path, kind)?;
@@ -141,7 +141,9 @@ impl Tree<'_> {
         let directory = marker.parent().unwrap_or(self.root);
         let path = match deleted {
             OPAQUE => return make_opaque(directory),
-            b"" | b"." | b".." => return Err(Error::Invalid("it deletes no file".into())),
+            b"" | b"." | b".." => {
+                return Err(Error::Invalid("the whiteout does not name a file".into()));
+            }
             name => directory.join(OsStr::from_bytes(name)),
         };
         // A whiteout applies to lower layers only.
@@ -159,7 +161,7 @@ impl Tree<'_> {
     fn add_hard_link(&mut self, path: &Path, target: &Path) -> Result<(), Error> {
         let missing = || {
             Error::Invalid(format!(
-                "it links to {target:?}, expected a file of this layer"
+                "the hard link points to {target:?}, expected a file in the same layer"
             ))
         };
         let source = path::resolve(self.root, target, |_| Err(missing()))?;

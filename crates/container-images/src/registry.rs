@@ -228,7 +228,7 @@ async fn call<T>(
 ) -> Result<T, RequestError> {
     let answered = tokio::time::timeout(timeout, Box::pin(request)).await;
     answered.unwrap_or_else(|_| {
-        let why = format!("the request to the registry failed: it did not answer within {timeout:?} (docker.resolve_timeout)");
+        let why = format!("the request to the registry failed: no response within {timeout:?} (docker.resolve_timeout)");
         Err(Error::Unavailable(why).into())
     })
 }

@@ -143,7 +143,7 @@ impl Sandbox {
             .and_then(|()| channel::receive(self.handles.output.stdout.as_fd()));
         if reply.is_err() && self.container().cgroup().has_oom_kill() {
             return Err(Error::Invalid(
-                "out of memory before its program started: raise limits.memoryMb".into(),
+                "out of memory before the program started: raise limits.memoryMb".into(),
             ));
         }
         reply

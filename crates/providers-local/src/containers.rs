@@ -127,7 +127,7 @@ pub(crate) fn provider(function: &Function) -> Result<&ContainerProvider, Error>
         Provider::Container(container) => Ok(container),
         _ => Err(Error::StartFailed {
             why: format!(
-                "a function of type {} has no container",
+                "a function of type {} does not run in a container",
                 function.type_name()
             ),
         }),
@@ -185,7 +185,9 @@ pub(crate) fn environment(
     }
     for (name, value) in &spec.secrets.env {
         let value = std::str::from_utf8(value.expose()).map_err(|_| Error::StartFailed {
-            why: format!("the secret for variable {name} is not UTF-8, so it can only be a file"),
+            why: format!(
+                "the secret for variable {name} is not valid UTF-8; pass it as a file instead"
+            ),
         })?;
         env.push(format!("{name}={value}"));
     }
@@ -217,7 +219,7 @@ pub(crate) fn start_timeout_error(phases: &Phases) -> Error {
         (Some(_), Some(_)) => "was not ready",
     };
     Error::StartFailed {
-        why: format!("it {what} in time"),
+        why: format!("the container {what} in time"),
     }
 }
 
@@ -238,7 +240,7 @@ pub(crate) fn start_failed(function: &Function, why: &str, tail: &str) -> Error 
             "secrets.dir"
         };
         hints = format!(
-            "; the engine does not see {setting} of this node: both need it at the same path"
+            "; the container engine cannot access this node's {setting}: both must see it at the same path"
         );
     }
     if why.starts_with("nothing listened") {
@@ -254,7 +256,7 @@ pub(crate) fn start_failed(function: &Function, why: &str, tail: &str) -> Error 
         Some("sandbox.readOnlyRoot forbids writing")
     } else if text.contains("operation not permitted") || text.contains("permission denied") {
         Some(if function.ineffective_capability().is_some() {
-            "in the native runtime, some of its sandbox.capabilities need sandbox.userNamespace = false"
+            "in the native runtime, some of the listed sandbox.capabilities need sandbox.userNamespace = false"
         } else {
             "all capabilities are dropped unless sandbox.capabilities lists them"
         })

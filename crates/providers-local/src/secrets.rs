@@ -75,7 +75,7 @@ impl SecretDirs {
             return Ok(None);
         }
         let failed = |why: String| Error::NodeFault {
-            why: format!("the files with its secrets cannot be written: {why}"),
+            why: format!("the secret files cannot be written: {why}"),
         };
         let parent = self.0.parent.display();
         let kind = statfs(&self.0.parent)

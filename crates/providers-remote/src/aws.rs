@@ -259,7 +259,7 @@ fn field(call: &Call<'_>, response: &ApiResponse, name: &str) -> Result<Reply, E
         .ok()
         .and_then(|body| Some(body.get(name)?.as_str()?.to_owned()));
     let id = id.ok_or_else(|| Error::Malformed {
-        why: format!("{} answered without {name}", call.location()),
+        why: format!("{} responded without {name}", call.location()),
     })?;
     Ok(reply("text/plain", id.into()))
 }

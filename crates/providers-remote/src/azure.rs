@@ -64,8 +64,8 @@ impl Authorize for Keys {
         let origin = protocol::shown_origin(&provider.url);
         let key = &provider.function_key;
         let why = match key {
-            Some(_) => "provider.functionKey is not one of its keys",
-            None => "it asks for a key, and the record has no provider.functionKey",
+            Some(_) => "provider.functionKey is not a valid key for this function",
+            None => "the function requires a key, but provider.functionKey is not set",
         };
         Some(Error::Refused {
             why: format!("Azure, function at {origin}: status 401: {why}"),

@@ -90,7 +90,7 @@ pub(crate) fn check_size(title: &str, bytes: usize, bytes_max: usize) -> Result<
         Ok(())
     } else {
         Err(Error::PayloadTooLarge {
-            why: format!("it has {bytes} bytes, {title} takes {bytes_max}"),
+            why: format!("it has {bytes} bytes, but {title} accepts at most {bytes_max}"),
         })
     }
 }

@@ -419,7 +419,7 @@ fn url_of(function: &Function) -> Result<Url, Error> {
         }
     };
     let parsed = Url::parse(url);
-    parsed.map_err(|error| unreachable(format!("its url is invalid: {error}")))
+    parsed.map_err(|error| unreachable(format!("provider.url is invalid: {error}")))
 }
 
 fn forbidden(refusal: &ForbiddenAddress) -> Error {

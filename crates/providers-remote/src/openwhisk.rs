@@ -120,7 +120,7 @@ impl OpenWhisk {
         let id = activation.activation_id;
         let Some(response) = activation.response else {
             let why = format!(
-                "{location}: it still ran as activation {id} when OpenWhisk stopped waiting for it"
+                "{location}: the action was still running as activation {id} when OpenWhisk stopped waiting for it"
             );
             return Err(Error::Interrupted { why });
         };
@@ -199,7 +199,7 @@ fn call(provider: &OpenWhiskProvider, payload: &Bytes) -> Result<Call, Error> {
     let mut url = Url::parse(&host).map_err(|error| wrong(&format!("is not a URL: {error}")))?;
     let segments = ["api", "v1", "namespaces", namespace, "actions"];
     url.path_segments_mut()
-        .map_err(|()| wrong("has no paths"))?
+        .map_err(|()| wrong("is not a valid base URL"))?
         .pop_if_empty()
         .extend(segments.into_iter().chain(action.split('/')));
     // Only the whole activation says whether the action or OpenWhisk failed.

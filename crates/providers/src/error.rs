@@ -72,8 +72,8 @@ pub enum Error {
         /// How long the endpoint stays ejected, in milliseconds.
         retry_after_ms: Option<u64>,
     },
-    /// The instance still works on a call that it has answered; nothing ran.
-    #[error("the instance still works on an earlier call")]
+    /// The instance is still processing a call that it has responded to; nothing ran.
+    #[error("the instance is still processing an earlier call")]
     StillWorking,
     /// The function's URL leads to an address that the settings forbid; nothing ran.
     #[error("the function's URL is forbidden: {why}")]
@@ -137,7 +137,7 @@ pub enum Error {
     },
     /// A streamed answer paused for longer than its limit, and the run was stopped.
     #[error(
-        "the function wrote nothing of its answer for {idle_timeout:?} (limits.stream_idle_timeout) and was stopped"
+        "the function sent no response data for {idle_timeout:?} (limits.stream_idle_timeout) and was stopped"
     )]
     Silent {
         /// The limit.
@@ -152,7 +152,7 @@ pub enum Error {
         answered: Option<FailureResponse>,
     },
     /// The function's answer does not follow its contract.
-    #[error("the function's answer cannot be read: {why}")]
+    #[error("the function's response cannot be read: {why}")]
     Malformed {
         /// What was found.
         why: String,

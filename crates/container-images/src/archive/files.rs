@@ -88,7 +88,7 @@ impl Files {
                     let len = entry.size();
                     let mut content = HashingReader::new(entry);
                     if blob::copy(&mut content, &contents, budget)? < len {
-                        return Err(Error::unreadable(format!("it ends within {name:?}")));
+                        return Err(Error::unreadable(format!("it is truncated at {name:?}")));
                     }
                     let digest = content.finish();
                     Member::Content {

@@ -47,9 +47,9 @@ pub(super) async fn failure(response: Response) -> RequestError {
     let first = &body["errors"][0];
     let why = match first["message"].as_str() {
         Some(message) if status.is_client_error() && first["code"].is_string() => {
-            format!("the registry answered: {message:.300}")
+            format!("the registry responded: {message:.300}")
         }
-        _ => format!("the registry answered with status {}", status.as_u16()),
+        _ => format!("the registry responded with status {}", status.as_u16()),
     };
     if is_temporary || first["code"] == "TOOMANYREQUESTS" {
         return Error::Unavailable(why).into();

@@ -86,7 +86,7 @@ async fn read_token(response: Response) -> Result<String, RequestError> {
 fn check_available(response: &Response) -> Result<(), Error> {
     if is_temporary(response) {
         let status = response.status().as_u16();
-        let why = format!("the registry answered with status {status}");
+        let why = format!("the registry responded with status {status}");
         return Err(Error::Unavailable(why));
     }
     Ok(())

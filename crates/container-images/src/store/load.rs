@@ -82,7 +82,7 @@ pub(super) async fn verify(layer: File, diff_id: Digest, budget: Budget) -> Resu
     blocking(move || {
         let mut content = HashingReader::new(blob::decompress(layer)?);
         let verified = blob::copy(&mut content, io::sink(), &budget)
-            .and_then(|_| diff_id.verify("its content", &content.finish()));
+            .and_then(|_| diff_id.verify("the layer content", &content.finish()));
         verified.map_err(|error| error.in_layer(&diff_id))
     })
     .await

@@ -97,7 +97,7 @@ fn invalid_archive_or_name_is_refused() {
         }
         check_error(
             import(&store, valid().bytes()[..900].to_vec(), None).await,
-            "it ends within",
+            "it is truncated at",
         );
         for name in [
             "",

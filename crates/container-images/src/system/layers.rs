@@ -232,7 +232,7 @@ fn broken_layer_is_named_and_leaves_nothing() {
                 Tar::new().file("a/../b", "").bytes(),
                 "a path contains \"..\"",
             ),
-            (Tar::new().file(".wh...", "").bytes(), "it deletes no file"),
+            (Tar::new().file(".wh...", "").bytes(), "not name a file"),
             (
                 Tar::new().symlink("a", "a").file("a/b", "").bytes(),
                 "too many symbolic links",
@@ -257,7 +257,7 @@ fn broken_layer_is_named_and_leaves_nothing() {
         }
         let other = docker_archive(&config(&architecture(), &[b"other"]), &[&good], &[]);
         let expected = format!(
-            "layer {} is broken: its content has the digest {}",
+            "layer {} is broken: the layer content has the digest {}",
             digest(b"other"),
             digest(&good)
         );

@@ -70,9 +70,9 @@ pub(super) fn describe_failure(command: &Command, error: &io::Error) -> String {
     let advice = match Errno::from_io_error(error) {
         Some(Errno::PERM) => capabilities.as_deref().unwrap_or_default(),
         Some(Errno::NOENT) => {
-            "; the image lacks its interpreter or dynamic loader, or its first line ends in CRLF"
+            "; the program's interpreter or dynamic loader is missing from the image, or its first line ends in CRLF"
         }
-        Some(Errno::NOEXEC) => "; it was built for another processor architecture",
+        Some(Errno::NOEXEC) => "; the program was built for another CPU architecture",
         Some(Errno::ACCESS) => "; make it executable for the user of the image",
         _ => "",
     };
@@ -90,7 +90,7 @@ fn advise_capabilities(program: &Path) -> Option<String> {
     let names: Vec<_> = needed.iter_names().map(|(name, _)| name).collect();
     (!names.is_empty()).then(|| {
         format!(
-            "; its file has capabilities: add {} to sandbox.capabilities",
+            "; the executable requires file capabilities: add {} to sandbox.capabilities",
             names.join(", ")
         )
     })

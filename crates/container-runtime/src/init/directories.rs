@@ -23,11 +23,11 @@ pub(super) fn enter_root(request: &Mount) -> Result<(), Error> {
     if request.has_user_namespace {
         root::shift_writable_layer()
             .and_then(|()| kernel_mounts::shift_dev())
-            .context("giving files to the container's root")?;
+            .context("changing file ownership to the container's root user")?;
     }
     root::enter(request)?;
     if request.has_user_namespace {
-        user_namespace::assume_root_ids().context("becoming the container's root")?;
+        user_namespace::assume_root_ids().context("switching to the container's root user")?;
     }
     for (tree, dir) in trees.iter().zip(&request.directories) {
         let flags = MountFlags::RDONLY | MountFlags::NODEV | MountFlags::NOSUID;

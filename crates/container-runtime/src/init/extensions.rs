@@ -77,7 +77,7 @@ fn post(api: SocketAddr, resource: &str, body: &str) -> io::Result<TcpStream> {
         Ok(connection)
     } else {
         Err(io::Error::other(format!(
-            "its extensions were refused: {}",
+            "the node rejected the Lambda extensions: {}",
             body.unwrap_or_default()
         )))
     }

@@ -97,7 +97,7 @@ fn parse_id(text: &str) -> Option<u32> {
 
 fn missing(kind: &str, name: &str, file: &str) -> Error {
     Error::Invalid(format!(
-        "the image runs as {kind} {name:?}, which its {file} does not have: add the {kind} to the image, or give USER a number"
+        "the image runs as {kind} {name:?}, which is not listed in {file}: add the {kind} to the image, or set USER to a numeric ID"
     ))
 }
 

@@ -31,8 +31,8 @@ pub(super) fn enter(user: &User) -> Result<(), Error> {
     let mut ids = std::iter::once(&user.uid).chain(&user.groups);
     if let Some(id) = ids.find(|id| **id >= ID_COUNT) {
         return Err(Error::Invalid(format!(
-            "its user or one of its groups has the ID {id}, expected less than {ID_COUNT}: change sandbox.user or USER of the \
-             image, or have an admin set sandbox.userNamespace to false"
+            "the container's user or group has the ID {id}, expected less than {ID_COUNT}: change sandbox.user \
+             or the image's USER, or ask an admin to set sandbox.userNamespace to false"
         )));
     }
     match unshare(CloneFlags::CLONE_NEWUSER) {

@@ -25,7 +25,7 @@ pub fn add_hosts(dir: &Path, lines: &[String]) -> io::Result<()> {
     )?;
     let found = File::from(openat(etc, "hosts", flags, Mode::empty())?);
     if !found.metadata()?.is_file() {
-        return Err(io::Error::other("it is not a regular file"));
+        return Err(io::Error::other("/etc/hosts is not a regular file"));
     }
     let flags = OFlags::RDWR | OFlags::APPEND | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let path = format!("/proc/self/fd/{}", found.as_raw_fd());

@@ -96,7 +96,7 @@ impl FileSystem {
             if is_in_use {
                 // A second device would destroy the file system.
                 return Err(io::Error::other(
-                    "the loop device of its container was not found",
+                    "the volume is in use by a container, but its loop device was not found",
                 ));
             }
             repair(image, "-p", lock)?;
@@ -198,9 +198,9 @@ impl FileSystem {
             init::enter_namespace()?;
             // BusyBox, whose mount would attach the image twice, refuses long options.
             let options = format!("--no-mtab --types ext4 --options {MOUNT_OPTIONS}");
-            run("mount", &options, &[image, dir], lock).context("mounting it")?;
-            let root = Tree::open(dir).context("opening its root")?;
-            unmount(dir, UnmountFlags::DETACH).context("detaching its mount")?;
+            run("mount", &options, &[image, dir], lock).context("mounting the volume")?;
+            let root = Tree::open(dir).context("opening the volume's root directory")?;
+            unmount(dir, UnmountFlags::DETACH).context("detaching the volume's mount")?;
             Ok(root)
         });
         let root = mounted.map_err(io::Error::other)?;

@@ -67,7 +67,7 @@ impl Listing {
                 bytes += size_of::<Entry>() + child.name.len() + child.target.capacity();
                 if bytes > BYTES_MAX {
                     return Err(io::Error::other(
-                        "it has too many files: their list exceeds 1 GiB",
+                        "the volume has too many files: listing them needs more than 1 GiB of memory",
                     ));
                 }
                 pending.push(child);

@@ -47,7 +47,7 @@ impl Pause {
             }
         }
         Err(io::Error::other(
-            "its instance cannot be paused: a process keeps waiting for the disk",
+            "the instance cannot be paused: a process is blocked on disk I/O",
         ))
     }
 
@@ -57,7 +57,7 @@ impl Pause {
             return Ok(());
         }
         Err(io::Error::other(
-            "its instance was stopped during the copy; try again",
+            "the instance was stopped during the copy; try again",
         ))
     }
 }

@@ -106,7 +106,7 @@ async fn read_client_config(
         .map_err(|error| error.to_string())?;
     // The parser's message has the position of the error, never the text there.
     let config: ClientConfig = serde_json::from_slice(&text)
-        .map_err(|error| format!("it is not a configuration of Docker's client: {error}"))?;
+        .map_err(|error| format!("the file is not a valid Docker client configuration: {error}"))?;
     let address = address(registry);
     let helpers = &config.cred_helpers;
     let helper = helpers.get(address).or_else(|| helpers.get(registry));
@@ -169,7 +169,7 @@ async fn run_helper(
         return Err(format!("{program}: {} {}", stdout.trim(), stderr.trim()));
     }
     let answer: HelperAnswer = serde_json::from_slice(&output.stdout)
-        .map_err(|error| format!("the answer of {program}: {error}"))?;
+        .map_err(|error| format!("invalid output from {program}: {error}"))?;
     Ok(Some(if answer.username == TOKEN_USER {
         with_token(registry, &answer.secret)
     } else {

@@ -131,7 +131,7 @@ fn containers_to_stop<C: DiskUser>(
         let cause = match exceeded(&container, bytes) {
             Some(limit_mb) => format!("over limits.diskMb of {limit_mb} MiB"),
             None if free < reserve.min(written) && bytes >= CULPRIT_BYTES_MIN => format!(
-                "the node has less than {} MiB free (containers.disk_reserve), and this instance wrote most",
+                "the node has less than {} MiB free (containers.disk_reserve), and this instance wrote the most data",
                 reserve >> 20
             ),
             None => break,

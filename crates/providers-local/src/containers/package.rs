@@ -55,7 +55,7 @@ pub(crate) async fn prepare<'a>(
 
 /// Blames the node for errors of its disk, except those that the names or the content of an archive can cause.
 fn unpack_error(error: &blob_store::Error) -> Error {
-    let why = format!("unpacking its code: {error}");
+    let why = format!("unpacking the function's code: {error}");
     let blob_store::Error::Disk(cause) = error else {
         return Error::StartFailed { why };
     };

@@ -34,7 +34,9 @@ pub(crate) async fn resolve_public(
         why,
     };
     if image.starts_with("sha256:") {
-        return Err(not_found("an image id names no registry".into()));
+        return Err(not_found(
+            "an image ID cannot be looked up in a registry".into(),
+        ));
     }
     let limit = registries.timeout / if fallback.is_some() { 2 } else { 1 };
     let direct = async {
@@ -44,7 +46,7 @@ pub(crate) async fn resolve_public(
     let error = match timeout(limit, direct).await {
         Ok(Ok(digest)) => return Ok(digest),
         Ok(Err(images::Error::NotFound(_))) => {
-            let why = "its registry does not serve it without a login";
+            let why = "the registry does not serve it without a login";
             return Err(not_found(why.into()));
         }
         Ok(Err(error)) => error,
@@ -59,7 +61,7 @@ pub(crate) async fn resolve_public(
 }
 
 pub(crate) fn no_answer(limit: Duration) -> images::Error {
-    images::Error::Unavailable(format!("its registry did not answer within {limit:?}"))
+    images::Error::Unavailable(format!("the registry did not respond within {limit:?}"))
 }
 
 /// Classifies a failed lookup at a registry.

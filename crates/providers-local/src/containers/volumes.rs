@@ -122,7 +122,7 @@ impl<S: Storage> NodeDisks<S> {
         if self.0.is_in_use(state).await? {
             return Err(io::Error::new(
                 ErrorKind::ResourceBusy,
-                "a container still has it",
+                "a container is still using it",
             ));
         }
         Ok(())
@@ -166,13 +166,13 @@ impl<S: Storage> NodeDisks<S> {
         let available_mb = self.0.available_bytes().await? >> 20;
         if available_mb < size_mb.into() {
             return Err(io::Error::other(format!(
-                "its sizeMb is {size_mb}, but the node has room for {available_mb} MiB"
+                "sizeMb is {size_mb}, but the node has room for only {available_mb} MiB on disk"
             )));
         }
         let filled = self.0.fill(lock, store.new_state(volume), content).await;
         let state = filled.map_err(|error| match error.kind() {
             ErrorKind::StorageFull => io::Error::other(format!(
-                "its sizeMb is {size_mb}, which is less than its content ({error})"
+                "sizeMb is {size_mb}, which is less than its content ({error})"
             )),
             _ => error,
         })?;
@@ -207,7 +207,7 @@ impl<S: Storage> Disks for NodeDisks<S> {
             .and_then(|is_new| {
                 is_new
                     .then_some(())
-                    .ok_or_else(|| io::Error::other("its disk exists"))
+                    .ok_or_else(|| io::Error::other("the disk already exists"))
             })
             .map_err(failed(volume, "imported"))
     }

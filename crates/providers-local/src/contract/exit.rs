@@ -106,9 +106,9 @@ impl InstanceExit {
             }
             Some(Cause { why, .. }) => format!("{error}: {why}"),
             None if is_up => format!(
-                "the function closed the connection without a whole answer, and its instance is up ({error})"
+                "the function closed the connection without a complete response, but its instance is still running ({error})"
             ),
-            None => format!("{error}: the instance does not listen any more"),
+            None => format!("{error}: the instance is no longer listening"),
         };
         Error::Interrupted { why }
     }
@@ -198,7 +198,7 @@ mod tests {
             1,
             interrupted("it broke: stopped"),
         );
-        let is_up = "without a whole answer, and its instance is up (it broke)";
+        let is_up = "without a complete response, but its instance is still running (it broke)";
         check(|_| {}, 1, interrupted(is_up));
     }
 

@@ -117,7 +117,7 @@ impl Shared {
         match tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
             Ok(connected) => connected,
             Err(_) => Err(std::io::Error::other(format!(
-                "no answer within {CONNECT_TIMEOUT:?}"
+                "no response within {CONNECT_TIMEOUT:?}"
             ))),
         }
     }
@@ -136,7 +136,7 @@ impl Shared {
             http1::Error::NotSent(error) => self.unreachable(&error),
             http1::Error::TooLarge => too_large(self.limits.stream),
             http1::Error::Malformed(why) => Error::Malformed {
-                why: format!("no HTTP answer: {why}"),
+                why: format!("invalid HTTP response: {why}"),
             },
             http1::Error::Broken(why) => {
                 let reason = format!("the connection broke: {why}");

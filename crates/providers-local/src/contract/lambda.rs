@@ -164,9 +164,9 @@ impl Instance {
         let idle = tokio::time::timeout_at(deadline, idle).await;
         match shared.extension_failure.get() {
             Some(why) => Err(self.unreachable(why)),
-            None if idle.is_err() => {
-                Err(self.unreachable("its extensions still work on an earlier invocation"))
-            }
+            None if idle.is_err() => Err(self.unreachable(
+                "the function's extensions are still processing an earlier invocation",
+            )),
             None => Ok(()),
         }
     }
@@ -177,7 +177,7 @@ impl Instance {
             let next_request = match self.shared.take() {
                 Ok(next_request) => next_request,
                 Err(Some(receiver)) => self.receive_next(receiver, deadline).await?,
-                Err(None) => return Err(self.unreachable("its instance is gone")),
+                Err(None) => return Err(self.unreachable("the instance has exited")),
             };
             if let Some(link) = NextRequest::take(next_request) {
                 return Ok(link);
@@ -197,13 +197,13 @@ impl Instance {
             (at + FINISH_GRACE).max(now + NEXT_WAIT_MIN)
         });
         match tokio::time::timeout_at(until.min(deadline), receiver).await {
-            Ok(received) => received.map_err(|_| self.unreachable("its instance is gone")),
+            Ok(received) => received.map_err(|_| self.unreachable("the instance has exited")),
             Err(_) if answered_at.is_none() => Err(self.unreachable(&format!(
-                "its runtime did not ask for an invocation within {within:?} (lambda.next_timeout), though it runs fewer \
-                 than limits.concurrency, {}", self.concurrency
+                "the runtime did not ask for an invocation within {within:?} (lambda.next_timeout), although \
+                 it is running fewer than limits.concurrency ({})", self.concurrency
             ))),
             Err(_) if self.shared.is_overdue() => {
-                Err(self.unreachable("its runtime has worked on an earlier invocation beyond its timeout"))
+                Err(self.unreachable("the runtime is still processing an earlier invocation beyond its timeout"))
             }
             Err(_) => Err(Error::StillWorking),
         }
@@ -211,7 +211,7 @@ impl Instance {
 
     fn unreachable(&self, why: &str) -> Error {
         let why = match self.shared.broken_reason() {
-            Some(broken) => format!("its runtime broke the protocol: {broken}"),
+            Some(broken) => format!("the runtime broke the protocol: {broken}"),
             None => why.to_owned(),
         };
         Error::Unreachable {
@@ -277,7 +277,7 @@ impl Instance {
         }
         self.send_invocation(writer, output).await?;
         let Ok(answer) = answered.await else {
-            return Err(self.classify_lost_call("its instance is gone").await);
+            return Err(self.classify_lost_call("the instance has exited").await);
         };
         (report.status, report.produced_bytes) = match &answer {
             Answer::Whole { body, .. } => (Status::Success, body.len()),
@@ -312,7 +312,7 @@ impl Instance {
     /// The error of a call that was sent to a runtime which does not answer any more.
     async fn classify_lost_call(&self, reason: &str) -> Error {
         if let Some(why) = self.shared.broken_reason() {
-            let why = format!("its runtime broke the protocol: {why}");
+            let why = format!("the runtime broke the protocol: {why}");
             return Error::Malformed { why };
         }
         self.end.wait_within(END_TIMEOUT).await;

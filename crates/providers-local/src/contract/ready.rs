@@ -64,7 +64,7 @@ pub(crate) async fn wait_ready_in<E>(
                 }
                 Ok(Ok(_)) => last = "the connection was reset before it was accepted".to_owned(),
                 Ok(Err(error)) => last = error.to_string(),
-                Err(_) => last = format!("no answer within {ATTEMPT_TIMEOUT:?}"),
+                Err(_) => last = format!("no response within {ATTEMPT_TIMEOUT:?}"),
             }
             sleep(pause).await;
             pause = next_pause(pause);

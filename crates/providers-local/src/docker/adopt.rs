@@ -102,7 +102,7 @@ async fn route(
     let mut ids = networks(inspected).filter_map(|network| network.network_id.as_deref());
     if !ids.any(|id| id == network.id) {
         return Err(Error::StartFailed {
-            why: "it is not on the network of function containers".into(),
+            why: "the container is not on the network for function containers".into(),
         });
     }
     let check = PortCheck {
@@ -132,7 +132,7 @@ fn secrets_of(
     match dir {
         Some(dir) => Ok(Some(dir)),
         None => Err(Error::StartFailed {
-            why: "the files of its secrets are gone".into(),
+            why: "the container's secret files are missing".into(),
         }),
     }
 }
@@ -166,7 +166,7 @@ fn instance_token_of(
         (None, None) => Ok(None),
         (url, _) => Err(Error::StartFailed {
             why: format!(
-                "its {} is {}, but its node is at {} now",
+                "the container's {} is {}, but the node is now at {}",
                 URL_VARIABLE,
                 variable(URL_VARIABLE).unwrap_or("not set"),
                 url.as_deref().unwrap_or("none")

@@ -60,7 +60,7 @@ pub(crate) enum ProbeError {
     #[error("{0}")]
     Failed(String),
     /// The engine did not respond in time.
-    #[error("no answer within {0:?}")]
+    #[error("no response within {0:?}")]
     TimedOut(Duration),
 }
 
@@ -286,7 +286,7 @@ impl Engine {
             State::Up => Ok(()),
             State::Unknown | State::Down => Err(CallError::Unavailable(match self.host() {
                 "" => "no container engine was found on the node's machine".to_owned(),
-                host => format!("no engine answers at {host}"),
+                host => format!("no engine responds at {host}"),
             })),
         }
     }
@@ -395,7 +395,7 @@ impl From<CallError> for Error {
     fn from(error: CallError) -> Self {
         match error {
             CallError::Answered { status, message } => Self::EngineUnavailable {
-                why: format!("it answered with status {status}: {message}"),
+                why: format!("it responded with status {status}: {message}"),
             },
             CallError::Unavailable(why) => Self::EngineUnavailable { why },
         }

@@ -50,7 +50,7 @@ pub(super) fn of_node(status: u16, message: &str) -> Option<Error> {
         || is_cgroup;
     // With a status from 400 to 499, the engine found the request invalid.
     (is_fault && !(400..500).contains(&status))
-        .then(|| Error::node_fault(format!("its container engine reports: {message}")))
+        .then(|| Error::node_fault(format!("the container engine reports: {message}")))
 }
 
 #[cfg(test)]

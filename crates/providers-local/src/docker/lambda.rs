@@ -31,8 +31,12 @@ pub(super) async fn listen(
 ) -> Result<Server, Error> {
     let failed = |why: String| Error::NodeFault { why };
     let bridge = network.bridge.as_ref();
-    let (_, gateway) =
-        bridge.ok_or_else(|| failed("its network has no gateway to listen at".to_owned()))?;
+    let (_, gateway) = bridge.ok_or_else(|| {
+        failed(
+            "the container network has no gateway address for the Runtime API to listen on"
+                .to_owned(),
+        )
+    })?;
     let setup = &docker.shared.setup;
     let limits = setup.answer_limits;
     let stop = &setup.stop;
@@ -40,7 +44,7 @@ pub(super) async fn listen(
     let bound = Server::bind(*gateway, &spec.function, &lambda, limits, stop).await;
     bound.map_err(|error| {
         failed(format!(
-            "listening for its runtime at {gateway}, the gateway of its network: {error}"
+            "the Runtime API cannot listen on {gateway}, the gateway of the container network: {error}"
         ))
     })
 }
@@ -57,7 +61,7 @@ pub(super) async fn open(
     let firewall = &docker.shared.networks.firewall;
     let opened = firewall.open_port(bridge, server.address().port()).await;
     opened.map_err(|why| Error::NodeFault {
-        why: format!("its Runtime API cannot be reached through the firewall: {why}"),
+        why: format!("the Runtime API cannot be reached through the firewall: {why}"),
     })
 }
 

@@ -134,7 +134,7 @@ pub(super) async fn create(
     let passwd = if unpacked.is_some() && passwd_entry(&spec.function).is_some() {
         let file = passwd_file(&shared.setup).await;
         Some(file.map_err(|error| Error::NodeFault {
-            why: format!("writing its /etc/passwd in node.data_dir: {error}"),
+            why: format!("writing the container's /etc/passwd in node.data_dir: {error}"),
         })?)
     } else {
         None
@@ -209,7 +209,7 @@ pub(super) async fn create(
     };
     phases.create = Some(micros(began));
     let id: InstanceId = id.parse().map_err(|_| Error::StartFailed {
-        why: format!("the engine named the container {id:?}"),
+        why: format!("the engine returned an invalid container ID: {id:?}"),
     })?;
     if let Some(token) = &instance_token {
         token.use_names(Arc::clone(&spec.function), &id, hosts);

@@ -76,7 +76,7 @@ impl NameRuntime for Docker {
         }
         let path = inspected
             .hosts_path
-            .ok_or("the engine does not report its location")?;
+            .ok_or("the engine does not report the file's location")?;
         let script = Script {
             text: r#"for line; do head -c 2097152 /hosts | grep -qxF "$line" || printf '\n%s\n' "$line" >>/hosts; done"#,
             arguments,

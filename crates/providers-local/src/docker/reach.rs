@@ -152,8 +152,9 @@ pub(super) async fn route(
 pub(super) fn remote_engine_error(docker: &Docker, kind: &str) -> Error {
     Error::EngineUnavailable {
         why: format!(
-            "the network of its containers is not in this node's network namespace, so functions {kind} do not run on this node; \
-             set docker.host ({}) to an engine of the node's own machine, or run the node in the engine's network namespace",
+            "the engine's container network is not in this node's network namespace, so functions {kind} do \
+             not run on this node; set docker.host ({}) to an engine on the node's own machine, or run the node \
+             in the engine's network namespace",
             docker.shared.engine.host()
         ),
     }
@@ -173,7 +174,7 @@ pub(super) fn address(
         Route::Bridge(gateway) => gateway,
         Route::Loopback => {
             return published(inspected, port).ok_or_else(|| Error::StartFailed {
-                why: format!("the engine published no port on {LOOPBACK} for its port {port}"),
+                why: format!("the engine did not publish container port {port} on {LOOPBACK}"),
             });
         }
     };
@@ -227,7 +228,7 @@ pub(super) fn free_port() -> Result<SocketAddr, Error> {
 #[expect(clippy::needless_pass_by_value, reason = "map_err passes a value")]
 fn no_free_port(error: io::Error) -> Error {
     Error::NodeFault {
-        why: format!("no port of {LOOPBACK} is free for it: {error}"),
+        why: format!("no free port on {LOOPBACK} for the container: {error}"),
     }
 }
 
@@ -263,7 +264,7 @@ async fn publishes_here(docker: &Docker, check: PortCheck<'_>) -> Result<bool, E
             None if checks < PORT_CHECKS_MAX => {}
             None => {
                 return Err(Error::EngineUnavailable {
-                    why: format!("it published none of {checks} ports of {LOOPBACK}"),
+                    why: format!("it failed to publish a port on {LOOPBACK} in {checks} attempts"),
                 });
             }
         }

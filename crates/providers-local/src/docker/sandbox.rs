@@ -147,10 +147,10 @@ pub(super) async fn remove_orphans(
 /// The program of this engine's sandboxes; `None` if it gets no sandboxes.
 async fn program_for(engine: &Engine) -> Result<Option<Vec<u8>>, Error> {
     let info = engine
-        .call("reading its settings", bollard::Docker::info)
+        .call("reading the engine's settings", bollard::Docker::info)
         .await?;
     let version = engine
-        .call("reading its version", bollard::Docker::version)
+        .call("reading the engine's version", bollard::Docker::version)
         .await?;
     // Podman has rules of its own for containers that depend on each other.
     let is_podman = version

@@ -44,7 +44,7 @@ pub(super) fn recover(native: &Native, container: Container, output: Output, lab
     }
     let image = native.0.images.lease(&labels.image);
     let recovered = image
-        .ok_or_else(|| start_error("its image is gone"))
+        .ok_or_else(|| start_error("the container's image is missing"))
         .and_then(|image| {
             let instance = Instance::new(native, &container, labels, image, None)?;
             instance.supervise(native, container, output)?;
@@ -80,7 +80,9 @@ pub(super) async fn adopt(
     let url = bridge.and_then(|bridge| callers.listen_at(bridge.gateway().into()));
     let stored = instance.labels.token.as_ref();
     if stored.map(|token| &token.url) != url.as_ref() {
-        return Err(start_error("its node has another address now"));
+        return Err(start_error(
+            "the node's address has changed since the container started",
+        ));
     }
     instance.cgroup.thaw().map_err(start_error)?;
     let address = instance.socket_address(function).map_err(start_error)?;

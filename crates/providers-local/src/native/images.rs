@@ -122,7 +122,7 @@ impl Images {
         image: &Image,
     ) -> Result<Option<Vec<PathBuf>>, Error> {
         self.0.store.shifted_layers(image).await.map_err(|error| {
-            let why = format!("preparing its image for a user namespace: {error}");
+            let why = format!("preparing the image for a user namespace: {error}");
             let by_image = [ErrorKind::InvalidFilename, ErrorKind::ArgumentListTooLong];
             match error {
                 images::Error::Disk(cause) if by_image.contains(&cause.kind()) => {
@@ -233,7 +233,7 @@ impl Images {
         let imported = timeout(limit, Box::pin(import)).await;
         self.collect().await;
         let imported = imported.map_err(|_| {
-            let why = format!("it took longer than {limit:?} (docker.pull_timeout)");
+            let why = format!("the import took longer than {limit:?} (docker.pull_timeout)");
             import_failure(ErrorCode::DeadlineExceeded, why)
         })?;
         let imported = imported.map_err(|error| import_failure(import_code(&error), error))?;

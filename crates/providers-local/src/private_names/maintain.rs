@@ -106,7 +106,7 @@ impl Names {
             check_at: Instant::now() + *outcome.as_ref().unwrap_or(&RETRY_INTERVAL),
             outcome: outcome
                 .map(drop)
-                .map_err(|why| format!("the node cannot set their rule with iptables: {why}")),
+                .map_err(|why| format!("the node cannot set the iptables redirect rule: {why}")),
         }
     }
 

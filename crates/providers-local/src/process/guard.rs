@@ -153,7 +153,7 @@ fn spawn_command(task: &Task, link: &mut UnixStream) -> Result<(Child, Option<Re
         // A command that does not read its input must not keep the guard from noticing that the node is gone.
         if let Err(error) = thread::Builder::new().spawn(move || stdin.write_all(&payload)) {
             let _ = command.kill().and_then(|()| command.wait());
-            return Err(failure("starting the threads of its guard", &error));
+            return Err(failure("starting the instance guard's threads", &error));
         }
     }
     let _ = writeln!(
@@ -204,7 +204,10 @@ fn watch(task: &Task, link: &mut UnixStream, command: Child) -> i64 {
     let threads = spawn_threads(link, group, events);
     let code = loop {
         if let Err(error) = &threads {
-            send_report(link, failure("starting the threads of its guard", error).0);
+            send_report(
+                link,
+                failure("starting the instance guard's threads", error).0,
+            );
             break KILLED;
         }
         match received.recv_timeout(SAMPLE_INTERVAL) {

@@ -24,7 +24,7 @@ pub(super) async fn start(process: &Process, spec: &LaunchSpec) -> Result<Launch
     let lambda = setup.lambda.for_start(spec);
     let bound = Server::bind(local, function, &lambda, limits, stop).await;
     let mut server = bound.map_err(|error| Error::NodeFault {
-        why: format!("listening for its runtime: {error}"),
+        why: format!("opening the Runtime API listener: {error}"),
     })?;
     server.set_instance_address(local);
     let end = Arc::new(InstanceExit::default());

@@ -195,7 +195,7 @@ impl StartingInstance {
         );
         if started.await.is_err() {
             return Err(Error::StartFailed {
-                why: "its guard did not start in time".into(),
+                why: "the instance guard did not start in time".into(),
             });
         }
         Ok(Self {
@@ -354,12 +354,13 @@ pub(super) fn spawn(
         .guard
         .split_first()
         .ok_or_else(|| failed("starting a guard", &"no program is set"))?;
-    let (node_end, guard_end) =
-        UnixStream::pair().map_err(|error| failed("making a link to a guard", &error))?;
+    let (node_end, guard_end) = UnixStream::pair()
+        .map_err(|error| failed("creating a socket for the instance guard", &error))?;
     let guard_end = guard_end
         .into_std()
         .and_then(|guard_end| guard_end.set_nonblocking(false).map(|()| guard_end));
-    let guard_end = guard_end.map_err(|error| failed("making a link to a guard", &error))?;
+    let guard_end =
+        guard_end.map_err(|error| failed("creating a socket for the instance guard", &error))?;
     let secret_env = spec.secrets.env.iter();
     let secret_env = secret_env.map(|(name, value)| (name, OsStr::from_bytes(value.expose())));
     let mut command = Command::new(program);
@@ -516,7 +517,7 @@ async fn read_reports(mut guard: Child, reports: OwnedReadHalf, state: watch::Se
         state.send_modify(|state| {
             state.note.get_or_insert_with(|| {
                 format!(
-                    "its guard died ({})",
+                    "the instance guard died ({})",
                     status.map_or_else(|error| error.to_string(), |status| status.to_string())
                 )
             });

@@ -274,8 +274,9 @@ impl AwsClient {
         credentials: &Credentials,
     ) -> Result<Response, RequestError> {
         let method = request.method.parse::<Method>();
-        let method = method
-            .map_err(|_| RequestError::invalid("the method", request.method, "one of HTTP"))?;
+        let method = method.map_err(|_| {
+            RequestError::invalid("the method", request.method, "a valid HTTP method")
+        })?;
         let unsigned = Unsigned {
             service: request.service,
             region: request.region,

@@ -44,7 +44,7 @@ pub(super) fn sign_request(
         body: &call.body,
     };
     sign(&unsigned, credentials, now).map_err(|why| Error::Refused {
-        why: format!("{}: it cannot be signed: {why}", call.location()),
+        why: format!("{}: the request cannot be signed: {why}", call.location()),
         answered: None,
     })
 }

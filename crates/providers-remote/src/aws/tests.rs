@@ -214,7 +214,7 @@ fn invalid_payload_is_not_sent_to_aws() {
         let failure = Failure::from(&error.unwrap_err());
         let outcome = (failure.code, failure.effect);
         assert_eq!(outcome, (ErrorCode::PayloadTooLarge, Effect::Refused));
-        let expected = format!("takes {bytes_max}");
+        let expected = format!("accepts at most {bytes_max}");
         assert!(failure.message.ends_with(&expected), "{failure}");
     }
     let queue = function("awssqs", &json!({"queueUrl": "http://h/q"}));

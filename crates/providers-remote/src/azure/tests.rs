@@ -71,7 +71,9 @@ async fn a_wrong_key_is_distinguished_from_a_function_that_refuses() {
         (ErrorCode::Unreachable, Effect::Refused)
     );
     assert!(
-        error.to_string().contains("no provider.functionKey"),
+        error
+            .to_string()
+            .contains("provider.functionKey is not set"),
         "{error}"
     );
     let error = webhook.invoke(&function, &invocation()).await.unwrap_err();

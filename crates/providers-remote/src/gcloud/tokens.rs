@@ -149,7 +149,7 @@ impl Tokens {
             return Err(error_from_response(&location, &response));
         }
         let (token, expires_at) = read(&response).ok_or_else(|| Error::Refused {
-            why: format!("{location}: the answer has no id_token with an expiry"),
+            why: format!("{location}: the response has no id_token with an expiry"),
             answered: None,
         })?;
         Ok(Token {

@@ -44,7 +44,7 @@ impl Credential {
     pub(crate) fn new(name: HeaderName, value: &str) -> Result<Self, Error> {
         let value = HeaderValue::from_str(value);
         let mut value = value.map_err(|_| Error::Refused {
-            why: format!("its credential is not a valid value of the header {name}"),
+            why: format!("the credential is not a valid value of the header {name}"),
             answered: None,
         })?;
         value.set_sensitive(true);

@@ -126,7 +126,7 @@ impl<W> Attempt<W> {
                 Ok(attempt)
             }
             Err(wait) => Err(Error::Unreachable {
-                why: "its endpoint is ejected after repeated connection failures and timeouts"
+                why: "the endpoint is ejected after repeated connection failures and timeouts"
                     .into(),
                 retry_after_ms: Some(duration_ms(wait).max(1)),
             }),

@@ -152,7 +152,7 @@ impl Host {
                 bytes_max: bytes_max as u64,
             },
             http1::Error::Malformed(why) => Error::Malformed {
-                why: format!("no HTTP answer: {why}"),
+                why: format!("invalid HTTP response: {why}"),
             },
             http1::Error::Broken(why) => Error::Interrupted {
                 why: format!("the connection to {} broke: {why}", self.authority),

@@ -115,7 +115,7 @@ impl NotificationClient {
         }
         let origin = shown_origin(url.as_str());
         if error.is_timeout() {
-            let why = format!("{origin} did not answer within {:?}", self.timeout);
+            let why = format!("{origin} did not respond within {:?}", self.timeout);
             return failure(ErrorCode::DeadlineExceeded, Effect::Interrupted, why);
         }
         let (code, effect) = if error.is_builder() || error.is_connect() {
@@ -156,7 +156,7 @@ fn status_error(url: &Url, status: u16, retry_hints: Option<&RetryHints>, body: 
             crate::Error::Failed { why, answered } => (why, answered),
             other => (other.to_string(), None),
         };
-    let why = format!("{} answered with {why}", shown_origin(url.as_str()));
+    let why = format!("{} responded with {why}", shown_origin(url.as_str()));
     Failure {
         answered: answered.map(Box::new),
         ..failure(ErrorCode::FunctionFailed, Effect::Finished, why)

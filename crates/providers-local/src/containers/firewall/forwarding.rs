@@ -21,7 +21,7 @@ pub(crate) async fn check() -> Result<(), String> {
     let listed = Tables::Ipv4.run(&["-t", "nat", "-S", "POSTROUTING"]).await;
     listed
         .map(drop)
-        .map_err(|error| format!("the networks of containers need the package iptables ({error})"))
+        .map_err(|error| format!("container networking requires the iptables package ({error})"))
 }
 
 /// Adds the rules of a bridge that are missing.

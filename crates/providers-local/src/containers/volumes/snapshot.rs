@@ -195,6 +195,7 @@ pub(crate) fn check_room(store: &DiskStore) -> io::Result<()> {
 
 pub(crate) fn pause_too_long() -> io::Error {
     io::Error::other(format!(
-        "its instance would be paused for more than {PAUSE_MAX:?}; the native runtime with node.data_dir on XFS or Btrfs needs no such pause"
+        "the instance would be paused for more than {PAUSE_MAX:?}; to avoid the pause, use the native runtime \
+         with node.data_dir on XFS or Btrfs"
     ))
 }

@@ -181,7 +181,7 @@ impl DiskStore {
         file.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => io::Error::new(
                 ErrorKind::ResourceBusy,
-                "its disk is still being copied or resized",
+                "the disk is still being copied or resized",
             ),
             TryLockError::Error(error) => error,
         })?;
@@ -306,7 +306,7 @@ fn explain_missing(disk: &DiskId, error: io::Error) -> io::Error {
         ErrorKind::NotFound => io::Error::new(
             ErrorKind::NotFound,
             format!(
-                "the disk {disk} is missing in node.data_dir; `hearth volume restore` brings back a backup"
+                "the disk {disk} is missing in node.data_dir; restore a backup with `hearth volume restore`"
             ),
         ),
         _ => error,

@@ -162,7 +162,9 @@ impl Exchange {
             // Do not report a timeout, which would replace the instance: a slow client may be the cause.
             None => Err(Error::Interrupted {
                 why: format!(
-                    "the function neither read more of the request nor finished its answer within {timeout:?} (limits.timeoutMs), or wrote nothing for {idle_timeout:?} (limits.stream_idle_timeout)"
+                    "the function neither read more of the request nor finished its response within \
+                     {timeout:?} (limits.timeoutMs), or wrote nothing for {idle_timeout:?} \
+                     (limits.stream_idle_timeout)"
                 ),
             }),
         }

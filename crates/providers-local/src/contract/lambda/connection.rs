@@ -129,7 +129,7 @@ impl Connection {
         };
         if self.link.is_asking.load(Ordering::Acquire) {
             self.shared
-                .mark_broken("it sent another request before `next` was answered");
+                .mark_broken("it sent another request before receiving the response to `next`");
             return None;
         }
         match path {
@@ -172,7 +172,7 @@ impl Connection {
             }
             Err(refused) => {
                 self.link.is_asking.store(false, Ordering::Release);
-                let message = "all slots (limits.concurrency) are in use: answer an invocation before the next request for `next`";
+                let message = "all slots (limits.concurrency) are in use: respond to an invocation before requesting `next` again";
                 if refused == NextRejected::TooMany {
                     self.shared
                         .mark_broken("it asked for more invocations than limits.concurrency");

@@ -49,7 +49,7 @@ pub(crate) enum ExtensionError {
     InternalShutdown(String),
     #[error("extensions get no INVOKE events if limits.concurrency is above 1")]
     ConcurrentInvoke,
-    #[error("Lambda-Extension-Identifier is not that of a registered extension")]
+    #[error("Lambda-Extension-Identifier does not match a registered extension")]
     UnknownIdentifier,
 }
 

@@ -130,7 +130,7 @@ pub(super) fn describe(error: &FunctionError) -> String {
     let line = match (error_type, message.is_empty()) {
         (Some(error_type), true) => error_type,
         (Some(error_type), false) => format!("{error_type}: {message}"),
-        (None, true) => "it gave no reason".to_owned(),
+        (None, true) => "no reason was given".to_owned(),
         (None, false) => message,
     };
     truncate_middle(&line, DESCRIPTION_CHARS_MAX)
@@ -175,7 +175,7 @@ mod tests {
         check(Some("Function.X"), object, "ValueError: no such thing");
         check(Some("Runtime.X"), "no json", "Runtime.X: no json");
         check(Some("Runtime.X"), "", "Runtime.X");
-        check(None, "", "it gave no reason");
+        check(None, "", "no reason was given");
         check(None, r#"{"errorMessage":"m"}"#, "m");
     }
 

@@ -107,7 +107,7 @@ impl Server {
             Some(name) => {
                 format!("its extension {name} did not register and ask for an event in time")
             }
-            None => "its runtime did not ask for an invocation in time".to_owned(),
+            None => "the runtime did not ask for an invocation in time".to_owned(),
         }
     }
 

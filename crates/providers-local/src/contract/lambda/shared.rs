@@ -285,7 +285,7 @@ impl Shared {
         self.state.lock().mark_broken(why);
         let _ = self
             .ready
-            .set(Err(format!("its runtime broke the protocol: {why}")));
+            .set(Err(format!("the runtime broke the protocol: {why}")));
         self.broken.cancel();
     }
 

@@ -87,7 +87,7 @@ impl Reading {
             }),
             Some(Err(answer::Error::Malformed(why))) => Err(Error::Malformed { why }),
             Some(Err(answer::Error::Cut)) => {
-                let why = "it closed before the answer was whole";
+                let why = "the connection closed before the response was complete";
                 Err(self.instance.classify_lost_call(why).await)
             }
             None if idle_timeout < left => Err(Error::Silent { idle_timeout }),

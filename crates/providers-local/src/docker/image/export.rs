@@ -16,7 +16,7 @@ pub(crate) async fn export(docker: &Docker, digest: &str) -> Result<StoredImage,
     let limit = docker.shared.setup.settings.pull_timeout;
     let exported = tokio::time::timeout(limit, Box::pin(save(docker, digest))).await;
     exported.unwrap_or_else(|_| {
-        let why = format!("its export took longer than {limit:?} (docker.pull_timeout)");
+        let why = format!("the export took longer than {limit:?} (docker.pull_timeout)");
         Err(unavailable(digest, why))
     })
 }

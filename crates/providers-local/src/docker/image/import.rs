@@ -34,7 +34,10 @@ pub(crate) async fn import(
         digests.insert(reference.to_owned(), resolve(docker, reference).await?);
     }
     let Some(first) = digests.keys().next() else {
-        let why = format!("the engine found no image in it: {}", output.trim());
+        let why = format!(
+            "the engine found no image in the archive: {}",
+            output.trim()
+        );
         return Err(import_failure(ErrorCode::InvalidRequest, why));
     };
     if let Some(name) = name {
@@ -125,7 +128,8 @@ async fn resolve(docker: &Docker, image: &str) -> Result<String, Failure> {
 fn classify(error: CallError) -> Failure {
     match error {
         CallError::Answered { message, .. } if !message.contains("no space left") => {
-            let why = format!("the engine answered: {message}; expected an archive of docker save");
+            let why =
+                format!("the engine responded: {message}; expected an archive from docker save");
             import_failure(ErrorCode::InvalidRequest, why)
         }
         error => Failure::from(&Error::from(error)),

@@ -60,7 +60,7 @@ async fn find_or_load(
     let waiting = tokio::time::timeout(settings.pull_timeout, images.loading.lock());
     let _loading = waiting
         .await
-        .map_err(|_| unavailable(&digest, "other images are being loaded"))?;
+        .map_err(|_| unavailable(&digest, "timed out waiting for other images to load"))?;
     if let Some(id) = find(&docker, &name).await? {
         return Ok(Some(id));
     }

@@ -123,7 +123,7 @@ pub(crate) async fn resolve_remote(
         Ok(image) => image
             .descriptor
             .digest
-            .ok_or_else(|| not_found("its registry returned no digest".into())),
+            .ok_or_else(|| not_found("the registry returned no digest".into())),
         Err(CallError::Answered { status, message }) if is_permanent(status, &message) => {
             Err(not_found(message))
         }

@@ -36,7 +36,7 @@ impl Helper {
     pub(super) async fn of_disk(docker: &Docker, disk: &DiskId) -> io::Result<Self> {
         let engine = &docker.shared.engine;
         let info = engine
-            .call("reading its settings", bollard::Docker::info)
+            .call("reading the engine's settings", bollard::Docker::info)
             .await?;
         let program = image::sync_program(&info.architecture.unwrap_or_default());
         let program = program

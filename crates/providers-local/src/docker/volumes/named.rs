@@ -81,7 +81,7 @@ pub(super) async fn locate(docker: &Docker, disk: &DiskId) -> io::Result<Option<
                 .flatten())
         }
         Ok(_) | Err(CallError::Answered { status: 404, .. }) => Err(io::Error::other(format!(
-            "the engine's volume {name} is missing; `hearth volume restore` brings back a backup"
+            "the engine's volume {name} is missing; restore a backup with `hearth volume restore`"
         ))),
         Err(error) => Err(error.into()),
     }

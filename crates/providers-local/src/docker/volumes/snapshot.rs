@@ -200,5 +200,5 @@ async fn cgroups(docker: &Docker, states: &[DiskState]) -> io::Result<Option<Vec
 }
 
 fn changed() -> io::Error {
-    io::Error::other("its instance was started or stopped during the copy; try again")
+    io::Error::other("the instance was started or stopped during the copy; try again")
 }

@@ -50,7 +50,7 @@ pub(super) async fn enforce(docker: &Docker) {
                 && bytes > u64::from(state.size_mb) << 20
             {
                 let why = out_of_disk(&format!(
-                    "its volume {} {}",
+                    "the volume {} {}",
                     state.volume.name,
                     describe_full(&state)
                 ));

@@ -29,7 +29,7 @@ impl Images {
         };
         let exported = timeout(limit, Box::pin(export)).await;
         exported.unwrap_or_else(|_| {
-            let why = format!("its export took longer than {limit:?} (docker.pull_timeout)");
+            let why = format!("the export took longer than {limit:?} (docker.pull_timeout)");
             Err(unavailable(digest, why))
         })
     }

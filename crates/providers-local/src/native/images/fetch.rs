@@ -51,7 +51,7 @@ impl Images {
             let fetch = Box::pin(images.try_cluster_first(&space, &image, &digest));
             let fetched = timeout(limit, fetch).await;
             let fetched = fetched.unwrap_or_else(|_| {
-                let why = format!("it took longer than {limit:?} (docker.pull_timeout)");
+                let why = format!("the download took longer than {limit:?} (docker.pull_timeout)");
                 Err(unavailable(&image, why))
             });
             images.0.fetches.lock().remove(&key);

@@ -114,7 +114,9 @@ impl Mounts {
             0
         };
         if FileSystem::image_bytes(new_mb) > self.store.room_bytes()? + reused_bytes {
-            return Err(io::Error::other("node.data_dir has no room"));
+            return Err(io::Error::other(
+                "node.data_dir does not have enough disk space",
+            ));
         }
         if is_in_place {
             self.release(&lock.disk);

@@ -162,7 +162,10 @@ async fn one_writer_is_copied_at_one_instant(node: &Fixture) {
             last = a;
         }
         assert!(node.status(&first.volume).await.unwrap().is_in_use);
-        assert_refused(node.disks.delete(&first.volume.disk).await, "still has it");
+        assert_refused(
+            node.disks.delete(&first.volume.disk).await,
+            "still using it",
+        );
         let mut spec = with_volumes(&function(node.record("true")), &[&second]);
         spec.deadline = within(Duration::from_secs(1));
         node.run_spec(spec)

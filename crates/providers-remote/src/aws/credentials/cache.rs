@@ -121,7 +121,7 @@ impl Cache {
                 Ok(Ok(outcome)) => outcome,
                 Ok(Err(_)) => Err("loading this node's credentials panicked".to_owned()),
                 Err(_) => Err(format!(
-                    "this node got no credentials within {LOAD_TIMEOUT:?}"
+                    "this node could not load its credentials within {LOAD_TIMEOUT:?}"
                 )),
             };
             state.send_modify(|state| state.finish_load(outcome));

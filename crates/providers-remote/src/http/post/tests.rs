@@ -55,7 +55,7 @@ async fn only_2xx_is_a_success_and_failures_have_the_status() {
     assert!(
         failure
             .message
-            .contains(" answered with status 503: come back")
+            .contains(" responded with status 503: come back")
     );
     assert!(!failure.message.contains("/hook"), "{failure}");
     let redirect = answer("307 Go", "location: http://elsewhere/\r\n", "");

@@ -73,8 +73,8 @@ impl Connection {
             return None;
         };
         let error = FunctionError::new(request.error_type(), body);
-        let why = format!("its runtime failed to initialise: {}", describe(&error));
-        // Set first, since the start ends with the next line.
+        let why = format!("the runtime failed to initialise: {}", describe(&error));
+        // Store the error first, because `fail_init` wakes the task that reads it.
         let _ = self.shared.init_error.set(error.to_object());
         let response = if self.shared.fail_init(why) {
             Response::Accepted
@@ -82,7 +82,7 @@ impl Connection {
             Response::refused(
                 StatusCode::FORBIDDEN,
                 "InvalidStateTransition",
-                "it was initialised, or has reported an error before",
+                "the runtime is already initialised, or has already reported an error",
             )
         };
         self.respond(&response).await
@@ -133,7 +133,7 @@ impl Connection {
         let response = match refused {
             Refused::Unknown => {
                 let id: String = id.chars().take(64).collect();
-                let why = format!("it answered {id:?}, which it was not given");
+                let why = format!("it responded to the unknown invocation {id:?}");
                 self.shared.mark_broken(&why);
                 Response::refused(
                     StatusCode::BAD_REQUEST,
@@ -190,5 +190,5 @@ impl Connection {
 const LINGER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 fn duplicate_answer(id: &str) -> String {
-    format!("it answered {id} twice")
+    format!("it responded to {id} twice")
 }

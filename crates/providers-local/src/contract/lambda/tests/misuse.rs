@@ -171,7 +171,7 @@ async fn init_error_is_accepted_only_before_the_first_request() {
     assert_eq!(answer.status, 202);
     let why = server.ready().await.unwrap_err();
     let expected =
-        "its runtime failed to initialise: Runtime.ImportModuleError: no module named app";
+        "the runtime failed to initialise: Runtime.ImportModuleError: no module named app";
     assert_eq!(why, expected);
     let cause = why.clone();
     let error = server.classify_failed_start(Error::NotReady { why, cause });

@@ -251,7 +251,7 @@ async fn crash(how: &str) -> Answer {
 #[track_caller]
 fn assert_broke_off(answer: &Answer) {
     assert_eq!(answer.summary(), "502 interrupted;function", "{answer:?}");
-    let message = "the function closed the connection without a whole answer";
+    let message = "the function closed the connection without a complete response";
     assert!(
         answer.body.contains(message) && answer.body.contains("may have run"),
         "{answer:?}"

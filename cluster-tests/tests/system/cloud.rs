@@ -209,7 +209,7 @@ async fn aws_refusal_is_reported_with_its_message() {
         (large.status, large.error.as_deref()),
         (413, Some("payload_too_large"))
     );
-    assert!(error(&large).contains("AWS SQS takes 1048576"), "{large:?}");
+    assert!(error(&large).contains("accepts at most 1048576"), "{large:?}");
 
     moto.kill9();
     let answer = node.invoke("text", json!({"a": 1})).await;
@@ -306,7 +306,7 @@ async fn google_azure_and_openwhisk_functions_are_called() {
         ),
         (
             "azure-wrong",
-            "status 401: provider.functionKey is not one of its keys",
+            "status 401: provider.functionKey is not a valid key for this function",
         ),
         (
             "whisk-none",

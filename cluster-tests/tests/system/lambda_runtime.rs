@@ -245,7 +245,7 @@ async fn runtime_that_fails_to_initialize_reports_start_failure() {
     sandbox.register(&elsewhere).await;
     let answer = node.invoke("elsewhere", json!({})).await;
     assert_eq!(answer.error.as_deref(), Some("start_failed"), "{answer:?}");
-    let text = "its runtime failed to initialise: Runtime.ImportModuleError: Unable to import module 'lambda_app'";
+    let text = "the runtime failed to initialise: Runtime.ImportModuleError: Unable to import module 'lambda_app'";
     assert!(answer.body.contains(text), "{answer:?}");
 
     let dies = rust("dies").env("LAMBDA_EXAMPLE_DIES", "the disk is on fire");
@@ -261,7 +261,7 @@ async fn runtime_that_fails_to_initialize_reports_start_failure() {
     sandbox.register(&silent).await;
     let answer = node.invoke("silent", json!({})).await;
     assert_eq!(answer.error.as_deref(), Some("start_failed"), "{answer:?}");
-    let text = "its runtime did not ask for an invocation in time";
+    let text = "the runtime did not ask for an invocation in time";
     assert!(answer.body.contains(text), "{answer:?}");
 }
 

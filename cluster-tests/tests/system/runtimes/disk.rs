@@ -54,7 +54,7 @@ async fn native_container_that_fills_the_disk_is_stopped() {
     let host = Host::start_with(builder("native").node(options)).await;
     let image = host.image(&[]).await;
     let filler = record(&image, "http", "cat /dev/zero >/tmp/a; true");
-    let cause = "(containers.disk_reserve), and this instance wrote most";
+    let cause = "(containers.disk_reserve), and this instance wrote the most data";
     assert_fails_with(&host.call("filler", filler).await, cause);
     host.wait_for("filler", "logs", cause).await;
     until("its files are removed", WAIT_MAX, || async {

@@ -66,7 +66,7 @@ async fn required_native_runtime_fails_the_start_with_the_cause() {
         ),
         (
             "mount --bind /dev/null $(command -v iptables); exec",
-            "the package iptables",
+            "the iptables package",
         ),
     ] {
         let dir = tempfile::tempdir().expect("make a directory");

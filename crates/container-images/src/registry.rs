@@ -70,7 +70,7 @@ impl Registry {
     /// Logs in to the registry of `image`. A `digest` replaces the image's tag.
     ///
     /// # Errors
-    /// When the reference is invalid, or the registry is unreachable or refuses the credentials.
+    /// Fails if the reference is invalid, or the registry is unreachable or rejects the credentials.
     pub async fn connect(
         image: &str,
         digest: Option<&str>,
@@ -228,7 +228,7 @@ async fn call<T>(
 ) -> Result<T, RequestError> {
     let answered = tokio::time::timeout(timeout, Box::pin(request)).await;
     answered.unwrap_or_else(|_| {
-        let why = format!("the request to the registry failed: it did not answer within {timeout:?} (docker.resolve_timeout)");
+        let why = format!("the request to the registry failed: no response within {timeout:?} (docker.resolve_timeout)");
         Err(Error::Unavailable(why).into())
     })
 }

@@ -40,7 +40,7 @@ pub struct Started {
     pub socket_diagnostics: Option<OwnedFd>,
 }
 
-/// So many fit the options of a mount. Docker builds at most 127.
+/// The number of layers that fit in the mount options. Docker builds at most 127.
 const LAYERS_MAX: usize = 200;
 /// How much a container with volumes can print before it blocks while the node is down. This is the default of
 /// `fs.pipe-max-size`.
@@ -143,7 +143,7 @@ impl Sandbox {
             .and_then(|()| channel::receive(self.handles.output.stdout.as_fd()));
         if reply.is_err() && self.container().cgroup().has_oom_kill() {
             return Err(Error::Invalid(
-                "out of memory before its program started: raise limits.memoryMb".into(),
+                "out of memory before the program started: raise limits.memoryMb".into(),
             ));
         }
         reply

@@ -90,7 +90,7 @@ pub(crate) fn check_size(title: &str, bytes: usize, bytes_max: usize) -> Result<
         Ok(())
     } else {
         Err(Error::PayloadTooLarge {
-            why: format!("it has {bytes} bytes, {title} takes {bytes_max}"),
+            why: format!("it has {bytes} bytes, but {title} accepts at most {bytes_max}"),
         })
     }
 }
@@ -128,7 +128,7 @@ impl RetryPolicy {
     }
 }
 
-/// The pause in a refusal after which the next attempt gets a new credential.
+/// The `retry_after_ms` value that requests an immediate retry with a new credential.
 pub(crate) const NEW_CREDENTIAL_PAUSE_MS: u64 = 0;
 
 impl Attempts<'_> {

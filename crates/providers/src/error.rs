@@ -72,8 +72,8 @@ pub enum Error {
         /// How long the endpoint stays ejected, in milliseconds.
         retry_after_ms: Option<u64>,
     },
-    /// The instance still works on a call that it has answered; nothing ran.
-    #[error("the instance still works on an earlier call")]
+    /// The instance is still processing a call that it has responded to; nothing ran.
+    #[error("the instance is still processing an earlier call")]
     StillWorking,
     /// The function's URL leads to an address that the settings forbid; nothing ran.
     #[error("the function's URL is forbidden: {why}")]
@@ -137,7 +137,7 @@ pub enum Error {
     },
     /// A streamed answer paused for longer than its limit, and the run was stopped.
     #[error(
-        "the function wrote nothing of its answer for {idle_timeout:?} (limits.stream_idle_timeout) and was stopped"
+        "the function sent no response data for {idle_timeout:?} (limits.stream_idle_timeout) and was stopped"
     )]
     Silent {
         /// The limit.
@@ -152,12 +152,13 @@ pub enum Error {
         answered: Option<FailureResponse>,
     },
     /// The function's answer does not follow its contract.
-    #[error("the function's answer cannot be read: {why}")]
+    #[error("the function's response cannot be read: {why}")]
     Malformed {
         /// What was found.
         why: String,
     },
-    /// The function's answer is larger than `limits.answer_max`, or than `limits.stream_max` if it is streamed.
+    /// The response exceeds `limits.answer_max`, or `limits.stream_max` if it is streamed. The Lambda API matches on
+    /// the words "answer is larger than".
     #[error("the function's answer is larger than {bytes_max} bytes")]
     AnswerTooLarge {
         /// The limit.
@@ -266,7 +267,7 @@ impl From<&Error> for Failure {
                 retry_after_ms: Some(milliseconds),
                 ..
             } => failure.retry_after_ms(*milliseconds),
-            // With a pause, a job waits instead of using an attempt.
+            // With a retry delay, a job waits without consuming an attempt.
             Error::StillWorking => failure.retry_after_ms(STILL_WORKING_PAUSE_MS),
             Error::Throttled { retry_after_ms, .. } => {
                 failure.retry_after_ms(retry_after_ms.unwrap_or(THROTTLE_PAUSE_MS))

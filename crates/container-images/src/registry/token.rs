@@ -24,7 +24,7 @@ struct Answer {
     access_token: Option<String>,
 }
 
-/// Answers the challenge of the registry. One that has no token service gets the password itself.
+/// Responds to the registry's authentication challenge. Uses basic authentication if there is no token service.
 pub(super) async fn request(
     client: &Client,
     reference: &Reference,
@@ -86,7 +86,7 @@ async fn read_token(response: Response) -> Result<String, RequestError> {
 fn check_available(response: &Response) -> Result<(), Error> {
     if is_temporary(response) {
         let status = response.status().as_u16();
-        let why = format!("the registry answered with status {status}");
+        let why = format!("the registry responded with status {status}");
         return Err(Error::Unavailable(why));
     }
     Ok(())

@@ -90,14 +90,14 @@ fn entries(table: &str) -> impl Iterator<Item = (u32, Vec<&str>)> {
         })
 }
 
-/// To the kernel, the highest number means "stay root".
+/// Rejects `u32::MAX`, which the kernel reads as "leave unchanged", so the program would stay root.
 fn parse_id(text: &str) -> Option<u32> {
     text.parse().ok().filter(|id| *id != u32::MAX)
 }
 
 fn missing(kind: &str, name: &str, file: &str) -> Error {
     Error::Invalid(format!(
-        "the image runs as {kind} {name:?}, which its {file} does not have: add the {kind} to the image, or give USER a number"
+        "the image runs as {kind} {name:?}, which is not listed in {file}: add the {kind} to the image, or set USER to a numeric ID"
     ))
 }
 

@@ -37,7 +37,8 @@ const MIB: u64 = 1 << 20;
 const BLOCK_BYTES: u64 = 4096;
 /// Where the superblock has the number of blocks.
 const BLOCK_COUNT_OFFSET: u64 = 1028;
-/// An image is larger than its volume by this part and these MiB, for inodes (3%), the journal (2%) and ext4's reserve (2%).
+/// An image exceeds its volume's size by `1 / OVERHEAD_PART` plus `OVERHEAD_MB`, for inodes (3%), the journal (2%) and
+/// ext4's reserve (2%).
 const OVERHEAD_PART: u64 = 12;
 const OVERHEAD_MB: u64 = 8;
 /// The unmount of the last container writes its cached files first.
@@ -95,7 +96,7 @@ impl FileSystem {
             if is_in_use {
                 // A second device would destroy the file system.
                 return Err(io::Error::other(
-                    "the loop device of its container was not found",
+                    "the volume is in use by a container, but its loop device was not found",
                 ));
             }
             repair(image, "-p", lock)?;
@@ -197,9 +198,9 @@ impl FileSystem {
             init::enter_namespace()?;
             // BusyBox, whose mount would attach the image twice, refuses long options.
             let options = format!("--no-mtab --types ext4 --options {MOUNT_OPTIONS}");
-            run("mount", &options, &[image, dir], lock).context("mounting it")?;
-            let root = Tree::open(dir).context("opening its root")?;
-            unmount(dir, UnmountFlags::DETACH).context("detaching its mount")?;
+            run("mount", &options, &[image, dir], lock).context("mounting the volume")?;
+            let root = Tree::open(dir).context("opening the volume's root directory")?;
+            unmount(dir, UnmountFlags::DETACH).context("detaching the volume's mount")?;
             Ok(root)
         });
         let root = mounted.map_err(io::Error::other)?;
@@ -242,7 +243,7 @@ fn is_attached(image: &Path, lock: &File) -> io::Result<bool> {
 fn repair(image: &Path, options: &str, lock: &File) -> io::Result<()> {
     let output = output_of("e2fsck", options, &[image], lock)?;
     match output.status.code() {
-        // With the last three, it has corrected all errors.
+        // Exit codes 1 to 3 mean that all errors were corrected.
         Some(0..=3) => Ok(()),
         _ => Err(failure("e2fsck", &output)),
     }

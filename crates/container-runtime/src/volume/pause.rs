@@ -10,7 +10,8 @@ use crate::Cgroup;
 #[derive(Debug)]
 pub struct Pause {
     cgroup: Cgroup,
-    /// A shell that thaws it when its input closes. Without one, the node's next start does.
+    /// A shell that thaws the container when its stdin closes. If it could not be spawned, the node's next start thaws
+    /// the container.
     watchdog: Option<Child>,
 }
 
@@ -46,7 +47,7 @@ impl Pause {
             }
         }
         Err(io::Error::other(
-            "its instance cannot be paused: a process keeps waiting for the disk",
+            "the instance cannot be paused: a process is blocked on disk I/O",
         ))
     }
 
@@ -56,7 +57,7 @@ impl Pause {
             return Ok(());
         }
         Err(io::Error::other(
-            "its instance was stopped during the copy; try again",
+            "the instance was stopped during the copy; try again",
         ))
     }
 }

@@ -106,9 +106,9 @@ impl InstanceExit {
             }
             Some(Cause { why, .. }) => format!("{error}: {why}"),
             None if is_up => format!(
-                "the function closed the connection without a whole answer, and its instance is up ({error})"
+                "the function closed the connection without a complete response, but its instance is still running ({error})"
             ),
-            None => format!("{error}: the instance does not listen any more"),
+            None => format!("{error}: the instance is no longer listening"),
         };
         Error::Interrupted { why }
     }
@@ -130,8 +130,8 @@ pub(crate) fn out_of_disk(cause: &str) -> String {
 pub(crate) const BROKEN_RUNTIME: &str =
     "the instance was stopped: its runtime broke the protocol of the Runtime API";
 
-/// Whether an exit code shows that the function exited or crashed by itself. Code 0 without an answer rather follows a request to
-/// stop.
+/// Whether an exit code shows that the function exited or crashed by itself. Code 0 without a response more likely
+/// follows a stop request.
 fn is_own(code: i64) -> bool {
     code > 0 && !SENT_SIGNALS.contains(&(code - 128))
 }
@@ -198,7 +198,7 @@ mod tests {
             1,
             interrupted("it broke: stopped"),
         );
-        let is_up = "without a whole answer, and its instance is up (it broke)";
+        let is_up = "without a complete response, but its instance is still running (it broke)";
         check(|_| {}, 1, interrupted(is_up));
     }
 

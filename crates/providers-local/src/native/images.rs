@@ -122,7 +122,7 @@ impl Images {
         image: &Image,
     ) -> Result<Option<Vec<PathBuf>>, Error> {
         self.0.store.shifted_layers(image).await.map_err(|error| {
-            let why = format!("preparing its image for a user namespace: {error}");
+            let why = format!("preparing the image for a user namespace: {error}");
             let by_image = [ErrorKind::InvalidFilename, ErrorKind::ArgumentListTooLong];
             match error {
                 images::Error::Disk(cause) if by_image.contains(&cause.kind()) => {
@@ -154,7 +154,7 @@ impl Images {
     /// Resolves a reference with the store and the engine.
     pub(super) async fn resolve_present(&self, image: &str) -> Result<Option<String>, Error> {
         let digest = Reference::parse(image).digest.unwrap_or(image);
-        // The ids of the images of spaces begin otherwise.
+        // The prefix check excludes private image IDs, which start with the name of a space.
         if digest.starts_with("sha256:") && self.lease(digest).is_some() {
             return Ok(Some(digest.to_owned()));
         }
@@ -233,7 +233,7 @@ impl Images {
         let imported = timeout(limit, Box::pin(import)).await;
         self.collect().await;
         let imported = imported.map_err(|_| {
-            let why = format!("it took longer than {limit:?} (docker.pull_timeout)");
+            let why = format!("the import took longer than {limit:?} (docker.pull_timeout)");
             import_failure(ErrorCode::DeadlineExceeded, why)
         })?;
         let imported = imported.map_err(|error| import_failure(import_code(&error), error))?;

@@ -55,7 +55,7 @@ pub(crate) async fn find(
     Ok(None)
 }
 
-/// Finds no image that the engine has only under [`private`] names.
+/// Inspects an image, ignoring images that have only [`private`] names.
 pub(crate) async fn inspect(engine: &Engine, name: &str) -> Result<Option<ImageInspect>, Error> {
     let inspected = inspect_any(engine, name).await?;
     Ok(inspected.filter(|image| {
@@ -123,7 +123,7 @@ pub(crate) async fn resolve_remote(
         Ok(image) => image
             .descriptor
             .digest
-            .ok_or_else(|| not_found("its registry returned no digest".into())),
+            .ok_or_else(|| not_found("the registry returned no digest".into())),
         Err(CallError::Answered { status, message }) if is_permanent(status, &message) => {
             Err(not_found(message))
         }

@@ -181,6 +181,26 @@ impl Series {
         Ok(())
     }
 
+    /// Applies a lowered `keep` after a failed backup, but keeps the newest backup whose snapshot is in place. Does
+    /// nothing if no backup is surplus, so that the next attempt can reuse the code that was already copied.
+    pub(crate) async fn prune_after_failure(&self, keep: u32) -> Result<(), Error> {
+        let mut kept = 0;
+        let mut has_snapshot = false;
+        for (_, backup) in self.backups().await? {
+            let Some(manifest) = Manifest::read(&backup).await? else {
+                continue;
+            };
+            if has_snapshot && kept >= keep {
+                return self.prune(kept).await;
+            }
+            kept += 1;
+            let name = snapshot_name(manifest.is_single_node).to_owned();
+            let files = backup.list().await?;
+            has_snapshot |= files.contains(&(name, Some(manifest.snapshot.size)));
+        }
+        Ok(())
+    }
+
     /// Copies the code that the series does not have yet. Returns the code that is now stored, and warnings about the
     /// rest.
     async fn write_code(

@@ -15,7 +15,8 @@ use super::{Backups, Machines, Record, STATUS_KEY};
 use crate::Error;
 use crate::directory::explain;
 use crate::location::Location;
-use crate::series::PendingBackup;
+use crate::manifest::Lineage;
+use crate::series::{PendingBackup, Series};
 
 /// A node gives up a backup whose claim it has not renewed for this long. Less than [`TAKEOVER_AFTER`].
 const CLAIM_VALID: Duration = Duration::from_secs(24);
@@ -153,6 +154,33 @@ impl Backups {
     async fn take(&self, claimed: &BackupStatus, began_at: u64) -> Result<PendingBackup, Error> {
         let destination = Location::parse("destination", &claimed.destination, &self.0.s3)?;
         let (series, lineage) = self.series(&destination).await?;
+        let outcome = Box::pin(self.write_backup(&series, lineage, began_at)).await;
+        if outcome
+            .as_ref()
+            .is_err_and(|error| !matches!(error, Error::ClaimLost))
+            && let Err(error) = Box::pin(self.free_space(&series)).await
+        {
+            tracing::warn!(%destination, %error, "pruning after a failed backup failed");
+        }
+        outcome
+    }
+
+    async fn free_space(&self, series: &Series) -> Result<(), Error> {
+        let record = self.renew_claim().await?;
+        // Backups that lack code must not displace the newest one that has all of it.
+        let keep = record
+            .status
+            .keep
+            .max(record.lacking_code.saturating_add(1));
+        series.prune_after_failure(keep).await
+    }
+
+    async fn write_backup(
+        &self,
+        series: &Series,
+        lineage: Lineage,
+        began_at: u64,
+    ) -> Result<PendingBackup, Error> {
         let draft = series.draft(&*self.0.source, &self.0.cluster, lineage, began_at);
         let mut draft = Box::pin(draft).await?;
         // Confirm the claim. A node that took over may have removed files of this draft, and `prune` would remove that

@@ -194,6 +194,35 @@ async fn backup_that_lacks_code_is_repeated_early_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn failed_backup_applies_a_lower_keep_and_spares_the_newest_good_backup() {
+    for (code, loses_snapshot, expected) in [
+        ("a", false, [false, false, true]),
+        ("a", true, [false, true, true]),
+        ("lost", false, [false, true, true]),
+    ] {
+        let dir = TempDir::new().unwrap();
+        let node = Node::start("n1", &Arc::new(MemoryStore::new()));
+        let mut schedule = schedule(&dir);
+        node.backups.schedule(&schedule).await.unwrap();
+        let first = node.until(|status| status.node.is_some()).await;
+        let second = node.back_up().await;
+        node.source.set("snapshot", &[code]);
+        let third = node.back_up().await;
+        let paths =
+            [first, second, third].map(|status| std::path::PathBuf::from(status.location.unwrap()));
+        if loses_snapshot {
+            std::fs::remove_file(paths[2].join("etcd.db")).unwrap();
+        }
+
+        node.source.set("", &[]);
+        schedule.keep = Some(1);
+        node.backups.schedule(&schedule).await.unwrap();
+        assert!(node.back_up().await.last_error.is_some());
+        assert_eq!(paths.map(|path| path.exists()), expected, "{code}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn restored_cluster_keeps_the_backups_of_the_original() {
     let dir = TempDir::new().unwrap();
     let store = Arc::new(MemoryStore::new());

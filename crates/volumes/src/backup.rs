@@ -61,6 +61,10 @@ impl Volumes {
         }
         if is_manual {
             self.limit_repositories(&records, volume).await?;
+        } else {
+            // Check that the store accepts writes. An attempt that cannot be recorded stays due, and would freeze the
+            // function again within seconds.
+            BackupState::update(store, volume, |_| {}).await?;
         }
         let mut group = self.mounted_group(&records, volume).await?;
         group.retain(|volume| disk_of(&disks, volume).is_some());

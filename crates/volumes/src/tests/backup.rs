@@ -1,11 +1,14 @@
 //! Retries and pruning after failed backups.
 
+use std::time::Duration;
+
 use protocol::Space;
 use serde_json::json;
 use support::clock::now_ms;
 
 use super::destination::SNAPSHOTS_MAX;
 use super::fixture::{Cluster, GROUP};
+use super::store::Fault;
 use crate::records::BackupState;
 use crate::schedule::is_due;
 
@@ -36,6 +39,21 @@ async fn failed_manual_backup_is_not_retried_immediately() {
     let begin = cluster.nodes[0].begin_backup(Space::default_space(), "data".parse().unwrap());
     cluster.wait_for(begin.await.unwrap()).await.unwrap_err();
     assert_retry_after(&cluster, 5).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn scheduled_backup_waits_until_the_store_accepts_writes() {
+    let cluster = Cluster::start().await;
+    cluster.back_up("data").await.unwrap();
+    *cluster.store.fault.lock() = Some(Fault {
+        after_commits: 0,
+        is_applied: false,
+        outage: Duration::ZERO,
+    });
+    cluster.back_up("data").await.unwrap_err();
+    assert_eq!(backup_numbers(&cluster, "data").await, [1]);
+    cluster.back_up("data").await.unwrap();
+    assert_eq!(backup_numbers(&cluster, "data").await, [2, 1]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -45,7 +45,7 @@ async fn show(State(shared): State<Arc<GatewayState>>) -> Result<JsonLine<Backup
     responses(
         (status = 202, description = "The backup is requested", body = BackupReport),
         (status = 400, description = "The node is part of a recovery drill", body = Errors),
-        (status = 409, description = "No backups are scheduled", headers(("x-hearth-unchanged" = Option<String>, description = "`true` if nothing changed")), body = Errors),
+        (status = 409, description = "No backups are scheduled", body = Errors),
     ),
 )]
 async fn request_backup(
@@ -94,7 +94,7 @@ async fn schedule(
     path = "/v1/cluster/backups/schedule",
     operation_id = "unschedule_backups",
     tag = "config",
-    responses((status = 204, description = "No backups are scheduled")),
+    responses((status = 204, description = "No backups are scheduled", headers(("x-hearth-unchanged" = Option<String>, description = "`true` if nothing changed")))),
 )]
 async fn unschedule(State(shared): State<Arc<GatewayState>>) -> Result<Response, Error> {
     let mut was_scheduled = false;
@@ -103,4 +103,15 @@ async fn unschedule(State(shared): State<Arc<GatewayState>>) -> Result<Response,
         tracing::info!("backups unscheduled");
     }
     Ok(removed(was_scheduled))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn unchanged_header_is_documented_for_unscheduling_only() {
+        let paths = serde_json::to_value(super::routes().into_openapi().paths).unwrap();
+        let has_header = |path: &str| paths[path].to_string().contains("x-hearth-unchanged");
+        assert!(has_header("/v1/cluster/backups/schedule"));
+        assert!(!has_header("/v1/cluster/backups"));
+    }
 }

@@ -26,8 +26,8 @@ pub(crate) struct HttpCheck<'a> {
 enum Encoding {
     /// The event of one of AWS's gateways.
     LambdaProxy(Format),
-    /// Event Gateway's `http` event.
-    Envelope,
+    /// An `http` event in the function's event format.
+    HttpEvent,
 }
 
 impl HttpCheck<'_> {
@@ -64,7 +64,7 @@ impl HttpCheck<'_> {
         };
         match encoding {
             Encoding::LambdaProxy(format) => Some(format.encode(&request)),
-            Encoding::Envelope => {
+            Encoding::HttpEvent => {
                 let encoded = http_event(&request).encode_for(self.function, false, account);
                 encoded.ok().map(|encoded| encoded.payload)
             }
@@ -89,11 +89,13 @@ impl HttpCheck<'_> {
         if let Some(proxy) = format.lambda_proxy() {
             return Some(Encoding::LambdaProxy(proxy));
         }
-        if format == EventFormat::Envelope
-            && self.function.answers_as_lambda()
-            && self.host.is_some()
-        {
-            return Some(Encoding::Envelope);
+        if self.function.answers_as_lambda() && self.host.is_some() {
+            match format {
+                EventFormat::Raw => return None,
+                // A `GET` cannot be encoded as an S3 notification, so only a function URL can deliver it.
+                EventFormat::S3 => {}
+                _ => return Some(Encoding::HttpEvent),
+            }
         }
         // Function URLs use format 2.0 regardless of `eventFormat`.
         let is_lambda = self.function.contract() == Some(Contract::Lambda);

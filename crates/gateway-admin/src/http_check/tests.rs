@@ -36,6 +36,11 @@ fn check_uses_the_event_format_of_the_function() {
             "shop.example",
         ),
         ("envelope", "/data/path", "/up"),
+        ("cloudevents-binary", "/path", "/up"),
+        ("cloudevents-structured", "/specversion", "1.0"),
+        ("eventbridge", "/detail-type", "http"),
+        ("sns", "/Records/0/EventSource", "aws:sns"),
+        ("s3", "/rawPath", "/up"),
     ] {
         let event = event(&function("lambda", format), HOST).unwrap();
         assert_eq!(
@@ -50,6 +55,11 @@ fn check_uses_the_event_format_of_the_function() {
 fn lambda_without_a_domain_gets_a_function_url_event() {
     let event = event(&function("lambda", "envelope"), None).unwrap();
     assert_eq!(event["rawPath"], "/up");
+}
+
+#[test]
+fn raw_lambda_with_a_domain_gets_a_plain_request() {
+    assert_eq!(event(&function("lambda", "raw"), HOST), None);
 }
 
 #[test]

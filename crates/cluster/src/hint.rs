@@ -9,11 +9,11 @@ pub struct CapacityHint {
     pub key: InstanceKey,
     /// Free slots, rounded down to 0, 1, 2, 4, 8, … so that it seldom changes.
     pub free_slots: u32,
-    /// Instances that take work.
+    /// Instances that accept calls.
     pub instances: u32,
     /// How many of the instances are frozen. Their slots count as free.
     pub frozen: u32,
-    /// How many of the instances fail their health check, and take work only because none passes it.
+    /// How many instances fail their health check. They receive calls only because no instance is healthy.
     pub failing: u32,
     /// Instances that are starting.
     pub starting: u32,

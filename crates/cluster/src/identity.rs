@@ -1,4 +1,4 @@
-//! The identity of this node towards its peers: persistent id, generation, certificate.
+//! This node's identity in the cluster: its persistent ID, generation and certificate.
 
 use std::fmt;
 use std::fs::{self, File, TryLockError};

@@ -5,9 +5,9 @@
 //!
 //! - chitchat's types stay inside `membership`, so other code does not depend on the gossip library.
 //! - Gossip carries only data that may arrive late or never, because UDP is lossy. It avoids IP fragments, which some
-//!   networks drop.
-//! - Only `membership/pace.rs` decides how gossip slows in a large cluster, which keeps the traffic budget in one place
-//!   (docs/adr/0063).
+//!   networks drop, except towards older nodes that cannot reassemble its parts.
+//! - Only `membership/pace.rs` sets the gossip rate. The rate depends on the cluster size, because a fixed one would
+//!   either slow small clusters or use too much bandwidth in large ones (docs/adr/0063).
 //! - Peer messages are validated like any input, because a peer may be faulty or run another version.
 //! - The peer client reports *refused* only if no handler can have seen the call, because refused calls are retried.
 

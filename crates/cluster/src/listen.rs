@@ -3,15 +3,15 @@
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 
-/// How many free ports are tried: one that is free over TCP may be taken over UDP.
+/// How many ports to try. A port that is free for TCP may be in use for UDP.
 const ATTEMPTS: usize = 16;
 
 /// A port that is bound over TCP and UDP.
 #[derive(Debug)]
 pub struct PeerSockets {
-    /// For calls.
+    /// The listener for peer calls.
     pub calls: TcpListener,
-    /// For gossip.
+    /// The socket for gossip datagrams.
     pub gossip: UdpSocket,
     /// The address both are bound to.
     pub address: SocketAddr,

@@ -53,12 +53,12 @@ use throttle::{THROTTLE_KEY, Throttle, ThrottledTransport};
 #[cfg(test)]
 mod tests;
 
-/// Heartbeats per peer that the failure detector remembers: about one minute's with three nodes.
+/// The failure detector's sample window per peer: about one minute of heartbeats in a three-node cluster.
 const HEARTBEATS_MAX: usize = 1000;
 /// The failure detector ignores longer gaps between heartbeats: the peer or this node was paused.
 const HEARTBEAT_GAP_MAX: Duration = Duration::from_secs(3);
 
-/// The most addresses that wait to be contacted.
+/// Capacity of the queue of addresses to contact.
 const CONTACTS_MAX: usize = 64;
 
 /// The other nodes as gossip reports them: one entry per node, of its highest generation. This node is not included.
@@ -75,7 +75,7 @@ pub struct Member {
     pub is_alive: bool,
     /// The state it gossips.
     pub state: LocalState,
-    /// How to reach it.
+    /// The address and certificate fingerprint used to call the node.
     pub peer: Peer,
 }
 
@@ -96,13 +96,13 @@ pub struct LocalState {
     pub config_address: SocketAddr,
     /// The URLs of the node's client APIs, or `None` if its version does not report them.
     pub urls: Option<Arc<protocol::api::NodeAddresses>>,
-    /// Whether it drains and accepts no new work.
+    /// Whether the node is draining and accepts no new work.
     pub is_draining: bool,
-    /// Whether it is about to drain: it still takes calls, while its peers start instances that replace its own.
+    /// Whether the node is about to drain. It still accepts calls while its peers start replacement instances.
     pub is_leaving: bool,
-    /// Set while an admin's drain keeps it from running instances. It is also leaving then, but still answers clients.
+    /// Set while an admin has drained the node. The node is then also marked as leaving, but still serves clients.
     pub drain: Option<protocol::api::DrainProgress>,
-    /// Why instances cannot start there now.
+    /// Why the node currently cannot start instances.
     pub problem: Option<String>,
     /// The `node.zone` setting.
     pub zone: Option<String>,
@@ -116,14 +116,15 @@ pub struct LocalState {
     pub allows_processes: bool,
     /// Why the node cannot deliver queued work. `None` if it can, or if its version does not report this.
     pub delivery_problem: Option<String>,
-    /// The ids of the cluster secrets it opens messages with; it seals with the first.
+    /// IDs of the cluster secrets that the node can decrypt with. The first is used for encryption.
     pub secrets: Vec<String>,
     /// The node's current load.
     pub load: Load,
     /// The most recently used instance keys, newest first. Only the first `hints_max` are gossiped, and peers see them
     /// unordered.
     pub hints: Vec<CapacityHint>,
-    /// The digests of its engine's images, latest first; the first `images_max` are gossiped. Unordered for a peer.
+    /// Digests of the node's container images, newest first. Only the first `images_max` are gossiped, and peers see
+    /// them unordered.
     pub images: Vec<String>,
 }
 
@@ -134,7 +135,7 @@ pub struct Load {
     pub in_flight: u32,
     /// Instances running or starting there.
     pub instances: u32,
-    /// The most instances it may have.
+    /// The node's instance limit.
     pub instances_max: u32,
     /// Memory reserved for instances, in MiB.
     pub memory_used_mb: u64,
@@ -170,11 +171,11 @@ pub struct Args<'a> {
     pub socket: std::net::UdpSocket,
     /// The address at which peers reach this node, over UDP and TCP. Port 0 means the socket's port.
     pub advertise: SocketAddr,
-    /// Ends gossip when cancelled.
+    /// Stops gossip when cancelled.
     pub shutdown: CancellationToken,
 }
 
-/// What gossip needs on any transport.
+/// The transport-independent arguments for starting gossip.
 struct Setup<'a> {
     settings: &'a ClusterSettings,
     id: ChitchatId,
@@ -218,7 +219,7 @@ pub enum Error {
 pub struct Membership {
     members: watch::Receiver<Arc<Members>>,
     local: watch::Sender<LocalState>,
-    /// Takes addresses to gossip with at once.
+    /// Queues addresses for an immediate gossip exchange.
     contact: mpsc::Sender<SocketAddr>,
     has_seeds: bool,
     tasks: TaskTracker,
@@ -366,17 +367,18 @@ impl Membership {
             .spawn(self.stop.clone().run_until_cancelled_owned(run));
     }
 
-    /// The ids of this node's cluster secrets; it seals with the first.
+    /// Returns the IDs of this node's cluster secrets. The first is used for encryption.
     pub fn secrets(&self) -> Vec<String> {
         self.keyring.borrow().ids(&self.cluster_id)
     }
 
-    /// Why this node cannot deliver, as it was last set.
+    /// Returns the last reported reason why this node cannot deliver queued work.
     pub fn delivery_problem(&self) -> Option<String> {
         self.delivery_problem.lock().clone()
     }
 
-    /// Sets why this node cannot deliver, for those who [publish](Self::publish) its state. It is cut to one short line.
+    /// Records why this node cannot deliver queued work, truncated to one line. Callers of [`Self::publish`] include it
+    /// in the node's state.
     pub fn set_delivery_problem(&self, problem: Option<&str>) {
         *self.delivery_problem.lock() = problem.map(keys::short_line);
     }
@@ -401,7 +403,7 @@ impl Membership {
         });
     }
 
-    /// Resolves when gossip failed, which takes a broken socket or a bug: the node should then shut down.
+    /// Resolves if gossip fails because of a broken socket or a bug. The node should then shut down.
     pub async fn failed(&self) {
         self.failed.cancelled().await;
     }

@@ -68,10 +68,10 @@ pub trait PeerClient: Send + Sync + fmt::Debug + 'static {
     /// When no response came within `timeout`.
     async fn probe(&self, peer: &Peer, timeout: Duration) -> Result<(), Error>;
 
-    /// Opens a connection of its own to a worker on the peer.
+    /// Opens a dedicated connection to a worker on the peer.
     ///
     /// # Errors
-    /// When the peer cannot be reached, or refuses.
+    /// Fails if the peer is unreachable or rejects the request.
     async fn relay(
         &self,
         _peer: &Peer,

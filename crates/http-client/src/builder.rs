@@ -8,16 +8,17 @@ use reqwest::{Certificate, Client, ClientBuilder};
 use crate::OutboundPolicy;
 use crate::proxy::ENVIRONMENT;
 
-/// The `User-Agent` of requests that have no other.
+/// The default `User-Agent`.
 pub const USER_AGENT: &str = concat!("hearth/", env!("CARGO_PKG_VERSION"));
 
 /// Who chose the URLs that a client requests.
 #[derive(Debug, Clone)]
 pub enum UrlSource {
-    /// Requests never pass a proxy, whose connections could not be checked. Names resolve only to addresses that the policy
-    /// allows; there is none without authentication. The caller must pass each URL to [`OutboundPolicy::check_literal`].
+    /// A user chose the URL. Requests never use a proxy, whose connections could not be checked, and names resolve only
+    /// to addresses that the policy allows. The policy is `None` when authentication is off. The caller must pass each
+    /// URL to [`OutboundPolicy::check_literal`].
     User(Option<Arc<OutboundPolicy>>),
-    /// Requests pass the environment's proxy, except to loopback and link-local addresses.
+    /// The operator chose the URL. Requests use the environment's proxy, except for loopback and link-local addresses.
     Operator,
 }
 

@@ -28,7 +28,7 @@ enum AllowedTarget {
     Network(IpNet),
 }
 
-/// Why a request is not sent.
+/// The outbound policy blocked a request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{host} is at {address}, which is loopback, link-local, or of this machine or the cluster, and not in outbound.allow"
@@ -147,7 +147,7 @@ impl AllowedTarget {
     }
 }
 
-/// Whether the address is this machine's, link-local, or no host's.
+/// Whether the address is loopback, link-local, unspecified, multicast or broadcast.
 fn is_internal(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(address) => {
@@ -167,7 +167,7 @@ fn is_internal(address: IpAddr) -> bool {
     }
 }
 
-/// The address that is reached through this one: IPv4 addresses can be written as IPv6, some of which a gateway translates.
+/// Extracts an IPv4 address that is embedded in an IPv6 one, because the OS or a gateway may translate to it.
 fn effective_address(address: IpAddr) -> IpAddr {
     let IpAddr::V6(written) = address.to_canonical() else {
         return address.to_canonical();
@@ -179,14 +179,14 @@ fn effective_address(address: IpAddr) -> IpAddr {
         [0x64, 0xff9b, 0, 0, 0, 0, ..] => low(bits),
         // 6to4 (RFC 3056).
         [0x2002, ..] => low(bits >> 80),
-        // The old IPv4-compatible form (RFC 4291), but for the unspecified and the loopback address.
+        // The deprecated IPv4-compatible form (RFC 4291), excluding `::` and `::1`.
         [0, 0, 0, 0, 0, 0, ..] if bits > 1 => low(bits),
         _ => return address,
     };
     IpAddr::V4(inner.into())
 }
 
-/// Finds the guard's error inside a library's error.
+/// Finds a [`ForbiddenAddress`] in an error's source chain.
 pub fn find_forbidden<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a ForbiddenAddress> {
     let mut next = Some(error);
     while let Some(error) = next {

@@ -1,4 +1,4 @@
-//! The outgoing proxies that the environment names.
+//! Proxy configuration from environment variables.
 
 use std::sync::LazyLock;
 
@@ -6,7 +6,7 @@ use hyper_util::client::proxy::matcher::Matcher;
 use reqwest::{ClientBuilder, NoProxy, Proxy};
 use url::Url;
 
-/// Hosts that only this machine can reach: itself, and the sources of AWS credentials on its link.
+/// Hosts that a proxy cannot reach: this machine, and the link-local AWS credential endpoints.
 const LOCAL_HOSTS: &str = "localhost,127.0.0.0/8,::1,169.254.0.0/16,fe80::/10,fd00:ec2::/32";
 
 pub(crate) static ENVIRONMENT: LazyLock<Proxies> =

@@ -33,7 +33,7 @@ pub struct Answer {
 /// Where or when to retry, as the headers say.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RetryHints {
-    /// `location`, of a redirect.
+    /// The `Location` header of a redirect.
     pub location: Option<String>,
     /// `retry-after`.
     pub retry_after: Option<String>,
@@ -56,18 +56,18 @@ pub enum Error {
 /// Options for parsing a response.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct AnswerOptions {
-    /// The most bytes of a buffered body.
+    /// Maximum size of a buffered body.
     pub body_bytes_max: usize,
-    /// The most bytes of a body that may be streamed; `None` if it must be buffered.
+    /// Maximum size of a streamed body, or `None` to disable streaming.
     pub stream_bytes_max: Option<usize>,
-    /// Whether to return its other headers.
+    /// Whether to fill [`Answer::headers`].
     pub has_headers: bool,
     /// Whether the request was `HEAD`, whose response describes a body without sending it.
     pub is_of_head: bool,
 }
 
 impl AnswerOptions {
-    /// The most bytes of the body, streamed or buffered.
+    /// Returns the body size limit that applies.
     pub fn bytes_max(&self) -> usize {
         self.stream_bytes_max.unwrap_or(self.body_bytes_max)
     }
@@ -78,7 +78,7 @@ impl AnswerOptions {
 pub struct Parser {
     options: AnswerOptions,
     state: State,
-    /// Whether the interim answers before it leave the connection reusable.
+    /// Whether the 1xx responses so far left the connection reusable.
     is_kept: bool,
     allows_upgrade: bool,
 }
@@ -98,7 +98,7 @@ pub struct Head {
     pub status: u16,
     content_type: Option<String>,
     headers: Headers,
-    /// Whether the other side takes another request on the connection.
+    /// Whether the server allows the connection to be reused.
     pub is_kept: bool,
     kept_for: Option<Duration>,
     retry_hints: Option<Box<RetryHints>>,
@@ -106,7 +106,7 @@ pub struct Head {
 
 /// The largest head.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
-/// The most fields of a head, and the most trailers.
+/// Maximum number of headers, and of trailers.
 pub(crate) const HEADERS_MAX: usize = 100;
 
 impl Parser {
@@ -119,13 +119,13 @@ impl Parser {
         }
     }
 
-    /// Accepts status 101 as a final answer, whose body is all that follows.
+    /// Treats status 101 as a final response whose body is the rest of the stream.
     pub fn allow_upgrade(&mut self) {
         self.allows_upgrade = true;
     }
 
-    /// Takes the bytes of the answer from the buffer. Returns the answer once it is whole, or once its head is there and its body
-    /// is to be streamed. Bytes that are left behind a whole answer do not belong to it.
+    /// Consumes response bytes from the buffer. Returns the response once it is complete, or once the head of a
+    /// streamed response has arrived. Any bytes after a complete response stay in the buffer.
     pub fn take(&mut self, buffer: &mut BytesMut) -> Result<Option<Answer>, Error> {
         while let State::Head { seen } = &mut self.state {
             match parse_head(buffer, seen, self.options, self.allows_upgrade)? {
@@ -159,7 +159,7 @@ impl Parser {
         }))
     }
 
-    /// Ends the answer when the connection is closed; to be called when `take` had all bytes and returned no answer.
+    /// Handles EOF. Call this after `take` has seen all bytes without returning a response.
     pub fn end(&mut self, buffer: &mut BytesMut) -> Result<Answer, Error> {
         match &mut self.state {
             State::Body(head, Framing::UntilClose) => {
@@ -338,7 +338,7 @@ fn framing(
     }
     Ok(match (is_chunked, length) {
         (true, length) => {
-            // With two lengths, another answer can be smuggled behind this one.
+            // A response with both `Content-Length` and `Transfer-Encoding` could smuggle a second one.
             head.is_kept &= length.is_none();
             Framing::chunked()
         }
@@ -350,7 +350,7 @@ fn framing(
     })
 }
 
-/// Whether answers with this status end with their head.
+/// Whether responses with this status never have a body.
 pub fn has_no_body(status: u16) -> bool {
     matches!(status, 204 | 304)
 }
@@ -363,7 +363,7 @@ fn forwarded_headers(fields: &[httparse::Header<'_>], options: AnswerOptions) ->
     let lists = fields.iter().filter(is_connection);
     let listed = lists.flat_map(|field| field.value.split(|byte| *byte == b','));
     let listed = listed.map(<[u8]>::trim_ascii);
-    // Most name only this one, which is dropped anyway.
+    // Most servers list only `keep-alive`, which is dropped anyway.
     let listed = listed.filter(|name| !name.eq_ignore_ascii_case(b"keep-alive"));
     let listed: Vec<_> = listed.collect();
     let is_listed = |name: &str| {
@@ -375,7 +375,7 @@ fn forwarded_headers(fields: &[httparse::Header<'_>], options: AnswerOptions) ->
     for field in fields {
         field.name.clone_into(&mut name);
         name.make_ascii_lowercase();
-        // Without a body, only this header has the length that it would have.
+        // Keep `Content-Length` for `HEAD`, where it cannot be derived from the body.
         let is_parsed = name == "content-type" || (name == "content-length" && !options.is_of_head);
         if !is_parsed && !is_hop_by_hop(&name) && !is_listed(&name) {
             headers.push(&name, field.value);

@@ -20,7 +20,7 @@ thread_local! {
     static NEXT_SKIPS: Cell<u16> = const { Cell::new(SKIPS_MIN) };
 }
 
-/// Lets the tasks that are ready now prepare their requests before this one is sent. Waits for no time and no I/O.
+/// Yields so that other ready tasks can prepare their requests before this one is sent. Never waits for a timer or I/O.
 pub fn join_batch() -> impl Future<Output = ()> {
     let mut began_at = None;
     poll_fn(move |context| {

@@ -12,7 +12,7 @@ const COPY_BYTES_MAX: usize = 8 * 1024;
 /// A larger buffer is freed after it was sent, so that idle connections stay small.
 const KEPT_BYTES_MAX: usize = 2 * 1024;
 
-/// A buffer for heads and small pieces, with room for one large piece that is not copied.
+/// A write buffer that copies heads and small chunks, and holds one large chunk without copying.
 #[derive(Debug, Default)]
 pub struct Output {
     buffer: Vec<u8>,

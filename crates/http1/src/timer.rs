@@ -32,7 +32,8 @@ impl Timer {
             sleep.as_mut().reset(deadline);
         }
         loop {
-            // A poll reports nothing once the task has used up its budget, which a flood of bytes makes it do every time.
+            // Check `is_elapsed` first. Polling returns `Pending` once the task's cooperative budget is spent, which
+            // happens every time under a flood of input.
             if !sleep.is_elapsed() {
                 ready!(sleep.as_mut().poll(context));
             }

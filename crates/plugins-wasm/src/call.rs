@@ -29,7 +29,7 @@ pub(crate) enum Failure {
     Malformed(String),
 }
 
-/// Compiles and links modules, and has the limits of their calls.
+/// Compiles and links modules, and holds the limits for their calls.
 #[derive(Clone)]
 pub(crate) struct Compiler {
     pub(crate) engine: Engine,
@@ -52,7 +52,7 @@ pub(crate) struct State {
     pub(crate) log: Log,
 }
 
-/// Ends the call when it is dropped, as nothing waits for the call any more.
+/// Interrupts the plugin when the caller stops waiting for it.
 struct InterruptOnDrop {
     engine: Engine,
     is_over: Arc<AtomicBool>,
@@ -77,10 +77,10 @@ pub(crate) enum Export {
 }
 
 impl Compiler {
-    /// Makes one with the limits of these settings.
+    /// Creates a compiler with the configured limits.
     ///
     /// # Errors
-    /// When wasmtime does not run on this machine.
+    /// Fails if wasmtime does not support this machine.
     pub(crate) fn new(settings: &PluginsSettings) -> wasmtime::Result<Self> {
         let bytes = |size: bytesize::ByteSize| usize::try_from(size.0).unwrap_or(usize::MAX);
         let mut config = Config::new();
@@ -100,13 +100,13 @@ impl Compiler {
 }
 
 impl Call {
-    /// Makes the call on a thread of its own and waits for its end.
+    /// Runs the call on a blocking thread.
     ///
     /// # Errors
-    /// Why it failed; at the deadline it is ended.
+    /// Fails if the plugin fails or the deadline passes, which interrupts it.
     ///
     /// # Cancel safety
-    /// Dropping the future ends the call.
+    /// Dropping the future interrupts the call.
     pub(crate) async fn run(self, deadline: Instant) -> Result<Vec<u8>, Failure> {
         let is_over = Arc::new(AtomicBool::new(false));
         let interrupt = InterruptOnDrop {
@@ -227,7 +227,7 @@ fn write_message(
         .data_mut(&mut *store)
         .get_mut(start..)
         .and_then(|rest| rest.get_mut(..bytes));
-    // An allocator returns a null pointer if there is no room.
+    // A null pointer means that the allocation failed.
     let Some(mut room) = room.filter(|_| pointer != 0) else {
         let why = format!("hearth_alloc has no room for a message of {length} bytes");
         return Err(Failure::Trapped(why));

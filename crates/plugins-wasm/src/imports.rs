@@ -20,7 +20,7 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    /// Writes a line, while there is room.
+    /// Logs a line unless the byte budget is exhausted.
     fn line(&mut self, level: i32, text: &[u8]) {
         let text = &text[..text.len().min(LINE_BYTES_MAX)];
         if text.len() >= self.bytes_left {
@@ -50,7 +50,7 @@ impl Log {
     }
 }
 
-/// All that a plugin can import.
+/// Builds a linker with all host functions that a plugin may import.
 pub(crate) fn linker(engine: &Engine) -> Result<Linker<State>> {
     let mut linker = Linker::new(engine);
     linker.func_wrap("hearth", "log", log)?;
@@ -61,7 +61,7 @@ pub(crate) fn linker(engine: &Engine) -> Result<Linker<State>> {
 /// `hearth.log(level, ptr, len)`: level 0 debug, 1 info, 2 warn, 3 error; the text is UTF-8.
 fn log(mut caller: Caller<'_, State>, level: i32, pointer: u32, length: u32) -> Result<()> {
     let Some(memory) = memory(&mut caller) else {
-        return Err(wasmtime::Error::msg("hearth.log needs the export memory"));
+        return Err(wasmtime::Error::msg("hearth.log requires the plugin to export its memory"));
     };
     let (bytes, state) = memory.data_and_store_mut(&mut caller);
     let text = slice(bytes, pointer, length)

@@ -1,5 +1,5 @@
-//! Runs plugins as core WebAssembly modules. wasmtime's types stay in this crate, so that the gateway does not depend
-//! on the engine (docs/adr/0014).
+//! Runs plugins as core WebAssembly modules, which gives plugins in any language time and memory limits
+//! (docs/adr/0014). wasmtime is slow to build, so its types stay in this crate and the gateway does not depend on it.
 //!
 //! Log targets start with `plugins::wasm`, because operators use that name in log filters.
 
@@ -53,11 +53,11 @@ pub struct Plugins {
 }
 
 impl Plugins {
-    /// Loads the plugins, and starts the tasks that notify the async ones and reload changed files. The recorder of metrics must
-    /// be installed before.
+    /// Loads the plugins, and starts the tasks that notify async plugins and reload changed files. Install the metrics
+    /// recorder first.
     ///
     /// # Errors
-    /// The first one that cannot be loaded.
+    /// Fails at the first plugin that cannot be loaded.
     pub async fn start(settings: &PluginsSettings) -> Result<Self, LoadError> {
         let failed = |index: usize, path: &Path, why: String| LoadError {
             key: format!("plugins.load.{index}.path"),

@@ -2,7 +2,7 @@
 
 use wasmtime::ResourceLimiter;
 
-/// Entries of each table of a module: a pointer each.
+/// Maximum entries per WebAssembly table. Each entry is one pointer.
 const TABLE_ENTRIES_MAX: usize = 100_000;
 
 /// Limits memory and tables of one call, and remembers that they were reached.
@@ -20,7 +20,7 @@ impl Limiter {
         }
     }
 
-    /// Whether the call was refused more than its limits.
+    /// Whether the call tried to exceed a limit.
     pub(crate) fn has_denied(&self) -> bool {
         self.has_denied
     }

@@ -89,7 +89,7 @@ impl Loaded {
         })
     }
 
-    /// How it takes part in a stage, if it does.
+    /// Returns the module's mode for a stage, or `None` if it has no hook there.
     pub(crate) fn mode(&self, stage: Stage) -> Option<Mode> {
         self.modes.0[stage as usize]
     }

@@ -33,7 +33,7 @@ impl ObserveQueue {
         }
     }
 
-    /// Adds a message if there is room. Returns whether it did.
+    /// Queues a message. Returns `false` if the queue is full or closed.
     pub(crate) fn push(&self, stage: Stage, about: Bytes) -> bool {
         let mut state = self.state.lock();
         let fits =

@@ -101,7 +101,7 @@ impl Plugin {
         Ok(())
     }
 
-    /// How it takes part in a stage, if it does.
+    /// Returns the plugin's mode for a stage, or `None` if it has no hook there.
     pub(crate) fn mode(&self, stage: Stage) -> Option<Mode> {
         self.loaded.load().mode(stage)
     }
@@ -117,7 +117,8 @@ impl Plugin {
     ) -> Result<(), PluginRejection> {
         let deadline = Instant::now() + self.timeout;
         let permit = timeout_at(deadline, self.permits.acquire()).await;
-        // A permit that is free only because another call timed out comes too late for those who waited as long.
+        // Recheck the deadline: a permit freed by another call's timeout may arrive when this call has no time left
+        // either.
         let Some(permit) = permit.ok().filter(|_| Instant::now() < deadline) else {
             let why =
                 "no permit was free within plugins.timeout; plugins.concurrency limits the permits";
@@ -145,7 +146,7 @@ impl Plugin {
         Ok(())
     }
 
-    /// Queues a message, if there is room.
+    /// Queues a message, or drops it if the queue is full.
     pub(crate) fn notify_async(&self, stage: Stage, about: Bytes) {
         if !self.queue.push(stage, about) {
             let why =

@@ -32,7 +32,7 @@ pub trait Hooks: Send + Sync + fmt::Debug + 'static {
     /// The time limit for all sync calls about one request.
     fn request_timeout(&self) -> Duration;
 
-    /// Queues a message for the async plugins of a stage, if there is room; never waits. `about` is a JSON object.
+    /// Queues a message for a stage's async plugins without waiting. A full queue drops it. `about` is a JSON object.
     fn notify_async(&self, stage: Stage, about: Bytes);
 }
 

@@ -25,7 +25,7 @@ pub enum Mode {
 }
 
 impl Stage {
-    /// All of them, in the order in which they happen.
+    /// All stages, in lifecycle order.
     pub const ALL: [Self; 4] = [
         Self::Received,
         Self::Invoking,
@@ -48,7 +48,7 @@ impl Stage {
         Self::ALL.into_iter().find(|stage| stage.name() == name)
     }
 
-    /// Whether a plugin can still change something: what has happened can only be observed.
+    /// Whether sync hooks are allowed. Stages after the invocation can only be observed.
     pub fn allows_sync(self) -> bool {
         matches!(self, Self::Received | Self::Invoking)
     }

@@ -30,8 +30,8 @@ pub struct Demand {
     /// Instances that are busy, and their levels.
     busy_instances: u32,
     busy: usize,
-    /// When the first call began, and the times from each of the last calls to the next. Calls that came while another one ran do not
-    /// count.
+    /// When the latest call began, and the intervals between recent calls. Calls that arrive while another is running
+    /// do not count.
     last_call: Option<Seconds>,
     intervals: Vec<Seconds>,
     /// The greatest number of busy instances in each of the last minutes, and the minute of the first entry.

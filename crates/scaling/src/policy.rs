@@ -10,14 +10,14 @@ use crate::demand::{Demand, Level, REGULAR_CALLS, count_at, narrow, ranges};
 /// tenth of a caller's wait.
 const OVERFLOW_PROBABILITY_MIN: f32 = 0.1;
 
-/// How far regular calls may be off, as nodes look at their functions once a second.
+/// Allowed timing error of periodic calls. Nodes sample demand only once per second.
 const REGULAR_TOLERANCE: Seconds = 1.5;
-/// How long before a regular call its instance starts, beside the tolerance.
+/// How early an instance is prewarmed for a periodic call, in addition to the tolerance.
 const LEAD: Seconds = 1.0;
-/// An instance is kept between regular calls if that costs less than this part of a cold start, and started anew otherwise.
+/// An instance is kept between periodic calls if that costs less than this fraction of a cold start.
 const RESTART_COST: f64 = 0.2;
 
-/// The weight, in idle times, of what neighbouring ranges say about one range.
+/// The smoothing weight of neighbouring histogram buckets, in idle periods.
 const NEIGHBOURS_WEIGHT: f32 = 0.2;
 /// The prior for a function without history: its weight in idle periods, and the assumed time until the next call.
 const ASSUMED_WEIGHT: f32 = 1.0;
@@ -101,11 +101,11 @@ pub fn decide(demand: &Demand, up: u32, cost: f64, now: Seconds) -> Decision {
     decision
 }
 
-/// When the next of regular calls is due.
+/// The time window of the next expected periodic call.
 struct RegularCall {
-    /// When an instance has to start for it.
+    /// When to prewarm an instance.
     start: Seconds,
-    /// When it will not come any more.
+    /// When to stop expecting the call.
     end: Seconds,
     /// Whether enough calls were regular to expect none in between.
     is_sure: bool,
@@ -191,7 +191,7 @@ fn call_rates(level: &Level, idle: Seconds) -> impl Iterator<Item = (Seconds, f6
     let rates = ranges().enumerate().map(move |(range, (start, end))| {
         // The idle time that has not ended yet counts, too.
         let idle_here = level.idle[range] + (narrow(idle).min(end) - start).max(0.0);
-        // First for an instance that has been idle for that long or longer, then for that long.
+        // Estimate the rate over this and all later buckets, then use it as the prior for this bucket.
         usual_rate = (calls + ASSUMED_WEIGHT) / (seconds + ASSUMED_WEIGHT / usual_rate);
         let rate =
             (level.ended[range] + NEIGHBOURS_WEIGHT) / (idle_here + NEIGHBOURS_WEIGHT / usual_rate);

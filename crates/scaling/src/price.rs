@@ -11,16 +11,16 @@ const START: f64 = 1.0 / 600.0;
 const MIN: f64 = 1.0 / 86_400.0;
 const MAX: f64 = 1.0;
 
-/// How much the price changes in a minute, at most, for each of both reasons.
+/// Maximum relative price change per minute, applied once for current usage and once for accumulated excess.
 const STEP: f64 = 0.05;
-/// The memory that was not used may be used within this time.
+/// Unused memory budget carries over, up to this many minutes' worth.
 const CREDIT_MINUTES: f64 = 60.0;
 
 /// The price of memory on one node.
 #[derive(Debug, Clone)]
 pub struct Price {
     per_gib_second: f64,
-    /// What was used beyond what was allowed, in GiB and seconds.
+    /// Accumulated usage above the budget, in GiB-seconds.
     excess: f64,
 }
 
@@ -39,7 +39,7 @@ impl Price {
         self.per_gib_second * f64::from(memory_mb) / 1024.0
     }
 
-    /// Adjusts the price after a minute in which the instances used this much memory and were allowed that much, in MiB and seconds.
+    /// Adjusts the price from the last minute's memory usage and budget, both in MiB-seconds.
     pub fn adjust(&mut self, used: Seconds, allowed: Seconds) {
         let used = used / 1024.0;
         let allowed = allowed / 1024.0;

@@ -37,7 +37,7 @@ pub struct Outcome {
     pub policy: String,
     /// Calls that waited for the start of an instance.
     pub cold_starts: u64,
-    /// Memory of all instances, from the begin of their start to their end.
+    /// Total memory usage of all instances over their lifetimes, including startup.
     pub memory_gb_hours: f64,
     /// Instances that were started, also ahead of a call.
     pub starts: u64,
@@ -45,7 +45,7 @@ pub struct Outcome {
     pub calls: u64,
 }
 
-/// Replays a trace. An instance takes one call at a time, and is ready `start_time` after the begin of its start.
+/// Replays a trace. Each instance serves one call at a time and needs `start_time` to start.
 pub fn simulate(trace: &Trace, policy: Policy, start_time: Seconds) -> Outcome {
     let mut simulation = Simulation::new(trace, policy, start_time);
     while simulation.step() {}
@@ -83,7 +83,7 @@ struct Function {
     sweep_at: Option<Seconds>,
 }
 
-/// Memory in MiB and seconds.
+/// Memory usage in MiB-seconds.
 #[derive(Debug, Default)]
 struct Memory {
     /// What the instances use each second.
@@ -101,7 +101,7 @@ enum Event {
     Minute,
 }
 
-/// When an event happens, in an order.
+/// An event's timestamp, with a total order.
 #[derive(Debug, Clone, Copy, PartialEq)]
 struct EventTime(Seconds);
 
@@ -219,7 +219,7 @@ impl<'a> Simulation<'a> {
 
     fn sweep(&mut self, index: usize) {
         let function = &mut self.functions[index];
-        // An earlier one may have taken its place.
+        // An earlier sweep may have superseded this one.
         if function.sweep_at.take_if(|at| *at <= self.now).is_none() {
             return;
         }

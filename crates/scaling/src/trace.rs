@@ -121,7 +121,8 @@ impl Trace {
     }
 }
 
-/// Text that is not UTF-8 has a code page, as Excel saves it. Latin-1 reads the numbers of any, and keeps its names distinct.
+/// Decodes UTF-8, falling back to Latin-1 for Excel's legacy code pages. Latin-1 preserves digits and keeps names
+/// distinct in any code page.
 fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, Error> {
     if bytes.starts_with(b"PK\x03\x04") || bytes.starts_with(b"\xD0\xCF\x11\xE0") {
         return Err(Error::Workbook);

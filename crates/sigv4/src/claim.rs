@@ -23,11 +23,11 @@ const CONTENT_SHA256: HeaderName = HeaderName::from_static("x-amz-content-sha256
 /// The most headers that a signature names: as many as a request may have.
 const SIGNED_HEADERS_MAX: usize = 100;
 
-/// The signature of a request, with what it was made from.
+/// A request's signature and signing parameters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RequestSignature {
     pub access_key_id: String,
-    /// `20150830`, of the scope.
+    /// The date in the credential scope, such as `20150830`.
     day: String,
     pub region: String,
     service: String,

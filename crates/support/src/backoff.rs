@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBuilder};
 
-/// The largest random addition, as a part of the pause. The descriptions of the retry settings promise this figure; the jitter
-/// of `backon` adds up to a whole pause.
+/// Maximum jitter, as a fraction of the delay. The retry settings document this value, whereas `backon`'s own jitter
+/// adds up to 100%.
 const JITTER_MAX: f64 = 0.5;
 
 /// After this many doublings, a nanosecond is longer than any maximum in use.
@@ -30,7 +30,7 @@ impl Backoff {
         }
     }
 
-    /// A series in which no pause exceeds `max`, jitter included: the doubling ends at two thirds of it.
+    /// Creates a backoff whose delays never exceed `max`, including jitter. Doubling stops at two thirds of `max`.
     pub const fn capped(first: Duration, max: Duration) -> Self {
         let third = max.checked_div(3).expect("the divisor is not zero");
         Self::new(first, third.saturating_mul(2))

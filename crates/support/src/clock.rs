@@ -76,14 +76,14 @@ pub fn is_known() -> bool {
     OFFSET_US.load(Relaxed) == UNSET || FIRST_OFFSET_US.load(Relaxed) != UNSET
 }
 
-/// Waits until `is_known`, which takes as long as the store is unreachable after the node's start.
+/// Waits until `is_known`. After startup, this blocks for as long as the store is unreachable.
 pub async fn wait_until_known() {
     while !is_known() {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// The offset of a time that stops following the cluster time once that is known, and so never jumps afterwards.
+/// Returns the offset as of when cluster time first became known. A clock based on it never jumps afterwards.
 pub fn steady_offset_us() -> i64 {
     let offsets = [FIRST_OFFSET_US.load(Relaxed), OFFSET_US.load(Relaxed)];
     offsets
@@ -121,7 +121,7 @@ pub fn boot_us() -> i64 {
 
 /// The offset of the machine's own clock.
 pub fn local_offset_us() -> i64 {
-    // A delay between the two readings makes the offset smaller.
+    // A delay between the two clock reads lowers the result, so use the largest of three.
     let read = || {
         micros(
             SystemTime::now()

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-/// The default of `containers.disk_reserve` is this part of the disk, up to a maximum.
+/// `containers.disk_reserve` defaults to the disk size divided by this, up to a maximum.
 const RESERVE_PART: u64 = 10;
 const RESERVE_BYTES_MAX: u64 = 2 << 30;
 
@@ -19,7 +19,7 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Measures the file system that has this path.
+    /// Measures the file system that contains `path`.
     pub fn of(path: &Path) -> io::Result<Self> {
         let disk = rustix::fs::statvfs(path)?;
         Ok(Self {

@@ -17,7 +17,8 @@ use rustix::termios::{
     tcsetpgrp, tcsetwinsize,
 };
 
-/// The first byte of a frame; two numbers of 16 bits follow. Input has its length in the first, and then its bytes.
+/// Frame types. The type byte is followed by two `u16` values. An input frame stores its length in the first, and is
+/// followed by the data.
 const INPUT: u8 = 0;
 const RESIZE: u8 = 1;
 
@@ -40,10 +41,10 @@ pub struct Relay(mpsc::Receiver<()>);
 pub struct RawMode(Termios);
 
 impl Terminal {
-    /// Opens one. This process must lead a session without a terminal, or be able to begin one.
+    /// Opens a pseudo-terminal. This process must lead a session without a terminal, or be able to start one.
     ///
     /// # Errors
-    /// When the system has no terminal left.
+    /// Fails if no pseudo-terminal is available.
     pub fn open(size: TerminalSize) -> io::Result<Self> {
         let pair = nix::pty::openpty(None, None)?;
         fcntl_setfd(&pair.master, FdFlags::CLOEXEC)?;
@@ -62,10 +63,11 @@ impl Terminal {
         })
     }
 
-    /// Makes it the input and output of a command, which must get a process group of its own, and be dropped after its start.
+    /// Attaches a command's standard streams to the terminal. Give the command its own process group, and drop the
+    /// `Command` after spawning it.
     ///
     /// # Errors
-    /// When no more files can be opened.
+    /// Fails if the process is out of file descriptors.
     pub fn connect(&self, command: &mut Command) -> io::Result<()> {
         let copy = || self.slave.try_clone();
         command.stdin(copy()?).stdout(copy()?).stderr(copy()?);
@@ -77,7 +79,8 @@ impl Terminal {
     /// # Errors
     /// When no thread can be started.
     pub fn relay(self, command: &Child, input: File, mut output: File) -> io::Result<Relay> {
-        // Both fail only if it has ended. It was stopped if it used the terminal from the background.
+        // `SIGCONT` resumes a command that was stopped for using the terminal from the background. Both calls fail
+        // only if it has exited.
         let group = Pid::from_child(command);
         let _ = tcsetpgrp(&self.slave, group);
         let _ = kill_process_group(group, Signal::CONT);

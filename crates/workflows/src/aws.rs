@@ -20,7 +20,7 @@ pub use history::HistoryQuery;
 /// The payload size limit of a page. The first operation is included even if it is larger.
 const PAGE_BYTES_MAX: usize = 1 << 20;
 
-/// What an operation takes on a page, besides its payloads.
+/// Estimated size of an operation in a page, excluding payloads.
 const OPERATION_BYTES: usize = 400;
 
 /// Writes the ARNs of a cluster.
@@ -113,7 +113,8 @@ pub fn execution_id_of(arn: &str) -> Option<ExecutionId> {
 }
 
 impl State {
-    /// The payload of an invocation, of about `bytes_max` at most. The SDK reads further operations from the API.
+    /// Builds an invocation payload of at most about `bytes_max`. The SDK fetches the remaining operations from the
+    /// API.
     pub(crate) fn invocation_payload(&self, arns: &Arns, token: &str, bytes_max: usize) -> Vec<u8> {
         let updated = self.changed_since(self.head.events_seen);
         let updated: Vec<_> = updated.map(|operation| &operation.identity.id).collect();
@@ -127,12 +128,12 @@ impl State {
         serde_json::to_vec(&payload).expect("a value can be serialized")
     }
 
-    /// The answer of `GetDurableExecutionState`, from the operation at this position.
+    /// Builds the `GetDurableExecutionState` response, starting at operation `from`.
     pub(crate) fn operations_page(&self, from: usize, len_max: usize) -> Value {
         self.page(from, (1, len_max, PAGE_BYTES_MAX), Unit::Seconds)
     }
 
-    /// The answer of `CheckpointDurableExecution`.
+    /// Builds the `CheckpointDurableExecution` response.
     pub(crate) fn acknowledgement(&self, acknowledged: CheckpointAck) -> Value {
         let changed = self.changed_since(acknowledged.since);
         let changed = changed.map(|operation| self.operation(operation, Unit::Seconds));
@@ -257,7 +258,7 @@ impl Answer {
             _ => {
                 let shown = String::from_utf8_lossy(&body[..body.len().min(100)]);
                 let why = format!(
-                    "expected a handler that AWS's durable execution SDK wraps, and the function returned {shown}"
+                    "expected a handler wrapped by AWS's durable execution SDK, but the function returned {shown}"
                 );
                 Self::Failed(Outcome::error(ErrorObject::new(
                     "InvalidParameterValueException",

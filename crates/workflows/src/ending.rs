@@ -84,13 +84,13 @@ impl Head {
             .unwrap_or_default()
     }
 
-    /// The number of the end that waits for the hook, from 1.
+    /// Returns the 1-based number of the completion whose hook is pending.
     pub(crate) fn pending_end(&self) -> Option<u32> {
         let ending = self.ending.as_ref()?;
         ending.is_pending.then_some(ending.count)
     }
 
-    /// Records that it has just ended, and needs the hook.
+    /// Marks the end hook as pending for a new completion.
     pub(crate) fn mark_end_pending(&mut self) {
         let ending = self.ending.get_or_insert_default();
         (ending.count, ending.is_pending) = (ending.count + 1, true);

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Status;
 
-/// What an event counts towards `workflows.history_max`, besides its payloads.
+/// Per-event overhead counted towards `workflows.history_max`, excluding payloads.
 const EVENT_BYTES: usize = 128;
 
 /// One change of an execution or of an operation.
@@ -60,9 +60,9 @@ pub(crate) enum EventKind {
         force: bool,
         latest: bool,
     },
-    /// A context, callback or call goes on after a resumption.
+    /// A context, callback or call is reopened when the execution resumes.
     Reopened,
-    /// The function does not see the operation any more, and can use its id again. AWS's history has no such event.
+    /// The operation is hidden from the function, which may reuse its ID. AWS's history has no such event.
     Discarded,
 }
 
@@ -85,7 +85,7 @@ pub(crate) enum Options {
     Wait {
         seconds: u32,
     },
-    /// 0 seconds are no limit.
+    /// A timeout of 0 means no limit.
     Callback {
         id: Arc<str>,
         timeout_seconds: u32,
@@ -155,7 +155,7 @@ pub struct ErrorObject {
 }
 
 impl Event {
-    /// What it counts towards `workflows.history_max`.
+    /// Returns the size counted towards `workflows.history_max`.
     pub(crate) fn bytes(&self) -> usize {
         EVENT_BYTES
             + match &self.kind {

@@ -18,7 +18,7 @@ use crate::summary::Summary;
 /// Work that is due within this time enters the queue.
 pub(crate) const HORIZON_MS: u64 = 10_000;
 
-/// Queued work that is not done this long after it was due is queued again. The pause doubles, up to the second bound.
+/// Minimum and maximum delay before overdue work is requeued. The delay doubles between these bounds.
 const REQUEUE_MS: (u64, u64) = (20_000, 600_000);
 
 /// How long an ended execution is kept at least, so that a repeated start finds it.
@@ -75,7 +75,7 @@ pub struct Head {
     /// The number of ancestor workflows in the call chain.
     #[serde(default)]
     pub(crate) depth: u32,
-    /// Random; the ids of callbacks are derived from it.
+    /// A random secret from which callback IDs are derived.
     pub(crate) secret: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) invocation: Option<Invocation>,
@@ -95,7 +95,7 @@ pub struct Head {
     pub(crate) heartbeats: BTreeMap<usize, u64>,
     pub(crate) timer: Timer,
     pub(crate) log: Log,
-    /// The fields of later versions.
+    /// Fields written by newer versions, preserved on rewrite.
     #[serde(flatten)]
     pub(crate) unknown: serde_json::Map<String, serde_json::Value>,
 }
@@ -134,18 +134,18 @@ pub(crate) struct Invocation {
     pub(crate) secret: String,
     pub(crate) checkpoints: u32,
     pub(crate) started_at_ms: u64,
-    /// When it cannot be running any more.
+    /// The time after which the invocation cannot still be running.
     pub(crate) deadline_ms: u64,
     /// The `ClientToken` of its last checkpoint, and the events that it had seen before.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) last_checkpoint: Option<(String, usize)>,
 }
 
-/// When the execution needs a node next.
+/// When the execution next needs processing.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Timer {
-    /// Grows each time it is set.
+    /// Incremented each time the timer is set.
     pub(crate) number: u32,
     pub(crate) due_ms: u64,
     /// The time in the timer index: the due time or, once queued, the time to requeue.
@@ -157,11 +157,11 @@ pub(crate) struct Timer {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Log {
     pub(crate) entries: u32,
-    /// What they count towards `workflows.bytes_max`.
+    /// The entries' size as counted towards `workflows.bytes_max`.
     pub(crate) bytes: u64,
     /// CRC-32 of all entries. Detects a cached history that differs from a restored store.
     pub(crate) checksum: u32,
-    /// What the store has in place of the head and the entries, once the execution is reduced.
+    /// The summary that replaces the head and the entries in the store once the details are removed.
     #[serde(skip)]
     pub(crate) summary: Option<Arc<Summary>>,
 }

@@ -18,7 +18,7 @@ pub(crate) struct Resumption {
     pub(crate) lost_calls: Vec<usize>,
 }
 
-/// What a new execution of a function runs.
+/// The version, release and settings that a new execution of a function would use.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Code {
     pub(crate) version: Option<Version>,
@@ -38,7 +38,7 @@ pub(crate) struct Trial {
 }
 
 impl Head {
-    /// Whether it waits for the trial of other code.
+    /// Whether a move to new code is waiting for its trial.
     pub fn is_moving(&self) -> bool {
         self.trial.is_some()
     }
@@ -50,7 +50,7 @@ impl Head {
             .filter(|trial| trial.events_seen.is_some())
     }
 
-    /// The release in which the invocation that runs makes its calls.
+    /// Returns the release in which the current invocation's calls are resolved.
     pub(crate) fn release_of_invocation(&self) -> Option<&ReleaseId> {
         let trial = self.running_trial();
         let code = trial.and_then(|trial| trial.resumption.code.as_ref());

@@ -75,7 +75,8 @@ pub struct Args {
     pub catalog: Catalog,
     /// Stores large history entries. If `None`, they go to the config store.
     pub packages: Option<Packages>,
-    /// Whether only the current invocation of an execution may write. False only to prove that the chaos checker notices.
+    /// Whether only an execution's current invocation may write. Disabled only to test that the chaos checker detects
+    /// the violation.
     pub is_fenced: bool,
 }
 
@@ -96,7 +97,7 @@ pub struct Workflows {
 }
 
 impl Workflows {
-    /// Gives a node access to the workflows. The metrics recorder must be installed before.
+    /// Creates the service. Install the metrics recorder first.
     pub fn new(args: Args) -> Self {
         Self {
             rules: Rules::new(&args.settings, args.is_fenced),
@@ -118,7 +119,7 @@ impl Workflows {
         &self.arns
     }
 
-    /// The spaces whose workflows use more than this part of their share of `workflows.bytes_max`, in no order.
+    /// Returns the spaces that use more than `percent` of their share of `workflows.bytes_max`, unordered.
     pub fn spaces_above(&self, percent: u64) -> Vec<Space> {
         self.usage.spaces_above(percent)
     }
@@ -133,10 +134,11 @@ impl Workflows {
         self.failures.last_hour(now_ms())
     }
 
-    /// Stores a checkpoint, and returns the body of its answer. With `sender`, the execution must be of that function.
+    /// Stores a checkpoint and returns the response body. If `sender` is set, the execution must belong to that
+    /// function.
     ///
     /// # Errors
-    /// [`Error::Refused`] stores nothing. After another error, the same request may be repeated.
+    /// After [`Error::Refused`], nothing was stored. After any other error, the same request may be retried.
     pub async fn checkpoint(
         &self,
         (space, id): (&Space, ExecutionId),
@@ -170,10 +172,10 @@ impl Workflows {
         Ok(answer)
     }
 
-    /// The body of the answer with a page of operations, for the invocation that has this token.
+    /// Returns a page of operations to the invocation that holds `token`.
     ///
     /// # Errors
-    /// [`TransitionError::StaleToken`], or the store's.
+    /// [`TransitionError::StaleToken`], or a store error.
     pub async fn operations(
         &self,
         (space, id): (&Space, ExecutionId),
@@ -196,7 +198,7 @@ impl Workflows {
     /// Completes a callback of a space, or extends it.
     ///
     /// # Errors
-    /// [`TransitionError::UnknownCallback`], [`TransitionError::CallbackEnded`], or the store's.
+    /// [`TransitionError::UnknownCallback`], [`TransitionError::CallbackEnded`], or a store error.
     pub async fn callback(
         &self,
         space: &Space,
@@ -223,7 +225,7 @@ impl Workflows {
     /// Stops an execution, and returns it; also if it was stopped before, or a part of its history is lost.
     ///
     /// # Errors
-    /// [`Error::NotFound`], [`TransitionError::Ended`], or the store's.
+    /// [`Error::NotFound`], [`TransitionError::Ended`], or a store error.
     pub async fn stop(
         &self,
         space: &Space,
@@ -250,7 +252,7 @@ impl Workflows {
     /// Reads an execution with its history, and passes it to `view`.
     ///
     /// # Errors
-    /// [`Error::NotFound`], or the store's.
+    /// [`Error::NotFound`], or a store error.
     pub async fn read<T>(
         &self,
         space: &Space,

@@ -35,7 +35,7 @@ pub struct State {
     pub(crate) events: Vec<Event>,
     /// Operations in start order. The first is the execution itself.
     pub(crate) operations: Vec<Operation>,
-    /// The positions of the others, by id, unless they are discarded.
+    /// Operation positions by ID, excluding the execution itself and discarded operations.
     positions: HashMap<String, usize>,
     /// The due times and positions of waits, retries and callbacks.
     timers: BTreeSet<(u64, usize)>,
@@ -67,7 +67,7 @@ pub(crate) struct Rules {
     pub(crate) history_bytes_max: usize,
     pub(crate) operations_max: usize,
     pub(crate) attempts_max: u32,
-    /// False only to prove that the chaos checker notices.
+    /// Whether stale invocations are blocked from writing. Disabled only to test the chaos checker.
     pub(crate) is_fenced: bool,
 }
 
@@ -237,7 +237,7 @@ impl Operation {
                 outcome,
             } => {
                 (self.status, self.attempts) = (OperationStatus::Pending, *attempt);
-                // The state of a poll outlasts a failed attempt.
+                // A polling step keeps its state across a failed attempt.
                 self.outcome.result = outcome
                     .result
                     .clone()

@@ -1,4 +1,5 @@
-//! The small record that replaces the head and the log of a succeeded or stopped execution when its space needs room.
+//! The small record that replaces the head and log of a succeeded or stopped execution when its space nears the storage
+//! quota.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -79,7 +80,7 @@ impl Summary {
 
     pub(crate) fn encode(&self) -> Bytes {
         let bytes = rmp_serde::to_vec_named(self).expect("a summary can be serialized");
-        // The embedded store keeps the buffer.
+        // Drop spare capacity, because the embedded store keeps the buffer.
         bytes.into_boxed_slice().into()
     }
 
@@ -154,7 +155,8 @@ impl Head {
 }
 
 impl State {
-    /// A reduced execution, with an empty input and its end as its whole history; `None` for another one.
+    /// Builds the state of a summarized execution, with an empty input and no operations. Returns `None` if the head is
+    /// not a summary.
     pub(crate) fn of_reduced(head: &Head) -> Option<Self> {
         let summary = head.log.summary.as_ref()?;
         let started = EventKind::ExecutionStarted {

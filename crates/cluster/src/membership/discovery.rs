@@ -34,22 +34,23 @@ pub(super) const FILE: &str = "peers.json";
 
 /// The pause between two listings, and between two rounds of contacts, while no peer is alive.
 const ALONE_INTERVAL: Duration = Duration::from_secs(1);
-/// With live peers, these rounds only heal a split. Their pause grows with the cluster, which keeps the load on the store low.
+/// With live peers, discovery is only needed to heal a partition. The interval grows with the cluster to limit load on
+/// the store.
 const CHECK_INTERVAL_PER_PEER: Duration = Duration::from_secs(3);
 const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(30);
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(300);
-/// The pauses after the store failed, without and with live peers.
+/// Backoff after a store error, without and with live peers.
 const ALONE_BACKOFF: Backoff =
     Backoff::capped(Duration::from_millis(50), Duration::from_millis(600));
 const JOINED_BACKOFF: Backoff = Backoff::capped(Duration::from_millis(250), CHECK_INTERVAL_MIN);
 /// The shortest time between two writes of the file.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
-/// The most addresses that one round contacts. One that answers is enough: gossip reports the rest.
+/// Maximum addresses contacted per round. One response is enough, because gossip then reports the other nodes.
 const CONTACTS_PER_ROUND: usize = 16;
-/// The most addresses about which a node without peers warns at a time.
+/// Maximum unreachable addresses that an isolated node warns about per round.
 const WARNINGS_MAX: usize = 3;
 
-/// The search for peers.
+/// The peer discovery task.
 pub(super) struct Discovery {
     pub(super) store: Arc<dyn Store>,
     pub(super) history: History,
@@ -57,16 +58,16 @@ pub(super) struct Discovery {
     pub(super) advertise: SocketAddr,
     pub(super) file: PathBuf,
     pub(super) members: watch::Receiver<Arc<Members>>,
-    /// Takes the addresses to gossip with.
+    /// Queues addresses for a gossip exchange.
     pub(super) contact: mpsc::Sender<SocketAddr>,
     /// False for a node with seeds, so that a cluster that starts from the snapshot of another stays apart from it.
     pub(super) contacts_peers: bool,
-    /// Whether to log why announced nodes cannot be reached. A node with seeds logs that of its seeds.
+    /// Whether to log why announced nodes are unreachable. A node with seeds reports on its seeds instead.
     pub(super) warns_when_alone: bool,
     pub(super) known: Mutex<KnownAddresses>,
 }
 
-/// The addresses at which peers may be.
+/// Candidate peer addresses.
 #[derive(Default)]
 pub(super) struct KnownAddresses {
     /// Addresses from the last store listing.

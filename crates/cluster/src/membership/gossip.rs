@@ -25,9 +25,9 @@ pub(super) struct Gossip {
     pub(super) pace: Pace,
     pub(super) phi_threshold: f64,
     pub(super) outbox: Outbox,
-    /// The share of exchanges that the throttle lets begin.
+    /// The fraction of gossip exchanges that the throttle allows.
     pub(super) share: watch::Sender<f64>,
-    /// When all changed states of peers are read again.
+    /// The earliest time at which all changed peer states are parsed again.
     pub(super) read_from: Instant,
     pub(super) local: watch::Receiver<LocalState>,
     pub(super) keyring: watch::Receiver<Keyring>,

@@ -85,13 +85,14 @@ impl KnownIncarnations {
         members
     }
 
-    /// The number of live peers, also of those whose state has not arrived yet.
+    /// Counts live peers, including those whose state has not arrived yet.
     pub(super) fn live_peers(&self) -> usize {
         let incarnations = self.incarnations.values();
         incarnations.filter(|known| known.is_alive).count()
     }
 
-    /// Whether every live peer is known to expect longer rounds. So a node that joins is not throttled before it has all states.
+    /// Whether every live peer is known to tolerate throttled rounds. A joining node is therefore not throttled until
+    /// it has received every peer's state.
     pub(super) fn allows_throttle(&self) -> bool {
         let mut incarnations = self.incarnations.values();
         incarnations.all(|known| known.knows_throttle || !known.is_alive)
@@ -110,7 +111,7 @@ impl KnownIncarnations {
 }
 
 impl Incarnation {
-    /// Returns whether its member may have changed.
+    /// Updates this incarnation from chitchat's state. Returns whether the member may have changed.
     fn read(
         &mut self,
         id: &ChitchatId,

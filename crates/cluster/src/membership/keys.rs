@@ -39,7 +39,7 @@ const FROZEN: &str = "frozen:";
 const WORK: &str = "work:";
 const IMAGE: &str = "img:";
 
-/// The most hints, and the most images, that are read from one peer: more than any node is configured to send.
+/// Maximum hints, and maximum images, read from one peer. This exceeds what any node is configured to send.
 const READ_MAX: usize = 4096;
 /// The longest name and version that are accepted from a peer.
 const NAME_BYTES_MAX: usize = 128;
@@ -49,7 +49,7 @@ const SECRET_ID_BYTES_MAX: usize = 64;
 const DIGEST_BYTES_MAX: usize = 256;
 /// The longest URL that is accepted from a peer: a host name, with scheme and port.
 const URL_BYTES_MAX: usize = 300;
-/// The length at which the text of a problem is cut.
+/// Problem descriptions are truncated to this length.
 const PROBLEM_BYTES_MAX: usize = 400;
 
 #[derive(Serialize, Deserialize)]
@@ -291,7 +291,7 @@ fn short_progress(progress: &DrainProgress) -> DrainProgress {
     }
 }
 
-/// The beginning of a text, with spaces for control characters, so that it fits gossip and is safe to print.
+/// Truncates text and replaces control characters with spaces, so that it fits in gossip and is safe to print.
 pub(super) fn short_line(text: &str) -> String {
     text[..text.floor_char_boundary(PROBLEM_BYTES_MAX)].replace(char::is_control, " ")
 }

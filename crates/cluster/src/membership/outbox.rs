@@ -1,7 +1,8 @@
-//! Decides which changes of this node's gossip entries are published now, so that they stay within its share of the traffic.
+//! Rate-limits changes to this node's gossip entries, to keep the node within its bandwidth share.
 //!
-//! Entries are single values, such as `load`, or belong to a list, such as `hint:<key>`. A publication has all changed single
-//! values, and as many entries of lists as the [`Pace`] allows. A pause follows that grows with its size.
+//! An entry is a single value, such as `load`, or part of a list, such as `hint:<key>`. Each batch contains all changed
+//! single values, and as many list entries as the [`Pace`] allows. The delay before the next batch is proportional to
+//! its size.
 
 use std::collections::BTreeMap;
 
@@ -10,19 +11,20 @@ use tokio::time::Instant;
 
 use super::pace::Pace;
 
-/// The key whose changes end a pause: peers must learn at once that a node drains, or cannot run functions.
+/// Changes to this key skip the delay, because peers must learn immediately that a node is draining or cannot run
+/// functions.
 const URGENT_KEY: &str = "status";
 
-/// What chitchat sends before the changes of a node, after compression: its id and two versions.
+/// Compressed size of chitchat's per-node header: the ID and two versions.
 const HEAD_BYTES: usize = 48;
 
-/// What chitchat adds to a key and its value, after compression: their lengths and a version.
+/// Compressed overhead of one chitchat entry: two lengths and a version.
 const ENTRY_BYTES: usize = 7;
 
 /// A key with its new value; `None` deletes it.
 pub(super) type Change = (String, Option<String>);
 
-/// The published entries of this node, and the changes that wait.
+/// This node's published entries and pending changes.
 #[derive(Debug)]
 pub(super) struct Outbox {
     published: BTreeMap<String, String>,
@@ -99,8 +101,8 @@ impl Outbox {
             .collect()
     }
 
-    /// Orders the waiting keys. Each list has one queue for added and deleted keys, and one for changed values. The queues take
-    /// turns, so that neither many images nor busy functions hold up the hint of a new instance.
+    /// Orders the pending keys. Each list has one queue for added and deleted keys, and one for changed values. The
+    /// queues are served round-robin, so that many images or busy functions cannot delay the hint for a new instance.
     fn waiting_in_turn(&self, entries: &BTreeMap<String, String>) -> Vec<String> {
         let mut by_age: Vec<(Instant, &str)> = (self.waiting.iter())
             .map(|(key, since)| (*since, key.as_str()))

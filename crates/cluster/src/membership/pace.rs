@@ -13,8 +13,8 @@ use std::time::Duration;
 /// A cluster of up to this many nodes gossips without limits.
 pub const SMALL_CLUSTER_NODES: usize = 8;
 
-/// The longest round that a node chooses. Among 500 nodes, a last heartbeat reaches all in under three rounds, and its node is
-/// dead four rounds later. A longer round would miss the target of 6 s.
+/// Upper bound on the round length. With 500 nodes, a node's last heartbeat spreads in under three rounds, and the node
+/// is declared dead four rounds later. A longer round would miss the 6 s detection target.
 const ROUND_MAX: Duration = Duration::from_millis(800);
 
 /// The most gossip intervals in a round, so that a short `cluster.gossip_interval` has an effect in a large cluster too.
@@ -24,19 +24,19 @@ const INTERVALS_PER_ROUND_MAX: f64 = 4.0;
 /// with 500 nodes.
 const CHANGE_BYTES_PER_SECOND: f64 = 100_000.0;
 
-/// The bytes for hints and images that a publication has in any cluster: six hints.
+/// The minimum budget per batch for hints and images. Enough for six hints.
 const LIST_BYTES_MIN: f64 = 150.0;
 
-/// What each node adds to the time between two readings of the peers' states. Every reader of the members does work for every
-/// node when one of them changes.
+/// Peer states are parsed less often as the cluster grows, because each change makes every consumer iterate over all
+/// members.
 const READ_INTERVAL_PER_NODE: Duration = Duration::from_millis(1);
 
-/// The limits of gossip for one size of the cluster.
+/// The gossip rate limits for a given cluster size.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Pace {
     /// `cluster.gossip_interval`.
     pub(super) interval: Duration,
-    /// The live nodes, with this one.
+    /// The number of live nodes, including this one.
     pub(super) nodes: usize,
 }
 
@@ -49,7 +49,7 @@ impl Pace {
             .clamp(1.0, INTERVALS_PER_ROUND_MAX)
     }
 
-    /// The bytes after which a publication takes no further hint or image; infinite in a small cluster.
+    /// The byte budget per batch for hints and images. Infinite in a small cluster.
     pub(super) fn list_bytes_max(self) -> f64 {
         let per_interval = CHANGE_BYTES_PER_SECOND * self.interval.as_secs_f64();
         (per_interval / self.further_nodes()).max(LIST_BYTES_MIN)
@@ -65,7 +65,7 @@ impl Pace {
         READ_INTERVAL_PER_NODE.mul_f64(self.further_nodes())
     }
 
-    /// The nodes beyond those of a small cluster.
+    /// The number of nodes above [`SMALL_CLUSTER_NODES`].
     fn further_nodes(self) -> f64 {
         self.nodes.saturating_sub(SMALL_CLUSTER_NODES) as f64
     }

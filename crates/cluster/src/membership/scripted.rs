@@ -78,7 +78,7 @@ pub fn member(name: &str, hints: &[(InstanceKey, u32, u32)]) -> Member {
     }
 }
 
-/// Builds the map of members that a node has.
+/// Collects members into a map by node ID.
 pub fn members(members: impl IntoIterator<Item = Member>) -> Arc<Members> {
     let members = members.into_iter();
     Arc::new(

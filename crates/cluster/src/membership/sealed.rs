@@ -128,7 +128,7 @@ struct SealedSocket {
     inner: Box<dyn Socket>,
     shim: UdpSocket,
     sessions: Sessions,
-    /// The sessions' keys are derived from it; checked for changes before each datagram.
+    /// The source of the session keys. Checked for changes before each datagram.
     keyring: watch::Receiver<Keyring>,
     cluster_id: String,
     buffer: Box<[u8]>,
@@ -279,7 +279,7 @@ impl SealedSocket {
     }
 }
 
-/// The bytes that a message takes on the network, between nodes of this version that know each other's sessions.
+/// Returns a message's size on the wire, between nodes of this version with an established session.
 #[cfg(any(test, feature = "test-util"))]
 pub(super) fn wire_bytes(to: SocketAddr, message_bytes: usize) -> usize {
     use parts::{PART_BYTES_MAX, PAYLOAD_BYTES_MAX, SENT_BYTES_MAX};
@@ -292,12 +292,12 @@ pub(super) fn wire_bytes(to: SocketAddr, message_bytes: usize) -> usize {
     message_bytes + message_bytes.div_ceil(capacity) * overhead
 }
 
-/// The headers of IP and UDP.
+/// Returns the combined size of the IP and UDP headers.
 fn packet_header_bytes(to: SocketAddr) -> usize {
     if to.is_ipv4() { 28 } else { 48 }
 }
 
-/// Derives the gossip keys: the first one seals, all of them open.
+/// Derives the gossip keys. The first encrypts, and all of them can decrypt.
 fn gossip_keys(keyring: &Keyring, cluster_id: &str) -> Vec<[u8; 32]> {
     let secrets = keyring.secrets().iter();
     secrets
@@ -309,7 +309,7 @@ fn count(dropped: Dropped) {
     metrics::counter!("hearth_gossip_dropped_total", "reason" => dropped.as_str()).increment(1);
 }
 
-/// Whether an error concerns one datagram or a moment, and the socket is still usable.
+/// Whether the socket is still usable after this error.
 fn is_transient(error: &io::Error) -> bool {
     use io::ErrorKind as Kind;
     matches!(

@@ -109,7 +109,7 @@ impl Seeds {
     }
 }
 
-/// `None` for a seed that is this node.
+/// Finds out why gossip with a seed fails. Returns `None` if the seed is this node.
 pub(super) async fn diagnose(found: io::Result<Vec<SocketAddr>>) -> Option<Unreachable> {
     let address = match found {
         Ok(addresses) => addresses.into_iter().min_by_key(SocketAddr::is_ipv6)?,

@@ -1,5 +1,5 @@
-//! Lengthens chitchat's rounds. Its interval and its three peers per interval are fixed once it runs, so this transport lets only a
-//! share of its exchanges begin.
+//! Lengthens chitchat's rounds. chitchat's interval and fan-out of three cannot change at runtime, so this transport
+//! drops a fraction of the exchanges that chitchat initiates.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -24,10 +24,10 @@ pub(super) struct ThrottledTransport<T> {
 /// Decides which exchanges begin.
 #[derive(Debug, Clone)]
 pub(super) struct Throttle {
-    /// The share of exchanges with live peers that begin: above 0, at most 1.
+    /// The fraction of exchanges with live peers to allow: above 0, at most 1.
     share: watch::Receiver<f64>,
     members: watch::Receiver<Arc<Members>>,
-    /// Grows by the share with each attempt; an exchange takes 1.
+    /// A token bucket: each attempt adds `share`, and an exchange costs 1.
     credit: f64,
 }
 
@@ -45,7 +45,8 @@ impl Throttle {
         }
     }
 
-    /// Exchanges with dead nodes and unknown seeds always begin: they end a partition, and are at most two in an interval.
+    /// Whether to allow an exchange. Exchanges with dead nodes and unknown seeds are never throttled, because they heal
+    /// partitions and there are at most two per interval.
     fn admits(&mut self, to: SocketAddr) -> bool {
         let share = *self.share.borrow();
         if share >= 1.0 || !self.is_live_peer(to) {

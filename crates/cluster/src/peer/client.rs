@@ -56,7 +56,7 @@ pub struct Args<'a> {
     pub settings: &'a ClusterSettings,
     /// The known members: calls to a peer that is removed or restarts end at once.
     pub members: watch::Receiver<Arc<Members>>,
-    /// The most bytes the body of a response may have.
+    /// Maximum size of a response body.
     pub body_bytes_max: usize,
 }
 
@@ -368,7 +368,7 @@ async fn probe_suspect(
     connections: Arc<PeerConnections>,
     interval: Duration,
 ) {
-    // Counted in probes, since this node may be paused too.
+    // Measure silence in probes instead of elapsed time, because this node may have been paused too.
     let mut silence = Duration::ZERO;
     // Only a probe response resets the timer, because another node may relay a stale heartbeat.
     while (connections.is_suspect() || !silence.is_zero()) && !connections.gone.is_cancelled() {

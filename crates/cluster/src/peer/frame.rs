@@ -30,25 +30,25 @@ use super::{Error, Peer, TLS_NAME};
 /// The largest message without a payload, and the largest explanation of a refusal.
 pub(super) const SMALL_BYTES_MAX: usize = 64 * 1024;
 
-/// The largest report on scaling: room for the 10,000 instances that `scaling.max` allows.
+/// Maximum size of a scaling report. Fits the 10,000 instances that `scaling.max` allows.
 pub(super) const SCALING_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// The largest answer to a query, which may have a dead letter with its event.
+/// Maximum size of a query response, which may contain a dead letter with its event.
 pub(super) const QUERY_ANSWER_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// The most bytes that a message adds to its payload.
+/// Maximum framing overhead of a message.
 pub(super) const FRAME_BYTES_MAX: usize = HEAD_BYTES_MAX + 4;
 
 /// The trailer that tells how a run with a streamed response ended.
 const END: HeaderName = HeaderName::from_static("hearth-end");
 /// The trailer's value when the run finished; otherwise it is the failure, as msgpack in hex.
 const FINISHED: &str = "finished";
-/// The most characters of a failure's message in a trailer: in hex they are 8 KiB, and all trailers together may have 16 KiB.
+/// Maximum length of a failure message in a trailer. Hex-encoded, it needs up to 8 KiB of the 16 KiB trailer limit.
 const END_MESSAGE_CHARS_MAX: usize = 1024;
 
 /// Precedes the head of a reply when the function begins to read a streamed request. It is the length of an empty head.
 pub(super) const CONTINUE: &[u8] = &[0; 4];
-/// The trailer that says that a streamed request was read to its end, so that the connection takes another one.
+/// The trailer that confirms that a streamed request was fully read, so the connection can be reused.
 pub(super) const KEPT: &str = "hearth-kept";
 
 /// The operations that peers call.
@@ -134,7 +134,7 @@ impl Operation {
         }
     }
 
-    /// The first line of its requests, without the version of HTTP.
+    /// Returns the request line, without the HTTP version.
     fn line(self) -> &'static str {
         static LINES: LazyLock<[String; Operation::ALL.len()]> = LazyLock::new(|| {
             Operation::ALL

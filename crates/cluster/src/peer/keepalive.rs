@@ -1,4 +1,4 @@
-//! The options of connections that may be idle for long.
+//! Socket options for long-lived idle connections.
 
 use std::io;
 use std::time::Duration;
@@ -10,8 +10,8 @@ use tokio::net::TcpStream;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 const KEEPALIVE_PROBES_MAX: u32 = 3;
 
-/// Only the caller limits the pauses of an upload, a WebSocket or a relayed connection. Without keepalive, a caller that vanishes
-/// would keep their slots.
+/// Enables TCP keepalive. Only the caller enforces idle timeouts on uploads, WebSockets and relays, so without
+/// keepalive a vanished caller would hold their slots forever.
 pub(super) fn configure(stream: &TcpStream) -> io::Result<()> {
     sockopt::set_socket_keepalive(stream, true)?;
     sockopt::set_tcp_keepidle(stream, KEEPALIVE_INTERVAL)?;

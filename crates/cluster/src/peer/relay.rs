@@ -42,7 +42,7 @@ pub struct Request {
     pub port: u16,
 }
 
-/// Why a node made no connection.
+/// Why a node could not connect to the worker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RelayRejection {
     /// No instance on the node accepts connections.
@@ -78,10 +78,10 @@ impl RelayRejection {
 }
 
 impl Upstream {
-    /// Copies bytes in both directions until both have ended.
+    /// Copies bytes in both directions until both reach EOF.
     ///
     /// # Errors
-    /// When a side breaks off.
+    /// Fails if either connection breaks.
     pub async fn relay(self, client: &mut TcpStream) -> io::Result<()> {
         match self {
             Self::Local(mut worker) => {
@@ -124,7 +124,7 @@ pub(super) async fn open(
         let mut stream = timeout(connect_timeout, connect).await??;
         if stream.get_ref().1.alpn_protocol().is_none() {
             return Err(io::Error::other(
-                "its version of Hearth has no private names",
+                "its version of Hearth does not support private names",
             ));
         }
         send(&mut stream, request).await?;
@@ -168,7 +168,7 @@ fn finish(container: &TcpStream) -> io::Result<()> {
     Ok(set_socket_linger(container, None)?)
 }
 
-/// Writes a length of two bytes, and JSON.
+/// Writes a JSON message with a two-byte length prefix.
 async fn send(stream: &mut (impl AsyncWrite + Unpin), message: &impl Serialize) -> io::Result<()> {
     let json = serde_json::to_vec(message)?;
     let length = u16::try_from(json.len()).map_err(io::Error::other)?;

@@ -145,7 +145,7 @@ impl ScriptedPeer {
             .insert(peer.clone(), steps.into_iter().collect());
     }
 
-    /// Sets how many copies of any worker each peer reports.
+    /// Sets the replica count that each peer reports for any worker.
     pub fn set_copies(&self, copies: Option<u32>) {
         self.0.lock().copies = copies;
     }

@@ -38,13 +38,13 @@ pub struct Args<'a> {
     pub listener: std::net::TcpListener,
     /// This node; its certificate authenticates it to callers.
     pub identity: &'a Identity,
-    /// Bounds.
+    /// Connection limits.
     pub settings: &'a ClusterSettings,
     /// The nodes that may call.
     pub members: watch::Receiver<Arc<Members>>,
     /// Handles the calls.
     pub handler: Arc<dyn PeerHandler>,
-    /// The most bytes a payload may have.
+    /// Maximum payload size.
     pub body_bytes_max: usize,
     /// Stops the server at once when cancelled, and cancels calls in flight.
     pub shutdown: CancellationToken,
@@ -74,7 +74,7 @@ struct Shared {
     handler: Arc<dyn PeerHandler>,
     callers: Callers,
     connections: Arc<Semaphore>,
-    /// The share of the connections that WebSockets may have. The rest is kept for short calls and probes.
+    /// Limits WebSocket connections, to reserve capacity for short calls and probes.
     websockets: Arc<Semaphore>,
     body_bytes_max: usize,
     /// Relayed connections. A drain neither waits for them nor ends them: `shutdown` does.
@@ -136,7 +136,7 @@ impl PeerServer {
         Ok(Self { shared, tasks })
     }
 
-    /// Whether it refuses new invocations.
+    /// Whether the server rejects new invocations.
     pub fn is_draining(&self) -> bool {
         self.shared.is_draining.load(Ordering::Acquire)
     }

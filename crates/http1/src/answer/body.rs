@@ -110,7 +110,7 @@ impl Framing {
         !matches!(self, Self::Length(length) if *length <= BUFFERED_BYTES_MAX)
     }
 
-    /// Makes room for a body whose length is known.
+    /// Reserves buffer capacity for a body of known length.
     pub fn reserve(&self, buffer: &mut BytesMut) {
         if let Self::Length(length) = self {
             buffer.reserve(length.saturating_sub(buffer.len()));
@@ -140,7 +140,7 @@ impl RemainingBody {
         self.framing.trailer(name)
     }
 
-    /// Whether all of it was taken.
+    /// Whether the whole body has been consumed.
     pub fn is_ended(&self) -> bool {
         self.is_ended
     }
@@ -283,7 +283,7 @@ fn chunk_size(line: &[u8]) -> Result<usize, Error> {
     let text = std::str::from_utf8(digits).unwrap_or_default();
     // `from_str_radix` would accept a sign too.
     let is_hex = !digits.is_empty() && digits.iter().all(u8::is_ascii_hexdigit);
-    // Other parsers end a line at a carriage return alone, and would read on behind it.
+    // Reject a bare CR, which other parsers treat as a line ending.
     let size = (is_hex && !line.contains(&b'\r')).then(|| usize::from_str_radix(text, 16).ok());
     size.flatten().ok_or_else(|| {
         let line = String::from_utf8_lossy(line);

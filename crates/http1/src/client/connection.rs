@@ -23,9 +23,9 @@ pub struct Connection {
     request: Vec<u8>,
     /// The part of the payload that is still to be sent while the answer streams.
     unsent: Bytes,
-    /// Until when the other side keeps the connection open, as it announced.
+    /// When the server's announced keep-alive expires.
     kept_until: Option<Instant>,
-    /// Until when it may be idle.
+    /// When the pool's idle timeout expires.
     idle_until: Option<Instant>,
     /// When its last request began.
     used_at: Option<Instant>,
@@ -39,7 +39,7 @@ pub struct Connection {
 /// Why a request received no response.
 #[derive(Debug)]
 pub enum Error {
-    /// No byte of it was written.
+    /// No byte of the request was written.
     NotSent(io::Error),
     /// The connection broke for this reason; the request may have arrived.
     Broken(String),
@@ -88,7 +88,7 @@ impl Connection {
         self.stream
     }
 
-    /// Bounds how long it may be idle from now on.
+    /// Starts the idle timeout.
     pub(super) fn set_idle_timeout(&mut self, timeout: Duration) {
         self.idle_until = Some(Instant::now() + timeout);
     }
@@ -119,10 +119,10 @@ impl Connection {
         self.has_received
     }
 
-    /// Has the kernel acknowledge received bytes at once. A server that writes its answer in pieces, with Nagle's algorithm on,
-    /// sends the next piece only after that, and the kernel would wait up to 40 ms to send the acknowledgement with a request.
+    /// Sends a TCP ACK immediately. With Nagle's algorithm, a server that writes its response in pieces waits for the
+    /// ACK before sending the next one, and a delayed ACK takes up to 40 ms.
     fn acknowledge(&self) {
-        // Without the option the rest only arrives later.
+        // A failure only costs latency.
         let _ = self.stream.set_quickack(true);
     }
 
@@ -321,7 +321,7 @@ impl Connection {
         }
     }
 
-    /// Makes room for the next read. For a body of known length the parser has done so already.
+    /// Reserves capacity for the next read. The parser has already done so for a body of known length.
     fn reserve(&mut self) {
         if self.read.capacity() - self.read.len() < READ_BYTES_MIN {
             self.read.reserve(READ_BYTES.max(self.read.len()));

@@ -19,10 +19,10 @@ use tokio::time::Instant;
 
 use crate::{Output, RemainingBody, answer};
 
-/// Room for one read, on the stack.
+/// Size of the read buffer on the stack.
 const READ_BYTES: usize = 32 * 1024;
 
-/// A connection for one streamed request. Dropping it closes the connection. Time limits are the owner's.
+/// A connection for one streamed request. Dropping it closes the connection. The owner enforces timeouts.
 #[derive(Debug)]
 pub struct Duplex<S> {
     reader: ReadHalf<S>,
@@ -48,7 +48,7 @@ pub enum DuplexError {
     Answer(#[from] answer::Error),
 }
 
-/// Reports how far a request is; clones share it.
+/// A shared handle to a request's [`SendState`].
 #[derive(Debug, Clone)]
 pub struct SendProgress(Arc<Mutex<SendState>>);
 
@@ -100,7 +100,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Duplex<S> {
         });
     }
 
-    /// Reports how far the request is.
+    /// Returns a handle for observing the upload's progress.
     pub fn progress(&self) -> SendProgress {
         self.progress.clone()
     }
@@ -153,7 +153,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Duplex<S> {
                 self.input.extend_from_slice(buffer.filled());
                 Poll::Ready(Ok(!buffer.filled().is_empty()))
             }
-            // A TLS session that was not closed, which a killed process leaves.
+            // A killed process does not close its TLS session. Treat that as EOF.
             Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
                 Poll::Ready(Ok(false))
             }

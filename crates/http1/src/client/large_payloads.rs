@@ -1,6 +1,6 @@
-//! Finds out whether an instance keeps its connections after large payloads (docs/adr/0089).
+//! Detects whether an instance keeps connections open after large payloads (docs/adr/0089).
 //!
-//! A server that has not read one may close the connection without notice, and the next request on it would fail.
+//! A server that did not read the payload may silently close the connection, which would fail the next request on it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,15 +11,16 @@ use tokio::time::{Instant, sleep};
 
 use super::Connection;
 
-/// gunicorn skips the unread rest of a smaller payload, and otherwise closes. No answer shows whether it was read.
+/// gunicorn discards an unread payload below this size, and closes the connection for a larger one. The response does
+/// not reveal whether the payload was read.
 pub(super) const LARGE_BYTES_MIN: usize = 64 * 1024;
 
-/// One of this many connections is watched before it is closed. A server with one thread accepts no other meanwhile.
+/// One in this many connections is probed before closing. Probes are rare because they block a single-threaded server.
 pub(super) const PROBE_INTERVAL: u32 = 64;
 /// Longer than two periods of a throttled cgroup.
 const PROBE_TIME: Duration = Duration::from_millis(250);
 
-/// What is known of one instance.
+/// Tracks one instance's behaviour after large payloads.
 #[derive(Debug, Default)]
 pub(super) struct LargePayloads {
     state: Arc<Mutex<State>>,
@@ -30,7 +31,7 @@ pub(super) struct LargePayloads {
 struct State {
     /// The largest payload after which a connection stayed open.
     kept_bytes_max: usize,
-    /// Whether it ever closed one without notice.
+    /// Whether the instance has ever silently closed such a connection.
     has_closed: bool,
     unkept_count: u32,
 }

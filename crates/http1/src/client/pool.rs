@@ -20,8 +20,8 @@ type Connections = Vec<Box<Connection>>;
 /// The shortest common idle timeout is gunicorn's 2 s.
 const UNUSED_MAX: Duration = Duration::from_secs(1);
 
-/// New connections per second beyond which they end with a reset. After an orderly close, a connection keeps one of about 28,000
-/// local ports for a minute.
+/// Above this many new connections per second, connections close with a reset. An orderly close holds one of about
+/// 28,000 ephemeral ports in `TIME_WAIT` for a minute.
 const ORDERLY_CLOSES_MAX: u32 = 200;
 
 /// A pool of idle connections.
@@ -30,7 +30,7 @@ pub struct Pool {
     /// The most recently used one is last.
     idle: Mutex<Connections>,
     len_max: usize,
-    /// How long one may be idle; `None` if the other side is one of this node's instances.
+    /// The idle timeout, or `None` for connections to this node's own instances.
     idle_timeout: Option<Duration>,
     /// When the current second began, and how many connections were opened in it.
     opened: Mutex<(Instant, u32)>,
@@ -41,7 +41,7 @@ pub struct Pool {
 #[derive(Debug, Clone, Copy)]
 pub struct Content<'a> {
     pub payload: &'a Bytes,
-    /// Whether its method allows to send it twice (RFC 9110, section 9.2.2).
+    /// Whether the request's method is safe to repeat (RFC 9110, section 9.2.2).
     pub is_idempotent: bool,
 }
 
@@ -85,7 +85,7 @@ pub struct ExchangeOutcome {
     pub answer: Answer,
     /// The connection that carried the response.
     pub connection: Box<Connection>,
-    /// Whether the connection takes another request, once the rest of the answer was read.
+    /// Whether the connection can be reused after the rest of the response is read.
     pub is_reusable: bool,
 }
 
@@ -172,8 +172,8 @@ impl Pool {
         }
     }
 
-    /// Takes a connection for a request that cannot be repeated, and that keeps it. An idle one comes first, since a server with one
-    /// thread accepts no other while that is open.
+    /// Returns a dedicated connection for a request that cannot be retried. Prefers an idle connection, because a
+    /// single-threaded server accepts no other while that one is open.
     pub async fn take_stream(
         &self,
         connect: impl Future<Output = io::Result<TcpStream>>,
@@ -260,7 +260,7 @@ impl Pool {
         let is_frequent = opened.1 > ORDERLY_CLOSES_MAX;
         drop(opened);
         if is_frequent {
-            // Without the option it only closes in order.
+            // If this fails, the connection just closes normally.
             let _ = stream.set_zero_linger();
         }
         Box::new(Connection::new(stream))

@@ -6,7 +6,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
-/// What a connection shares with the code that decides when it ends.
+/// Connection state shared with the code that enforces timeouts and shutdown.
 #[derive(Debug)]
 pub struct Activity {
     wait: Mutex<Option<(Instant, bool)>>,
@@ -24,7 +24,8 @@ impl Default for Activity {
 }
 
 impl Activity {
-    /// Since when the connection waits for a complete head, and whether it had a request before. `None` while it has one.
+    /// Returns when the connection started waiting for a request head, and whether it has served a request before.
+    /// Returns `None` during a request.
     pub fn idle_since(&self) -> Option<(Instant, bool)> {
         *self.wait.lock()
     }

@@ -19,7 +19,7 @@ use crate::answer::{Framing, RemainingBody};
 
 /// The buffer of an idle connection.
 const INPUT_BYTES: usize = 2 * 1024;
-/// Room for one read of a body.
+/// Maximum size of one body read.
 const BODY_READ_BYTES_MAX: usize = 128 * 1024;
 const CHUNKED_READ_BYTES: usize = 32 * 1024;
 
@@ -150,7 +150,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// Decides what becomes of the client's further bytes.
+    /// Decides whether the client's remaining bytes go to a tunnel, stay readable, or are discarded.
     pub(super) fn begin_response<B>(&mut self, context: &mut Context<'_>, response: &Response<B>) {
         let extensions = response.extensions();
         if response.status() == StatusCode::SWITCHING_PROTOCOLS
@@ -167,8 +167,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// Reads a wanted piece of the request's body during the response, also while the client takes no bytes. Returns whether there
-    /// was one.
+    /// Reads a request body chunk on demand during the response, even while writes are blocked. Returns whether a chunk
+    /// was delivered.
     #[inline]
     pub(super) fn feed_body(&mut self, context: &mut Context<'_>) -> bool {
         let Some(mut body) = self.body.take_if(|body| body.1.is_wanted()) else {
@@ -216,7 +216,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.poll_take(context, rest)
     }
 
-    /// Adds what has arrived to a body that began in the buffer of its head: a reader need not copy one that is a single piece.
+    /// Tries to read the rest of a body that started in the head's buffer, so that the handler receives one chunk and
+    /// need not copy it.
     fn complete_body(&mut self, context: &mut Context<'_>, rest: &RemainingBody) -> io::Result<()> {
         if let Some(length) = rest
             .length()
@@ -285,7 +286,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         (self.exchange.is_kept, self.must_linger) = (false, true);
     }
 
-    /// Sends what is buffered, then waits until the client has disconnected. One that has sent more is not watched.
+    /// Flushes the output, then waits for the client to disconnect. Does not read while unparsed input is buffered.
     pub(super) fn poll_disconnect(
         &mut self,
         context: &mut Context<'_>,
@@ -342,7 +343,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if self.must_linger || !self.input.is_empty() {
             let mut sink = tokio::io::sink();
             let discarding = tokio::io::copy(&mut self.stream, &mut sink);
-            // The response is sent, however this ends.
+            // The response is already sent, so errors do not matter.
             let _ = tokio::time::timeout(LINGER_TIMEOUT, discarding).await;
         }
         Ok(())

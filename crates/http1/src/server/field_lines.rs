@@ -32,7 +32,7 @@ impl FieldLines {
         }
     }
 
-    /// Adds a header whose value is written in place. It must be valid, so no text of a user belongs here.
+    /// Adds a header whose value is written in place. The value is not validated, so never pass user input.
     #[inline]
     pub fn push_with(&mut self, name: &HeaderName, write_value: impl FnOnce(&mut Vec<u8>)) {
         self.0.extend_from_slice(name.as_str().as_bytes());
@@ -41,7 +41,7 @@ impl FieldLines {
         self.0.extend_from_slice(b"\r\n");
     }
 
-    /// The lines, each with its end.
+    /// Returns the header lines, each terminated by CRLF.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }

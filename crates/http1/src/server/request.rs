@@ -12,9 +12,9 @@ use crate::answer::{HEADERS_MAX, decimal, ends_head};
 
 /// The longest target that a `Uri` holds.
 const TARGET_BYTES_MAX: usize = 65_534;
-/// What clients send unescaped and other servers accept, but a `Uri` cannot hold.
+/// Characters that clients send unescaped and other servers accept, but `Uri` rejects.
 const NOT_IN_URI: &AsciiSet = &CONTROLS.add(b'"').add(b'<').add(b'>').add(b'`');
-/// Room for headers that the handler adds.
+/// Extra capacity for headers that the handler adds.
 const ADDED_HEADERS: usize = 5;
 
 /// Why a request head is rejected.
@@ -191,7 +191,7 @@ fn read_fields(
             value.map_err(|_| HeadError::Syntax(httparse::Error::HeaderValue))?,
         );
     }
-    // Also if the target names a host (RFC 9112, section 3.2).
+    // This applies even if the target includes a host (RFC 9112, section 3.2).
     if caller == Caller::Client && (hosts > 1 || (hosts == 0 && !is_http_10)) {
         return Err(HeadError::Invalid("host"));
     }

@@ -25,7 +25,7 @@ pub(super) struct ResponseWriter<B> {
     /// Dropped before the last bytes are sent, so that the body's permits are free once the client has the response.
     body: Option<B>,
     framing: Framing,
-    /// A piece that waits for room in the output.
+    /// A chunk that does not fit in the output buffer yet.
     piece: Option<Bytes>,
 }
 
@@ -85,7 +85,7 @@ where
         connection: &mut Connection<S>,
         context: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
-        // First, since the watch for a disconnect reads into a small buffer, which would split a piece.
+        // Feed the body first, because the disconnect check reads into a small buffer and would split a chunk.
         connection.feed_body(context);
         while self.poll_response(connection, context)?.is_pending() {
             if !connection.feed_body(context) {
@@ -96,7 +96,7 @@ where
         Poll::Ready(Ok(()))
     }
 
-    /// Pieces that are ready together leave in one write.
+    /// Sends the response, coalescing ready chunks into one write.
     fn poll_response<S: AsyncRead + AsyncWrite + Unpin>(
         &mut self,
         connection: &mut Connection<S>,

@@ -1,7 +1,8 @@
-//! The connection of a function's runtime, whose owner takes each request itself.
+//! A connection from a function's runtime, whose owner reads each request explicitly.
 //!
-//! [`serve`](super::serve) keeps a connection in one task. A runtime's connection changes hands: an invocation responds to its long
-//! poll, a streamed body is read by its consumer, and raw output may follow a request. Time limits are the owner's.
+//! [`serve`](super::serve) keeps a connection in one task, but a runtime's connection moves between tasks: an
+//! invocation responds to its long poll, a consumer reads its streamed body, and raw output may follow a request. The
+//! owner enforces timeouts.
 
 use std::future::poll_fn;
 use std::io::{self, Write};
@@ -25,7 +26,7 @@ const OPTIONS: Options = Options {
 };
 /// A runtime sends the error of a streamed answer as a trailer, with its stack trace.
 const TRAILER_BYTES_MAX: usize = 64 * 1024;
-/// Room for the first read of a request.
+/// Buffer size for the first read of a request.
 const READ_BYTES: usize = 4096;
 
 /// The server's end of a runtime's connection. Requests need no `Host`, since bootstrap scripts write them by hand.

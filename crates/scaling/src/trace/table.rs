@@ -6,7 +6,7 @@ use super::Error;
 
 /// The number of lines with text in which the header is searched.
 const HEADER_LINES_MAX: usize = 100;
-/// The longest header. It also ends a quote that a title leaves open.
+/// Maximum header size. Also bounds an unclosed quote in a title row.
 const HEADER_BYTES_MAX: usize = 64 << 10;
 /// How many characters of a header an error shows.
 const SHOWN_MAX: usize = 200;

@@ -47,11 +47,11 @@ pub fn create(path: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
 }
 
 impl NewFile {
-    /// Begins an empty file beside `path`, and removes the unfinished ones of other processes. If one of those is still writing,
-    /// its write fails.
+    /// Creates an empty temporary file next to `path`, and removes temporary files that other processes left for it. If
+    /// such a process is still writing, its write fails.
     ///
     /// # Errors
-    /// Those of the file system.
+    /// Returns any I/O error.
     pub fn begin(path: &Path) -> io::Result<Self> {
         let name = path.file_name().ok_or(ErrorKind::InvalidFilename)?;
         let of_any_process = format!(".{}.new-", name.display());
@@ -59,7 +59,7 @@ impl NewFile {
         for entry in fs::read_dir(parent(path))?.flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
             if name.starts_with(&of_any_process) && !name.starts_with(&of_this_process) {
-                // If it stays, it only takes space.
+                // A leftover file only wastes disk space.
                 let _ = fs::remove_file(entry.path());
             }
         }

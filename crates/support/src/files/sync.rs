@@ -4,10 +4,10 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-/// Renames a file or a directory, and flushes the directories of both names. It does not flush the content.
+/// Renames a file or directory and syncs both parent directories. Does not sync the content.
 ///
 /// # Errors
-/// Those of the file system. If flushing fails, the name has changed nevertheless.
+/// Returns any I/O error. If syncing fails, the rename has still happened.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     #[expect(clippy::disallowed_methods, reason = "the directories are flushed")]
     fs::rename(from, to)?;
@@ -39,7 +39,7 @@ pub fn sync_parent(path: &Path) -> io::Result<()> {
     }
 }
 
-/// The directory that has this path, which is `.` for a bare name.
+/// Returns the parent directory, or `.` for a bare file name.
 pub fn parent(path: &Path) -> &Path {
     let parent = path.parent().filter(|path| !path.as_os_str().is_empty());
     parent.unwrap_or_else(|| Path::new("."))

@@ -24,11 +24,11 @@ pub(super) struct Cache {
     table: Mutex<Table>,
 }
 
-/// One execution. Its lock orders this node's changes of it.
+/// An execution's cache entry. Its lock serializes this node's changes to the execution.
 #[derive(Debug, Default)]
 pub(super) struct Slot {
     pub(super) loaded: tokio::sync::Mutex<Option<Loaded>>,
-    /// Notified when this node has stored its end.
+    /// Notified when this node commits the execution's completion.
     pub(super) ended: Notify,
 }
 

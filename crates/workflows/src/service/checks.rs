@@ -16,7 +16,7 @@ use crate::{Error, Head};
 const WAITING_MAX: usize = 1024;
 const RUNNING_MAX: usize = 256;
 
-/// The deliveries of checks that this node has caused.
+/// This node's in-memory queue of deliveries for release checks.
 #[derive(Debug)]
 pub(super) struct CheckQueue {
     sender: mpsc::Sender<Delivery>,
@@ -32,7 +32,7 @@ impl CheckQueue {
         }
     }
 
-    /// Returns the delivery if there is no room for it.
+    /// Queues a delivery, or returns it if the queue is full.
     pub(super) fn push(&self, delivery: Delivery) -> Option<Delivery> {
         let refused = self.sender.try_send(delivery).err();
         refused.map(mpsc::error::TrySendError::into_inner)

@@ -71,7 +71,7 @@ struct PreparedInvocation {
     request: Request,
     invocation: Invocation,
     timeout: Duration,
-    /// The numbers of invocations and of events when its payload was made.
+    /// The invocation and event counts when the payload was built.
     basis: (u32, usize),
     /// When the trial was requested, if this invocation is one.
     trial_ms: Option<u64>,
@@ -106,13 +106,13 @@ struct Gate<'a> {
 }
 
 impl Workflows {
-    /// Does what is due of an execution, with at most one invocation.
+    /// Runs an execution's due work, including at most one invocation.
     ///
     /// # Errors
-    /// When the store fails, or the function has no slot.
+    /// Fails if the store fails or the function has no free slot.
     ///
     /// # Cancel safety
-    /// Dropping the future cancels the invocation, which the next lease of the delivery repeats.
+    /// Dropping the future cancels the invocation. The delivery's next lease repeats it.
     pub async fn deliver(
         &self,
         attempt: &Attempt<'_>,
@@ -512,7 +512,7 @@ impl StartGate for Gate<'_> {
             }
             Ok(has_begun)
         });
-        // The function has not seen it in any case, and the next lease finds out what is left to do.
+        // Whether or not the commit succeeded, the function has not run. The next lease determines the remaining work.
         let refuse = |why: String| {
             Failure::new(
                 ErrorCode::StoreUnavailable,
@@ -541,7 +541,7 @@ impl StartGate for Gate<'_> {
         true
     }
 
-    /// Only the check itself passes the limits; a queue has waited for them.
+    /// Queued deliveries were already admitted. In a release check, only the root workflow bypasses the limits.
     fn is_admitted(&self) -> bool {
         self.run.attempt.is_some() || self.is_root
     }

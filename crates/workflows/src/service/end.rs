@@ -111,7 +111,7 @@ impl Workflows {
     }
 
     fn needs_hook(&self, head: &Head) -> bool {
-        // The hook of a node that is stopping is gone, and another node decides.
+        // A stopping node has dropped its hook. Assume that the hook is needed, and let another node decide.
         let is_needed =
             |hook: &Weak<dyn EndHook>| hook.upgrade().is_none_or(|hook| hook.is_needed(head));
         head.durable.is_some()

@@ -1,4 +1,4 @@
-//! Makes the records of many ended workflows as nodes would have left them, for measurements of a full store.
+//! Generates the records of many finished workflows, for benchmarks with a full store.
 
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};

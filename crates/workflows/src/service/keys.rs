@@ -12,9 +12,9 @@ use crate::{Head, Status};
 pub(super) const HEADS: &str = "workflows/heads/";
 pub(super) const TIMERS: &str = "workflows/timers/";
 pub(super) const USAGE: &str = "workflows/usage/";
-/// When a node last counted the heads.
+/// Stores the time of the last usage recount.
 pub(super) const COUNTED: &str = "workflows/counted";
-/// Up to which head the keys of [`of_end`] are known to exist.
+/// Stores the backfill cursor: the last head whose [`of_end`] keys are known to exist.
 pub(super) const INDEXED: &str = "workflows/indexed";
 
 /// The bits of an id that follow its time.

@@ -19,7 +19,8 @@ pub(super) const PAGE_LEN: usize = 500;
 /// Heads that one request reads at most, whether they match the filter or not.
 const SCANNED_MAX: usize = 5_000;
 
-/// The span of start times in which a page of heads is looked for first. etcd visits all keys of a range, however few it returns.
+/// A listing first searches this window of start times, because etcd scans every key in a range regardless of the
+/// limit.
 const WINDOW_MS: u64 = 6 * 3_600_000;
 
 /// The least entries per page of the index of failed workflows.
@@ -63,7 +64,7 @@ impl Workflows {
     /// Lists up to `len_max` workflows, newest first, that were started before the one of `after`.
     ///
     /// # Errors
-    /// The store's.
+    /// Fails if the store cannot be read.
     pub async fn list(
         &self,
         space: &Space,
@@ -118,7 +119,7 @@ impl Workflows {
     /// Like [`Workflows::list`], oldest first. The store lists in one direction, so this reads all newer heads.
     ///
     /// # Errors
-    /// The store's.
+    /// Fails if the store cannot be read.
     pub async fn list_oldest(
         &self,
         space: &Space,
@@ -150,7 +151,7 @@ impl Workflows {
     /// Whether any space has a workflow that has not ended.
     ///
     /// # Errors
-    /// The store's.
+    /// Fails if the store cannot be read.
     pub async fn has_running(&self) -> Result<bool, Error> {
         let first = self.args.store.list_page(RUNNING_PREFIX, None, 1).await?;
         Ok(!first.is_empty())
@@ -163,7 +164,7 @@ impl Workflows {
         after: Option<ExecutionId>,
         len: usize,
     ) -> Result<Vec<Entry>, Error> {
-        // The embedded store never waits, so a pass over all heads would keep its thread, and hold up the timers.
+        // The embedded store never yields, so a full scan would otherwise block the thread and delay timers.
         tokio::task::yield_now().await;
         let store = &self.args.store;
         let prefix = keys::heads(space);

@@ -22,7 +22,7 @@ use super::{Workflows, keys};
 use crate::head::HORIZON_MS;
 use crate::{Error, Head};
 
-/// The pause between two looks at the timers. It is well below the time by which they are queued early.
+/// The interval between timer scans. Well below `HORIZON_MS`, so timers are queued before they are due.
 const SCAN_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The least time between two counts of all executions.
@@ -37,7 +37,8 @@ const CONCURRENCY: usize = 32;
 /// Keys that are deleted at once; etcd takes 128 writes in a transaction.
 const DELETIONS_MAX: usize = 100;
 
-/// When the recorded usage was last in doubt: at the node's start, since a killed node loses changes, or when a space became full.
+/// When a usage recount was last requested: at startup, because a killed node loses unsent changes, or when a space
+/// became full.
 #[derive(Debug, Default)]
 struct CountRequest {
     at_ms: AtomicU64,
@@ -173,7 +174,7 @@ impl Workflows {
         head.expires_at_ms().max(kept_until_ms)
     }
 
-    /// Removes a head. A timer without a head is left, which leads to the removal of its log.
+    /// Removes a head, and leaves a timer that triggers the removal of its log.
     async fn remove(&self, head: &Head, revision: Revision) -> Result<(), Error> {
         let space = &head.space;
         let key = keys::head(&head.space, head.id);
@@ -221,7 +222,7 @@ impl Workflows {
         Ok(delete(writes).await.map(drop)?)
     }
 
-    /// Counts, unless a node has done so since the request, or recently.
+    /// Recounts usage, unless some node has done so recently or since the request.
     async fn count_if_requested(&self, request: &CountRequest) -> Result<(), Error> {
         let store = &self.args.store;
         let now_ms = now_ms();
@@ -284,7 +285,7 @@ pub(super) async fn for_each<T, F: Future<Output = Result<(), Error>>>(
     let mut outcome = Ok(());
     while let Some(result) = handled.next().await {
         match ignore_race(result) {
-            // Each further one would wait for the store as well.
+            // Stop early, because every remaining item would also wait for the store.
             Err(error @ Error::Store(StoreError::Unavailable { .. })) => return Err(error),
             result => outcome = outcome.and(result),
         }

@@ -18,14 +18,14 @@ use crate::{Error, ErrorObject, Head, Outcome, Status, TransitionError};
 const TRIAL_WAIT: Duration = Duration::from_secs(20);
 const TRIAL_BACKOFF: Backoff = Backoff::capped(Duration::from_millis(10), Duration::from_secs(1));
 
-/// The most called workflows that a request checks. Further ones are checked when their calls go on.
+/// Maximum called workflows that a request validates. The rest are validated when their calls resume.
 const CALLED_CHECKED_MAX: usize = 1000;
 
 impl Workflows {
     /// Resumes a failed or timed-out workflow, or moves a workflow to the live code. It is still moving if the trial takes long.
     ///
     /// # Errors
-    /// [`TransitionError::NotResumable`] and [`TransitionError::Ended`] leave it as it was; [`Error::NotFound`], [`Error::Full`], or the store's.
+    /// [`TransitionError::NotResumable`] and [`TransitionError::Ended`] leave it as it was; [`Error::NotFound`], [`Error::Full`], or a store error.
     pub async fn resume(
         &self,
         space: &Space,
@@ -57,7 +57,7 @@ impl Workflows {
         }
     }
 
-    /// Lets a resumed workflow wait again for the execution of a call, and resumes that if it had failed before.
+    /// Reattaches a resumed workflow to the execution that it called, and resumes that execution if it had failed.
     pub(super) async fn rejoin_call(
         &self,
         (space, id): (&Space, ExecutionId),
@@ -184,7 +184,8 @@ impl Workflows {
         stored.await
     }
 
-    /// The live code for a move. Otherwise checks that the execution's own code still exists.
+    /// Returns the live code for a move. For a plain resume, checks that the original code still exists and returns
+    /// `None`.
     fn code_for(&self, head: &Head, options: Resume) -> Result<Option<Code>, Error> {
         let registry = self.registry()?;
         let space = &head.space;

@@ -123,7 +123,8 @@ impl Workflows {
         })
     }
 
-    /// `caller` is the chain of a caller that waits, whose release the execution stays in.
+    /// Starts an execution. `caller` is a synchronous caller's chain, which pins the execution to that caller's
+    /// release.
     async fn start_for(
         &self,
         caller: Option<&Chain>,
@@ -153,10 +154,10 @@ impl Workflows {
         known.await?.ok_or(Error::NameTaken { name, id })
     }
 
-    /// Waits until an execution has ended, for at most 15 minutes. It goes on without its caller.
+    /// Waits up to 15 minutes for an execution to finish. The execution continues if the caller disconnects.
     ///
     /// # Errors
-    /// When it takes longer, or it or its result is removed.
+    /// Fails on timeout, or if the execution or its result was removed.
     pub async fn wait(&self, space: &Space, id: ExecutionId) -> Result<(Head, Outcome), Error> {
         let (head, outcome) = self.wait_for_end(space, id).await?;
         if head.lacks_result() {
@@ -235,7 +236,7 @@ impl Workflows {
     /// Finds the execution of a function that has this name.
     ///
     /// # Errors
-    /// The store's.
+    /// Fails if the store cannot be read.
     pub async fn id_of_name(
         &self,
         space: &Space,

@@ -20,13 +20,14 @@ use crate::{Error, Head, State, Status, TransitionError};
 /// Larger entries of the log go to the archives.
 const INLINE_BYTES_MAX: usize = 64 << 10;
 
-/// What a key takes in etcd besides its value.
+/// Per-key storage overhead in etcd.
 const KEY_BYTES: u64 = 128;
 
 /// The size of an id as text.
 const ID_BYTES: u64 = 36;
 
-/// An archive counts with a sixteenth of its size, and at least with this. So the quota also bounds their disk space and number.
+/// An archive counts towards the quota with 1/16 of its size, but at least this much. The quota therefore also limits
+/// the archives' disk space and number.
 const ARCHIVE_BYTES_MIN: u64 = 16 << 10;
 
 /// Entries of the log that are read at once.
@@ -53,7 +54,7 @@ impl Workflows {
     /// Reads the head of an execution.
     ///
     /// # Errors
-    /// [`Error::NotFound`], or the store's.
+    /// [`Error::NotFound`], or a store error.
     pub async fn head(&self, space: &Space, id: ExecutionId) -> Result<Head, Error> {
         Ok(self.versioned_head(space, id).await?.0)
     }
@@ -68,10 +69,10 @@ impl Workflows {
         Ok((parse_head(&entry)?, entry.revision))
     }
 
-    /// Changes an execution by `decide`, which gets the time, and is repeated after a concurrent change.
+    /// Applies `decide` to an execution at the current time and commits the result, retrying on conflict.
     ///
     /// # Cancel safety
-    /// The change may be stored. The index of timers then leads to work that was not queued.
+    /// The change may still be stored. The timer index then recovers any work that was not queued.
     pub(super) async fn change<T>(
         &self,
         (space, id): (&Space, ExecutionId),
@@ -183,7 +184,7 @@ impl Workflows {
         }
     }
 
-    /// The events after a known part of the log; `None` if the head's log does not continue that.
+    /// Reads the events after a known prefix of the log. Returns `None` if the stored log does not extend that prefix.
     async fn read_log(&self, head: &Head, known: Log) -> Result<Option<Vec<Event>>, Error> {
         let prefix = keys::log(&head.space, head.id);
         let mut number = known.entries;
@@ -388,7 +389,7 @@ fn report(head: &Head, failures: &Failures) {
 
 pub(super) fn encode(entry: &LogEntry<impl Serialize>) -> Bytes {
     let bytes = rmp_serde::to_vec_named(entry).expect("events can be serialized");
-    // The embedded store keeps the buffer.
+    // Drop spare capacity, because the embedded store keeps the buffer.
     bytes.into_boxed_slice().into()
 }
 

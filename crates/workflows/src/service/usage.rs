@@ -16,7 +16,7 @@ use crate::Error;
 /// The high and low watermarks for reducing executions to summaries, in percent of `workflows.bytes_max`.
 pub(super) const REDUCTION_PERCENT: (u64, u64) = (80, 75);
 
-/// The part of `workflows.bytes_max`, in percent, up to which running executions go on.
+/// Running executions pause when usage exceeds this percentage of `workflows.bytes_max`.
 const PROGRESS_PERCENT: u64 = 150;
 
 #[derive(Debug, Default)]

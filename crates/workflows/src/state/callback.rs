@@ -121,7 +121,7 @@ impl State {
         );
     }
 
-    /// When a callback times out: in any case, and without a further heartbeat.
+    /// Returns a callback's overall deadline and its heartbeat deadline.
     fn limits_ms(&self, position: usize) -> (Option<u64>, Option<u64>) {
         let operation = &self.operations[position];
         let Options::Callback {

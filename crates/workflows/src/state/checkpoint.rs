@@ -79,7 +79,8 @@ impl State {
         }
     }
 
-    /// The answer to the last checkpoint, if this repeats it. An invocation sends the next only after it has that answer.
+    /// Returns the previous response if this checkpoint is a retry. Only the last checkpoint can be retried, because an
+    /// invocation sends them sequentially.
     fn repeat(&mut self, checkpoint: &Checkpoint) -> Option<CheckpointAck> {
         let invocation = self.head.invocation.as_ref()?;
         let (client_token, since) = invocation.last_checkpoint.as_ref()?;
@@ -216,7 +217,7 @@ impl State {
         }
     }
 
-    /// A call that cannot be made fails by itself, so that the workflow can catch that.
+    /// Starts a call. An invalid target fails only the call, so that the workflow can catch the error.
     fn start_call(
         &mut self,
         position: usize,

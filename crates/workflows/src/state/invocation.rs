@@ -19,7 +19,8 @@ use crate::{ErrorObject, Outcome, Status};
 const RETRY_PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(300));
 const RETRY_BACKOFF: Backoff = Backoff::new(RETRY_PAUSES.0, RETRY_PAUSES.1);
 
-/// The attempts of a function that fails before its first checkpoint, as on AWS. Its caller may be waiting, and nothing is half done.
+/// The attempt limit before the first checkpoint, as on AWS. It is low because the caller may be waiting and no
+/// progress would be lost.
 const FIRST_ATTEMPTS_MAX: u32 = 5;
 
 /// How often in a row a function may return `PENDING` with nothing to wait for.
@@ -155,7 +156,8 @@ impl State {
         self.record(now_ms, 0, completed);
     }
 
-    /// A change during the invocation leads to another, also if a checkpoint has reported it: its branch may have suspended before.
+    /// Handles a `PENDING` response. Any change during the invocation triggers another, even if a checkpoint reported
+    /// it, because the affected branch may already have suspended.
     fn suspend(&mut self, now_ms: u64) {
         let waits = self
             .operations

@@ -84,7 +84,8 @@ impl State {
         state
     }
 
-    /// Stands in for an execution whose history cannot be read. Only its end may be stored, which is all after its first event.
+    /// Builds a placeholder for an execution with an unreadable history. Its first event is fake, so store only the
+    /// completion events that follow.
     pub(crate) fn without_history(head: Head) -> Self {
         let mut state = Self::empty(head);
         let input = "".into();
@@ -93,7 +94,7 @@ impl State {
         state
     }
 
-    /// Records all that the passing of time has changed. Precedes every other change.
+    /// Applies expired timers and deadlines. Call this before any other change.
     pub(crate) fn advance(&mut self, rules: Rules, now_ms: u64) {
         if self.head.status != Status::Running {
             // A finished execution may still have a running trial.
@@ -153,7 +154,7 @@ impl State {
         }
     }
 
-    /// Records that the delivery of the timer with this number does nothing more, so that all further work needs another.
+    /// Marks this timer's delivery as consumed, so that further work queues a new one.
     pub(crate) fn use_timer(&mut self, number: u32) {
         let timer = &mut self.head.timer;
         if timer.number == number {
@@ -221,7 +222,7 @@ impl State {
         }
     }
 
-    /// Ends an operation from outside, which the function must learn.
+    /// Completes an operation externally, and schedules an invocation so that the function sees the outcome.
     pub(super) fn complete(
         &mut self,
         position: usize,
@@ -281,7 +282,7 @@ impl State {
             .next_call()
             .map(|(position, _)| self.operations[position].started_at_ms);
         let times = match &head.invocation {
-            // Its checkpoints and its end fire the timers.
+            // During an invocation, its checkpoints and its completion fire the operations' timers.
             Some(invocation) => [
                 Some(invocation.deadline_ms),
                 call_ms.map(|ms| ms + CALL_DELAY_MS),

@@ -20,7 +20,7 @@ const HOLD_SECONDS: u32 = 3600;
 const TRIAL_ERROR_BYTES_MAX: usize = 512;
 
 impl State {
-    /// Checks that it can be resumed once its end is settled.
+    /// Checks that the execution can be resumed once its completion has been reported.
     pub(crate) fn check_resumption(
         &self,
         resumption: &Resumption,
@@ -46,7 +46,7 @@ impl State {
         Err(TransitionError::NotResumable(why))
     }
 
-    /// Resumes it, or requests the trial of a move. A second request for the same move changes nothing.
+    /// Resumes the execution, or requests a trial of new code. Requesting the same move again has no effect.
     pub(crate) fn resume(
         &mut self,
         resumption: &Resumption,
@@ -118,9 +118,9 @@ impl State {
         })
     }
 
-    /// The state that its trial sees; `None` without a trial.
+    /// Returns the state that the trial invocation sees, or `None` without a trial.
     ///
-    /// Steps in branches wait there: one must not run before the SDK has compared the other branches.
+    /// Failed steps in branches appear as waiting, so that none runs before the SDK has compared all branches.
     pub(crate) fn trial_view(&self, now_ms: u64) -> Option<Self> {
         let trial = self.head.trial.as_ref()?;
         let mut view = self.clone();
@@ -164,7 +164,8 @@ impl State {
         head.invoke_at_ms = (has_changed || !held.is_empty()).then_some(now_ms);
     }
 
-    /// Accepts or rejects the trial that runs by its answer. Returns whether the answer counts, as it does without a trial.
+    /// Accepts or rejects the running trial based on its outcome. Returns `false` if it was rejected and the outcome
+    /// must be ignored.
     pub(super) fn finish_trial(&mut self, answer: &Answer, now_ms: u64) -> bool {
         if self.head.running_trial().is_none() {
             return true;
@@ -230,7 +231,8 @@ impl State {
         })
     }
 
-    /// If no operation is known to be the cause, other code may get past the error without going back.
+    /// Chooses the operations to discard. An unforced move avoids a risky guess at the cause, because the new code may
+    /// get past the error without rewinding.
     fn rewind_for(&self, resumption: &Resumption) -> Rewind {
         let guessed = self.rewind(&resumption.lost_calls, true);
         if resumption.code.is_none() || resumption.force || self.risks(&guessed).is_none() {

@@ -44,9 +44,11 @@ struct Tree<'a> {
 }
 
 impl State {
-    /// What a resumption of a failed execution changes. The executions of `lost_calls` are removed or stopped.
+    /// Computes what resuming a failed execution changes. `lost_calls` are calls whose executions were removed or
+    /// stopped.
     ///
-    /// The cause of an error is the operation with the same message. Without one, `guesses` takes the last that failed.
+    /// An error's cause is the operation with the same message. If none matches and `guesses` is set, the last failed
+    /// operation is used.
     pub(super) fn rewind(&self, lost_calls: &[usize], guesses: bool) -> Rewind {
         let mut rewind = Rewind::default();
         if self.head.status.is_failure() {
@@ -190,7 +192,8 @@ impl<'a> Tree<'a> {
         failed().filter(overlaps).collect()
     }
 
-    /// A batch succeeds although branches have failed. The code throws their error afterwards.
+    /// Whether an operation or one of its branches failed. A batch succeeds even with failed branches, and the code
+    /// throws their error afterwards.
     fn has_failed(&self, position: usize) -> bool {
         let operation = &self.state.operations[position];
         operation.is_failure()
@@ -254,7 +257,7 @@ impl<'a> Tree<'a> {
                 OperationType::Step if !self.has_thrown => {
                     (self.started_last.contains(&position), false)
                 }
-                // Nobody could complete it meanwhile, so its time limits start anew.
+                // The callback could not be completed while the workflow was failed, so its timeouts restart.
                 OperationType::Callback => (false, operation.due_ms.is_some()),
                 // The called execution may have finished meanwhile.
                 OperationType::ChainedInvoke if !unstarted.contains(&position) => {

@@ -1,4 +1,4 @@
-//! The records in which nodes announce their peer addresses, and when one of them is removed.
+//! The store records in which nodes announce their peer addresses, and the removal of stale ones.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -43,7 +43,7 @@ struct Announcement {
 pub(super) struct AbsenceTracker(BTreeMap<String, (Revision, Instant)>);
 
 impl AbsenceTracker {
-    /// Takes a listing, and returns the nodes whose records are to be removed.
+    /// Updates the tracker from a listing, and returns the nodes whose records should be removed.
     pub(super) fn update(
         &mut self,
         records: &Records,

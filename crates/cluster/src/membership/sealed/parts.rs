@@ -11,19 +11,19 @@ use super::seal::OVERHEAD_BYTES;
 /// The largest datagram that is sent. It fits the smallest MTU of IPv6, 1,280 bytes, with the headers of IP and UDP.
 pub(super) const SENT_BYTES_MAX: usize = 1200;
 
-/// The most bytes that one such datagram carries.
+/// Maximum payload of a sent datagram.
 pub(super) const PAYLOAD_BYTES_MAX: usize = SENT_BYTES_MAX - OVERHEAD_BYTES;
 
-/// The most bytes that a datagram may have over IPv4. chitchat fills a message up to this size.
+/// Maximum UDP payload over IPv4. chitchat fills a message up to this size.
 pub(super) const DATAGRAM_BYTES_MAX: usize = 65_507;
 
 /// The most bytes of a message that one part carries.
 pub(super) const PART_BYTES_MAX: usize = PAYLOAD_BYTES_MAX - 2;
 
-/// The most parts of a message.
+/// Maximum number of parts per message.
 pub(super) const PARTS_MAX: usize = DATAGRAM_BYTES_MAX.div_ceil(PART_BYTES_MAX);
 
-/// The payloads of a message of up to [`DATAGRAM_BYTES_MAX`] bytes.
+/// Splits a message of up to [`DATAGRAM_BYTES_MAX`] bytes into datagram payloads.
 pub(super) fn split(message: &[u8]) -> impl Iterator<Item = Vec<u8>> {
     let parts = message.chunks(PART_BYTES_MAX);
     let count = u8::try_from(parts.len()).expect("a message fits a datagram");
@@ -32,7 +32,7 @@ pub(super) fn split(message: &[u8]) -> impl Iterator<Item = Vec<u8>> {
         .map(move |(index, part)| [&[index, count], part].concat())
 }
 
-/// The newest message of one sender whose parts are arriving, in any order.
+/// Reassembles a sender's newest message from parts that arrive in any order.
 #[derive(Debug, Default)]
 pub(super) struct Reassembly {
     /// The counter of its first part.
@@ -54,7 +54,7 @@ pub(super) enum ReassemblyOutcome {
 }
 
 impl Reassembly {
-    /// Adds the payload of a datagram. Each counter comes at most once.
+    /// Adds a datagram's payload. The caller passes each counter at most once.
     pub(super) fn add(&mut self, counter: u64, payload: &[u8]) -> ReassemblyOutcome {
         let [index, count, bytes @ ..] = payload else {
             return ReassemblyOutcome::Malformed;

@@ -18,8 +18,8 @@ const HEADER_BYTES: usize = 1 + SESSION_BYTES + 8;
 const INNER_BYTES: usize = 1 + SESSION_BYTES;
 const TAG_BYTES: usize = 16;
 
-/// The first counter of a session. It tells peers that this node reads [`Kind::Part`]: earlier versions count from 0, and no other
-/// place in a datagram takes a value that they accept and ignore.
+/// A session's first counter. The high bit advertises support for [`Kind::Part`]: older versions count from 0, and no
+/// other field accepts a value that they would ignore.
 const FIRST_COUNTER: u64 = 1 << 63;
 
 /// The bytes that sealing adds to a payload.
@@ -49,7 +49,7 @@ impl fmt::Debug for Session {
 pub(super) enum Kind {
     /// A gossip message.
     Whole,
-    /// The first half of a gossip message, from or to a node that knows no [`Kind::Part`].
+    /// The first half of a gossip message, exchanged with a node that does not support [`Kind::Part`].
     First,
     /// The second half of a gossip message.
     Rest,
@@ -94,7 +94,7 @@ pub(super) struct OpenedDatagram {
 }
 
 impl OpenedDatagram {
-    /// Whether its sender reads [`Kind::Part`].
+    /// Whether the sender supports [`Kind::Part`].
     pub(super) fn sender_joins_parts(&self) -> bool {
         self.counter >= FIRST_COUNTER
     }
@@ -151,7 +151,7 @@ impl Seal {
         self.counter = FIRST_COUNTER;
     }
 
-    /// Counts as a version that knows no [`Kind::Part`].
+    /// Simulates an older version without [`Kind::Part`].
     #[cfg(test)]
     pub(super) fn count_from_zero(&mut self) {
         self.counter = 0;

@@ -17,13 +17,13 @@ use super::parts::{
 use super::seal::{Kind, OVERHEAD_BYTES, OpenError, OpenedDatagram, Seal, Session};
 use super::window::Window;
 
-/// Senders whose counters are remembered. When there are more, this end starts a new session instead of forgetting one of them.
+/// Maximum senders with a replay window. Beyond this, the node starts a new session instead of evicting a window.
 const SENDERS_MAX: usize = 1024;
 
 /// Addresses whose sessions are remembered; forgetting one costs a Hello.
 const ROUTES_MAX: usize = 4096;
 
-/// Recent counters per address, by which a Hello is matched to the address that it answers for.
+/// How many sent counters are kept per address, to match a Hello to the address that was contacted.
 const RECENT_MAX: usize = 32 + PARTS_MAX;
 
 /// What to do about a received datagram.
@@ -139,7 +139,7 @@ impl Sessions {
         seal_message(&mut self.seal, route, message)
     }
 
-    /// Decides about a received datagram.
+    /// Decrypts a received datagram, checks it for replay, and returns the action to take.
     pub(super) fn incoming(&mut self, address: SocketAddr, datagram: &[u8]) -> Incoming {
         let opened = match self.seal.open(datagram) {
             Ok(opened) => opened,
@@ -276,7 +276,7 @@ fn seal_message(seal: &mut Seal, route: &mut Route, message: &[u8]) -> Vec<Vec<u
     datagrams
 }
 
-/// Splits a message in the way that its receiver can join.
+/// Splits a message into a format that its receiver can reassemble.
 fn payloads(route: &Route, message: &[u8]) -> Vec<(Kind, Vec<u8>)> {
     if message.len() <= PAYLOAD_BYTES_MAX {
         vec![(Kind::Whole, message.to_vec())]
@@ -289,7 +289,8 @@ fn payloads(route: &Route, message: &[u8]) -> Vec<(Kind, Vec<u8>)> {
     } else if (2 * PAYLOAD_BYTES_MAX + 1..=DATAGRAM_BYTES_MAX - OVERHEAD_BYTES)
         .contains(&message.len())
     {
-        // An earlier version joins only two halves, so this message needs IP fragments, as those of that node do.
+        // Older versions reassemble only two halves, so this message must rely on IP fragmentation, as their own
+        // messages do.
         vec![(Kind::Whole, message.to_vec())]
     } else {
         let (first, rest) = message.split_at(message.len() / 2);

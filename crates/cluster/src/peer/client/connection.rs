@@ -101,7 +101,7 @@ impl Connection {
         }
         let may_stream = request.may_stream;
         request.write(&mut self.output);
-        // A peer that stops reading may have sent its refusal before.
+        // Read even if the write fails: the peer may have sent a rejection before it stopped reading.
         let sent = poll_fn(|context| self.output.poll_send(&mut self.stream, context)).await;
         self.is_kept = sent.is_ok();
         let mut seen = 0;
@@ -190,7 +190,7 @@ impl Connection {
         self.input.reserve(room);
         match self.stream.read_buf(&mut self.input).await {
             Ok(1..) => Ok(()),
-            // rustls has a long text for a TLS session that was not closed, which a killed process leaves.
+            // A killed peer does not close its TLS session. Replace rustls's verbose error for that case.
             Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => Err(lost(error)),
             Ok(0) | Err(_) => Err(lost(answer::Error::Cut)),
         }

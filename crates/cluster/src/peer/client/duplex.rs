@@ -35,7 +35,8 @@ struct Exchange {
     timer: Timer,
 }
 
-/// Takes the stream only once the peer's function has the call. From then on the peer applies the time limits.
+/// Forwards a streamed request. The stream is consumed only after the call reaches the peer's function. From then on,
+/// the peer enforces the timeouts.
 pub(super) async fn invoke(
     connections: Arc<PeerConnections>,
     mut head: InvokeHead,

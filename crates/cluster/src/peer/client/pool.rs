@@ -62,7 +62,7 @@ impl PeerConnections {
             .filter(|connection| connection.idle_since.elapsed() < IDLE_TIMEOUT)
     }
 
-    /// Returns a connection to the pool, if it takes another request.
+    /// Returns a connection to the pool if it is reusable.
     pub(super) fn put(&self, mut connection: Box<Connection>) {
         connection.idle_since = Instant::now();
         let mut idle = self.idle.lock();

@@ -60,11 +60,11 @@ impl Streaming {
         let Some(stream) = head.stream else {
             return Err(self.protocol("the response has neither a length nor a stream head"));
         };
-        // A peer's number may be too large for the clock.
+        // The peer's value could overflow `Instant`.
         let run = Duration::from_millis(stream.remaining_ms);
         let run_until = Instant::now().checked_add(run).unwrap_or(self.deadline);
         if is_visit {
-            // The peer decides how long a visitor's download may last.
+            // The peer enforces the time limit of a client's download.
             self.deadline = self.deadline.max(run_until);
         }
         let deadline = Deadline::at(run_until.min(self.deadline).into_std());

@@ -16,7 +16,7 @@ use crate::peer::Fingerprint;
 /// How long an unknown caller may wait until gossip reports it: it may have learned of this node first.
 const UNKNOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A caller counts as dead when its heartbeats were missing at so many checks in a row.
+/// A caller is considered dead after this many consecutive checks without heartbeats.
 const DEAD_CHECKS: u32 = 3;
 const DEAD_CHECK_INTERVAL: Duration = Duration::from_secs(20);
 
@@ -37,8 +37,8 @@ impl Callers {
         }
     }
 
-    /// Waits until the holder of a certificate is a member; returns the token that closes its connections, or `None` if it is no
-    /// member.
+    /// Waits for gossip to report the certificate's owner as a member. Returns the token that closes its connections,
+    /// or `None` on timeout.
     pub(super) async fn admit(&self, fingerprint: Fingerprint) -> Option<CancellationToken> {
         let mut members = self.members.clone();
         let known = members.wait_for(|members| is_member(members, fingerprint));

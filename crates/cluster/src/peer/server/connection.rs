@@ -1,4 +1,4 @@
-//! One connection of a peer.
+//! Serves one incoming peer connection.
 
 use std::io;
 use std::pin::pin;
@@ -112,7 +112,8 @@ async fn serve_member(stream: TlsStream<TcpStream>, shared: Arc<Shared>, gone: C
     }
 }
 
-/// Tells the caller that it is no member. Gossip may not have reported it yet, so it must learn that nothing ran.
+/// Rejects a non-member with an explicit response. The caller may be a new node that gossip has not reported yet, and
+/// needs to know that nothing ran.
 async fn refuse_non_member(stream: TlsStream<TcpStream>) {
     let handler = |_| async { Refusal::NotMember.response() };
     log_end(http1::server::serve(stream, OPTIONS, &Activity::default(), handler).await);

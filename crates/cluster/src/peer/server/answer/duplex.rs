@@ -84,12 +84,12 @@ async fn read_head(body: &mut Incoming) -> Result<InvokeHead, Refusal> {
     }
 }
 
-/// The client's bytes. The caller limits their size and pauses.
+/// Streams the client's request body. The calling node enforces the size limit and idle timeout.
 fn pieces(body: Incoming, want: oneshot::Sender<()>, is_read: Arc<AtomicBool>) -> RequestChunks {
     let state = (body, Some(want), is_read);
     let pieces = stream::try_unfold(state, |(mut body, want, is_read)| async move {
         if let Some(want) = want {
-            // The reply may have begun, which asks for the bytes too.
+            // The receiver is gone if the reply has started, which also tells the caller to send the body.
             let _ = want.send(());
         }
         let next = body.next_piece().await;

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use config::Store;
-use config::store::{Error, Precondition, Revision};
+use config::store::{Error, Precondition, Revision, unless_conflict};
 use protocol::NodeId;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -97,10 +97,7 @@ pub(super) async fn announce(
 pub(super) async fn remove(store: &dyn Store, gone: Vec<(String, Revision)>) -> Result<(), Error> {
     for (node, revision) in gone {
         let key = format!("{PREFIX}{node}");
-        match store.delete(&key, Some(Precondition::At(revision))).await {
-            Ok(_) | Err(Error::Precondition { .. }) => {}
-            Err(error) => return Err(error),
-        }
+        unless_conflict(store.delete(&key, Some(Precondition::At(revision))).await)?;
     }
     Ok(())
 }

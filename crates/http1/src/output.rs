@@ -45,7 +45,7 @@ impl Output {
     }
 
     /// Whether a piece of this length can be appended before the rest is sent.
-    pub(crate) fn has_room(&self, length: usize) -> bool {
+    pub(crate) fn has_capacity(&self, length: usize) -> bool {
         self.buffer.len() <= COPY_BYTES_MAX && (length <= COPY_BYTES_MAX || self.large.is_none())
     }
 

@@ -48,14 +48,14 @@ pub(crate) struct Limits {
 /// The state of one call.
 pub(crate) struct State {
     limiter: Limiter,
-    is_over: Arc<AtomicBool>,
+    is_cancelled: Arc<AtomicBool>,
     pub(crate) log: Log,
 }
 
 /// Interrupts the plugin when the caller stops waiting for it.
 struct InterruptOnDrop {
     engine: Engine,
-    is_over: Arc<AtomicBool>,
+    is_cancelled: Arc<AtomicBool>,
 }
 
 /// One call, ready to be made.
@@ -108,12 +108,12 @@ impl Call {
     /// # Cancel safety
     /// Dropping the future interrupts the call.
     pub(crate) async fn run(self, deadline: Instant) -> Result<Vec<u8>, Failure> {
-        let is_over = Arc::new(AtomicBool::new(false));
+        let is_cancelled = Arc::new(AtomicBool::new(false));
         let interrupt = InterruptOnDrop {
             engine: self.instance.module().engine().clone(),
-            is_over: Arc::clone(&is_over),
+            is_cancelled: Arc::clone(&is_cancelled),
         };
-        let running = tokio::task::spawn_blocking(move || self.run_blocking(is_over));
+        let running = tokio::task::spawn_blocking(move || self.run_blocking(is_cancelled));
         let outcome = timeout_at(deadline, running).await;
         drop(interrupt);
         match outcome {
@@ -123,7 +123,7 @@ impl Call {
         }
     }
 
-    fn run_blocking(self, is_over: Arc<AtomicBool>) -> Result<Vec<u8>, Failure> {
+    fn run_blocking(self, is_cancelled: Arc<AtomicBool>) -> Result<Vec<u8>, Failure> {
         let Limits {
             memory_bytes_max,
             log_bytes_max,
@@ -131,7 +131,7 @@ impl Call {
         } = self.limits;
         let state = State {
             limiter: Limiter::new(memory_bytes_max),
-            is_over,
+            is_cancelled,
             log: Log {
                 plugin: Arc::clone(&self.plugin),
                 stage: self.stage,
@@ -144,14 +144,14 @@ impl Call {
         store.set_epoch_deadline(1);
         store.epoch_deadline_callback(|context| {
             // All calls share the engine's epoch, so the interrupt may be meant for another call.
-            Ok(if context.data().is_over.load(Ordering::Acquire) {
+            Ok(if context.data().is_cancelled.load(Ordering::Acquire) {
                 UpdateDeadline::Interrupt
             } else {
                 UpdateDeadline::Continue(1)
             })
         });
         // The call may have been dropped before the epoch of its store was set.
-        if store.data().is_over.load(Ordering::Acquire) {
+        if store.data().is_cancelled.load(Ordering::Acquire) {
             return Err(Failure::TimedOut);
         }
         let outcome = self.call_export(&mut store);
@@ -259,7 +259,7 @@ pub(crate) fn one_line(error: &wasmtime::Error) -> String {
 
 impl Drop for InterruptOnDrop {
     fn drop(&mut self) {
-        self.is_over.store(true, Ordering::Release);
+        self.is_cancelled.store(true, Ordering::Release);
         self.engine.increment_epoch();
     }
 }

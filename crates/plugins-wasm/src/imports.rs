@@ -61,7 +61,9 @@ pub(crate) fn linker(engine: &Engine) -> Result<Linker<State>> {
 /// `hearth.log(level, ptr, len)`: level 0 debug, 1 info, 2 warn, 3 error; the text is UTF-8.
 fn log(mut caller: Caller<'_, State>, level: i32, pointer: u32, length: u32) -> Result<()> {
     let Some(memory) = memory(&mut caller) else {
-        return Err(wasmtime::Error::msg("hearth.log requires the plugin to export its memory"));
+        return Err(wasmtime::Error::msg(
+            "hearth.log requires the plugin to export its memory",
+        ));
     };
     let (bytes, state) = memory.data_and_store_mut(&mut caller);
     let text = slice(bytes, pointer, length)
@@ -81,7 +83,7 @@ fn abort(
 ) -> Result<()> {
     let texts = memory(&mut caller).map(|memory| {
         let bytes = memory.data(&caller);
-        (text_of_script(bytes, message), text_of_script(bytes, file))
+        (read_utf16(bytes, message), read_utf16(bytes, file))
     });
     let (message, file) = texts.unwrap_or_default();
     Err(wasmtime::Error::msg(format!(
@@ -100,7 +102,7 @@ pub(crate) fn slice(memory: &[u8], pointer: u32, length: u32) -> Option<&[u8]> {
     memory.get(start..end)
 }
 
-fn text_of_script(memory: &[u8], pointer: u32) -> String {
+fn read_utf16(memory: &[u8], pointer: u32) -> String {
     let length = pointer
         .checked_sub(4)
         .and_then(|at| slice(memory, at, 4))

@@ -31,7 +31,7 @@ pub(crate) enum Error {
 }
 
 /// A module, ready to be called.
-pub(crate) struct Loaded {
+pub(crate) struct LoadedModule {
     instance: InstancePre<State>,
     limits: Limits,
     modes: Modes,
@@ -56,7 +56,7 @@ enum HookMode {
     Async,
 }
 
-impl Loaded {
+impl LoadedModule {
     /// Reads and compiles a module, and calls its `hearth_hooks`.
     pub(crate) async fn load(
         compiler: &Compiler,

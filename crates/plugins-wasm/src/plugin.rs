@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::answer::Answer;
 use crate::call::{Compiler, Failure};
-use crate::module::{self, Loaded};
+use crate::module::{self, LoadedModule};
 use crate::observe_queue::ObserveQueue;
 
 /// A plugin of this node.
@@ -31,7 +31,7 @@ pub(crate) struct Plugin {
     on_failure: OnFailure,
     /// The plugin's options, as a JSON object.
     options: String,
-    loaded: ArcSwap<Loaded>,
+    loaded: ArcSwap<LoadedModule>,
     /// Limits concurrent calls.
     pub(crate) permits: Semaphore,
     /// Throttled separately per outcome, so that one kind of failure does not hide another.
@@ -67,7 +67,8 @@ impl Plugin {
         let name: Arc<str> = entry.name.as_str().into();
         let file_bytes_max = settings.file_max.0;
         let timeout = settings.timeout;
-        let loaded = Loaded::load(compiler, &entry.path, file_bytes_max, &name, timeout).await?;
+        let loaded =
+            LoadedModule::load(compiler, &entry.path, file_bytes_max, &name, timeout).await?;
         let observe_bytes_max = usize::try_from(settings.observe_bytes_max.0);
         tracing::info!(target: "plugins::wasm::plugin", plugin = &*name, path = %entry.path.display(), "plugin loaded");
         Ok(Self {
@@ -90,7 +91,7 @@ impl Plugin {
 
     /// Loads its file again; keeps the current module if that fails.
     pub(crate) async fn reload(&self) -> Result<(), module::Error> {
-        let loading = Loaded::load(
+        let loading = LoadedModule::load(
             &self.compiler,
             &self.path,
             self.file_bytes_max,

@@ -62,7 +62,7 @@ impl Outbox {
         let mut changes = Vec::new();
         let mut bytes = HEAD_BYTES;
         let mut list_bytes = 0;
-        for key in self.waiting_in_turn(entries) {
+        for key in self.waiting_round_robin(entries) {
             let value = entries.get(&key).cloned();
             let size = compressed_bytes(&key, value.as_deref());
             if list_of(&key).is_some() {
@@ -103,7 +103,7 @@ impl Outbox {
 
     /// Orders the pending keys. Each list has one queue for added and deleted keys, and one for changed values. The
     /// queues are served round-robin, so that many images or busy functions cannot delay the hint for a new instance.
-    fn waiting_in_turn(&self, entries: &BTreeMap<String, String>) -> Vec<String> {
+    fn waiting_round_robin(&self, entries: &BTreeMap<String, String>) -> Vec<String> {
         let mut by_age: Vec<(Instant, &str)> = (self.waiting.iter())
             .map(|(key, since)| (*since, key.as_str()))
             .collect();

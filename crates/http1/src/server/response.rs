@@ -103,7 +103,9 @@ where
         context: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
         while let Some(body) = &mut self.body {
-            if (self.piece.as_ref()).is_some_and(|piece| !connection.output.has_room(piece.len())) {
+            if (self.piece.as_ref())
+                .is_some_and(|piece| !connection.output.has_capacity(piece.len()))
+            {
                 ready!(connection.poll_send(context))?;
             }
             if let Some(piece) = self.piece.take() {

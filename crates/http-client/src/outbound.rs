@@ -31,7 +31,7 @@ enum AllowedTarget {
 /// The outbound policy blocked a request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{host} is at {address}, which is loopback, link-local, or of this machine or the cluster, and not in outbound.allow"
+    "{host} is at {address}, which is loopback, link-local, or belongs to this machine or the cluster, and is not in outbound.allow"
 )]
 pub struct ForbiddenAddress {
     host: String,

@@ -229,7 +229,7 @@ fn write_message(
         .and_then(|rest| rest.get_mut(..bytes));
     // A null pointer means that the allocation failed.
     let Some(mut room) = room.filter(|_| pointer != 0) else {
-        let why = format!("hearth_alloc has no room for a message of {length} bytes");
+        let why = format!("hearth_alloc could not allocate memory for a message of {length} bytes");
         return Err(Failure::Trapped(why));
     };
     for part in parts {

@@ -38,7 +38,7 @@ pub enum Error {
     NotFound(ExecutionId),
     /// The name was used with another payload.
     #[error(
-        "execution {id} has the name {name} and another payload; another payload needs another name"
+        "execution {id} has the name {name} but a different payload; use a new name for this payload"
     )]
     NameTaken {
         /// The name.
@@ -48,7 +48,7 @@ pub enum Error {
     },
     /// The execution has succeeded, and is reduced to a summary without its result.
     #[error(
-        "execution {0} has succeeded, but its result was removed with its details to make room (workflows.bytes_max)"
+        "execution {0} has succeeded, but its result was removed with its details to free storage (workflows.bytes_max)"
     )]
     ResultRemoved(ExecutionId),
     /// The storage quota for workflows is exhausted.

@@ -404,7 +404,7 @@ fn read_input(payload: &Bytes, function: &Function) -> Result<Arc<str>, Error> {
     let max = own_max.min(EXECUTION_PAYLOAD_BYTES_MAX);
     if bytes > max {
         let message = format!(
-            "the payload has {bytes} bytes, and a workflow of this function takes at most {max}"
+            "the payload has {bytes} bytes, but a workflow of this function accepts at most {max}"
         );
         return Err(Failure::new(
             ErrorCode::PayloadTooLarge,

@@ -140,7 +140,10 @@ impl Usage {
             return Ok(());
         }
         Err(Error::Full(format!(
-            "{consequence} in space {space}: its workflows have {own} bytes in the store, and it gets two thirds of what other spaces leave of {max} (workflows.bytes_max); succeeded and stopped workflows free most of their room a minute after their end, but names and failed workflows stay for their retention (durable.retentionDays)"
+            "{consequence} in space {space}: its workflows use {own} bytes, which exceeds its storage quota; a \
+             space may use two thirds of the storage not used by other spaces, out of {max} bytes \
+             (workflows.bytes_max); succeeded and stopped workflows release most of their storage a minute \
+             after finishing, but names and failed workflows stay for their retention (durable.retentionDays)"
         )))
     }
 }

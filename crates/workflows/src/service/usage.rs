@@ -16,7 +16,7 @@ use crate::Error;
 /// The high and low watermarks for reducing executions to summaries, in percent of `workflows.bytes_max`.
 pub(super) const REDUCTION_PERCENT: (u64, u64) = (80, 75);
 
-/// The part of `workflows.bytes_max`, in percent, up to which running executions go on.
+/// Running executions pause when usage exceeds this percentage of `workflows.bytes_max`.
 const PROGRESS_PERCENT: u64 = 150;
 
 #[derive(Debug, Default)]
@@ -140,7 +140,10 @@ impl Usage {
             return Ok(());
         }
         Err(Error::Full(format!(
-            "{consequence} in space {space}: its workflows have {own} bytes in the store, and it gets two thirds of what other spaces leave of {max} (workflows.bytes_max); succeeded and stopped workflows free most of their room a minute after their end, but names and failed workflows stay for their retention (durable.retentionDays)"
+            "{consequence} in space {space}: its workflows use {own} bytes, which exceeds its storage quota; a \
+             space may use two thirds of the storage not used by other spaces, out of {max} bytes \
+             (workflows.bytes_max); succeeded and stopped workflows release most of their storage a minute \
+             after finishing, but names and failed workflows stay for their retention (durable.retentionDays)"
         )))
     }
 }

@@ -1,11 +1,11 @@
-//! The records in which nodes announce their peer addresses, and when one of them is removed.
+//! The store records in which nodes announce their peer addresses, and the removal of stale ones.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use config::Store;
-use config::store::{Error, Precondition, Revision};
+use config::store::{Error, Precondition, Revision, unless_conflict};
 use protocol::NodeId;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -43,7 +43,7 @@ struct Announcement {
 pub(super) struct AbsenceTracker(BTreeMap<String, (Revision, Instant)>);
 
 impl AbsenceTracker {
-    /// Takes a listing, and returns the nodes whose records are to be removed.
+    /// Updates the tracker from a listing, and returns the nodes whose records should be removed.
     pub(super) fn update(
         &mut self,
         records: &Records,
@@ -97,10 +97,7 @@ pub(super) async fn announce(
 pub(super) async fn remove(store: &dyn Store, gone: Vec<(String, Revision)>) -> Result<(), Error> {
     for (node, revision) in gone {
         let key = format!("{PREFIX}{node}");
-        match store.delete(&key, Some(Precondition::At(revision))).await {
-            Ok(_) | Err(Error::Precondition { .. }) => {}
-            Err(error) => return Err(error),
-        }
+        unless_conflict(store.delete(&key, Some(Precondition::At(revision))).await)?;
     }
     Ok(())
 }

@@ -118,6 +118,9 @@ impl Groups {
         key: &str,
         fencing_token: u32,
     ) -> Result<GroupAdmission<'_>, StoreError> {
+        // A redrive by an earlier version resets the age, but does not set `is_redriven`.
+        let queued_at_ms = now_ms().saturating_sub(duration_ms(leased.age));
+        let released_at_ms = unix_ms(leased.delivery.accepted_at);
         if let Some((record, revision)) = self.read(key).await? {
             if record.fencing_token != fencing_token {
                 return Ok(GroupAdmission::Stale);
@@ -133,11 +136,14 @@ impl Groups {
         Ok(match tombstone {
             Some(tombstone) if tombstone.fencing_token != fencing_token => GroupAdmission::Stale,
             _ if leased.delivery.is_redriven => GroupAdmission::Ungrouped,
+            Some(tombstone) if queued_at_ms > tombstone.at_ms => GroupAdmission::Ungrouped,
             Some(tombstone) => GroupAdmission::Failed(Box::new(Failure {
                 is_last: true,
                 ..tombstone.reason
             })),
-            None if is_unmarked_redrive(leased) => GroupAdmission::Ungrouped,
+            None if queued_at_ms > released_at_ms + TOMBSTONE_AGE_MS / 2 => {
+                GroupAdmission::Ungrouped
+            }
             None => GroupAdmission::Stale,
         })
     }
@@ -255,13 +261,6 @@ pub(super) fn with_ticket(parked: Delivery, key: &str, fencing_token: u32) -> De
         group_ticket: Some(Box::new(ticket)),
         ..parked
     }
-}
-
-/// Recognizes a late redrive by an earlier version, which resets the age but does not set `is_redriven`. Without this
-/// check, an upgrade would drop such an event as a duplicate.
-fn is_unmarked_redrive(leased: &LeasedDelivery) -> bool {
-    let queued_at_ms = now_ms().saturating_sub(duration_ms(leased.age));
-    queued_at_ms > unix_ms(leased.delivery.accepted_at) + TOMBSTONE_AGE_MS / 2
 }
 
 fn tombstone_key(member_key: &str) -> String {

@@ -621,7 +621,7 @@ impl State {
         now: Instant,
         placement: &dyn InstancePlacement,
     ) -> Vec<Action> {
-        let view = self.inventory().rollout_view(key, now, placement);
+        let view = self.inventory().start_view(key, now, placement);
         let coming = self.inventory().coming(key);
         let role = self.inventory().role(key);
         let Some(entry) = self.pools.get_mut(key) else {

@@ -80,6 +80,30 @@ impl Inventory<'_> {
             is_node_drained: placement.is_drained(),
             ..PoolView::default()
         };
+        if entry.is_pinned() {
+            let active = self
+                .registry
+                .active_record(&function.space, &function.function_id);
+            // A restarted executor has its pools before it has a registry.
+            view.has_lost_volumes =
+                self.registry.is_loaded && active.is_none_or(|record| record.key != key);
+            view.hold_reason = placement.hold_reason(function);
+        }
+        view
+    }
+
+    /// Like [`Self::rollout_view`], with the facts that only a start depends on. Finding them scans all active pools.
+    pub(super) fn start_view(
+        &self,
+        key: InstanceKey,
+        now: Instant,
+        placement: &dyn InstancePlacement,
+    ) -> PoolView {
+        let mut view = self.rollout_view(key, now, placement);
+        let Some(entry) = self.pools.get(key) else {
+            return view;
+        };
+        let function = entry.function();
         if entry.workload().is_exclusive_worker() {
             let has_replica = |key| {
                 self.coming(key) > 0 || self.pools.pool(key).is_some_and(|pool| pool.copies() > 0)
@@ -89,13 +113,6 @@ impl Inventory<'_> {
                 || placement.may_have_copy(function);
         }
         if entry.is_pinned() {
-            let active = self
-                .registry
-                .active_record(&function.space, &function.function_id);
-            // A restarted executor has its pools before it has a registry.
-            view.has_lost_volumes =
-                self.registry.is_loaded && active.is_none_or(|record| record.key != key);
-            view.hold_reason = placement.hold_reason(function);
             view.are_volumes_in_use = view.has_open_instance
                 || self.pools_of(function).any(|(key, other)| {
                     other.workload().is_pinned()

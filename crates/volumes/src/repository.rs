@@ -184,9 +184,11 @@ pub(crate) async fn prune_after_failure(
     }
     let is_restorable = |marker: &Marker| {
         let backup = (marker.backup.number, marker.backup.taken_at);
-        members
-            .iter()
-            .all(|(name, intact, _)| !marker.group.contains(name) || intact.contains(&backup))
+        marker.group.iter().all(|wanted| {
+            members
+                .iter()
+                .any(|(name, intact, _)| *name == wanted && intact.contains(&backup))
+        })
     };
     let mut outcome = Ok(());
     for (.., repository) in &members {

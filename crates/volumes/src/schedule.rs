@@ -24,10 +24,13 @@ impl Attempt {
             Some(failures) if status.destination == schedule.destination => failures.count,
             _ => 0,
         };
-        status.failures = self.error.is_some().then_some(FailureStreak {
-            count: earlier.saturating_add(1),
-            last_at_ms: self.finished_at_ms,
-        });
+        // Repeating a failing backup by hand must not postpone the scheduled retry.
+        if !self.is_manual || self.error.is_none() || status.failures.is_none() {
+            status.failures = self.error.is_some().then_some(FailureStreak {
+                count: earlier.saturating_add(1),
+                last_at_ms: self.finished_at_ms,
+            });
+        }
         status.error.clone_from(&self.error);
         if !self.is_manual {
             status.destination.clone_from(&schedule.destination);

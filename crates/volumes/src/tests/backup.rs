@@ -39,6 +39,13 @@ async fn failed_manual_backup_is_not_retried_immediately() {
     let begin = cluster.nodes[0].begin_backup(Space::default_space(), "data".parse().unwrap());
     cluster.wait_for(begin.await.unwrap()).await.unwrap_err();
     assert_retry_after(&cluster, 5).await;
+
+    // Another manual attempt does not extend the delay.
+    let first_failure_ms = cluster.table.lock().snapshot_failed_at_ms;
+    let begin = cluster.nodes[0].begin_backup(Space::default_space(), "data".parse().unwrap());
+    cluster.wait_for(begin.await.unwrap()).await.unwrap_err();
+    cluster.table.lock().snapshot_failed_at_ms = first_failure_ms;
+    assert_retry_after(&cluster, 5).await;
 }
 
 #[tokio::test(start_paused = true)]

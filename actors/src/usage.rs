@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::{FutureExt, StreamExt, stream};
 use protocol::InstanceId;
 use providers::Launch;
+use rand::seq::SliceRandom;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::calls::FunctionKey;
@@ -41,6 +42,8 @@ pub(crate) async fn measure_all(pools: &Pools, launchers: &Launchers) -> Vec<Mea
             }
         }
     }
+    // If rounds time out, they must not always skip the same instances.
+    pending.shuffle(&mut rand::rng());
     let round = stream::iter(pending)
         .buffer_unordered(CONCURRENCY)
         .take_until(sleep(ROUND_TIMEOUT))

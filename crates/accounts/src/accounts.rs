@@ -34,13 +34,13 @@ pub struct Args {
     pub store: Arc<dyn Store>,
     /// Seals the keys that sign tokens.
     pub vault: Vault,
-    /// `[auth]`.
+    /// The `[auth]` settings.
     pub settings: AuthSettings,
-    /// The id of the cluster, which its tokens name.
+    /// The cluster ID, used as the issuer of tokens.
     pub cluster_id: Arc<str>,
     /// The node's name.
     pub node: Arc<str>,
-    /// The directory of the snapshot that allows a start without the store, and of the token that recovers an admin.
+    /// The directory that holds the accounts snapshot and the admin recovery token.
     pub data_dir: PathBuf,
     /// Tracks the background tasks.
     pub tracker: TaskTracker,
@@ -66,7 +66,7 @@ pub(crate) struct Inner {
     pub(crate) cache: Cache,
     pub(crate) passwords: Passwords,
     pub(crate) signing_keys: SigningKeyCache,
-    /// Permits to look credentials up in the store.
+    /// Limits concurrent credential lookups in the store.
     pub(crate) store_lookups: Semaphore,
     pub(crate) vault: Vault,
     audit: AuditLog,
@@ -133,7 +133,7 @@ impl Accounts {
         accounts
     }
 
-    /// `[auth]`.
+    /// The `[auth]` settings.
     pub fn settings(&self) -> &AuthSettings {
         &self.inner.settings
     }
@@ -143,7 +143,7 @@ impl Accounts {
         &self.inner.audit
     }
 
-    /// How long ago this node last heard of revocations.
+    /// The time since this node was last in sync with the store. Newer revocations may be missing.
     pub fn staleness(&self) -> Duration {
         self.inner.store.staleness()
     }
@@ -205,7 +205,7 @@ impl Accounts {
 pub(crate) fn value(record: &impl Serialize) -> Result<Bytes, Error> {
     let value = serde_json::to_vec(record);
     let value =
-        value.map_err(|error| Error::Internal(format!("a record cannot be written: {error}")))?;
+        value.map_err(|error| Error::Internal(format!("cannot encode a record: {error}")))?;
     Ok(value.into())
 }
 
@@ -220,7 +220,6 @@ where
 
 /// Decodes a record from the store.
 pub(crate) fn parse<T: for<'de> serde::Deserialize<'de>>(entry: &Entry) -> Result<T, Error> {
-    serde_json::from_slice(&entry.value).map_err(|error| {
-        Error::Internal(format!("the record {} cannot be read: {error}", entry.key))
-    })
+    serde_json::from_slice(&entry.value)
+        .map_err(|error| Error::Internal(format!("cannot decode record {}: {error}", entry.key)))
 }

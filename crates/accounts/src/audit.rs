@@ -1,4 +1,5 @@
-//! The audit log: who changed what, and when. Entries wait in memory, and go to the config store in batches.
+//! The audit log: who changed what, and when. Entries are buffered in memory and written to the config store in
+//! batches.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -30,13 +31,13 @@ mod writer;
 use entry::Share;
 pub use entry::{ActorKind, AuditActor, AuditEntry, AuditOutcome};
 
-/// The most entries that wait for the store.
+/// The maximum number of buffered entries.
 const PENDING_MAX: usize = 5_000;
 
 /// Entries that are read from the store at once.
 const SCAN_PAGE_LEN: usize = 1_000;
 
-/// The most bytes of a text in an entry.
+/// The maximum size of a text field in an entry.
 const TEXT_BYTES_MAX: usize = 400;
 
 /// The audit log of the cluster; cheap to clone.
@@ -56,16 +57,16 @@ struct Inner {
     writing: Semaphore,
 }
 
-/// The entries that the store does not have yet.
+/// Entries that have not been stored yet.
 #[derive(Debug, Default)]
 struct Pending {
-    /// Each with its key, by id.
+    /// Maps each ID to its store key and entry.
     entries: BTreeMap<u128, (String, AuditEntry)>,
     shares: RetentionIndex<Share, u128, u128>,
     drops: FailureLog,
 }
 
-/// A changing request that has ended. See [`AuditEntry`] for the fields.
+/// A finished mutating request. See [`AuditEntry`] for the fields.
 #[derive(Debug)]
 pub struct AuditedRequest {
     /// `None` if the request needs no credential.
@@ -82,9 +83,9 @@ pub struct AuditedRequest {
 /// Audit details supplied by the request handler.
 #[derive(Debug, Default)]
 pub struct Annotation {
-    /// The sender, if it has proved who it is in the body.
+    /// The sender, if it authenticated through the request body.
     pub actor: Option<AuditActor>,
-    /// The space to which that sender got access, whose members read the entry.
+    /// The space that the sender was granted access to. Members of that space can read the entry.
     pub space: Option<Space>,
     pub target: Option<String>,
     pub details: BTreeMap<String, String>,
@@ -129,7 +130,7 @@ impl AuditLog {
         }))
     }
 
-    /// Adds an entry, without waiting for the store. A request of an unknown sender gets one only if it has succeeded.
+    /// Adds an entry without waiting for the store. Unauthenticated requests are recorded only if they succeed.
     pub fn record(&self, request: AuditedRequest) {
         let caller = request.caller.as_ref();
         let annotation = request.annotation;
@@ -139,7 +140,8 @@ impl AuditLog {
         {
             return;
         }
-        // Otherwise anybody could write into the log of any space, and get a share for each name that it invents.
+        // Require access to the space. Otherwise anyone could write to any space's log, and gain a retention share for
+        // every invented space name.
         let readers = request.space.as_ref().filter(|space| {
             let mut scopes = [Scope::Read, Scope::Write].into_iter();
             scopes.any(|scope| caller.is_some_and(|caller| caller.can_access(space, scope)))
@@ -256,7 +258,7 @@ fn with_ids(stored: Vec<Entry>) -> impl Iterator<Item = (u128, Entry)> {
 
 fn parse(stored: &Entry) -> Option<AuditEntry> {
     let mut entry: AuditEntry = serde_json::from_slice(&stored.value).ok()?;
-    // It is stored only where the status does not show it.
+    // The outcome is stored only if the status does not imply it.
     entry.outcome = entry
         .outcome
         .or_else(|| entry.status.map(AuditOutcome::of_status));
@@ -268,6 +270,6 @@ fn parse_id(text: &str) -> Result<u128, Error> {
     id.filter(|_| text.len() == 32).ok_or_else(|| Error::Field {
         field: "after",
         value: format!("{:?}", text.chars().take(100).collect::<String>()),
-        expected: "`next` of the previous page: 32 hexadecimal digits",
+        expected: "the `next` value from the previous page (32 hexadecimal digits)",
     })
 }

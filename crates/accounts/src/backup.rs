@@ -16,19 +16,19 @@ use crate::{jwt, secrets};
 /// Records by their keys in the store.
 type Records = BTreeMap<String, Value>;
 
-/// The field of `key::Record::sealed_secret`.
+/// The JSON name of `key::Record::sealed_secret`.
 pub const SEALED_SECRET: &str = "sealedSecret";
 
-/// The field of `user::Record::viewer_spaces`.
+/// The JSON name of `user::Record::viewer_spaces`.
 pub const VIEWER_SPACES: &str = "viewerSpaces";
 
-/// The field of `user::Record::identity`.
+/// The JSON name of `user::Record::identity`.
 pub const IDENTITY: &str = "identity";
 
 /// Why the users of a document cannot be imported.
 #[derive(Debug, thiserror::Error)]
 pub enum EmailConflict {
-    /// Two users of the document have one email.
+    /// Two users in the document share an email.
     #[error(
         "records {first:?} and {second:?} both have the email {email:?}: change the email of one of them in the document"
     )]
@@ -59,7 +59,7 @@ pub enum EmailConflict {
 pub struct AccountReplacement {
     /// The email of both accounts.
     pub email: String,
-    /// The prefixes of the keys and sessions of the replaced account, which go with it.
+    /// The store prefixes of the replaced account's keys and sessions, which must also be deleted.
     pub credentials: [String; 2],
     /// Exchanges the accounts.
     pub transaction: Transaction,
@@ -100,7 +100,7 @@ pub fn check_space(key: &str, value: &mut Value) -> Result<(), String> {
         .try_for_each(protocol::TrustRule::check)
 }
 
-/// Replaces the entries that find users by email with one for each user, so that an edited email logs in.
+/// Rebuilds the email index from the user records, so that users can log in with an email edited in the document.
 ///
 /// # Errors
 /// [`EmailConflict::Twice`].
@@ -169,8 +169,8 @@ pub fn is_access_key(key: &str, value: &Value) -> bool {
     key.starts_with(key::PREFIX) && value["aws"] == true
 }
 
-/// Makes an access key keep its secret in the cluster with the data key `own`. Returns false if the secret cannot be known
-/// without the data key of the export.
+/// Preserves an access key's secret in the cluster whose data key is `own`. Returns false if recovering the secret
+/// requires the export's data key.
 pub fn reseal_access_key(
     key: &str,
     value: &mut Value,

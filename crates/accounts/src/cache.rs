@@ -15,7 +15,7 @@ const SHARDS: usize = 16;
 /// The SHA-256 of a credential.
 pub(crate) type Digest = [u8; 32];
 
-/// A credential that was good when it was checked.
+/// A credential that was valid when it was checked.
 #[derive(Debug, Clone)]
 pub(crate) struct VerifiedCredential {
     pub(crate) caller: Caller,
@@ -62,7 +62,7 @@ impl Cache {
             shard.retain(|_, checked| checked.is_valid(now_ms));
         }
         if shard.len() >= self.shard_len_max {
-            // Remove half of them, so that the next inserts need no such scan.
+            // Evict half of the shard, so that the next inserts need no scan.
             let mut nth = 0_usize;
             shard.retain(|_, _| {
                 nth += 1;

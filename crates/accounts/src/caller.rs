@@ -80,9 +80,9 @@ pub(crate) struct Account {
     pub(crate) email: String,
     pub(crate) own_space: Space,
     pub(crate) role: Role,
-    /// The spaces it is a member of, besides its own.
+    /// The spaces that the user is a member of, besides their own.
     pub(crate) spaces: BTreeSet<Space>,
-    /// The spaces it is a viewer of.
+    /// The spaces to which the user has read-only access.
     pub(crate) viewer_spaces: BTreeSet<Space>,
     pub(crate) credential: Credential,
 }
@@ -102,12 +102,13 @@ pub(crate) enum Credential {
 }
 
 impl Caller {
-    /// The caller with the administrator's token, or of a node without authentication. It may do everything and has no account.
+    /// A caller that presents the admin token, or any caller when authentication is off. Has full access and no
+    /// account.
     pub fn operator() -> Self {
         Self(CallerKind::Operator)
     }
 
-    /// A function instance. In the space of its function, it may do what the listener for functions offers.
+    /// A function instance, which may use the function listener's API within its own space.
     pub fn instance(space: Space) -> Self {
         Self(CallerKind::Instance(space))
     }
@@ -162,18 +163,18 @@ impl Caller {
         }
     }
 
-    /// Whether its credential has a scope, in whatever space.
+    /// Whether the caller's credential has a scope, regardless of the space.
     pub fn has_scope(&self, scope: Scope) -> bool {
         match &self.0 {
             CallerKind::Operator => true,
-            // The only records that it may change are the executions of its own calls.
+            // An instance can only modify the executions that it started.
             CallerKind::Instance(_) => scope != Scope::Admin,
             CallerKind::Ci(_) => scope != Scope::Admin,
             CallerKind::Account(account) => account.has_scope(scope),
         }
     }
 
-    /// Whether its credential is an API key, which cannot manage accounts, sessions and keys.
+    /// Whether the caller uses an API key. Keys cannot manage accounts, sessions or other keys.
     pub fn is_key(&self) -> bool {
         matches!(&self.0, CallerKind::Account(account) if matches!(account.credential, Credential::Key { .. }))
     }
@@ -188,7 +189,7 @@ impl Caller {
         self.map_account(|account| account.email.as_str())
     }
 
-    /// The own space of the caller's user.
+    /// The personal space of the caller's user.
     pub fn own_space(&self) -> Option<&Space> {
         self.map_account(|account| &account.own_space)
     }
@@ -213,7 +214,8 @@ impl Caller {
         }
     }
 
-    /// The spaces it is a member or a viewer of, its own among them; admins are in every space without being listed.
+    /// The spaces where the caller is a member or viewer, including the personal space. Omits an admin's implicit
+    /// access to all others.
     pub fn spaces(&self) -> impl Iterator<Item = &Space> {
         let account = self.map_account(|account| account);
         let joined = account.into_iter().flat_map(|account| {
@@ -224,7 +226,7 @@ impl Caller {
         joined.chain(self.ci_job().map(|job| &job.space))
     }
 
-    /// The caller as people recognise it: its email with the name of its API key, its repository, or the kind of its token.
+    /// A human-readable label: the email and API key name, the CI repository, or the kind of token.
     pub fn label(&self) -> String {
         match &self.0 {
             CallerKind::Operator => "admin token".to_owned(),

@@ -14,7 +14,8 @@ use crate::{Accounts, Caller, CredentialError, Error, SpaceSettings, UserId, sec
 
 const RULES_MAX: usize = 20;
 const REPOSITORY_BYTES_MAX: usize = 256;
-/// How long a stream may outlast the exchange, such as a migration by `hearth run`. GitHub ends a job after as long.
+/// How long a stream, such as a migration under `hearth run`, may outlast the token exchange. Matches GitHub's job time
+/// limit.
 const STREAM_AGE_MAX_MS: Millis = 6 * 3_600_000;
 
 /// A job that acts as a member of one space.
@@ -33,7 +34,7 @@ pub(crate) struct CiJob {
 pub struct CiToken {
     /// The token for requests.
     pub token: Secret,
-    /// How long it is valid.
+    /// How long the token is valid.
     pub expires_in: Duration,
     /// The job.
     pub caller: Caller,
@@ -90,7 +91,7 @@ impl Accounts {
         Ok(rule)
     }
 
-    /// Removes a rule, which ends its tokens.
+    /// Removes a rule, which revokes its tokens.
     ///
     /// # Errors
     /// [`Error::NoRule`], [`Error::Store`].
@@ -108,8 +109,8 @@ impl Accounts {
         removed.await.map(drop)
     }
 
-    /// Exchanges the OIDC token of a job by the first rule that accepts it. `on_verified` gets the job once its token is known to
-    /// be genuine, also if a rule then refuses it.
+    /// Exchanges a job's OIDC token under the first rule that accepts it. Calls `on_verified` once the token is
+    /// verified, even if the rule then rejects the job.
     ///
     /// # Errors
     /// [`Error::Oidc`], [`Error::Untrusted`], [`Error::NoSigningKey`].
@@ -209,6 +210,6 @@ fn no_rule(claims: JobClaims<'_>, space: Option<&Space>) -> Error {
         .map(|space| format!(" of space {space}"))
         .unwrap_or_default();
     Error::Untrusted(format!(
-        "no trust rule{place} is for the issuer {issuer:.200} with the subject {subject:.200} or the repository ID {id:.20}"
+        "no trust rule{place} matches the issuer {issuer:.200} with the subject {subject:.200} or the repository ID {id:.20}"
     ))
 }

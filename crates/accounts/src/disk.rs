@@ -1,6 +1,7 @@
-//! A snapshot of the accounts on disk, so that a node can check credentials when it starts while the store is unreachable.
+//! A snapshot of the accounts on disk, so that a node can check credentials when it starts while the store is
+//! unreachable.
 //!
-//! It has no passwords and no refresh tokens, and the private halves of signing keys are sealed.
+//! The snapshot contains no passwords or refresh tokens, and private signing keys are sealed.
 
 use std::io;
 use std::path::{Path, PathBuf};

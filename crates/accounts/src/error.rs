@@ -1,4 +1,4 @@
-//! Why an operation on accounts failed, and why a credential is refused.
+//! Errors from account operations and credential checks.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use config::store;
 use protocol::time::duration_ms;
 use protocol::{Component, Effect, ErrorCode, Failure};
 
-/// Why a credential is refused.
+/// Why a credential is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CredentialError {
     /// The credential is neither a token from this cluster nor a key.
@@ -18,7 +18,7 @@ pub enum CredentialError {
     /// The session, key or user no longer exists.
     #[error("the session or key has ended: log in, or create a new key")]
     Ended,
-    /// This node does not know it yet, and the config store does not answer.
+    /// The credential is not in this node's replica, and the config store is unavailable.
     #[error("the credential is new to this node and the config store cannot be reached")]
     Unavailable,
     /// This node cannot decrypt the access key's secret.
@@ -26,8 +26,8 @@ pub enum CredentialError {
         "this node cannot decrypt the secret of the access key: ask an admin to check the node's log or run `hearth doctor`"
     )]
     Unreadable,
-    /// This node does not know it yet, and too many such credentials are being looked up.
-    #[error("too many new credentials at once")]
+    /// The credential is not in this node's replica, and too many store lookups are in progress.
+    #[error("this node is verifying too many new credentials at once: try again")]
     Busy,
 }
 
@@ -43,13 +43,13 @@ impl CredentialError {
         }
     }
 
-    /// Counts the refusal in the metrics and returns it.
+    /// Increments the denial metric and returns `self`.
     pub(crate) fn record_denial(self) -> Self {
         metrics::counter!("hearth_credentials_denied_total", "reason" => self.label()).increment(1);
         self
     }
 
-    /// The code of the refusal.
+    /// The error code.
     pub fn code(self) -> ErrorCode {
         match self {
             Self::Invalid | Self::Expired | Self::Ended => ErrorCode::Unauthorized,
@@ -83,7 +83,7 @@ pub enum Error {
     Field {
         /// The field's name.
         field: &'static str,
-        /// Its value, as it may be shown; never a password.
+        /// The value in a form that is safe to display; never a password.
         value: String,
         /// A description of valid values.
         expected: &'static str,
@@ -115,7 +115,7 @@ pub enum Error {
     /// The one-time token is wrong, or an admin exists already.
     #[error("the one-time token is wrong or was used already")]
     OneTimeToken,
-    /// The node's data directory does not have this token, or has had it for too long.
+    /// The recovery token is missing from the node's data directory, or has expired.
     #[error(
         "this node's data directory has no such recovery token: run `hearth admin recover` on its machine"
     )]
@@ -128,14 +128,15 @@ pub enum Error {
         "this user signs in through the identity provider: change their password there, and use its groups to change their role and spaces"
     )]
     ManagedByProvider,
-    /// No group of a person gives access.
+    /// None of the user's groups grants access.
     #[error(
-        "{email} is in no group that has access; the provider names {groups}. An admin lists groups in oidc.admin_groups, or with `hearth space set --member-groups`"
+        "{email} is in no group that has access; the identity provider reported {groups}. Ask an admin to \
+         grant access with oidc.admin_groups or `hearth space set --member-groups`"
     )]
     NoGroup {
-        /// The person.
+        /// The user's email.
         email: String,
-        /// The first of its groups.
+        /// The user's groups, truncated for display.
         groups: String,
     },
     /// No trust rule accepts a job.
@@ -147,7 +148,7 @@ pub enum Error {
     /// The space has a trust rule of this name.
     #[error("the space already has a trust rule {0:?}: remove it first, or choose another name")]
     RuleExists(String),
-    /// The token of an identity provider is refused.
+    /// An identity provider's token was rejected.
     #[error(transparent)]
     Oidc(#[from] oidc::Error),
     /// No such user.
@@ -163,12 +164,12 @@ pub enum Error {
         id: String,
     },
     /// The caller has no account, or has an API key, which cannot manage accounts.
-    #[error("this needs the token of a user: log in")]
+    #[error("this operation requires the token of a user: log in")]
     NoSession,
-    /// The caller may not do that.
+    /// The operation requires an admin.
     #[error("{what} needs the role admin")]
     NotAdmin {
-        /// The refused operation.
+        /// The rejected operation.
         what: &'static str,
     },
     /// The user is being deleted.
@@ -181,22 +182,24 @@ pub enum Error {
         what: &'static str,
         /// The limit.
         max: usize,
-        /// The setting that has the limit.
+        /// The setting that controls the limit.
         setting: &'static str,
     },
-    /// A concurrent change came first, and the operation is not one that is retried.
+    /// The operation conflicted with a concurrent change and is not retried.
     #[error("too many concurrent changes of the record: try again")]
     Conflict,
-    /// Concurrent changes came first in every attempt.
+    /// Every attempt conflicted with a concurrent change.
     #[error(transparent)]
     Contended(#[from] store::retry::ContentionError),
     /// There is no key to sign with yet.
-    #[error("this node cannot sign tokens yet: it did not reach the config store")]
+    #[error(
+        "this node cannot sign tokens yet: it has not loaded a signing key from the config store"
+    )]
     NoSigningKey,
     /// The key to sign with cannot be opened.
     #[error(transparent)]
     Vault(#[from] vault::Error),
-    /// The config store.
+    /// A config store operation failed.
     #[error(transparent)]
     Store(#[from] store::Error),
     /// A bug, or an unreadable record.

@@ -14,7 +14,7 @@ use crate::{Accounts, Error, secrets};
 /// The age at which another node may replace a one-time token: its node may be gone, and its log with it.
 const TAKEOVER_AFTER_MS: Millis = 10 * 60 * 1000;
 
-/// The one-time token as the store has it.
+/// The stored form of the one-time token.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Record {

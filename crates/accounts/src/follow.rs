@@ -1,5 +1,5 @@
-//! Keeps the replica up to date with the account records of the store. When the store does not answer at the start, the records
-//! are read from disk.
+//! Keeps the replica in sync with the store. Falls back to the snapshot on disk if the store does not respond at
+//! startup.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::Accounts;
 use crate::disk;
 use crate::replica::Kind;
 
-/// How long the store may take at the start before the disk is read as well.
+/// How long to wait for the store at startup before reading the snapshot.
 const STORE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// How often the staleness metric is set.
@@ -75,7 +75,7 @@ pub(crate) async fn start(
     tracker.spawn(stop.clone().run_until_cancelled_owned(write));
 }
 
-/// Exports how long ago this node last heard of revocations.
+/// Exports [`Accounts::staleness`] as a metric.
 async fn export_staleness(accounts: Accounts) {
     let staleness = metrics::gauge!("hearth_accounts_staleness_seconds");
     loop {
@@ -112,7 +112,7 @@ async fn follow(accounts: Accounts, kind: Kind) {
 }
 
 fn on_listing(accounts: &Accounts, kind: Kind, listing: &Listing) {
-    // Under the lock of the progress, so that a snapshot from disk never replaces records from the store.
+    // Hold the progress lock, so that a snapshot from disk never replaces records from the store.
     accounts.inner.sync_progress.send_modify(|progress| {
         accounts.update_replica(|replica| replica.on_listing(kind, listing));
         progress.revisions[kind as usize] = listing.revision;

@@ -101,14 +101,14 @@ pub(crate) fn read(token: &[u8]) -> Option<UnverifiedToken<'_>> {
 }
 
 impl UnverifiedToken<'_> {
-    /// Whether the key's private half signed the token.
+    /// Verifies the token's signature with a public key.
     pub(crate) fn is_signed_by(&self, public: &[u8]) -> bool {
         let key = UnparsedPublicKey::new(&ED25519, public);
         key.verify(self.signed, &self.signature).is_ok()
     }
 }
 
-/// Encodes bytes as base64url, as tokens and records have them.
+/// Encodes bytes as unpadded base64url.
 pub(crate) fn encode(bytes: &[u8]) -> String {
     URL_SAFE_NO_PAD.encode(bytes)
 }

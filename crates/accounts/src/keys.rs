@@ -15,13 +15,12 @@ use crate::records::key::{self, Key, NewKey, Record};
 use crate::records::user::{UserId, UserState};
 use crate::{Accounts, Caller, Error, Scope, jwt, secrets};
 
-/// The most characters of a key's name.
 const NAME_CHARACTERS_MAX: usize = 100;
 
-/// etcd takes 128 operations in a transaction.
+/// Deletes per transaction, below etcd's limit of 128.
 const REVOKED_AT_ONCE: usize = 100;
 
-/// The most spaces to which a key is limited.
+/// The maximum number of spaces that a key can list.
 const SPACES_MAX: usize = 100;
 
 /// The longest lifetime of a key that expires: ten years.
@@ -46,7 +45,7 @@ impl Accounts {
             return Err(Error::Field {
                 field: "expiresInSeconds",
                 value: expires_in.unwrap_or_default().as_secs().to_string(),
-                expected: "an expiry within oidc.key_ttl (12 hours by default) of this sign-in, or no such field",
+                expected: "an expiry within oidc.key_ttl (12 hours by default) of this sign-in, or omit the field",
             });
         }
         let id = secrets::new_id();
@@ -82,7 +81,7 @@ impl Accounts {
                 parse::<Record>(entry)
                     .is_ok_and(|key| key.expires_at_ms.is_some_and(|at| at <= now))
             };
-            // The oldest expired key makes room.
+            // At the limit, evict the oldest expired key.
             let is_full = keys.entries.len() >= max;
             let replaced = keys.entries.iter().find(is_expired).filter(|_| is_full);
             if is_full && replaced.is_none() {
@@ -96,8 +95,8 @@ impl Accounts {
                 preconditions: vec![(entry.key.clone(), Precondition::At(entry.revision))],
                 writes: vec![
                     Write::Put(key::record_key(user, &id), value(&record)?),
-                    // Written unchanged, so that its revision moves: of two keys created at the same time, one is retried and
-                    // counts the other.
+                    // Rewrite the user to bump its revision. Concurrent key creations then conflict, and the retry
+                    // sees the correct count.
                     Write::Put(entry.key, entry.value),
                 ],
             };
@@ -236,14 +235,14 @@ fn check(new: &NewKey, owner: &Caller) -> Result<(), Error> {
         return Err(Error::Field {
             field: "spaces",
             value: format!("{spaces} spaces"),
-            expected: "1 to 100 spaces, or no such field",
+            expected: "1 to 100 spaces, or omit the field",
         });
     }
     if new.aws && spaces > 1 {
         return Err(Error::Field {
             field: "spaces",
             value: format!("{spaces} spaces"),
-            expected: "one space, or no such field, in a key with aws, as its calls name no space",
+            expected: "at most one space for an AWS access key, because AWS requests cannot select a space",
         });
     }
     let is_valid = |seconds| seconds > 0 && seconds <= EXPIRES_IN_MAX.as_secs();
@@ -251,7 +250,7 @@ fn check(new: &NewKey, owner: &Caller) -> Result<(), Error> {
         return Err(Error::Field {
             field: "expiresInSeconds",
             value: seconds.to_string(),
-            expected: "1 to 316224000 seconds, or no such field",
+            expected: "1 to 316224000 seconds, or omit the field",
         });
     }
     if new.scopes.contains(&Scope::Admin) && !owner.is_admin() {
@@ -264,7 +263,7 @@ fn check(new: &NewKey, owner: &Caller) -> Result<(), Error> {
         return Err(Error::Field {
             field: "spaces",
             value: "set".to_owned(),
-            expected: "no such field in a key with the scope admin",
+            expected: "the field to be omitted, because a key with the admin scope covers all spaces",
         });
     }
     Ok(())

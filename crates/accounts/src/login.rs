@@ -24,7 +24,7 @@ use crate::{Accounts, Caller, Error};
 /// How long a recovered admin can use its password while passwords are off.
 const RECOVERY_WINDOW_MS: Millis = 3_600_000;
 
-/// The account and the address for which a failed login counts.
+/// The account and address that a failed login counts against.
 #[derive(Debug)]
 pub(crate) struct LoginSubjects([String; 2]);
 
@@ -111,7 +111,7 @@ impl Accounts {
         })
     }
 
-    /// When a session expires that begins or is refreshed now.
+    /// The expiry time for a session that is created or refreshed now.
     fn session_expiry(&self, limits: SessionLimits) -> Millis {
         let idle = now_ms() + duration_ms(self.inner.settings.refresh_ttl);
         idle.min(limits.ends_at_ms.unwrap_or(idle))
@@ -211,7 +211,7 @@ impl Accounts {
         let entry = self.read(&key).await?.ok_or(Error::SessionEnded)?;
         let record: session::Record = parse(&entry)?;
         if !bool::from(sent.hash.as_bytes().ct_eq(record.refresh_hash.as_bytes())) {
-            // Two parties have the token: the user and someone else.
+            // Reuse suggests that the token was stolen.
             tracing::warn!(user = %sent.user, session = sent.session, "refresh token used again, ending its session");
             self.end_session(&sent.user, &sent.session).await?;
             return Err(Error::SessionEnded);
@@ -293,8 +293,8 @@ impl Accounts {
             ci,
         };
         let token = jwt::sign(&claims, number, &key);
-        let token = token
-            .map_err(|error| Error::Internal(format!("a token cannot be written: {error}")))?;
+        let token =
+            token.map_err(|error| Error::Internal(format!("cannot encode a token: {error}")))?;
         Ok(Secret::new(token))
     }
 
@@ -322,8 +322,8 @@ impl Accounts {
         Ok(())
     }
 
-    /// Whether failures of a subject are recorded. When an attack has filled `auth.login_subjects_max`, only those of addresses
-    /// and of already recorded accounts are.
+    /// Whether to record a subject's failures. Once `auth.login_subjects_max` is reached, only addresses and already
+    /// tracked accounts are recorded.
     fn tracks_failures_of(&self, subject: &str) -> bool {
         let replica = self.replica();
         login::is_address(subject)

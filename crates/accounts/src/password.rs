@@ -9,10 +9,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::Error;
 
-/// The fewest characters of a password.
+/// The minimum password length.
 const CHARACTERS_MIN: usize = 8;
 
-/// The most bytes of a password: a longer one costs more to hash than a login is worth.
+/// The maximum password size, which bounds the cost of hashing.
 const BYTES_MAX: usize = 1024;
 
 /// The hash to check when there is no account, so that the check takes as long.
@@ -21,9 +21,9 @@ const DUMMY_HASH: &str = "$argon2id$v=19$m=19456,t=2,p=1$mP72VNg6oXWZWey8qbAXEg$
 /// Hashes passwords.
 #[derive(Debug, Clone)]
 pub(crate) struct Passwords {
-    /// Permits to hash.
+    /// Limits running hashes.
     hashing: Arc<Semaphore>,
-    /// Permits to hash, or to wait for it.
+    /// Limits running and queued hashes together.
     admitted: Arc<Semaphore>,
 }
 

@@ -12,14 +12,14 @@ use ring::digest::{SHA256, digest as ring_digest};
 /// The record with the hash of the one-time token that makes the first admin.
 pub const ADMIN_INIT: &str = "admin/init";
 
-/// The SHA-256 of something.
+/// Computes a SHA-256 digest.
 pub(crate) fn digest(bytes: &[u8]) -> [u8; 32] {
     let mut digest = [0; 32];
     digest.copy_from_slice(ring_digest(&SHA256, bytes).as_ref());
     digest
 }
 
-/// The SHA-256 of something, in hexadecimal.
+/// Computes a hex-encoded SHA-256 digest.
 pub(crate) fn hash(bytes: impl AsRef<[u8]>) -> String {
     hex::encode(digest(bytes.as_ref()))
 }

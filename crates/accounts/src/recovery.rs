@@ -17,10 +17,10 @@ use crate::records::{key, login, session};
 use crate::sweep::DELETE_BATCH_LEN;
 use crate::{Accounts, Error};
 
-/// How long a token is valid, so that a forgotten file is no lasting credential.
+/// Tokens expire so that a forgotten file does not become a permanent credential.
 const TOKEN_AGE_MAX: Duration = Duration::from_secs(10 * 60);
 
-/// The fewest bytes of a token, since guesses are not throttled.
+/// Tokens must be long because guesses are not throttled.
 const TOKEN_BYTES_MIN: usize = 32;
 
 /// What a recovery did to the account with the given email.
@@ -99,7 +99,7 @@ impl Accounts {
         Ok((admin.await?, recovery))
     }
 
-    /// Forgets the failed logins of the account, and those of all addresses, as the admin's is not known.
+    /// Clears failed logins for the account and for all addresses, because the admin's address is unknown.
     async fn end_throttling(&self, email: &Email) -> Result<(), Error> {
         let account = login::account(email);
         let mut subjects: Vec<_> = self.replica().logins.keys().cloned().collect();
@@ -117,7 +117,8 @@ impl Accounts {
     }
 }
 
-/// Removes the file if it has this token, and tells whether that was valid. Of two callers, only one can remove it.
+/// Deletes the file if it contains this token, and returns whether the token was valid. Only one concurrent caller can
+/// succeed.
 fn take_token(path: &Path, sent: &Secret) -> io::Result<bool> {
     let modified = path.metadata()?.modified()?;
     let age = SystemTime::now()

@@ -1,7 +1,7 @@
-//! A node's replica of the account records: a plain struct that is updated by the store's watch and read by credential checks.
+//! A node's replica of the account records, updated by the store's watch and read by credential checks.
 //!
-//! It has no passwords and no hashes of refresh tokens. Each session and key has a flag that is cleared as soon as its record or
-//! user changes. The cache of checked credentials holds this flag, so it needs no other notification.
+//! The replica contains no passwords or refresh token hashes. Each session and key has a flag that is cleared when its
+//! record or user changes. The credential cache shares this flag, so it needs no other invalidation.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::str::FromStr;
@@ -85,7 +85,7 @@ impl From<user::Record> for Member {
 #[derive(Debug, Clone)]
 pub(crate) struct CredentialRecord<T> {
     pub(crate) record: T,
-    /// Cleared when the record or its user changes or goes.
+    /// Cleared when the record or its user is changed or deleted.
     pub(crate) is_current: Arc<AtomicBool>,
 }
 
@@ -107,20 +107,20 @@ impl<T> CredentialRecord<T> {
     }
 }
 
-/// When a session expires: all that a check needs of one.
+/// A session's expiry time, the only field that credential checks need.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SessionEnd(pub(crate) Millis);
 
 type Owned<T> = HashMap<UserId, HashMap<String, CredentialRecord<T>>>;
 
-/// The most deleted users that are remembered.
+/// How many deleted users to remember.
 const DELETED_USERS_MAX: usize = 1_000;
 
 /// The account records that this node has.
 #[derive(Debug, Default)]
 pub(crate) struct Replica {
     pub(crate) users: HashMap<UserId, Member>,
-    /// Users that were deleted while this node knew them, the last [`DELETED_USERS_MAX`].
+    /// The last [`DELETED_USERS_MAX`] users whose deletion this node observed.
     pub(crate) deleted_users: VecDeque<UserId>,
     pub(crate) sessions: Owned<SessionEnd>,
     pub(crate) keys: Owned<key::Record>,
@@ -144,7 +144,7 @@ impl Replica {
     pub(crate) fn on_listing(&mut self, kind: Kind, listing: &Listing) {
         match kind {
             Kind::Users => {
-                // The listing may be of a restored store, into which the records of these users are imported.
+                // The store may have been restored, and these users' records may be imported again.
                 self.deleted_users.clear();
                 let listed: BTreeSet<_> = keys(listing, kind).collect();
                 let gone = self.users.keys().filter(|id| !listed.contains(id.as_str()));
@@ -257,7 +257,7 @@ impl Replica {
         }
     }
 
-    /// Makes all tokens be checked again, since the key that signed one may be gone.
+    /// Invalidates all cached token checks, because a signing key may have been deleted.
     fn invalidate_tokens(&mut self) {
         let sessions = self
             .sessions
@@ -271,7 +271,7 @@ impl Replica {
             Kind::Users => {
                 if let Ok(id) = name.parse() {
                     self.invalidate_credentials(&id);
-                    // Without the mark nobody deleted the user: the store lost the record.
+                    // If the user was not marked as deleting, the store lost the record.
                     if let Some((id, member)) = self.users.remove_entry(&id)
                         && member.state == UserState::Deleting
                     {

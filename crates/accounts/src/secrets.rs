@@ -1,6 +1,8 @@
-//! The credentials of users: refresh tokens and API keys. Each names its record and has 256 random bits, of which the store has
-//! only the hash. An access key names its record, too. Its secret is derived from the cluster's data key, so the store has
-//! nothing of it, unless the key was imported from another cluster.
+//! Formats of refresh tokens, API keys and access keys.
+//!
+//! Each credential identifies its record. Refresh tokens and API keys contain 256 random bits, and only their hash is
+//! stored. An access key's secret is derived from the cluster's data key, and is stored only if imported from another
+//! cluster.
 
 use std::fmt;
 
@@ -123,7 +125,7 @@ impl AccessKeyId {
         })
     }
 
-    /// The text of the id of a key.
+    /// Formats an access key ID.
     pub(crate) fn text(user: &UserId, id: &str) -> String {
         format!("{ACCESS_KEY_PREFIX}{user}{id}").to_ascii_uppercase()
     }

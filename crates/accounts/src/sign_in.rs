@@ -19,7 +19,7 @@ use crate::records::{Millis, key, session, space};
 use crate::{Accounts, Error, Identity, Role, SpaceSettings, Tokens, User, UserId, UserState, jwt};
 
 const STATE_CONTEXT: &str = "sign-in state";
-/// How long a person may stay at the provider.
+/// How long a user may take to sign in at the provider.
 const STATE_AGE_MAX_MS: Millis = 10 * 60_000;
 
 /// What the groups of a person grant.
@@ -31,7 +31,7 @@ struct Grants {
 }
 
 impl Accounts {
-    /// Seals the state of a sign-in, so that any node can continue it and a stranger's attempt stores nothing.
+    /// Seals the sign-in state, so that any node can continue the flow and unauthenticated attempts store nothing.
     ///
     /// # Errors
     /// [`Error::Vault`].
@@ -47,10 +47,10 @@ impl Accounts {
         ))
     }
 
-    /// Opens what [`Self::seal_state`] returned.
+    /// Decrypts a value from [`Self::seal_state`].
     ///
     /// # Errors
-    /// [`Error::Oidc`] if it is too old or not of this cluster, [`Error::Vault`].
+    /// [`Error::Oidc`] if the state has expired or comes from another cluster, [`Error::Vault`].
     pub async fn open_state<T: DeserializeOwned>(&self, sealed: &str) -> Result<T, Error> {
         let key = self.inner.vault.cached_key().await?;
         let plain = jwt::decode(sealed).and_then(|sealed| key.open_current(STATE_CONTEXT, &sealed));
@@ -63,7 +63,8 @@ impl Accounts {
         }
     }
 
-    /// Starts the session of a person, and creates its account at the first one. A person without access loses all sessions and keys.
+    /// Starts a session, creating the account on first sign-in. A user who no longer has access loses all sessions and
+    /// keys.
     ///
     /// # Errors
     /// [`Error::NoGroup`], [`Error::Deleting`], [`Error::NoSigningKey`], [`Error::Store`].
@@ -104,7 +105,7 @@ impl Accounts {
             ends_at_ms: Some(now_ms() + duration_ms(settings.session_ttl)),
             keys_end_at_ms: Some(now_ms() + duration_ms(settings.key_ttl)),
         };
-        // The person's code is used up, so a conflict with another sign-in is not theirs to retry.
+        // Retry conflicts here. The user cannot, because the authorization code is already spent.
         retry_on_conflict!("the user", {
             let (entry, record) = self.user_record(&id).await?;
             if record.state == UserState::Deleting {
@@ -117,7 +118,7 @@ impl Accounts {
         })
     }
 
-    /// Read from the store: a replica that lags could grant a space that the group has lost.
+    /// Resolves groups to grants. Reads the store, because a stale replica could grant access that was revoked.
     async fn grants_of(
         &self,
         groups: &BTreeSet<String>,
@@ -176,7 +177,7 @@ impl Accounts {
         self.user_of(&identity).await?.ok_or(Error::Conflict)
     }
 
-    /// When the keys that a session creates expire at the latest.
+    /// The latest allowed expiry for keys created in a session.
     pub(crate) async fn keys_end_at_ms(
         &self,
         user: &UserId,
@@ -190,7 +191,7 @@ impl Accounts {
             Some(end) if end <= now_ms() => Err(Error::Field {
                 field: "the sign-in",
                 value: "older than oidc.key_ttl".to_owned(),
-                expected: "a newer one to create a key",
+                expected: "a recent sign-in: sign in again to create a key",
             }),
             end => Ok(end),
         }

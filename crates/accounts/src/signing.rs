@@ -1,4 +1,4 @@
-//! The keys that sign tokens: the active one, the next one, and the deletion of old ones.
+//! Creates, rotates and deletes the keys that sign tokens.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,10 +19,10 @@ use crate::{Accounts, Error, jwt};
 /// The time from a key's creation until it signs, so that all nodes know it by then.
 const ACTIVATION_DELAY: Duration = Duration::from_secs(10);
 
-/// How long a key is kept after its last token has expired, as clocks differ.
+/// How long a key is kept after its last token expires, to allow for clock skew.
 const RETIREMENT_GRACE: Duration = Duration::from_secs(60);
 
-/// What a new key does to the others.
+/// What happens to existing keys when a new one is created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum OlderKeys {
     /// Keep older keys until their tokens expire.
@@ -30,7 +30,7 @@ enum OlderKeys {
     Delete,
 }
 
-/// The private halves that were opened, by number.
+/// Decrypted key pairs, by key number.
 #[derive(Default)]
 pub(crate) struct SigningKeyCache(Mutex<BTreeMap<u64, Arc<Ed25519KeyPair>>>);
 
@@ -92,7 +92,7 @@ impl Accounts {
         self.create_signing_key(&listing, OlderKeys::Retire).await
     }
 
-    /// Replaces all keys that sign tokens at once. Their tokens end, and sessions get new ones with their refresh tokens.
+    /// Replaces all signing keys immediately, which invalidates their tokens. Sessions obtain new tokens by refreshing.
     ///
     /// # Errors
     /// [`Error::Conflict`], [`Error::Store`].
@@ -107,14 +107,14 @@ impl Accounts {
         let now = now_ms();
         let age = duration_ms(self.inner.settings.signing_key_age);
         let records = read(&listing);
-        // A key from a clock that was ahead would not sign until that time has come.
+        // Also replace a key dated far in the future by a fast clock, since it would not sign until then.
         let is_young = |(_, record): (&u64, &Record)| {
             record.active_from_ms.saturating_add(age) > now
                 && record.active_from_ms <= now + duration_ms(ACTIVATION_DELAY + RETIREMENT_GRACE)
         };
         if !records.last_key_value().is_some_and(is_young) {
             match self.create_signing_key(&listing, OlderKeys::Retire).await {
-                // Another node has created it already, or this one has.
+                // A conflict means that another node created the key first.
                 Ok(()) | Err(Error::Conflict) => {}
                 Err(error) => return Err(error),
             }
@@ -184,7 +184,7 @@ impl Accounts {
             ));
         }
         let is_stored = match older_keys {
-            // Until this node has the new key, it would sign with a deleted one.
+            // Wait for the replica, or this node would keep signing with a deleted key.
             OlderKeys::Delete => self.commit(transaction).await?,
             OlderKeys::Retire => self.inner.store.try_commit(transaction).await?,
         };

@@ -38,7 +38,7 @@ impl Accounts {
         changed.await.map(drop)
     }
 
-    /// Changes the settings of a space, despite concurrent changes, and returns the new settings.
+    /// Updates a space's settings, retrying on conflict, and returns the result.
     ///
     /// # Errors
     /// [`Error::Contended`], [`Error::Store`].
@@ -86,14 +86,14 @@ impl Accounts {
         })
     }
 
-    /// The limits of a space, by this node's replica. Runs on every invocation, so it must be cheap.
+    /// Reads a space's limits from the replica. Runs on every invocation, so it must be cheap.
     pub fn space_limits(&self, space: &Space) -> SpaceLimits {
         let replica = self.replica();
         let settings = replica.spaces.get(space);
         settings.map_or_else(SpaceLimits::default, |settings| settings.limits)
     }
 
-    /// The spaces of all users who are not admins, their own included, and those that groups or CI jobs may use, by this node's replica.
+    /// The spaces that non-admin users, groups or CI jobs are members of, including personal spaces. Reads the replica.
     pub fn member_spaces(&self) -> BTreeSet<Space> {
         let mut spaces = BTreeSet::new();
         for (id, user) in &self.replica().users {

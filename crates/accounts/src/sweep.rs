@@ -15,7 +15,7 @@ use crate::{Accounts, Error};
 /// The pause after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// Records that are deleted in one transaction; etcd takes 128.
+/// Deletes per transaction, below etcd's limit of 128.
 pub(crate) const DELETE_BATCH_LEN: usize = 100;
 
 /// Runs the maintenance until it is dropped.
@@ -59,7 +59,7 @@ impl Accounts {
 
     async fn sweep(&self, has_logged_token: &mut bool) -> Result<(), Error> {
         self.maintain_signing_keys().await?;
-        // One token each time the cluster is without an admin: the last admin may be deleted.
+        // Log a new token whenever the cluster loses its last admin.
         if self.has_no_admin() {
             if !*has_logged_token {
                 self.log_one_time_token().await?;

@@ -185,7 +185,7 @@ impl Accounts {
             .await
     }
 
-    /// The limits of a user, by this node's replica. Runs on every request, so it must be cheap.
+    /// Reads a user's limits from the replica. Runs on every request, so it must be cheap.
     pub fn user_limits(&self, id: &UserId) -> UserLimits {
         let replica = self.replica();
         let member = replica.users.get(id);
@@ -205,10 +205,10 @@ impl Accounts {
         .await
     }
 
-    /// Makes a user a viewer of a space, also if it was a member.
+    /// Makes a user a viewer of a space, replacing any membership.
     ///
     /// # Errors
-    /// [`Error::Field`] for its own space, [`Error::NoUser`], [`Error::Deleting`], [`Error::Store`].
+    /// [`Error::Field`] for the user's own space, [`Error::NoUser`], [`Error::Deleting`], [`Error::Store`].
     pub async fn join_space_as_viewer(&self, id: &UserId, space: &Space) -> Result<User, Error> {
         self.require_local(id).await?;
         if *space == id.own_space() {
@@ -238,8 +238,8 @@ impl Accounts {
         .await
     }
 
-    /// Begins to delete a user: ends all its credentials for good. The caller then removes its records and calls
-    /// [`Self::finish_delete`].
+    /// Starts deleting a user by permanently revoking their credentials. The caller then removes the user's records and
+    /// calls [`Self::finish_delete`].
     ///
     /// # Errors
     /// [`Error::NoUser`], [`Error::Store`].
@@ -285,7 +285,7 @@ impl Accounts {
         Ok(())
     }
 
-    /// The users whose deletion was begun and not finished, by this node's replica.
+    /// The users whose deletion is in progress, according to the replica.
     pub fn users_being_deleted(&self) -> Vec<UserId> {
         let replica = self.replica();
         let users = replica.users.iter();
@@ -293,8 +293,7 @@ impl Accounts {
         deleting.map(|(id, _)| id.clone()).collect()
     }
 
-    /// The users that were deleted last while this node knew them: one of their requests that was admitted before may still
-    /// create a record.
+    /// The users that this node recently saw deleted. Their in-flight requests may still create records.
     pub fn recently_deleted_users(&self) -> Vec<UserId> {
         self.replica().deleted_users.iter().cloned().collect()
     }
@@ -306,7 +305,7 @@ impl Accounts {
         Ok((entry, record))
     }
 
-    /// Changes a user that is not being deleted, and deletes all records under some prefixes with it.
+    /// Updates a user and atomically deletes all records under `deleted_prefixes`. Fails if the user is being deleted.
     pub(crate) async fn change_user(
         &self,
         id: &UserId,

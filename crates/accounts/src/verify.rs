@@ -16,7 +16,7 @@ use crate::replica::{Member, Replica};
 use crate::secrets::{AccessKeyId, ApiKey, RefreshToken};
 use crate::{Accounts, Caller, CredentialError, CredentialVerdict, jwt, signing};
 
-/// Credentials younger than this may not have reached this node yet. It allows for some difference between clocks.
+/// Credentials younger than this may not have reached this node yet. Includes a margin for clock skew.
 const PROPAGATION_WINDOW: Duration = Duration::from_secs(30);
 
 /// A parsed credential.
@@ -26,20 +26,20 @@ enum ParsedCredential<'a> {
     Key(ApiKey<'a>),
 }
 
-/// An access key that is valid by the known records.
+/// An access key that passed the record checks.
 struct ValidAccessKey {
     caller: Caller,
     sealed_secret: Option<String>,
 }
 
-/// Why a credential is not valid by the known records.
+/// Why a credential failed the record checks.
 enum CheckFailure {
     /// A record is missing. The credential may still be valid, if it was just created.
     Missing,
     Denied(CredentialError),
 }
 
-/// Whether a bearer token has the form of a credential of a cluster, valid or not. This needs no record.
+/// Whether a bearer token looks like a Hearth credential, valid or not. Reads no records.
 pub fn has_form_of_credential(token: &[u8]) -> bool {
     let refresh_token = || RefreshToken::read(std::str::from_utf8(token).ok()?);
     ParsedCredential::from(token).is_some() || refresh_token().is_some()
@@ -72,11 +72,11 @@ impl Accounts {
         }
     }
 
-    /// Finds the caller of an access key, and the secret that signs its requests. The id alone proves nothing: trust the caller
-    /// only after checking a signature.
+    /// Finds an access key's caller and signing secret. The ID alone proves nothing: trust the caller only after
+    /// verifying a signature.
     ///
     /// # Errors
-    /// When there is no such key, it is not valid, or the store is needed and does not answer.
+    /// Fails if the key is unknown or invalid, or if a required store lookup fails.
     pub async fn access_key(
         &self,
         access_key_id: &str,
@@ -136,21 +136,20 @@ impl Accounts {
         }
     }
 
-    /// Checks a credential in the store, when [`Self::verify`] does not know it.
+    /// Checks a credential that [`Self::verify`] reported as unknown against the store.
     ///
     /// # Errors
-    /// When it is not valid, or the store does not answer.
+    /// Fails if the credential is invalid or the store is unavailable.
     pub async fn verify_in_store(&self, credential: &[u8]) -> Result<Caller, CredentialError> {
         self.query_store(credential)
             .await
             .map_err(CredentialError::record_denial)
     }
 
-    /// The caller of a request that is under way, with the permissions that it has now. The expiry of its token does not count, as
-    /// long as its session lasts.
+    /// Refreshes the permissions of an in-flight request's caller. Token expiry is ignored while the session is valid.
     ///
     /// # Errors
-    /// When its session, key or user has ended, or only the store could show that it has not, and does not answer.
+    /// Fails if the session, key or user is no longer valid, or if a required store lookup fails.
     pub async fn recheck(&self, caller: &Caller) -> Result<Caller, CredentialError> {
         if let Some(job) = caller.ci_job() {
             return self.recheck_job(job).await.map(|()| caller.clone());
@@ -234,7 +233,7 @@ impl<'a> ParsedCredential<'a> {
         }
     }
 
-    /// Whether another node may have just created it.
+    /// Whether the credential is so new that it may not be replicated yet.
     fn is_recent(&self, now: Millis) -> bool {
         let made_at_ms = match self {
             Self::Token(token) => token.claims.iat.saturating_mul(1000),

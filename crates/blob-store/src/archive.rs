@@ -1,6 +1,6 @@
-//! Reads zip archives, and refuses those that are damaged, too large, or have paths out of their directory. All functions block.
+//! Reads zip archives, rejecting those that are damaged, too large or contain escaping paths. All functions block.
 //!
-//! A link may have any target. Only a container resolves it: the node follows no link of an archive.
+//! A symlink may have any target, because only the container resolves it. The node never follows one.
 
 use std::collections::HashMap;
 use std::fmt::Display;
@@ -37,9 +37,9 @@ pub struct CheckedArchive {
     pub(crate) archive: Archive,
     pub(crate) bytes: Bytes,
     pub(crate) has_outside_link: bool,
-    /// The default name of a data directory, if the archive has one with secrets.
+    /// The name of a node's data directory, if the archive contains one with secrets.
     pub(crate) data_dir: Option<&'static str>,
-    /// Limits how many are in memory.
+    /// Limits the number of archives held in memory.
     pub(crate) permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -103,7 +103,8 @@ impl CheckedArchive {
     pub fn refuse_node_secrets(self) -> Result<Self, Error> {
         match self.data_dir {
             Some(name) => Err(Error::Invalid(format!(
-                "The archive has the directory {name} with the secrets of a node. Create a new one without it: zip -r app.zip . -x '*{name}/*'"
+                "The archive contains the directory {name}, which holds a node's secrets. Create a new one \
+                 without it: zip -r app.zip . -x '*{name}/*'"
             ))),
             None => Ok(self),
         }
@@ -114,7 +115,7 @@ impl CheckedArchive {
         self.archive
     }
 
-    /// What a node must support to unpack it.
+    /// The feature that a node needs to unpack this archive, if any.
     pub fn feature(&self) -> Option<Feature> {
         self.has_outside_link.then_some(Feature::OutsideLinks)
     }
@@ -139,9 +140,9 @@ pub(crate) fn digest(mut reader: impl Read) -> io::Result<Digest> {
     }
 }
 
-/// Refuses archives whose directory alone would take much memory, or whose entries have the same bytes decompressed many times.
+/// Rejects zip bombs: an oversized central directory, or overlapping entries that decompress the same bytes repeatedly.
 fn check_directory(bytes: &[u8], files_max: usize) -> Result<(), Error> {
-    // The signature also occurs in archives within this one, such as those of Java.
+    // Allow a margin, because the signature also occurs in nested archives such as JARs.
     let headers_max = files_max.saturating_mul(4);
     let mut headers = bytes.windows(4).filter(|found| found == b"PK\x01\x02");
     if bytes.len() / HEADER_LEN_MIN > headers_max && headers.nth(headers_max).is_some() {
@@ -161,7 +162,7 @@ fn check_directory(bytes: &[u8], files_max: usize) -> Result<(), Error> {
     Ok(())
 }
 
-/// Visits each entry with its relative path, and returns the size of all. `visit` must read each file to its end.
+/// Visits each entry with its relative path, and returns the total size. `visit` must read each file to its end.
 fn walk(
     reader: impl Read + Seek,
     bytes_max: u64,
@@ -238,7 +239,8 @@ fn relative_path(name: &str, is_dir: bool) -> Result<PathBuf, Error> {
     )))
 }
 
-/// At the beginning of a target, `..` climbs real directories, whereas after a name it could climb from another link's target.
+/// Whether a symlink's target stays inside the archive. Only leading `..` components are safe: after a name, `..` could
+/// climb out of another link's target.
 fn stays_inside(path: &Path, target: &str) -> bool {
     let parts = Path::new(target)
         .components()
@@ -279,7 +281,7 @@ fn add_path(paths: &mut HashMap<PathBuf, bool>, path: &Path, is_dir: bool) -> Re
     Ok(())
 }
 
-/// Archives have no time zone, so this takes UTC.
+/// Converts a zip timestamp, which has no time zone, as UTC.
 fn system_time(time: DateTime) -> Option<SystemTime> {
     humantime::parse_rfc3339_weak(&time.to_string()).ok()
 }
@@ -290,7 +292,7 @@ fn too_many_files(max: usize) -> Error {
     ))
 }
 
-/// The text is AWS's.
+/// Builds the same error message as AWS.
 fn unreadable(why: impl Display) -> Error {
     Error::Invalid(format!(
         "Could not unzip uploaded file. Please check your file, then try to upload again. ({why})"

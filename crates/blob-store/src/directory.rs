@@ -37,7 +37,7 @@ pub(crate) struct Lease {
     pub(crate) creation: Arc<Semaphore>,
 }
 
-/// The place of an unfinished entry, which is removed with this value.
+/// A temporary path for an unfinished entry, removed on drop.
 #[derive(Debug)]
 pub(crate) struct Scratch {
     pub(crate) path: PathBuf,
@@ -75,7 +75,7 @@ impl Directory {
             })
     }
 
-    /// Has `write` create an entry at another path, and then moves it to its place.
+    /// Calls `write` with a temporary path, then renames the result into place.
     pub(crate) fn create<E: From<io::Error>>(
         &self,
         entry: &Lease,
@@ -91,7 +91,7 @@ impl Directory {
             .recursive(true)
             .mode(0o700)
             .create(&self.path)?;
-        // If the node is killed, this is an unused entry like any other.
+        // If the node is killed, the sweep removes this directory like any unused entry.
         let dir = TempDir::new_in(&self.path)?;
         let lease = self.lease(&dir.path().file_name().unwrap_or_default().to_string_lossy());
         Ok(Scratch {

@@ -1,4 +1,4 @@
-//! Why an archive was not stored or read.
+//! Errors from storing and reading code.
 
 use std::io;
 
@@ -7,20 +7,20 @@ use protocol::{Component, Effect, ErrorCode, Failure, Space};
 /// Why an archive was not stored or read. No function or layer has changed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The archive, or the place that it should come from, is refused.
+    /// The archive or its source location is invalid.
     #[error("{0}")]
     Invalid(String),
     /// The files are larger than the limit. The text is AWS's.
     #[error("Unzipped size must be smaller than {0} bytes (packages.unpacked_max)")]
     TooLarge(u64),
-    /// The space has no room for the archive.
+    /// The archive would exceed the space's storage quota.
     #[error(
-        "the archives and images of space {space} would have {bytes} bytes, expected at most {max} (packages.space_max): delete old versions"
+        "the archives and images of space {space} would use {bytes} bytes, expected at most {max} (packages.space_max): delete old versions"
     )]
     SpaceFull {
         /// The space.
         space: Space,
-        /// The size of its archives and images with the new archive.
+        /// The space's total usage, including the new archive.
         bytes: u64,
         /// The limit.
         max: u64,
@@ -29,7 +29,7 @@ pub enum Error {
     #[error("{0}")]
     Unavailable(String),
     /// The node's disk failed.
-    #[error("using the packages in node.data_dir: {0}")]
+    #[error("cannot access the packages in node.data_dir: {0}")]
     Disk(#[from] io::Error),
     /// The config store failed.
     #[error(transparent)]

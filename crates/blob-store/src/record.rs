@@ -13,14 +13,15 @@ use serde_json::Value;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ArchiveRecord {
-    /// The only space that may use it.
+    /// The only space that may use the archive.
     pub space: Space,
     /// The archive.
     pub archive: Archive,
-    /// Whether the bucket keeps it, rather than every node.
+    /// Whether the archive is stored in the bucket rather than on every node.
     #[serde(default)]
     pub in_bucket: bool,
-    /// Whether a node is removing it from the bucket. Such a record has a key of its own, so the usual key means that it is usable.
+    /// Marks a tombstone: a node is removing the archive from the bucket. Tombstones use a separate key, so a record
+    /// under the normal key is always usable.
     #[serde(default)]
     pub deleting: bool,
 }

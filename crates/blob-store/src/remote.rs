@@ -22,7 +22,7 @@ pub trait Peers: Debug + Send + Sync {
     /// Sends a query to a peer's [`crate::Packages::answer`].
     ///
     /// # Errors
-    /// When it gives no answer in time.
+    /// Fails if the peer does not respond in time.
     async fn ask(&self, peer: &NodeId, query: Bytes, timeout: Duration) -> Result<Bytes, Error>;
 }
 
@@ -45,13 +45,13 @@ pub trait ObjectStore: Debug + Send + Sync {
     /// Stores an object.
     ///
     /// # Errors
-    /// When it may not be stored.
+    /// Fails unless the service confirms the write.
     async fn put(&self, bucket: &str, key: &str, body: Bytes) -> Result<(), Error>;
 
-    /// Removes an object. Succeeds if there is none.
+    /// Deletes an object. Succeeds if it does not exist.
     ///
     /// # Errors
-    /// When it may still exist.
+    /// Fails unless the service confirms the deletion.
     async fn delete(&self, bucket: &str, key: &str) -> Result<(), Error>;
 }
 
@@ -74,7 +74,7 @@ pub trait ImageRuntime: Debug + Send + Sync {
     fn uses(&self) -> Arc<BTreeSet<ImageUse>>;
 }
 
-/// A function or a version runs an image.
+/// A reference to an image from a function or version.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ImageUse {
     /// The function's `provider.digest`.

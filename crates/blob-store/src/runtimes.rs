@@ -6,7 +6,7 @@ use config::settings::PackagesSettings;
 
 use crate::Error;
 
-/// The languages, each with what follows it in the names of its runtimes.
+/// Each language with the version suffixes of its runtime names.
 const LANGUAGES: [(&str, &str); 6] = [
     ("python", "3.8 3.9 3.10 3.11 3.12 3.13 3.14 3.15"),
     ("nodejs", "16.x 18.x 20.x 22.x 24.x 26.x"),

@@ -39,7 +39,7 @@ pub use code::Code;
 pub use images::{FoundImage, digests_of};
 pub use trees::UnpackedPackage;
 
-/// How many archives a node receives at once from users, and how many from peers or the bucket. Each is in memory meanwhile.
+/// The limit on concurrent uploads, and separately on concurrent fetches. Each transfer holds its archive in memory.
 const TRANSFERS_MAX: usize = 4;
 
 /// The directories of archives and of blobs, below [`Args::dir`].
@@ -53,15 +53,15 @@ pub struct Packages(Arc<Shared>);
 /// What [`Packages`] needs.
 #[derive(Debug)]
 pub struct Args {
-    /// The settings of the section `packages`.
+    /// The `[packages]` settings.
     pub settings: PackagesSettings,
     /// `docker.image_disk_max`, which limits each uploaded blob.
     pub blob_bytes_max: u64,
-    /// `containers.disk_reserve`, which blobs leave free.
+    /// The disk space that blobs must leave free (`containers.disk_reserve`).
     pub disk_reserve_bytes: Option<u64>,
-    /// The absolute path of its directory.
+    /// The absolute path of the storage directory.
     pub dir: PathBuf,
-    /// The id of the cluster, with which its keys in the bucket begin.
+    /// The cluster ID, which prefixes object keys in the bucket.
     pub cluster: String,
     /// The config store.
     pub store: Arc<dyn Store>,
@@ -69,9 +69,9 @@ pub struct Args {
     pub peers: Arc<dyn Peers>,
     /// The S3 service.
     pub objects: Arc<dyn ObjectStore>,
-    /// Runs its tasks.
+    /// Tracks background tasks.
     pub tasks: TaskTracker,
-    /// Cancels its tasks.
+    /// Cancels background tasks.
     pub stop: CancellationToken,
 }
 
@@ -82,24 +82,24 @@ struct Shared {
     trees: Directory,
     /// The configurations and layers of images.
     blobs: Directory,
-    /// The records of the images whose blobs this node has, so that a start needs no config store.
+    /// Local copies of the records of this node's images, so that a cold start does not need the config store.
     manifests: Directory,
     /// A weak reference, because the runtime holds this store.
     runtime: OnceLock<Weak<dyn ImageRuntime>>,
-    /// Part of the names of trees. They are not flushed to disk, so they are only trusted until the machine restarts.
+    /// Included in tree names. Trees are not synced to disk, so they cannot be trusted after a reboot.
     boot_id: String,
     uploads: Arc<Semaphore>,
     fetches: Semaphore,
     blob_fetches: Semaphore,
     /// Limits the exports of pulled images for peers.
     exports: Semaphore,
-    /// The pulled images that peers failed to deliver, and when they are asked again.
+    /// When to ask peers again for each pulled image that they failed to deliver.
     cached_retries: Mutex<HashMap<Digest, Instant>>,
     compilations: bytecode::Compilations,
 }
 
 impl Packages {
-    /// Opens the archives of a node. [`Packages::run_maintenance`] keeps them complete.
+    /// Opens the node's storage. Run [`Packages::run_maintenance`] to replicate and clean it up.
     pub fn new(args: Args) -> Self {
         Self(Arc::new(Shared {
             archives: Directory::new(args.dir.join(ARCHIVES)),
@@ -185,7 +185,7 @@ impl Packages {
         task.await.map_err(io::Error::other)?
     }
 
-    /// Runs work that continues when its caller gives up, so that the next caller does not begin it again.
+    /// Runs work that survives cancellation of its caller, so that the next caller need not start over.
     async fn detached<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, Error>> + Send + 'static,

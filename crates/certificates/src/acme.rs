@@ -19,13 +19,13 @@ mod client;
 mod renewal_info;
 
 const UNAUTHORIZED: &str = "urn:ietf:params:acme:error:unauthorized";
-/// How the authority is asked for the end of a validation, and for the certificate.
+/// How to poll the CA for the validation result and the certificate.
 const POLLING: RetryPolicy = RetryPolicy::new()
     .backoff(1.5)
     .timeout(Duration::from_secs(90));
 const REGISTRATION_PAUSE: Duration = Duration::from_secs(1);
 
-/// The authority that the cluster's settings name.
+/// The ACME CA configured in the cluster's settings.
 #[derive(Debug, Clone, Copy)]
 pub struct Acme;
 
@@ -57,7 +57,7 @@ impl Authority for Acme {
 }
 
 async fn open_account(client: &Client, request: &OrderRequest<'_>) -> Result<Account, Error> {
-    // An authority may refuse one of two registrations of a key that arrive together.
+    // Retry once, because a CA may reject one of two concurrent registrations of a key.
     let first = Box::pin(register(client, request)).await;
     match first {
         Err(Error::Api(_)) if client.requested_pause().is_none() => {
@@ -84,7 +84,7 @@ async fn issue(account: &Account, request: &OrderRequest<'_>) -> Result<Issued, 
     Ok(Issued { chain, key })
 }
 
-/// Finds the account of the key, or creates it. So a change of the directory needs no other step.
+/// Finds or creates the key's account, so changing the directory URL needs no extra step.
 async fn register(client: &Client, request: &OrderRequest<'_>) -> Result<Account, Error> {
     let der = PrivatePkcs8KeyDer::from(request.account_key.expose());
     let key = (
@@ -117,7 +117,7 @@ async fn answer_challenges(order: &mut Order, responder: &dyn Responder) -> Resu
     Ok(())
 }
 
-/// Why an order is invalid. Let's Encrypt says that only in the challenge.
+/// Finds out why an order is invalid. Let's Encrypt reports the reason only in the challenge.
 async fn validation_error(order: &mut Order) -> Error {
     let mut authorizations = order.authorizations();
     while let Some(Ok(authorization)) = authorizations.next().await {
@@ -130,7 +130,7 @@ async fn validation_error(order: &mut Order) -> Error {
     other("the CA rejected the order without giving a reason")
 }
 
-/// A new key as PEM, after the request to sign it.
+/// Generates a key. Returns its certificate signing request and the key as PEM.
 fn signing_request(host: &str) -> Result<(Vec<u8>, vault::Plaintext), rcgen::Error> {
     let key = KeyPair::generate()?;
     let mut params = CertificateParams::new([host.to_owned()])?;

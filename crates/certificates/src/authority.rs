@@ -14,13 +14,13 @@ pub trait Authority: Debug + Send + Sync + 'static {
     /// Orders a certificate with a new key.
     ///
     /// # Errors
-    /// The reason, for the members of the host's space.
+    /// The error is shown to members of the host's space.
     async fn order(&self, request: &OrderRequest<'_>) -> Result<Issued, AuthorityError>;
 
-    /// Asks when to renew the certificate with this identifier (RFC 9773). `None` if the authority gives no such advice.
+    /// Asks when to renew a certificate (RFC 9773). Returns `None` if the CA does not support this.
     ///
     /// # Errors
-    /// The reason, for the log.
+    /// The error is only logged.
     async fn renewal_advice(
         &self,
         settings: &AcmeSettings,
@@ -53,7 +53,7 @@ impl From<String> for AuthorityError {
     }
 }
 
-/// When an authority wants a certificate renewed.
+/// A CA's suggested renewal time.
 #[derive(Debug)]
 pub struct RenewalAdvice {
     /// The suggested times, in milliseconds since 1970.
@@ -62,13 +62,13 @@ pub struct RenewalAdvice {
     pub retry_after: Option<Duration>,
 }
 
-/// Makes all nodes answer a challenge.
+/// Publishes challenge responses to all nodes.
 #[boxed_async]
 pub trait Responder: Debug + Send + Sync {
-    /// Returns once every node answers a request for `token` with `response`.
+    /// Returns once every node serves `response` for `token`.
     ///
     /// # Errors
-    /// The reason; the order must end then.
+    /// The caller must abort the order on any error.
     async fn publish(&self, token: &str, response: &str) -> Result<(), String>;
 }
 
@@ -77,7 +77,7 @@ pub trait Responder: Debug + Send + Sync {
 pub struct OrderRequest<'a> {
     /// The host.
     pub host: &'a str,
-    /// The authority, and the contact address.
+    /// The CA and the contact address.
     pub settings: &'a AcmeSettings,
     /// The key of the cluster's account: P-256 in PKCS #8.
     pub account_key: &'a Plaintext,
@@ -88,7 +88,7 @@ pub struct OrderRequest<'a> {
 /// The result of an order.
 #[derive(Debug)]
 pub struct Issued {
-    /// The certificates as PEM, the host's first.
+    /// The PEM chain, leaf first.
     pub chain: String,
     /// The private key as PEM.
     pub key: Plaintext,

@@ -26,12 +26,12 @@ pub(crate) struct Certificate {
     pub(crate) key: Arc<CertifiedKey>,
     pub(crate) begins_at_ms: u64,
     pub(crate) expires_at_ms: u64,
-    /// Its identifier for `renewalInfo`; `None` if it does not name the key of its issuer.
+    /// The identifier for `renewalInfo`; `None` without an authority key identifier.
     pub(crate) renewal_id: Option<String>,
 }
 
 impl Certificate {
-    /// Errors name the field, and quote nothing of the key.
+    /// Parses a chain and its key. Errors name the field and never include key material.
     pub(crate) fn parse(chain: &str, key: &Plaintext) -> Result<Self, String> {
         let chain = parse_certificates("chain", chain)?;
         let (begins_at_ms, expires_at_ms) = validity(&chain[0])?;
@@ -77,7 +77,8 @@ impl Certificate {
         self.expires_at_ms - self.lifetime_ms() / 3
     }
 
-    /// When a successor is ordered for an uploaded certificate: late, since its owner probably uploads one.
+    /// When to order a replacement for an uploaded certificate. This is late because the owner will probably upload
+    /// one.
     pub(crate) fn falls_back_at_ms(&self) -> u64 {
         self.expires_at_ms - (self.lifetime_ms() / 3).min(DAY_MS)
     }
@@ -93,10 +94,10 @@ pub(crate) fn parse_certificates(
     pem: &str,
 ) -> Result<Vec<CertificateDer<'static>>, String> {
     check_size(field, pem.len())?;
-    // The field is stored as it is, not sealed.
+    // This field is stored unencrypted.
     if pem.contains("PRIVATE KEY") {
         return Err(format!(
-            "{field}: it has a private key, expected only certificates"
+            "{field}: contains a private key, expected only certificates"
         ));
     }
     let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
@@ -108,7 +109,7 @@ pub(crate) fn parse_certificates(
 fn check_size(field: &str, bytes: usize) -> Result<(), String> {
     if bytes > PEM_BYTES_MAX {
         return Err(format!(
-            "{field}: it has {bytes} bytes, expected at most {PEM_BYTES_MAX}"
+            "{field}: the value is {bytes} bytes long, expected at most {PEM_BYTES_MAX}"
         ));
     }
     Ok(())
@@ -166,7 +167,7 @@ mod tests {
             (check(chain, &other.key, host, START_MS), "key: expected the key of the first"),
             (check(chain, &no_key, host, START_MS), "key: expected a private key"),
             (check("text", key, host, START_MS), "chain: expected certificates as PEM"),
-            (check(&with_key, key, host, START_MS), "chain: it has a private key"),
+            (check(&with_key, key, host, START_MS), "chain: contains a private key"),
             (check(&chain.repeat(100), key, host, START_MS), "expected at most 32768"),
         ];
         for (result, expected) in cases {

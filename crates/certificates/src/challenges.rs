@@ -1,4 +1,4 @@
-//! Answers HTTP-01 challenges from the store, since the authority may ask before a watch has reported the challenge.
+//! Serves HTTP-01 challenges from the store, because the CA may ask before a watch reports the challenge.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::records::{CHALLENGES_PREFIX, challenge_key};
 
-/// The shortest time between two reads of the store. Anybody can send requests, so all that wait share one read.
+/// The minimum interval between store reads. Requests are unauthenticated, so all waiting ones share a read.
 const READ_INTERVAL: Duration = Duration::from_millis(250);
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
@@ -29,7 +29,7 @@ pub(crate) struct Challenges(Mutex<Cache>);
 struct Cache {
     by_key: BTreeMap<String, Challenge>,
     next_read_at: Option<Instant>,
-    /// When the last read that has ended began.
+    /// The start time of the last completed read.
     read_at: Option<Instant>,
 }
 

@@ -1,4 +1,4 @@
-//! Why a certificate or the settings of ACME cannot be changed.
+//! Errors from changing certificates or ACME settings.
 
 use config::store;
 use protocol::{Component, Effect, ErrorCode, Failure};
@@ -12,10 +12,10 @@ pub enum Error {
     /// The space has no such host or certificate.
     #[error("{0}")]
     NotFound(String),
-    /// The change does not fit the present state.
+    /// The change conflicts with the current state.
     #[error("{0}")]
     Conflict(String),
-    /// The store did not answer, or refused.
+    /// A store operation failed.
     #[error(transparent)]
     Store(#[from] store::Error),
     /// The key cannot be sealed.

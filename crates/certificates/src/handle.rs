@@ -6,7 +6,7 @@ use rustls::sign::CertifiedKey;
 
 use crate::Service;
 
-/// The listeners' access to the certificates; cheap to clone. It has none until it is connected to a service.
+/// The listeners' handle to the certificates; cheap to clone. Lookups find nothing until a service is connected.
 #[derive(Debug, Clone, Default)]
 pub struct Certificates(Arc<OnceLock<Service>>);
 
@@ -26,7 +26,7 @@ impl Certificates {
         self.service()?.find(host)
     }
 
-    /// The answer to an HTTP-01 challenge, whichever node orders the certificate.
+    /// The response to an HTTP-01 challenge, regardless of which node placed the order.
     pub async fn challenge_response(&self, host: &str, token: &str) -> Option<String> {
         self.service()?.challenge_response(host, token).await
     }

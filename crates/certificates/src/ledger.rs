@@ -1,6 +1,6 @@
-//! Counts the first orders of a space, so that it cannot use up the limits that all spaces share. No I/O.
+//! Limits each space's orders for new hosts, so that one space cannot exhaust the CA's shared rate limits. No I/O.
 //!
-//! The limits are parts of those at <https://letsencrypt.org/docs/rate-limits/>, from which renewals are exempt.
+//! The limits are fractions of those at <https://letsencrypt.org/docs/rate-limits/>. Renewals are exempt.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ const SHARED_WINDOW_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 /// How the reason of a [`Wait`] begins.
 const WAIT_PREFIX: &str = "the order waits: ";
 
-/// The record of a space's recent first orders. It outlasts their domains.
+/// A space's recent orders for new hosts. Kept even after their domains are deleted.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Ledger {
@@ -26,7 +26,7 @@ pub(crate) struct Ledger {
     shared_hosts: BTreeMap<String, u64>,
 }
 
-/// Why a host gets no order yet.
+/// Why an order is delayed, and until when.
 #[derive(Debug)]
 pub(crate) struct Wait {
     pub(crate) reason: String,
@@ -69,7 +69,7 @@ impl Ledger {
         }
     }
 
-    /// Whether none of its orders counts any more.
+    /// Whether all recorded orders have left their windows.
     pub(crate) fn is_expired(&self, now_ms: u64) -> bool {
         let mut rest = self.clone();
         rest.prune(now_ms);
@@ -84,7 +84,7 @@ impl Ledger {
     }
 }
 
-/// The limit of its space that a host's order waits for; `None` if it does not wait, or an order has failed too.
+/// Describes the space limit that delays a host's order. `None` if the order is not delayed, or if one has also failed.
 pub fn awaited_limit(status: &CertificateStatus) -> Option<&str> {
     status.error.as_deref()?.strip_prefix(WAIT_PREFIX)
 }

@@ -32,21 +32,21 @@ use crate::service::Inner;
 
 /// How often a node looks for hosts that need an order.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// A node claims no host while it knows of this many orders in the cluster.
+/// The limit on concurrent orders in the cluster, as seen by each node.
 pub(crate) const ORDERS_MAX: usize = 4;
 const ORDER_TIMEOUT: Duration = Duration::from_secs(3 * 60);
 /// How long a node tries to store the result of an order.
 const STORING_TIMEOUT: Duration = Duration::from_secs(10 * 60);
-/// At most five attempts in an hour, which is what Let's Encrypt allows to fail for a host.
+/// Stays within Let's Encrypt's limit of five failures per host per hour.
 const FAILURE_BACKOFF: Backoff = Backoff::capped(
     Duration::from_secs(2 * 60),
     Duration::from_secs(6 * 60 * 60),
 );
-/// While this many hosts of a space have failed within [`FAILURE_WINDOW_MS`], its other hosts get no first certificate. All spaces
-/// share one account, for which Let's Encrypt allows 300 orders in three hours.
+/// Once this many of a space's hosts have failed within [`FAILURE_WINDOW_MS`], first orders for its other hosts are
+/// paused. All spaces share one account, which Let's Encrypt limits to 300 orders in three hours.
 pub(crate) const FAILED_HOSTS_MAX: usize = 10;
 const FAILURE_WINDOW_MS: u64 = 60 * 60 * 1000;
-/// The bounds of a pause that the authority asks for. The longest window of a limit of Let's Encrypt is a week.
+/// Bounds on a delay requested by the CA. Let's Encrypt's longest rate limit window is a week.
 const THROTTLE_PAUSE_MIN: Duration = Duration::from_secs(60);
 const THROTTLE_PAUSE_MAX: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 const ERROR_CHARS_MAX: usize = 1000;
@@ -72,7 +72,7 @@ pub(crate) async fn run(inner: &Inner) {
     }
 }
 
-/// The orders to begin now, while those for the hosts `running` go on.
+/// Selects the orders to start, skipping the hosts in `running`.
 fn plan<'a>(inner: &'a Inner, running: &BTreeSet<String>) -> Vec<Attempt<'a>> {
     if inner.records.read().settings.is_none() || !inner.is_current() {
         return Vec::new();
@@ -259,7 +259,7 @@ impl Attempt<'_> {
         let certificate = Certificate::parse(&issued.chain, &issued.key)?;
         let now_ms = self.inner.now_ms();
         certificate.check(&self.host, now_ms)?;
-        // Otherwise this node would order without a pause.
+        // Accepting such a certificate would make this node reorder in a tight loop.
         if certificate.renews_at_ms() <= now_ms {
             let node = &self.inner.args.node;
             return Err(AuthorityError::Failed(format!(
@@ -279,7 +279,7 @@ impl Attempt<'_> {
         self.inner.args.authority.order(&request).await
     }
 
-    /// Reads the key of the cluster's account. The first order makes it, as does one that finds it damaged or `refused`.
+    /// Reads the ACME account key. Generates a new one if the stored key is missing, damaged or equal to `refused`.
     async fn account_key(&self, refused: Option<&Plaintext>) -> Result<Plaintext, Error> {
         let store = &self.inner.args.store;
         let vault = &self.inner.args.vault;
@@ -296,7 +296,9 @@ impl Attempt<'_> {
         }
         let key = rcgen::KeyPair::generate()
             .map(|key| Plaintext::from(key.serialize_der()))
-            .map_err(|error| Error::Invalid(format!("cannot make a key: {error}")))?;
+            .map_err(|error| {
+                Error::Invalid(format!("cannot generate the ACME account key: {error}"))
+            })?;
         let sealed = STANDARD.encode(data_key.seal(ACCOUNT_KEY, key.expose()));
         let value = encode(&AccountRecord { sealed });
         let precondition = entry.map_or(Precondition::Absent, |entry| {
@@ -305,7 +307,7 @@ impl Attempt<'_> {
         let Err(error) = store.put(ACCOUNT_KEY, value, Some(precondition)).await else {
             return Ok(key);
         };
-        // Another order may have been first.
+        // A concurrent order may have stored a key first.
         let entry = store.get(ACCOUNT_KEY).await?;
         let key = entry.and_then(|entry| open(&entry.value));
         key.ok_or(Error::Store(error))
@@ -362,7 +364,7 @@ impl Attempt<'_> {
     async fn store_failure(&self, error: &AuthorityError) -> Result<(), Error> {
         let earlier = self.failure.as_ref().map_or(0, |failure| failure.count);
         let at_ms = self.inner.now_ms();
-        // A pause that the authority asks for is no fault of the host or its space.
+        // Throttling by the CA does not count against the host or its space.
         let (pause, is_throttled) = match error {
             AuthorityError::Throttled { retry_after, .. } => (
                 (*retry_after).clamp(THROTTLE_PAUSE_MIN, THROTTLE_PAUSE_MAX),
@@ -400,7 +402,7 @@ impl Responder for Attempt<'_> {
         };
         let writes = vec![Write::Put(challenge_key(&self.host), encode(&challenge))];
         let mut result = self.commit_if_claimed(writes.clone()).await;
-        // A renewal of the claim may have come in between.
+        // Retry once, because the write may have raced with a claim renewal.
         if result.is_err() {
             result = self.commit_if_claimed(writes).await;
         }

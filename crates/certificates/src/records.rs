@@ -1,4 +1,4 @@
-//! The records below `certificates/`, and what follows from them for a host. No I/O.
+//! The records under `certificates/`, and the per-host state derived from them. No I/O.
 
 use std::collections::BTreeMap;
 
@@ -29,13 +29,13 @@ pub(crate) struct CertificateRecord {
     pub(crate) chain: String,
     /// The sealed PEM of the private key, in base64.
     pub(crate) sealed: String,
-    /// The directory of the authority that issued it.
+    /// The directory URL of the issuing CA.
     #[serde(default)]
     pub(crate) directory: Option<String>,
-    /// When the cluster received it. An authority may backdate the certificate itself.
+    /// When the cluster received the certificate, whose own start date may be backdated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) issued_at_ms: Option<u64>,
-    /// The time of its renewal, if the authority wants that early.
+    /// The renewal time, if the CA requested an early renewal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) renews_at_ms: Option<u64>,
 }
@@ -57,12 +57,12 @@ pub(crate) struct OrderFailure {
     pub(crate) error: String,
     pub(crate) at_ms: u64,
     pub(crate) next_attempt_at_ms: u64,
-    /// The revision of the settings. With other settings, the failure no longer counts.
+    /// The settings revision at the time of the failure. Changing the settings resets the failure.
     pub(crate) settings: Revision,
     /// The space that had the host; `None` if the failure counts against no space.
     #[serde(default)]
     pub(crate) space: Option<Space>,
-    /// Whether the authority has named the time of the next attempt.
+    /// Whether the CA chose the time of the next attempt.
     #[serde(default)]
     pub(crate) is_throttled: bool,
 }
@@ -104,7 +104,7 @@ impl StoredOrder {
 }
 
 impl Records {
-    /// The hosts whose order has failed since a time with the current settings, by space. Their domains may be deleted.
+    /// The hosts whose orders failed since `since_ms` under the current settings, by space. Includes deleted domains.
     pub(crate) fn failed_hosts(&self, since_ms: u64) -> BTreeMap<&Space, Vec<&str>> {
         let revision = self.settings.as_ref().map(|(_, revision)| *revision);
         let mut failed = BTreeMap::<_, Vec<_>>::new();
@@ -150,7 +150,7 @@ pub(crate) struct HostRecords<'a> {
 }
 
 impl<'a> HostRecords<'a> {
-    /// The certificate to serve: a valid one before an expired one, and then an uploaded one before an issued one.
+    /// The certificate to serve. Prefers valid over expired, then uploaded over issued.
     pub(crate) fn served(&self, now_ms: u64) -> Option<(CertificateSource, &'a Certificate)> {
         let issued = self.issued.and_then(|stored| stored.certificate.as_ref());
         let candidates = [
@@ -162,14 +162,14 @@ impl<'a> HostRecords<'a> {
         candidates.min_by_key(|(_, certificate)| certificate.is_expired(now_ms))
     }
 
-    /// The issued certificate, if it is from the authority of the settings.
+    /// The issued certificate, if it came from the configured CA.
     pub(crate) fn current_issued(&self) -> Option<&'a StoredCertificate> {
         let (settings, _) = self.settings?;
         self.issued
             .filter(|stored| stored.directory.as_ref() == Some(&settings.directory))
     }
 
-    /// From when on the host needs an order; `None` if ACME does not apply.
+    /// When the host's next order is due; `None` if ACME does not apply.
     fn due_at_ms(&self) -> Option<u64> {
         let renews_at_ms = self.current_issued().map_or(0, |stored| {
             let latest_ms = stored
@@ -194,7 +194,7 @@ impl<'a> HostRecords<'a> {
         (failure.settings == *revision && self.needs_order(now_ms)).then_some(failure)
     }
 
-    /// Whether the next order counts in the ledger of the space. One that the authority has postponed was counted already.
+    /// Whether the next order counts in the space's ledger. An order that the CA throttled was already counted.
     pub(crate) fn is_first_order(&self, now_ms: u64) -> bool {
         self.issued.is_none()
             && self

@@ -17,15 +17,15 @@ use crate::service::Inner;
 
 /// A node asks about at most one certificate in this time.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The pause between two lookups of a certificate, unless the authority names one. The bounds are those of RFC 9773, section 4.3.2.
+/// The polling interval per certificate, unless the CA specifies one. The bounds follow RFC 9773, section 4.3.2.
 const LOOKUP_PAUSE: Duration = Duration::from_secs(6 * 60 * 60);
 const LOOKUP_PAUSE_MIN: Duration = Duration::from_secs(60);
 const LOOKUP_PAUSE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 const FAILURE_PAUSE: Duration = Duration::from_secs(60 * 60);
-/// No younger certificate is renewed early. Otherwise an authority that calls every certificate due would cause a loop of orders.
+/// The minimum age for an early renewal. Prevents an order loop if a CA reports every certificate as due.
 pub(crate) const AGE_MIN_MS: u64 = 6 * 60 * 60 * 1000;
 
-/// Asks until the future is dropped.
+/// Polls the CA until the future is dropped.
 pub(crate) async fn run(inner: &Inner) {
     let mut schedule = BTreeMap::new();
     loop {
@@ -37,7 +37,8 @@ pub(crate) async fn run(inner: &Inner) {
     }
 }
 
-/// The lookup that is due for longest. `schedule` has the time of each certificate's next one, and loses replaced certificates.
+/// Returns the most overdue lookup, and prunes replaced certificates from `schedule`, which holds each next lookup
+/// time.
 fn next_lookup(inner: &Inner, schedule: &mut BTreeMap<String, Instant>) -> Option<Lookup> {
     if inner.records.read().settings.is_none() || !inner.is_current() {
         return None;
@@ -71,7 +72,7 @@ fn next_lookup(inner: &Inner, schedule: &mut BTreeMap<String, Instant>) -> Optio
     })
 }
 
-/// A question about one certificate, with its record.
+/// A renewal query for one certificate, with its record.
 struct Lookup {
     host: String,
     certificate_id: String,
@@ -79,7 +80,7 @@ struct Lookup {
     value: Bytes,
     revision: Revision,
     begins_at_ms: u64,
-    /// When it is renewed without the authority's advice.
+    /// The default renewal time, without the CA's advice.
     renews_at_ms: u64,
 }
 
@@ -93,7 +94,7 @@ impl Lookup {
             Ok(Some(advice)) => advice,
             Ok(None) => return LOOKUP_PAUSE_MAX,
             Err(AuthorityError::Throttled { retry_after, .. }) => {
-                // The other certificates wait too.
+                // Sleep here to delay the lookups for all other certificates too.
                 sleep(retry_after.clamp(LOOKUP_PAUSE_MIN, LOOKUP_PAUSE_MAX)).await;
                 return Duration::ZERO;
             }
@@ -115,7 +116,7 @@ impl Lookup {
         pause.clamp(LOOKUP_PAUSE_MIN, LOOKUP_PAUSE_MAX)
     }
 
-    /// The record with a renewal time that fits the window; `None` if it has one.
+    /// Returns the record with its renewal time adjusted to the window, or `None` if nothing changes.
     fn changed_record(&self, window_ms: &Range<u64>) -> Option<Bytes> {
         let mut record: CertificateRecord = serde_json::from_slice(&self.value).ok()?;
         let issued_at_ms = record.issued_at_ms.unwrap_or(self.begins_at_ms);
@@ -129,8 +130,8 @@ impl Lookup {
     }
 }
 
-/// A random time in the window, but not before the allowed times; `None` if it would be after them. A stored time that fits stays,
-/// so that nodes agree.
+/// Picks a random time in `window`, clamped to `allowed`. Returns `None` if the window starts too late. Keeps a stored
+/// time that fits, so that nodes agree.
 fn choose_time(window: &Range<u64>, allowed: &Range<u64>, stored: Option<u64>) -> Option<u64> {
     let start = window.start.max(allowed.start);
     if start >= allowed.end {

@@ -79,7 +79,7 @@ pub(crate) async fn follow(inner: &Inner) {
     }
 }
 
-/// A record, with its key opened.
+/// A decoded record, with any private key decrypted.
 enum Parsed {
     Settings(Option<(AcmeSettings, Revision)>),
     Certificate(String, StoredCertificate),
@@ -145,7 +145,7 @@ async fn parse(vault: &Vault, entry: Entry) -> Parsed {
         revision,
     } = entry;
     if key == AcmeSettings::KEY {
-        // An import stores the settings as its document has them.
+        // Validate here too, because an import stores the settings unchecked.
         let settings = serde_json::from_slice::<AcmeSettings>(&value)
             .map_err(|error| error.to_string())
             .and_then(|settings| crate::settings::check(&settings).map(|()| settings))
@@ -174,7 +174,7 @@ async fn parse(vault: &Vault, entry: Entry) -> Parsed {
             (None, None, None)
         }
     };
-    // A listing may have thousands, and an RSA key takes a millisecond.
+    // Yield, because a listing may contain thousands of certificates and each RSA key takes a millisecond.
     tokio::task::yield_now().await;
     let stored = StoredCertificate {
         certificate,

@@ -25,13 +25,13 @@ use crate::{orders, renewals, replica, settings, sweep};
 
 mod rotation;
 
-/// How long a change waits until this node's copy has it.
+/// How long a write waits to appear in this node's replica.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// A node whose watch has been silent for longer neither orders nor removes.
 const STALENESS_MAX: Duration = Duration::from_secs(15);
-/// The shortest pause after a failure, also on request: all spaces share the rate limits of one account.
+/// The minimum delay after a failure, even for a manual retry, because all spaces share one account's rate limits.
 const RETRY_PAUSE_MIN_MS: u64 = 60_000;
-/// The most uploads of a space that wait for their removal.
+/// The limit per space on uploaded certificates whose host has no domain.
 const UNUSED_UPLOADS_MAX: usize = 100;
 
 /// The hosts that have a domain.
@@ -96,15 +96,15 @@ impl Service {
         );
     }
 
-    /// The certificate of each host of a space, or of all spaces, by this node's copy.
+    /// The certificate status of each host in one space or all spaces, read from this node's replica.
     pub fn statuses(&self, space: Option<&Space>) -> Vec<CertificateStatus> {
         self.0.statuses(space)
     }
 
-    /// Stores a certificate for a host of a space, in place of an earlier upload. `chain` and `key` are PEM.
+    /// Stores a host's certificate, replacing any earlier upload. `chain` and `key` are PEM.
     ///
     /// # Errors
-    /// When the space has no such host, the certificate does not fit, or the store does not answer.
+    /// Fails if the space has no such host, the certificate is invalid for it, or the store is unavailable.
     pub async fn upload(
         &self,
         space: &Space,
@@ -134,10 +134,10 @@ impl Service {
         Ok(self.status(space, record.host.as_str()))
     }
 
-    /// Removes an uploaded certificate, also if its host has no domain.
+    /// Removes an uploaded certificate, even if its host has no domain.
     ///
     /// # Errors
-    /// When the space has none for the host, or the store does not answer.
+    /// Fails if there is no such certificate, or the store is unavailable.
     pub async fn remove(&self, space: &Space, host: &str) -> Result<(), Error> {
         let host = parse_host(host)?;
         let key = UploadedCertificate::key_of(space.as_str(), host.as_str());
@@ -149,10 +149,10 @@ impl Service {
         )))
     }
 
-    /// Repeats a failed order now, or a minute after the failure. A time that the authority has named stays.
+    /// Retries a failed order, no sooner than a minute after the failure. A delay requested by the CA still applies.
     ///
     /// # Errors
-    /// When the space has no such host, no order for it has failed, or the store does not answer.
+    /// Fails if the space has no such host, no order has failed, or the store is unavailable.
     pub async fn retry(&self, space: &Space, host: &str) -> Result<CertificateStatus, Error> {
         let host = self.own_host(space, host)?;
         let store = &self.0.args.store;
@@ -164,7 +164,7 @@ impl Service {
             )));
         };
         let mut order: Order = serde_json::from_slice(&entry.value).unwrap_or_default();
-        // A write would extend a claim.
+        // Leave a claimed order alone, because writing it would extend the claim.
         if order.claim.is_none()
             && let Some(failure) = &mut order.failure
             && !failure.is_throttled
@@ -179,19 +179,19 @@ impl Service {
         Ok(self.status(space, host.as_str()))
     }
 
-    /// The settings of ACME, if it is enabled.
+    /// The ACME settings, if ACME is enabled.
     ///
     /// # Errors
-    /// When the store does not answer.
+    /// Fails if the store is unavailable.
     pub async fn acme(&self) -> Result<Option<AcmeSettings>, Error> {
         let entry = self.0.args.store.get(AcmeSettings::KEY).await?;
         Ok(entry.and_then(|entry| serde_json::from_slice(&entry.value).ok()))
     }
 
-    /// Enables ACME, or changes its settings. All failed orders are repeated at once.
+    /// Enables ACME or changes its settings. All failed orders are retried immediately.
     ///
     /// # Errors
-    /// When a field is invalid, or the store does not answer.
+    /// Fails if a field is invalid, or the store is unavailable.
     pub async fn enable_acme(&self, acme: &AcmeSettings) -> Result<(), Error> {
         settings::check(acme).map_err(Error::Invalid)?;
         let store = &self.0.args.store;
@@ -200,10 +200,10 @@ impl Service {
         Ok(())
     }
 
-    /// Ends ordering and renewing. The issued certificates stay.
+    /// Stops orders and renewals. Issued certificates are kept.
     ///
     /// # Errors
-    /// When the store does not answer.
+    /// Fails if the store is unavailable.
     pub async fn disable_acme(&self) -> Result<(), Error> {
         self.delete(AcmeSettings::KEY).await.map(drop)
     }
@@ -225,7 +225,7 @@ impl Service {
         records.of(space, host).status(self.0.now_ms())
     }
 
-    /// The error is the same whether another space has the host or none.
+    /// Checks that a host belongs to the space. The error does not reveal whether another space owns it.
     fn own_host(&self, space: &Space, host: &str) -> Result<DomainName, Error> {
         let host = parse_host(host)?;
         if self.0.args.hosts.space_of(host.as_str()).as_ref() == Some(space) {
@@ -245,7 +245,7 @@ impl Service {
             .filter(|host| self.0.args.hosts.space_of(host).as_ref() != Some(space));
         match unused.nth(UNUSED_UPLOADS_MAX - 1) {
             Some(host) => Err(Error::Conflict(format!(
-                "space {space} has {UNUSED_UPLOADS_MAX} certificates for hosts without a domain: remove some, such as that of {host}"
+                "space {space} has {UNUSED_UPLOADS_MAX} certificates for hosts without a domain: remove some, such as the one for {host}"
             ))),
             None => Ok(()),
         }
@@ -285,7 +285,7 @@ impl Inner {
         (self.args.clock)()
     }
 
-    /// Whether the records came from the store, not from the file, and the store still answers.
+    /// Whether the replica was loaded from the store rather than the snapshot, and is still in sync.
     pub(crate) fn is_current(&self) -> bool {
         *self.applied.borrow() > Revision::default() && self.args.store.staleness() < STALENESS_MAX
     }

@@ -1,4 +1,4 @@
-//! Checks the settings of ACME, and says for which hosts they apply.
+//! Validates the ACME settings and decides which hosts they cover.
 
 use protocol::certificate::AcmeSettings;
 use reqwest::Url;
@@ -10,7 +10,7 @@ use crate::certificate::parse_certificates;
 const EMAIL_LEN_MAX: usize = 254;
 const URL_LEN_MAX: usize = 2048;
 
-/// Names that are reserved, or common in private networks. No public authority issues for them, or for names below them.
+/// Names that are reserved or common in private networks. Public CAs do not issue for them or their subdomains.
 const PRIVATE_NAMES: [&str; 17] = [
     "alt",
     "arpa",
@@ -40,7 +40,7 @@ pub(crate) fn check(settings: &AcmeSettings) -> Result<(), String> {
         ));
     }
     let is_https = Url::parse(directory).is_ok_and(|url| url.scheme() == "https");
-    // The client of ACME panics on a URL that `Uri` refuses.
+    // The ACME client panics on a URL that `Uri` rejects.
     if !is_https || directory.len() > URL_LEN_MAX || directory.parse::<http::Uri>().is_err() {
         return Err(format!(
             "directory: {directory:?} is invalid, expected a URL that begins with https://"
@@ -57,7 +57,8 @@ pub(crate) fn check(settings: &AcmeSettings) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether the authority may issue a certificate for a host. Another one than Let's Encrypt may be private.
+/// Whether the CA may issue a certificate for a host. Any CA other than Let's Encrypt may be private, so it covers all
+/// hosts.
 pub(crate) fn covers(settings: &AcmeSettings, host: &str) -> bool {
     let is_below = |name: &&str| {
         let rest = host.strip_suffix(*name);
@@ -67,7 +68,7 @@ pub(crate) fn covers(settings: &AcmeSettings, host: &str) -> bool {
 }
 
 fn is_email(text: &str) -> bool {
-    // The others have a meaning in a `mailto` URL.
+    // Other characters are special in a `mailto` URL.
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_+'=".contains(&byte);
     let is_part = |part: &str| !part.is_empty() && part.bytes().all(is_allowed);
     let parts = text.split_once('@');

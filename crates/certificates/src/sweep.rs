@@ -1,4 +1,4 @@
-//! Removes the records of hosts that have had no domain for a while and expired ledgers, and counts the certificates for the metrics.
+//! Removes expired ledgers and the records of hosts that no longer have a domain, and updates the certificate metrics.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

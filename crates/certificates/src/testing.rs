@@ -1,4 +1,4 @@
-//! Nodes in one process, with a fake authority and a clock that follows the paused one.
+//! An in-process test cluster with a fake CA and a clock driven by Tokio's paused time.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -68,7 +68,7 @@ impl Hosts for Domains {
     }
 }
 
-/// An order as the authority saw it.
+/// An order as the CA received it.
 #[derive(Debug, Clone)]
 pub(crate) struct SeenOrder {
     pub(crate) node: usize,
@@ -79,11 +79,11 @@ pub(crate) struct SeenOrder {
 #[derive(Debug, Default)]
 pub(crate) struct FakeAuthority {
     pub(crate) orders: Mutex<Vec<SeenOrder>>,
-    /// The reason with which it refuses orders.
+    /// If set, orders are rejected with this reason.
     pub(crate) refusal: Mutex<Option<&'static str>>,
-    /// The pause that it asks for in place of an order.
+    /// If set, orders are throttled with this delay.
     pub(crate) retry_after: Mutex<Option<Duration>>,
-    /// The key of an account that it refuses.
+    /// An account key that the CA rejects.
     pub(crate) deactivated: Mutex<Option<Plaintext>>,
     /// The renewal window of all certificates.
     pub(crate) window_ms: Mutex<Option<Range<u64>>>,
@@ -95,7 +95,7 @@ pub(crate) struct FakeAuthority {
     nodes: Mutex<Vec<Service>>,
 }
 
-/// The authority as one node reaches it.
+/// One node's connection to the fake CA.
 #[derive(Debug)]
 struct Connection(Arc<FakeAuthority>, usize);
 

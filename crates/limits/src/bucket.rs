@@ -1,9 +1,8 @@
-//! The token bucket that all nodes share, and the time that refills it.
+//! The token bucket shared by all nodes, and its logical clock.
 //!
-//! Clocks of nodes may differ by seconds, so the bucket has a time of its own. A node that reads it as `v` knows that it is at
-//! least `v + d` when its own monotonic clock has advanced by `d`. A node writes the latest time that it can prove. So the
-//! bucket's time never runs faster than real time, whatever the clocks say, and the death of a node loses only what that node
-//! alone knew: milliseconds.
+//! Node clocks may differ by seconds, so the bucket keeps its own time. A node that reads time `v` knows that it is at
+//! least `v + d` once its monotonic clock has advanced by `d`, and writes that lower bound. The bucket's time therefore
+//! never runs faster than real time, and a crash loses only the milliseconds that the node had not written yet.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -23,8 +22,8 @@ pub struct Rate {
 }
 
 impl Rate {
-    /// The rate with a burst of at least what it adds in 1.25 intervals: a smaller bucket would overflow between two settlements,
-    /// and the rate would not be reached.
+    /// Raises the burst to at least 1.25 intervals' worth of tokens. A smaller bucket would overflow between
+    /// settlements and never reach the rate.
     pub(crate) fn with_burst_for(self, interval: Duration) -> Self {
         let micros = interval.as_micros().saturating_mul(5) / 4;
         let spilled = u128::from(self.per_second.get())
@@ -47,7 +46,7 @@ impl Rate {
         Duration::from_micros(micros.div_ceil(self.per_second.get().into()))
     }
 
-    /// What is added in this time, at most the whole bucket.
+    /// The amount refilled in `micros`, capped at the bucket's capacity.
     pub(crate) fn added_in(self, micros: u64) -> i64 {
         let micros = i64::try_from(micros).unwrap_or(i64::MAX);
         i64::from(self.per_second.get())
@@ -97,7 +96,7 @@ impl Bucket {
     }
 }
 
-/// What one node knows of a record's time.
+/// One node's lower bound on a record's logical time.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Timeline {
     epoch: u64,
@@ -106,9 +105,10 @@ pub(crate) struct Timeline {
 }
 
 impl Timeline {
-    /// Takes in the epoch and time of a record that was read; `now` is this node's clock after the answer came.
+    /// Updates the bound from a record. `now` must be read after the store's response arrived.
     pub(crate) fn observe(&mut self, epoch: u64, at_micros: u64, now: Duration) {
-        // Rounded up here, and down in `at`: else the time would gain a microsecond with every node that reads it from another.
+        // Round `now` up here and down in `at`. Otherwise the time would gain a microsecond each time it passes
+        // between nodes.
         let origin = i128::from(at_micros) - rounded_down(now) - 1;
         let is_new = epoch != self.epoch;
         if is_new || origin > self.origin {
@@ -155,8 +155,8 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever the clocks say and in whatever order nodes come, lose what they hold and die, no more is ever given than the burst
-        /// and what the rate has added in real time.
+        /// Regardless of clock skew, ordering and crashes, nodes never grant more than the burst plus the real-time
+        /// refill.
         #[test]
         fn never_more_than_the_rate_allows(
             per_second in 1_u32..5_000,
@@ -177,9 +177,9 @@ mod tests {
                 let node = &mut nodes[index];
                 turn(node, &mut bucket, rate, real, wanted);
                 match fate {
-                    // It died, and another one starts in its place, with a clock of its own.
+                    // The node crashes and is replaced by one with a different clock.
                     0 => *node = Node { ahead: Duration::from_secs(3), timeline: Timeline::default(), held: 0 },
-                    // All of it is used up, or half.
+                    // The node spends all or half of its tokens.
                     1..6 => { used += node.held.max(0); node.held = node.held.min(0); }
                     _ => { used += node.held.max(0) / 2; node.held -= node.held.max(0) / 2; }
                 }

@@ -25,13 +25,13 @@ pub type ExternalUsage = Arc<dyn Fn() -> u64 + Send + Sync>;
 /// A limit of concurrent use for all nodes together.
 pub(crate) struct ConcurrencyLimit {
     key: String,
-    /// The name of this run of the node among the shares.
+    /// Identifies this process in the shares record.
     own_id: String,
     max: AtomicU32,
     external_usage: Option<ExternalUsage>,
     /// Usage and allowance share one atomic word, so that no call is admitted under a stale allowance.
     usage: AtomicU64,
-    /// The most that was used since the last settlement.
+    /// The peak usage since the last settlement.
     peak: AtomicU32,
     waiting: AtomicU32,
     /// The jobs that wait, and when the last one stopped waiting.
@@ -53,7 +53,7 @@ struct Usage {
     used: u32,
 }
 
-/// What only a settlement needs.
+/// State used only during settlements.
 #[derive(Debug, Default)]
 struct SettlementState {
     timeline: Timeline,
@@ -129,8 +129,7 @@ impl ConcurrencyLimit {
         })
     }
 
-    /// Enters, after waiting for what others give back; `None` if `waiting_max` callers wait already, or if there was no room in
-    /// time.
+    /// Waits for a permit. Returns `None` if `waiting_max` callers are already waiting, or if `until` passes.
     ///
     /// # Cancel safety
     /// Safe: a dropped call stops waiting.
@@ -159,8 +158,8 @@ impl ConcurrencyLimit {
         }
     }
 
-    /// Enters for a job that is first in line. Others may wait behind it, so this node asks for the whole limit meanwhile; its demand
-    /// is then steady, and is not written again for each job.
+    /// Waits for a permit for the job at the head of a queue. More jobs may follow, so this node requests the whole
+    /// limit meanwhile. That keeps its demand steady and avoids a write per job.
     ///
     /// # Cancel safety
     /// Safe: a dropped call stops waiting.
@@ -170,11 +169,11 @@ impl ConcurrencyLimit {
         self.enter(1, until, u32::MAX).await
     }
 
-    /// Settles with the store what this node needs, and takes its share. Returns whether the limit is at rest, so that the node
-    /// may forget it. `now` reads a monotonic clock of this node, whatever its zero.
+    /// Reports this node's demand to the store and updates its share. Returns whether the limit is idle and can be
+    /// dropped. `now` is a monotonic clock with any origin.
     ///
     /// # Errors
-    /// When the store cannot be reached, or when too many others changed the record meanwhile. The node then may use no more than before.
+    /// Fails if the store is unreachable or the record is contended. The allowance never grows on failure.
     pub(crate) async fn settle(
         &self,
         store: &dyn Store,
@@ -187,7 +186,7 @@ impl ConcurrencyLimit {
         let max = u64::from(self.max.load(Ordering::Relaxed));
         retry_on_conflict!(&self.key, {
             let (mut shares, entry) = self.read(store).await?;
-            // Read after the answer, as for a bucket.
+            // Read the clock after the response, so that the record's time is never overestimated.
             let time = now();
             let before = shares.clone();
             (settling.timeline).observe(shares.epoch, shares.at_micros, time);
@@ -204,7 +203,7 @@ impl ConcurrencyLimit {
             } else {
                 self.external_usage() + u64::from(used) + u64::from(waiting)
             };
-            // Without demand this node leaves the record, so no call may enter by its share while that is written.
+            // With no demand, this node removes its share, so it must admit no calls during the write.
             let allowed = if demand == 0 {
                 0
             } else {
@@ -242,7 +241,7 @@ impl ConcurrencyLimit {
         })
     }
 
-    /// Continues without the store: with this node's share as long as the others respect it, and then with an equal part.
+    /// Handles a store outage: keeps the current share until peers would expire it, then falls back to an equal split.
     pub(crate) async fn continue_without_store(
         &self,
         now: Duration,
@@ -258,8 +257,8 @@ impl ConcurrencyLimit {
         self.set_allowed(u64::from(part.max(1)), false);
     }
 
-    /// Handles a change of the record: requests a settlement if another node needs what this one does not, or the other way
-    /// round.
+    /// Handles a record change, requesting a settlement if this node can give up capacity that is needed or gain
+    /// capacity that it lacks.
     pub(crate) fn on_change(&self, revision: Revision, value: &[u8]) {
         if revision.0 <= self.written.load(Ordering::Relaxed) {
             return;
@@ -298,7 +297,7 @@ impl ConcurrencyLimit {
         self.freed.notify_waiters();
     }
 
-    /// Lowers what is allowed to this at most, and returns what is used.
+    /// Caps the allowance and returns the current usage.
     fn lower_allowed(&self, allowed: u64) -> u32 {
         let lowered = u32::try_from(allowed).unwrap_or(u32::MAX);
         let before = self.update_usage(|usage| {
@@ -333,7 +332,7 @@ impl ConcurrencyLimit {
         })
     }
 
-    /// Writes the shares if they are still as they were read; if no node has one, there is no record.
+    /// Writes the shares with compare-and-swap. Deletes the record if no shares remain.
     async fn write(
         &self,
         store: &dyn Store,
@@ -367,7 +366,7 @@ impl Usage {
     }
 }
 
-/// Whether the record has to be written: other nodes would see a change, or would soon take this node for lost.
+/// Whether the record must be written, because it changed or this node's share needs renewing.
 fn needs_write(before: &Shares, after: &Shares, own_id: &str, lost_after: Duration) -> bool {
     let reported = |shares: &Shares| {
         let share = shares.nodes.get(own_id)?;

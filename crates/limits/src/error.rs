@@ -5,7 +5,7 @@ use config::store;
 /// Why a settlement failed. The node keeps admitting calls within its local allowance.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    /// The store did not answer, or refused.
+    /// A store operation failed.
     #[error(transparent)]
     Store(#[from] store::Error),
     /// Other nodes changed the record at each try.
@@ -16,7 +16,7 @@ pub(crate) enum Error {
     Damaged {
         /// The record's key.
         key: String,
-        /// What is wrong with it.
+        /// The decoding error.
         #[source]
         source: serde_json::Error,
     },

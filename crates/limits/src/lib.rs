@@ -5,8 +5,9 @@
 //! # Invariants
 //!
 //! - Together, nodes admit at most a rate's burst, the tokens added since, and a credit that is repaid before more is
-//!   granted.
-//! - Together, nodes stay within a concurrency limit as long as each can reach the store.
+//!   granted, because all draw from one bucket.
+//! - Together, nodes stay within a concurrency limit, because none takes capacity that another holds.
+//! - Both bounds require the store. A node that cannot reach it falls back to an equal split, so calls keep running.
 //! - Nodes never compare clocks, because skew would create or destroy tokens (docs/adr/0033).
 //! - A call within the node's share needs no await or store access, which keeps warm calls fast. Other calls wait a
 //!   bounded time for a settlement.

@@ -13,7 +13,7 @@ pub(crate) struct LocalTokens {
 }
 
 impl LocalTokens {
-    /// Holds no token yet, and may give `credit` before it has seen the bucket.
+    /// Starts with an empty balance that may be overdrawn by `credit`.
     pub(crate) fn with_credit(credit: i64) -> Self {
         Self {
             held: AtomicI64::new(0),
@@ -46,17 +46,17 @@ impl LocalTokens {
         floor < 0 && self.held() <= floor / 2
     }
 
-    /// What calls requested since this was last called, refused ones included.
+    /// Returns and resets the demand, which includes rejected calls.
     pub(crate) fn take_demand(&self) -> i64 {
         self.demand.swap(0, Ordering::Relaxed)
     }
 
-    /// Adds the result of an exchange to what is held; what calls took meanwhile stays taken.
+    /// Applies the result of an exchange as a delta, which preserves concurrent spending.
     pub(crate) fn adjust(&self, by: i64) {
         self.held.fetch_add(by, Ordering::Relaxed);
     }
 
-    /// Adds to what is held, up to a bound.
+    /// Adds to the balance, up to `most`.
     pub(crate) fn add_up_to(&self, more: i64, most: i64) {
         let set = Ordering::Relaxed;
         let fetch = Ordering::Relaxed;

@@ -33,14 +33,14 @@ pub(crate) struct RateLimit {
     rate: Rate,
     tokens: LocalTokens,
     interval: Duration,
-    /// What the bucket had when this node last read it; full until then.
+    /// The bucket's balance at the last read; initially full.
     left: AtomicI64,
-    /// Whether this node has taken something from the bucket, or its part of a full one.
+    /// Whether this node has received its initial tokens, from a settlement or the outage fallback.
     has_begun: AtomicBool,
     settling: Mutex<SettlementState>,
 }
 
-/// What only a settlement needs.
+/// State used only during settlements.
 #[derive(Debug, Default)]
 struct SettlementState {
     timeline: Timeline,
@@ -59,9 +59,9 @@ pub struct RateLimitStatus {
 }
 
 impl RateLimit {
-    /// A limit whose bucket is the store's record `key`, which each node settles with at least every interval. A burst below what
-    /// the rate adds in 1.25 intervals counts as that much. Until the first settlement, the node gives its part of an interval on
-    /// credit, which it then owes the bucket.
+    /// Creates a limit backed by the store record `key` and settled at least every `interval`. The burst is raised to
+    /// at least 1.25 intervals' worth of tokens. Until the first settlement, the node spends its share of one interval
+    /// on credit.
     pub(crate) fn new(key: String, rate: Rate, interval: Duration, nodes: u32) -> Self {
         let rate = rate.with_burst_for(interval);
         Self {
@@ -85,7 +85,7 @@ impl RateLimit {
         }
     }
 
-    /// The status for the headers of an answer.
+    /// The values for the response headers.
     pub(crate) fn rate_limit_status(&self) -> RateLimitStatus {
         let available = self
             .tokens
@@ -100,27 +100,25 @@ impl RateLimit {
         }
     }
 
-    /// How long a refused call has to wait at least.
+    /// The minimum delay before a rejected call should retry.
     pub(crate) fn retry_after(&self) -> Duration {
         let owed = TOKEN - self.left.load(Ordering::Relaxed).min(0);
         self.rate.time_to_add(owed).max(self.interval)
     }
 
-    /// Whether a settlement should not wait for the interval's end, as this node will run out before, although the bucket may
-    /// have more.
+    /// Whether to settle early, because this node is running out while the bucket may still have tokens.
     pub(crate) fn is_low(&self) -> bool {
         self.tokens.is_low()
     }
 
-    /// Settles with the store what this node gave, and takes what it will need in the next interval at the current demand.
-    /// Returns whether the limit is at rest, so that the node may forget it. `now` reads a monotonic clock of this node, whatever
-    /// its zero.
+    /// Reports spent tokens to the store and takes enough for the next interval at the current demand. Returns whether
+    /// the limit is idle and can be dropped. `now` is a monotonic clock with any origin.
     ///
     /// # Errors
-    /// When the store cannot be reached, or when too many others changed the bucket meanwhile. The node then holds no more than it may.
+    /// Fails if the store is unreachable or the bucket is contended. The local balance never grows on failure.
     ///
     /// # Cancel safety
-    /// Not safe: if it is dropped between the write and its answer, what was returned is held twice.
+    /// Not safe: if dropped between the write and its response, returned tokens are counted twice.
     pub(crate) async fn settle(
         &self,
         store: &dyn Store,
@@ -132,7 +130,7 @@ impl RateLimit {
         let wanted = self.expected(demand, settling.settled_at, now());
         retry_on_conflict!(&self.key, {
             let (mut bucket, entry) = self.read(store).await?;
-            // Read after the answer, so that this node never takes the bucket's time for later than it is.
+            // Read the clock after the response, so that the bucket's time is never overestimated.
             let time = now();
             settling
                 .timeline
@@ -165,9 +163,8 @@ impl RateLimit {
         })
     }
 
-    /// Adds this node's part of the rate for a time in which the store was unreachable. `passed` is the time since this was last
-    /// called, or since the limit was last settled. A limit that was never settled starts with a full bucket, and so this node
-    /// starts with its part of that.
+    /// Refills this node's equal share of the rate during a store outage. `passed` is the time since the last call or
+    /// settlement. A limit that was never settled starts with its share of a full bucket.
     pub(crate) fn continue_without_store(&self, passed: Duration, nodes: u32) {
         let nodes = i64::from(nodes.max(1));
         let part = (self.rate.capacity() / nodes).max(TOKEN);
@@ -181,8 +178,8 @@ impl RateLimit {
         self.tokens.add_up_to(more, part);
     }
 
-    /// What the next interval will need. A burst of calls soon after a settlement does not make this node take more than an
-    /// interval's part of the rate, which other nodes may need.
+    /// Estimates the next interval's demand. The projection is capped, so that a short burst does not hoard tokens that
+    /// other nodes need.
     fn expected(&self, demand: i64, settled_at: Option<Duration>, now: Duration) -> i64 {
         let passed = settled_at
             .map_or(self.interval, |at| now.saturating_sub(at))
@@ -201,7 +198,7 @@ impl RateLimit {
         })
     }
 
-    /// Writes the bucket if it is still as it was read; a full one has no record.
+    /// Writes the bucket with compare-and-swap. Deletes the record if the bucket is full and idle.
     async fn write(
         &self,
         store: &dyn Store,

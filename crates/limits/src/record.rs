@@ -8,14 +8,14 @@ use serde::de::DeserializeOwned;
 
 use crate::error::Error;
 
-/// How long a settlement waits for an unreachable store. Calls may wait for that settlement, at most `quotas.wait`, and must
-/// learn by then that this node gives its part.
+/// How long a settlement waits for an unreachable store. Calls wait at most `quotas.wait`, so the outage fallback must
+/// start before then.
 const READ_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Reads the record of a limit, and its entry; `None` if it has no record.
+/// Reads a limit's record and its raw entry, if present.
 ///
 /// # Errors
-/// When the store does not answer, or the record is not a limit's.
+/// Fails if the store is unavailable or the record cannot be decoded.
 pub(crate) async fn read<T: DeserializeOwned>(
     store: &dyn Store,
     key: &str,

@@ -15,7 +15,7 @@ pub(crate) struct Shares {
     pub(crate) epoch: u64,
     /// The record's logical time, as in a [`Bucket`](crate::bucket::Bucket).
     pub(crate) at_micros: u64,
-    /// The share of each run of a node.
+    /// The share of each node process.
     pub(crate) nodes: BTreeMap<String, Share>,
 }
 
@@ -27,7 +27,7 @@ pub(crate) struct Share {
     pub(crate) held: u64,
     /// The capacity that this node wants.
     pub(crate) demand: u64,
-    /// When it reported this, in the record's time.
+    /// When the node last reported, in the record's logical time.
     pub(crate) at_micros: u64,
 }
 
@@ -49,8 +49,8 @@ impl Shares {
         });
     }
 
-    /// What a node with this demand may use of `max`: its demand and a part of what no node needs, or a proportional part if all
-    /// together need more than `max`; never what others hold.
+    /// A node's share of `max`: its demand plus part of the spare capacity, or a proportional share if total demand
+    /// exceeds `max`. Never includes capacity that others hold.
     pub(crate) fn fair_share(&self, own_id: &str, max: u64, demand: u64) -> u64 {
         let others = || self.others(own_id).map(|(_, share)| share);
         let held: u64 = others().map(|share| share.held).sum();
@@ -62,8 +62,8 @@ impl Shares {
         fair.min(max.saturating_sub(held))
     }
 
-    /// The part of a node if all together need more than `max`. What rounding leaves goes to the nodes in turn, one each, so
-    /// that none starves where the limit is smaller than their number.
+    /// A node's share when total demand exceeds `max`. The rounding remainder rotates among the nodes, so that none
+    /// starves when there are more nodes than permits.
     fn proportional_share(&self, own_id: &str, max: u64, demand: u64, wanted: u64) -> u64 {
         // Widened, so that no product overflows.
         let part = |demand: u64| {
@@ -78,8 +78,8 @@ impl Shares {
         part(demand) + u64::from(demand > 0 && place < left)
     }
 
-    /// The place of a node in the current turn. Each node is first once in a round. Rounds begin with varying nodes, so that calls
-    /// as long as a round do not always end in the same node's turn.
+    /// A node's position in the current rotation. Each node comes first once per round. The starting node varies, so
+    /// that calls lasting one round do not always finish in the same node's turn.
     fn place_in_turn(&self, index: u64, nodes: u64) -> u64 {
         let turn = self.at_micros / TURN_MICROS;
         let offset = (turn / nodes).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
@@ -92,7 +92,7 @@ impl Shares {
             .any(|(_, share)| share.demand > share.held)
     }
 
-    /// What no node holds.
+    /// The capacity that no node holds.
     pub(crate) fn unallocated(&self, max: u64) -> u64 {
         max.saturating_sub(self.nodes.values().map(|share| share.held).sum())
     }

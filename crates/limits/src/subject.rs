@@ -33,11 +33,11 @@ pub enum LimitKind {
 /// A call that exceeded a limit. Nothing ran.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LimitExceeded {
-    /// Whose limit.
+    /// The subject of the limit.
     pub subject: Subject,
-    /// Which limit.
+    /// The kind and size of the limit.
     pub what: LimitKind,
-    /// The status of a rate.
+    /// The header values, for a rate limit.
     pub rate_limit_status: Option<RateLimitStatus>,
     /// How long to wait before the next attempt, at least.
     pub retry_after: Duration,
@@ -104,7 +104,7 @@ impl fmt::Display for LimitExceeded {
         match self.what {
             LimitKind::Rate(Rate { per_second, burst }) => write!(
                 f,
-                "{subject} may have {per_second} calls a second and {burst} at once after a pause (limits.rate)"
+                "{subject} is limited to {per_second} calls a second, with bursts of {burst} (limits.rate)"
             ),
             LimitKind::Concurrent(max) => write!(
                 f,

@@ -33,20 +33,20 @@ const SHARES_PREFIX: &str = "limits/at-once/";
 /// How many limits are settled at the same time.
 const SETTLEMENTS_MAX: usize = 32;
 
-/// The shortest time between two settlements of one limit: what is given back meanwhile is settled together.
+/// The minimum delay between settlements of one limit, which batches releases.
 const SETTLE_PAUSE: Duration = Duration::from_millis(5);
 
 /// The parameters of [`Limits::start`].
 pub struct Args {
     /// The config store.
     pub store: Arc<dyn Store>,
-    /// `[quotas]`.
+    /// The `[quotas]` settings.
     pub settings: QuotasSettings,
     /// How many nodes there are, this one included.
     pub nodes: Arc<dyn Fn() -> u32 + Send + Sync>,
-    /// What its tasks are spawned on.
+    /// Tracks background tasks.
     pub tracker: TaskTracker,
-    /// Ends the tasks.
+    /// Cancels background tasks.
     pub stop: CancellationToken,
 }
 
@@ -56,7 +56,7 @@ pub struct Limits(Arc<Inner>);
 
 struct Inner {
     args: Args,
-    /// The name of this run of the node among the shares.
+    /// Identifies this process in the shares records.
     own_id: String,
     rates: Table<Subject, SettledRate>,
     concurrency: Table<(&'static str, Subject), ConcurrencyLimit>,
@@ -66,7 +66,7 @@ struct Inner {
 
 /// A rate limit, and the signals of its settlements.
 struct SettledRate {
-    /// As configured.
+    /// The configured rate, before the burst is adjusted.
     rate: Rate,
     limit: RateLimit,
     settle_requested: Notify,
@@ -96,7 +96,7 @@ impl SettledRate {
     }
 }
 
-/// The limits that are applied now. The warm path reads this, so the hash is a fast one, with a new seed in each process.
+/// The active limits. Read on the warm path, so it uses a fast, randomly seeded hash.
 struct Table<K, T>(RwLock<HashMap<K, Arc<T>, RandomState>>);
 
 impl std::fmt::Debug for Args {
@@ -193,8 +193,8 @@ impl Limits {
         self.enter_one(&limit, subject, what, 1).await
     }
 
-    /// Returns a permit to queue `count` deliveries, of which `max` may be queued. It is held until they are queued; `queued`
-    /// counts those of this node that already are.
+    /// Reserves queue capacity for `count` deliveries out of `max`. Hold the permit until they are enqueued. `queued`
+    /// counts this node's existing deliveries.
     ///
     /// # Errors
     /// [`LimitExceeded`].
@@ -348,7 +348,8 @@ impl Limits {
             };
             let is_contended = matches!(outcome, Err(Error::Contended(_)));
             match failures.record(key, outcome) {
-                // The other nodes reach the store and divide the whole limit, so an equal part would exceed it.
+                // Do not fall back on contention. Other nodes still share the whole limit, so an equal split would
+                // exceed it.
                 None if is_contended => {}
                 None => {
                     let now = self.0.begun.elapsed();
@@ -417,7 +418,7 @@ impl SettlementFailures {
         !self.is_failing
     }
 
-    /// Records how a settlement ended; `None` if it failed, else whether the limit is at rest.
+    /// Records a settlement's outcome. Returns whether the limit is idle, or `None` on failure.
     fn record(&mut self, key: &str, outcome: Result<bool, Error>) -> Option<bool> {
         self.is_failing = outcome.is_err();
         match outcome {
@@ -462,7 +463,8 @@ impl<K: Clone + Eq + Hash, T> Table<K, T> {
         table.get(key).cloned()
     }
 
-    /// The existing item if it is usable, or a new one, and whether it is new; `None` if there is no room for a new one.
+    /// Returns the existing item if usable, or inserts one, along with whether it is new. Returns `None` if the table
+    /// is full.
     fn make(
         &self,
         key: &K,
@@ -485,7 +487,7 @@ impl<K: Clone + Eq + Hash, T> Table<K, T> {
         self.get(key).is_some_and(|found| Arc::ptr_eq(&found, item))
     }
 
-    /// Removes an item that only the table and its task have; returns whether it did.
+    /// Removes an item if only the table and its task reference it. Returns whether it was removed.
     fn forget(&self, key: &K, item: &Arc<T>) -> bool {
         let mut table = self.0.write();
         let is_unused = Arc::strong_count(item) == 2;

@@ -13,7 +13,7 @@ use crate::record::{FunctionKey, Kind};
 
 /// Calls are sharded by thread. One extra shard holds all other records, which keeps log lines in order.
 const CALL_SHARDS: usize = 8;
-/// From this size of a shard, the writer is asked to write early.
+/// The shard size that triggers an early write.
 const FILLING_BYTES: usize = 1 << 20;
 /// Shard size limits for accepting any record, an important record, and a record from a low-volume function.
 const ANY_BYTES_MAX: usize = 4 << 20;
@@ -23,7 +23,7 @@ const LITTLE_BYTES: usize = 16 << 10;
 /// The MessagePack marker of an array whose length follows in four bytes.
 const ARRAY_32: u8 = 0xdd;
 
-/// What the records of a batch have in common. The counts of the whole node have no function.
+/// The key by which records are batched. Node-wide counts have no function.
 pub(crate) type Key = (Option<FunctionKey>, Kind, Option<Version>);
 
 /// All unwritten records and pending removals.
@@ -68,7 +68,7 @@ pub(crate) struct Batch {
     /// A MessagePack array, oldest first.
     pub(crate) records: Vec<u8>,
     pub(crate) len: u64,
-    /// The number of records that were dropped around its time.
+    /// The number of records dropped around the time of this batch.
     pub(crate) dropped: u64,
 }
 
@@ -123,7 +123,7 @@ impl Buffers {
         forgotten.push(function);
     }
 
-    /// Asks again for removals that failed.
+    /// Requeues removals that failed.
     pub(crate) fn forget_again(&self, functions: Vec<FunctionKey>) {
         let mut forgotten = self.forgotten.lock();
         forgotten.extend(functions);
@@ -160,8 +160,8 @@ impl Buffers {
 }
 
 impl Pending {
-    /// Sorts the records by time and cuts them into batches. Dropped records count as of `now_ms`. A batch has one release, so none
-    /// has records from both sides of a switch.
+    /// Sorts the records by time and splits them into batches. Drops are attributed to `now_ms`. A batch belongs to one
+    /// release, so it never spans a release switch.
     pub(crate) fn into_batches(mut self, now_ms: u64, switch_times_ms: &[u64]) -> Vec<Batch> {
         self.records.sort_by_key(|(at_ms, _)| *at_ms);
         let mut batches = Vec::new();

@@ -5,9 +5,9 @@ use std::fmt;
 use crate::buffer::{Batch, Key};
 use crate::record::{FunctionKey, Kind, Line};
 
-/// Takes a copy of all lines.
+/// Receives a copy of every line.
 pub trait LineSink: Send + Sync + fmt::Debug {
-    /// Takes or drops a batch. The writer calls this, so it must not wait.
+    /// Accepts or drops a batch. Runs on the writer thread, so it must not block.
     fn offer(&self, batch: LineBatch);
 }
 

@@ -11,7 +11,7 @@ use redb::{
 
 use crate::buffer::Batch;
 
-/// Space, function and kind: the records that are kept in the order of their time. The names are empty for the whole node.
+/// Identifies a time-ordered series by space, function and kind. The names are empty for node-wide records.
 pub(crate) type Series = (String, String, u8);
 
 type SeriesKey = (&'static str, &'static str, u8);
@@ -21,7 +21,7 @@ type BatchKey = (&'static str, &'static str, u8, u64, u64);
 type BatchValue = (u64, u64, &'static [u8]);
 
 pub(crate) const BATCHES: TableDefinition<BatchKey, BatchValue> = TableDefinition::new("batches");
-/// The bytes of the file that each series takes.
+/// The disk space used by each series.
 pub(crate) const SIZES: TableDefinition<SeriesKey, u64> = TableDefinition::new("sizes");
 
 /// Sized so that a batch and its key fill a 16 KiB page.
@@ -31,7 +31,7 @@ pub(crate) const BATCH_SPAN_MS_MAX: u64 = 60_000;
 
 const CACHE_BYTES: usize = 4 << 20;
 const PAGE_BYTES: usize = 4096;
-/// What a row takes besides its names and records.
+/// The overhead per row, excluding names and records.
 const ROW_BYTES: usize = 64;
 /// The maximum bytes to remove from one series before picking the largest series again.
 const STEP_BYTES: u64 = 1 << 20;
@@ -84,7 +84,7 @@ pub(crate) fn read_sizes(database: &Database) -> Result<Sizes, redb::Error> {
     Ok(sizes)
 }
 
-/// Applies a change. After an error, `sizes` is no longer that of the file.
+/// Applies a change. After an error, `sizes` may no longer match the file.
 pub(crate) fn commit(
     database: &Database,
     sizes: &mut Sizes,
@@ -142,7 +142,7 @@ impl Tables<'_> {
         Ok(())
     }
 
-    /// Removes the batches of a series up to a time, until they took `bytes_wanted`.
+    /// Removes a series' oldest batches up to `until_ms`, stopping once `bytes_wanted` are freed.
     fn remove_oldest(
         &mut self,
         sizes: &mut Sizes,
@@ -197,7 +197,7 @@ impl Tables<'_> {
     }
 }
 
-/// The largest series of the largest space, and by how much all are over the limit; `None` within it.
+/// The largest series of the largest space, and the total excess in bytes. `None` if within the limit.
 fn largest_over(sizes: &Sizes, bytes_max: u64) -> Option<(Series, u64)> {
     let excess = sizes.values().sum::<u64>().saturating_sub(bytes_max);
     if excess == 0 {
@@ -213,7 +213,7 @@ fn largest_over(sizes: &Sizes, bytes_max: u64) -> Option<(Series, u64)> {
     Some((series.clone(), excess))
 }
 
-/// The bytes of the file that a batch takes. Pages are powers of two, and those that several rows share may be half empty.
+/// Estimates a batch's disk usage. Page sizes are powers of two, and shared pages may be half empty.
 fn cost(series: &Series, len: usize) -> u64 {
     let row = series.0.len() + series.1.len() + len + ROW_BYTES;
     let bytes = if row < PAGE_BYTES / 2 {

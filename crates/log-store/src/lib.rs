@@ -6,7 +6,8 @@
 //!
 //! - Adding a record never waits for the disk, so a slow or damaged file cannot affect calls.
 //! - Dropped records are counted, so readers can tell that a result is incomplete.
-//! - A search sees everything added before it, and nothing from a forgotten function, whose name may be reused.
+//! - A search flushes the buffers first, so it sees every earlier record unless the disk is failing. It never sees
+//!   records from a forgotten function, whose name may be reused.
 //! - Records are not removed merely because their function is absent, since the config store may have been wiped.
 //!   `actors/src/log_sweep.rs` makes that decision.
 

@@ -3,7 +3,7 @@
 use protocol::{FunctionId, Space, Version};
 use serde::{Deserialize, Serialize};
 
-/// The status of a call whose caller left before the answer, as in nginx.
+/// The status recorded when the caller disconnects before the response, as in nginx.
 pub const CALLER_LEFT: u16 = 499;
 
 /// The full name of a function.
@@ -22,9 +22,9 @@ pub(crate) enum Kind {
 /// One line of output.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Line<'a, Ids = Vec<&'a str>> {
-    /// When it was read, in milliseconds since 1970.
+    /// When the line was read, in milliseconds since 1970.
     pub at_ms: u64,
-    /// Such as `stdout`.
+    /// The output stream, such as `stdout`.
     pub stream: &'a str,
     /// The instance that wrote it.
     pub instance: &'a str,
@@ -37,15 +37,15 @@ pub struct Line<'a, Ids = Vec<&'a str>> {
 /// A finished call.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Call<'a> {
-    /// When it began, in milliseconds since 1970.
+    /// When the call started, in milliseconds since 1970.
     pub started_at_ms: u64,
-    /// How long it took, in microseconds.
+    /// The call's duration in microseconds.
     pub duration_us: u64,
     /// The id of the invocation.
     pub invocation: &'a str,
     /// The published version that was called.
     pub version: Option<Version>,
-    /// What caused it.
+    /// What triggered the call.
     pub trigger: &'a str,
     /// The method of an HTTP request.
     #[serde(borrow)]
@@ -54,9 +54,9 @@ pub struct Call<'a> {
     /// the previous version could not read an additional field.
     #[serde(borrow)]
     pub path: Option<&'a str>,
-    /// The status of the answer, if there was one.
+    /// The response status, if there was a response.
     pub status: Option<u16>,
-    /// Why it failed.
+    /// Why the call failed.
     #[serde(borrow)]
     pub error: Option<&'a str>,
     /// The node where it ran or failed; empty if that is not known.

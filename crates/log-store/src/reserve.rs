@@ -9,11 +9,11 @@ use crate::store::Args;
 /// The minimum size limit, so that a node that is low on disk space keeps its newest records.
 const LIMIT_BYTES_MIN: u64 = 4 << 20;
 
-/// The size that the records may take now.
+/// The current limit on the total size of the records.
 #[derive(Debug, Default)]
 pub(crate) struct SizeLimit {
-    /// The limit while the disk is at its reserve. It is fixed, since a commit removes a little more than it must: a limit that
-    /// followed the stored size would shrink with each.
+    /// The limit while the disk is at its reserve. Frozen because each commit removes slightly more than necessary, so
+    /// a limit that tracked the stored size would keep shrinking.
     frozen_bytes: Option<u64>,
 }
 

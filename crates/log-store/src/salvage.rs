@@ -69,7 +69,7 @@ fn list_series(source: &Database) -> Vec<Series> {
     all
 }
 
-/// Reads a chunk from one end of the unread positions, and takes it out of them.
+/// Reads a chunk from one end of the unread range, and shrinks the range.
 fn read(
     source: &Database,
     (space, function, kind): &Series,
@@ -93,7 +93,7 @@ fn read(
             break;
         };
         let (.., last_ms, number) = found.value();
-        // A damaged key must not bring the records of another space.
+        // A damaged key must not leak another space's records.
         if found.value() != key(&(last_ms, number)) || !unread.contains(&(last_ms, number)) {
             break;
         }

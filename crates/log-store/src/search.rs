@@ -15,18 +15,18 @@ use crate::store::Shared;
 
 mod oldest;
 
-/// The most bytes of one result. As JSON it is at most six times as large, which a peer still accepts.
+/// The size limit of one result. JSON encoding grows it at most sixfold, which peers still accept.
 const RESULT_BYTES_MAX: usize = 4 << 20;
-/// What a record counts in a result besides its texts, and what the id of an invocation counts.
+/// The size charged per record on top of its text, and per invocation ID.
 const RECORD_BYTES: usize = 64;
 
-/// Selects records. A node refuses a condition that its version does not know.
+/// Selects records. A node rejects filter fields that its version does not know.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Filter {
     /// The space.
     pub space: Space,
-    /// One of its functions, or all.
+    /// One function, or `None` for the whole space.
     pub function: Option<FunctionId>,
     /// The earliest time, in milliseconds since 1970.
     pub since_ms: u64,
@@ -36,7 +36,7 @@ pub struct Filter {
     pub text: Option<String>,
     /// Only the lines of this invocation.
     pub invocation: Option<String>,
-    /// Only calls that ended like this.
+    /// Only calls with this outcome.
     pub status: Option<StatusFilter>,
     /// The maximum number of records.
     pub limit: usize,
@@ -45,9 +45,9 @@ pub struct Filter {
 /// How a call ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StatusFilter {
-    /// With an error, or a status of 500 or more.
+    /// The call failed with an error or a status of 500 or above.
     Failed,
-    /// With this status.
+    /// The call returned this status.
     Is(u16),
 }
 
@@ -67,11 +67,11 @@ pub struct SearchResults<T> {
 /// A line of output, as the API shows it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct FoundLine {
-    /// When it was read, in milliseconds since 1970.
+    /// When the line was read, in milliseconds since 1970.
     pub at_ms: u64,
     /// The node's name.
     pub node: String,
-    /// Such as `stdout`.
+    /// The output stream, such as `stdout`.
     pub stream: String,
     /// The instance that wrote it.
     pub instance: String,
@@ -87,7 +87,7 @@ pub struct FoundLine {
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FoundCall {
-    /// The invocation's id, by which its logs are found.
+    /// The invocation ID, which can be used to find the call's logs.
     pub invocation_id: String,
     /// The function.
     pub function_id: String,
@@ -154,7 +154,7 @@ struct Newest<'a, T> {
     has_unreadable: bool,
 }
 
-/// Looks for a text, whatever the case of its ASCII letters.
+/// An ASCII case-insensitive substring matcher.
 struct TextMatcher {
     wanted: Option<String>,
     lowercase: String,

@@ -26,7 +26,7 @@ use crate::record::{Call, FunctionKey, Kind, Line};
 use crate::search::{Filter, FoundCall, FoundLine, Search, SearchResults};
 use crate::writer::{Request, Writer};
 
-/// How long a search may wait for its turn, and then read.
+/// The timeout for each phase of a search: queueing and reading.
 const STEP_TIME_MAX: Duration = Duration::from_secs(5);
 /// The longest that a search takes.
 pub const SEARCH_TIME_MAX: Duration = Duration::from_secs(11);
@@ -47,13 +47,13 @@ pub struct Args {
     pub node: String,
     /// How long records are kept.
     pub age_max: Duration,
-    /// The size of all records.
+    /// The limit on the total size of the records.
     pub bytes_max: u64,
     /// `containers.disk_reserve`, which the file does not grow into.
     pub disk_reserve_bytes: Option<u64>,
 }
 
-/// What the store needs to know of the cluster's functions. Never asked while a record is added.
+/// Provides the store with function metadata. Never called while adding a record.
 pub trait Functions: Send + Sync + fmt::Debug {
     /// Whether records of a function are written and shown. Stored ones stay until they expire or [`LogStore::forget`] is called.
     fn may_exist(&self, space: &str, id: &str) -> bool;
@@ -61,7 +61,7 @@ pub trait Functions: Send + Sync + fmt::Debug {
     /// The release that ran this version at a recent time.
     fn release(&self, space: &str, id: &str, version: Option<Version>, at_ms: u64) -> Option<u64>;
 
-    /// The recent times from which [`Self::release`] may give another answer.
+    /// The recent times at which the result of [`Self::release`] may have changed.
     fn switch_times_ms(&self) -> Vec<u64>;
 }
 
@@ -95,7 +95,8 @@ pub(crate) struct Shared {
     pub(crate) functions: OnceLock<Box<dyn Functions>>,
     pub(crate) sink: OnceLock<Arc<dyn LineSink>>,
     pub(crate) is_write_requested: AtomicBool,
-    /// The number of this process's first batch: its start in microseconds, so those of earlier processes are smaller.
+    /// This process's first batch number: its start time in microseconds, which exceeds the numbers of earlier
+    /// processes.
     pub(crate) first_number: u64,
     dropped: [Counter; 4],
 }
@@ -134,7 +135,7 @@ impl LogStore {
         }))))
     }
 
-    /// Connects the store with the cluster's functions, unless it is already.
+    /// Sets the source of function metadata. Only the first call has an effect.
     pub fn set_functions(&self, functions: Box<dyn Functions>) {
         if let Some(handle) = &self.0 {
             handle.shared.functions.get_or_init(|| functions);
@@ -184,7 +185,7 @@ impl LogStore {
         }
     }
 
-    /// Lists the functions that have records, also those that no longer exist.
+    /// Lists the functions that have records, including deleted functions.
     ///
     /// # Errors
     /// As [`Self::lines`].
@@ -284,7 +285,7 @@ impl LogStore {
         }
     }
 
-    /// Reads the file on a blocking thread, after the waiting records were written. Also returns whether they were.
+    /// Flushes the buffers, then reads the file on a blocking thread. Also returns whether the flush succeeded.
     async fn search<T: Send + 'static>(
         &self,
         space: Option<Space>,
@@ -340,7 +341,7 @@ impl Handle {
     fn request_write(&self) {
         let is_requested = &self.shared.is_write_requested;
         if !is_requested.load(Relaxed) && !is_requested.swap(true, Relaxed) {
-            // With a full channel, the writer has a reason to write already.
+            // If the channel is full, the writer will wake up anyway.
             let _ = self.requests.try_send(Request::WriteSoon);
         }
     }

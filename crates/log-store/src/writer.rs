@@ -1,4 +1,4 @@
-//! The thread that owns the file: it writes the buffers about once a second, and recovers from faults of the disk.
+//! The thread that owns the file. Writes the buffers about once a second and recovers from disk errors.
 
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
@@ -23,7 +23,7 @@ use crate::salvage;
 use crate::store::{Error, Shared};
 
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
-/// The wait after a failure or when a buffer fills, which limits the commits per second.
+/// The delay before an early write, triggered by a failed call or a filling buffer. Limits the commit rate.
 const EARLY_WRITE_DELAY: Duration = Duration::from_millis(100);
 /// How often expired records are removed.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
@@ -35,7 +35,7 @@ const SLACK_BYTES: u64 = 16 << 20;
 #[derive(Debug)]
 pub(crate) enum Request {
     WriteSoon,
-    /// The answer says whether the file has all records now. An error means that it must not be searched.
+    /// Replies with whether all records were written. An error means that the file must not be searched.
     Flush(oneshot::Sender<Result<bool, Error>>),
     Close(oneshot::Sender<()>),
 }
@@ -44,7 +44,7 @@ pub(crate) enum Request {
 #[derive(Debug)]
 struct Fault {
     why: String,
-    /// Whether only a new file helps.
+    /// Whether the file is corrupt and must be replaced.
     is_damage: bool,
 }
 
@@ -80,7 +80,7 @@ impl Writer {
         }
     }
 
-    /// Runs until it is asked to close, or nobody can ask any more.
+    /// Runs until it is asked to close or all handles are dropped.
     pub(crate) fn run(mut self, requests: &Receiver<Request>) {
         let mut write_at = Instant::now();
         let closed = loop {
@@ -217,7 +217,8 @@ impl Writer {
         change
     }
 
-    /// The database reuses free pages, but keeps them: after the limit was lowered, only this returns them.
+    /// Compacts an oversized file. The database reuses free pages but does not release them, for example after the
+    /// limit is lowered.
     fn compact_if_large(&mut self) -> Result<(), Fault> {
         let args = &self.shared.args;
         let used = std::fs::metadata(&args.path).map_or(0, |file| file.blocks() * 512);
@@ -234,7 +235,8 @@ impl Writer {
         })
     }
 
-    /// Pauses writes. The database accepts none after a failed one, so it is opened again, which also lets searches go on.
+    /// Pauses writes and reopens the database, which rejects all writes after a failed one. Reopening also lets
+    /// searches continue.
     fn recover(&mut self, fault: Fault) {
         if self.failures.record(Instant::now()).is_some() {
             let file = self.shared.args.path.display();
@@ -273,7 +275,7 @@ impl Writer {
         let _ = catch_unwind(AssertUnwindSafe(|| drop(database)));
     }
 
-    /// The file is renamed first, so that one which crashes the node does so only once.
+    /// Salvages a damaged file into a new one. Renames it first, so that it cannot crash the node more than once.
     fn replace_damaged(&self, fault: &Fault) {
         let path = &self.shared.args.path;
         let damaged = path.with_extension("damaged");

@@ -9,10 +9,10 @@ use crate::VerifiedToken;
 
 /// After this time a token is verified again, since its key may have been withdrawn.
 const AGE_MAX_MS: u64 = 60_000;
-/// The text of all cached tokens: about 5,000 usual ones.
+/// The limit on the total size of cached tokens: about 5,000 typical ones.
 const BYTES_MAX: usize = 4 << 20;
 
-/// Verified tokens, which are forgotten together when the oldest is too old or they are too many.
+/// Verified tokens. The whole cache is cleared when it reaches its age or size limit.
 #[derive(Default)]
 pub(crate) struct TokenCache(RwLock<Generation>);
 

@@ -8,17 +8,17 @@ pub enum Error {
     /// The token is invalid. The message quotes no token content, so it is safe in a header.
     #[error("the token {0}")]
     Token(&'static str),
-    /// The provider cannot be reached, or its answer cannot be used.
+    /// The provider is unreachable, or its response is unusable.
     #[error("the identity provider is unavailable: {0}")]
     Unavailable(String),
-    /// The provider, or a check of its answer, refuses a sign-in.
+    /// The provider rejected the sign-in, or its response failed validation.
     #[error("the sign-in failed: {0}")]
     SignIn(String),
 }
 
 impl Error {
     pub(crate) const MALFORMED: Self = Self::Token("is not a signed JWT");
-    pub(crate) const ISSUER: Self = Self::Token("is of another issuer");
+    pub(crate) const ISSUER: Self = Self::Token("is from another issuer");
     pub(crate) const UNKNOWN_KEY: Self = Self::Token("is not signed with a key of its issuer");
     /// The token is meant for another service.
     pub const AUDIENCE: Self = Self::Token("is for another audience");

@@ -64,7 +64,7 @@ impl dyn Transport {
             .map_err(|_| failed("cannot be requested"))?;
         let response = self.send(request).await?;
         if !response.status().is_success() {
-            return Err(failed(&format!("answers {}", response.status())));
+            return Err(failed(&format!("responded with {}", response.status())));
         }
         serde_json::from_slice(response.body())
             .map_err(|_| failed("did not respond with valid OpenID Connect JSON"))
@@ -99,7 +99,7 @@ impl Transport for HttpTransport {
                 .check_literal(&url)
                 .map_err(|why| refused(&why.to_string()))?;
         }
-        // Requests are rare, and the provider may have closed an idle connection.
+        // Disable pooling: requests are rare, and the provider may have closed an idle connection.
         let build = || {
             http_client::build(&self.chosen_by, |builder| {
                 builder.timeout(TIMEOUT).pool_max_idle_per_host(0).build()

@@ -1,4 +1,4 @@
-//! Decides when the keys of one issuer are fetched. One fetch runs at a time, in a task, so a caller that leaves cancels nothing.
+//! Schedules key fetches for one issuer. One fetch runs at a time, in its own task, so it survives a cancelled caller.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,9 +17,9 @@ use crate::{Error, stored_keys};
 const KEYS_AGE_MAX: Duration = Duration::from_secs(5 * 60);
 /// The shortest time between two fetches for unknown keys, and the pause after a failure.
 const FETCH_INTERVAL: Duration = Duration::from_secs(60);
-/// The pause after a failure while there are no keys, so that no request can be served.
+/// The shorter retry delay while no keys are known, since no request can be served until then.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a token that the known keys accept waits for newer ones.
+/// How long a token that verifies with the cached keys waits for a refresh.
 const REFRESH_WAIT_MAX: Duration = Duration::from_secs(1);
 /// How long any other token waits: two requests to the provider, and one to the store.
 const FETCH_WAIT_MAX: Duration = Duration::from_secs(12);
@@ -49,7 +49,7 @@ struct State {
     /// Why the last fetch failed.
     failure: Option<Error>,
     is_fetching: bool,
-    /// Whether the store has missed the last fetched keys.
+    /// Whether saving the last fetched keys to the store failed.
     is_unsaved: bool,
     refresh_at: Option<Instant>,
     /// Until then, an unknown key causes no fetch.
@@ -122,7 +122,7 @@ impl Issuer {
             .ok_or_else(|| state.failure.clone().unwrap_or_else(pending))
     }
 
-    /// Whether the caller is to start a fetch.
+    /// Claims the next fetch if one is due. The caller must start it if this returns true.
     fn claim_fetch(&self, verdict: &Result<(), Error>, source: TokenSource) -> bool {
         let now = Instant::now();
         let has_passed = |time: Option<Instant>| time.is_none_or(|time| now >= time);

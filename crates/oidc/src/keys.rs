@@ -10,9 +10,9 @@ use crate::Error;
 const KEYS_MAX: usize = 32;
 /// An RSA key of 8,192 bits has about 1,500 bytes.
 const KEY_BYTES_MAX: usize = 2048;
-/// The most keys that are tried for one token, which need not name its key.
+/// The maximum number of keys tried for one token, which may lack a key ID.
 const CANDIDATES_MAX: usize = 4;
-/// The members of a key that are kept. Its certificates are larger than the key.
+/// The JWK members to keep. Certificate chains are dropped because of their size.
 const MEMBERS: [&str; 9] = ["kty", "kid", "use", "alg", "n", "e", "crv", "x", "y"];
 
 /// The keys that may have signed a token.

@@ -3,8 +3,8 @@
 //!
 //! # Invariants
 //!
-//! - Tokens are untrusted input, so they never choose which server is contacted, and unknown keys trigger at most one
-//!   fetch a minute.
+//! - Client tokens are untrusted input, so they never choose which server is contacted, and their unknown keys trigger
+//!   at most one fetch a minute per issuer and node.
 //! - Verifying a cached token never awaits, because it happens on every request. Issuer, audience and expiry are
 //!   checked again, because callers share the cache.
 

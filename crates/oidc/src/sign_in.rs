@@ -33,7 +33,7 @@ use crate::{Error, Verifier};
 
 /// Kept short, so that Hearth reports a provider outage instead of redirecting to a browser error page.
 const METADATA_AGE_MAX: Duration = Duration::from_secs(2);
-/// The most codes that are redeemed at once, since anybody can send one.
+/// Limits concurrent code exchanges, which anyone can trigger.
 const EXCHANGES_MAX: usize = 32;
 
 type Tokens = StandardTokenResponse<IdToken, BasicTokenType>;
@@ -53,7 +53,7 @@ struct IdToken {
 
 impl ExtraTokenFields for IdToken {}
 
-/// Signs people in through the provider of the settings.
+/// Signs users in through the configured identity provider.
 pub struct SignIn {
     settings: OidcSettings,
     issuer: String,
@@ -70,7 +70,7 @@ pub struct Attempt {
     nonce: String,
 }
 
-/// Somebody whom the provider has authenticated.
+/// A user authenticated by the provider.
 #[derive(Debug)]
 pub struct AuthenticatedUser {
     /// The claim `iss`.
@@ -121,7 +121,7 @@ impl SignIn {
         })
     }
 
-    /// `[oidc]`.
+    /// The `[oidc]` settings.
     pub fn settings(&self) -> &OidcSettings {
         &self.settings
     }
@@ -160,10 +160,11 @@ impl SignIn {
         Ok(request.url().0)
     }
 
-    /// Redeems the code of an attempt.
+    /// Redeems an attempt's authorization code.
     ///
     /// # Errors
-    /// When the provider is unavailable or refuses, or the code, the verifier or the ID token is not of this attempt.
+    /// Fails if the provider is unavailable or rejects the code, or if the verifier or ID token does not match this
+    /// attempt.
     pub async fn finish(
         &self,
         attempt: &Attempt,
@@ -196,12 +197,12 @@ impl SignIn {
             || claims.get("azp").is_some_and(|party| party != client_id)
         {
             return Err(Error::SignIn(
-                "the ID token has no subject, or is of another sign-in".to_owned(),
+                "the ID token has no subject, or belongs to another sign-in".to_owned(),
             ));
         }
         let mut email = email_of(claims);
         let mut groups = self.groups_of(claims);
-        // The standard leaves it to the provider whether the ID token has them.
+        // Providers may omit the email and groups from the ID token, so fall back to the userinfo endpoint.
         if let Some(url) = metadata
             .userinfo_endpoint
             .as_ref()
@@ -248,9 +249,10 @@ impl SignIn {
         // Boxed, or the compiler cannot prove that the futures of callers are `Send`.
         let sent: Pin<Box<dyn Future<Output = _> + Send>> = Box::pin(request.request_async(self));
         sent.await.map_err(|error| match error {
-            RequestTokenError::ServerResponse(refusal) => {
-                Error::SignIn(format!("the provider answers {:.300}", refusal.to_string()))
-            }
+            RequestTokenError::ServerResponse(refusal) => Error::SignIn(format!(
+                "the provider responded with {:.300}",
+                refusal.to_string()
+            )),
             RequestTokenError::Request(error) => error,
             _ => Error::Unavailable("its token_endpoint responded without an ID token".to_owned()),
         })
@@ -304,8 +306,11 @@ fn email_of(claims: &Value) -> Option<String> {
 }
 
 fn endpoint(name: &str, url: Option<&str>) -> Result<Url, Error> {
-    url.and_then(secure_url)
-        .ok_or_else(|| Error::Unavailable(format!("it names no {name} with https")))
+    url.and_then(secure_url).ok_or_else(|| {
+        Error::Unavailable(format!(
+            "its discovery document has no https URL for {name}"
+        ))
+    })
 }
 
 impl fmt::Debug for SignIn {

@@ -28,7 +28,7 @@ impl signature::Verifier<Vec<u8>> for RingVerifier {
     fn verify(&self, message: &[u8], signature: &Vec<u8>) -> Result<(), signature::Error> {
         let rsa = |parameters| match self.1.kind() {
             DecodingKeyKind::RsaModulusExponent { n, e } => {
-                // Some providers write the modulus with a sign byte, which ring refuses.
+                // Some providers encode the modulus with a sign byte, which ring rejects.
                 let key = RsaPublicKeyComponents {
                     n: n.strip_prefix(&[0]).unwrap_or(n),
                     e: e.as_slice(),

@@ -39,7 +39,7 @@ pub fn unverified_claims(token: &str) -> Result<Value, Error> {
     claims.map(Value::Object).map_err(|_| Error::MALFORMED)
 }
 
-/// The texts of a claim that is one text or a list.
+/// The values of a claim that is either a string or an array of strings.
 pub(crate) fn texts(claim: &Value) -> impl Iterator<Item = &str> {
     let items = claim
         .as_array()
@@ -98,7 +98,7 @@ impl VerifiedToken {
         }
     }
 
-    /// Whether it has all of these scopes.
+    /// Whether the token has all of these scopes.
     pub fn has_scopes(&self, required: &[String]) -> bool {
         required.iter().all(|scope| self.scopes.contains(scope))
     }

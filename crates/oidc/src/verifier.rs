@@ -15,7 +15,7 @@ use crate::fetch::{HttpTransport, Transport};
 use crate::issuer::{Issuer, TokenSource};
 use crate::{Error, VerifiedToken, signatures};
 
-/// The most issuers whose keys are in memory.
+/// The maximum number of issuers whose keys are cached.
 const ISSUERS_MAX: usize = 1_000;
 
 /// Verifies tokens. It contacts only the issuers that its callers name, never one that a token names.
@@ -28,7 +28,7 @@ pub struct Verifier {
 }
 
 impl Verifier {
-    /// A verifier for issuers that records name. Their keys are fetched under the rules for users' URLs.
+    /// Creates a verifier for user-configured issuers. Key fetches are subject to the outbound policy.
     pub fn new(
         policy: Option<Arc<OutboundPolicy>>,
         store: Arc<dyn Store>,

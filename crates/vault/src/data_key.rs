@@ -21,7 +21,7 @@ const NONCE_BYTES: usize = 24;
 pub struct DataKey {
     cipher: XChaCha20Poly1305,
     bytes: [u8; 32],
-    /// The keys that this one has replaced, which still open what they sealed.
+    /// Earlier keys, kept to decrypt the values that they sealed.
     former: Arc<[Self]>,
 }
 
@@ -57,9 +57,9 @@ impl DataKey {
         &self.former
     }
 
-    /// Seals a value for one context, such as the key of its record; with another context it does not open.
+    /// Encrypts a value and binds it to a context, such as its record's key. Decryption requires the same context.
     pub fn seal(&self, context: &str, plain: &[u8]) -> Vec<u8> {
-        // 24 random bytes do not repeat: that is what this cipher's long nonce is for.
+        // XChaCha20's 24-byte nonce is long enough to choose at random.
         let nonce: [u8; NONCE_BYTES] = rand::random();
         let payload = Payload {
             msg: plain,
@@ -72,8 +72,8 @@ impl DataKey {
         [&[VERSION], nonce.as_slice(), &sealed].concat()
     }
 
-    /// Opens a stored value that this key or a former one has sealed for this context; `None` if the context or the key is another
-    /// one, or the value was altered.
+    /// Decrypts a stored value with this key or a former one. Returns `None` if the key or context is wrong, or the
+    /// value was altered.
     pub fn open(&self, context: &str, sealed: &[u8]) -> Option<Vec<u8>> {
         let mut keys = std::iter::once(self).chain(self.former_keys());
         keys.find_map(|key| key.open_current(context, sealed))

@@ -5,7 +5,8 @@
 //! - Decrypted values never appear in logs or `Debug` output, which are not protected like secrets.
 //! - A sealed value is bound to its record's key, so copying it to another record does not reveal it.
 //! - The store holds the data key only in wrapped form, so a copy of the store alone decrypts nothing.
-//! - Nothing is sealed with a key that the store has lost, because other nodes could not open it.
+//! - [`Vault::key`] rereads the key whenever the store is reachable, because other nodes could not open a value sealed
+//!   with a key that the store has lost.
 
 mod data_key;
 mod plaintext;

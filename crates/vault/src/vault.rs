@@ -31,7 +31,7 @@ mod tests;
 /// The key of the record with the wrapped data key.
 pub const RECORD: &str = "vault/key";
 
-/// Access to the key that seals the cluster's records, which is read when it is needed; cheap to clone.
+/// A handle to the cluster's data key, which is loaded on demand; cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Vault(Arc<Inner>);
 
@@ -40,9 +40,9 @@ struct Inner {
     store: Arc<dyn Store>,
     cluster_id: String,
     keyring: watch::Receiver<Keyring>,
-    /// The key as the store last had it, and the epoch in which it was read.
+    /// The key last read from the store, and the store's epoch at that time.
     known: RwLock<Option<(DataKey, Epoch)>>,
-    /// Locked while the key is read, so that an older answer never replaces a newer one.
+    /// Serializes loads, so that an older response never replaces a newer one.
     loading: Mutex<()>,
     copy: Option<KeyCopy>,
     lacks_secret: AtomicBool,
@@ -60,12 +60,13 @@ struct Wrapped {
 /// Why something cannot be sealed or opened.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The store did not answer.
+    /// A store operation failed.
     #[error(transparent)]
     Store(#[from] store::Error),
     /// The data key is wrapped for secrets that this node does not have.
     #[error(
-        "the cluster's data key is sealed with a secret that this node does not have: its cluster.secret_file, or else the file `secret` in its data directory, has other secrets than the nodes that made it"
+        "the cluster's data key is sealed with a secret that this node does not have: copy the cluster's \
+         secret to this node's cluster.secret_file (by default, the file `secret` in its data directory)"
     )]
     UnknownSecret,
     /// The store's value was altered, or is another cluster's.
@@ -76,12 +77,16 @@ pub enum Error {
     },
     /// The data key of a backup is wrapped for secrets that this node does not have.
     #[error(
-        "the backup's {RECORD} is sealed with a secret that this cluster does not have: add the secret of the exported cluster as a further line to cluster.secret_file of each node, import, and remove the line again"
+        "the backup's {RECORD} is sealed with a secret that this cluster does not have: add the secret of the \
+         exported cluster as a further line to cluster.secret_file on each node, run the import, then remove the \
+         line"
     )]
     UnknownBackupSecret,
     /// A new data key would be wrapped for an old secret, too.
     #[error(
-        "this node still accepts a former secret of the cluster, which would open the new keys: wait until `hearth cluster rotate-secret` or a removal has ended, or leave only the new secret in cluster.secret_file"
+        "this node still accepts a former secret of the cluster, which could decrypt the new keys: wait until \
+         `hearth cluster rotate-secret` or the node removal has finished, or leave only the new secret in \
+         cluster.secret_file"
     )]
     SeveralSecrets,
 }
@@ -165,11 +170,11 @@ impl Vault {
         self.0.lacks_secret.load(Ordering::Relaxed)
     }
 
-    /// Returns the data key that the store has, so that nothing is sealed with a key that it lost. While the store does not
-    /// answer, this is the key that it had last.
+    /// Reads the data key from the store, so that nothing is sealed with a key that the store has lost. During an
+    /// outage, returns the last key read.
     ///
     /// # Errors
-    /// When the store has never answered, or the key is wrapped for other secrets.
+    /// Fails if the store has never responded, or the key is wrapped for other secrets.
     ///
     /// # Cancel safety
     /// Safe: the next call starts again.
@@ -210,11 +215,11 @@ impl Vault {
         opened.map(Plaintext::from)
     }
 
-    /// Derives a key for one purpose from the data key, or from its copy until the store has returned it, so that credentials
-    /// from before a start are recognized right after it.
+    /// Derives a key for one purpose. Uses the local copy of the data key until the store responds, so that existing
+    /// credentials work right after a restart.
     ///
     /// # Errors
-    /// As [`Vault::key`], where there is no copy.
+    /// As [`Vault::key`], if there is no local copy.
     pub async fn derive(&self, purpose: &str) -> Result<Zeroizing<[u8; 32]>, Error> {
         let key = self.cached_key().await?;
         Ok(Zeroizing::new(key.derive(purpose)))
@@ -233,7 +238,7 @@ impl Vault {
         key.ok_or(Error::UnknownBackupSecret)
     }
 
-    /// Replaces the data key. What was sealed before stays readable, and all that is derived from the key changes.
+    /// Rotates the data key. Existing sealed values stay readable, but all derived keys change.
     ///
     /// # Errors
     /// As [`Vault::key`], and [`Error::SeveralSecrets`].
@@ -254,8 +259,8 @@ impl Vault {
         })
     }
 
-    /// Reads the key and its record. A store without one gets this node's key, so that access keys and the secrets of backups
-    /// stay valid, or else a new one.
+    /// Reads the key and its record. If the record is missing, restores this node's copy so that access keys and
+    /// backed-up secrets stay valid. Without a copy, generates a new key.
     async fn load(&self) -> Result<(DataKey, Entry), Error> {
         let store = &self.0.store;
         let _loading = self.0.loading.lock().await;
@@ -295,13 +300,14 @@ impl Vault {
                 );
                 Ok(())
             }
-            // Another node may have been first, or this one was and did not get the answer.
+            // Another node may have created the record, or this node did and the response was lost.
             Ok(_) | Err(store::Error::Precondition { .. }) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// The known key, for a record that no secret of this node opens. Within one history, what it seals stays readable.
+    /// Falls back to the known key when none of this node's secrets opens the record. While the store's epoch is
+    /// unchanged, values sealed with that key stay readable.
     async fn unchanged_key(&self) -> Result<DataKey, Error> {
         let (key, read_in) = self.known().ok_or(Error::UnknownSecret)?;
         let store = &*self.0.store;
@@ -313,7 +319,7 @@ impl Vault {
         self.0.known.read().clone()
     }
 
-    /// The key that the store had last, or that of the copy until the store has returned one.
+    /// The key last read from the store, or the copy on disk before the first read.
     async fn local_key(&self) -> Option<DataKey> {
         if let Some((key, _)) = self.known() {
             return Some(key);

@@ -12,8 +12,8 @@ use crate::accounts::value;
 const PAGE_LEN: usize = 50;
 
 impl AuditLog {
-    /// Sets the outcome of the newest entry of a space with this name and the status 202. Any node may do so, and repeat it.
-    /// Returns whether there is such an entry.
+    /// Sets the outcome of the space's newest entry with this name and status 202, and returns whether one exists. The
+    /// call is idempotent and works on any node.
     ///
     /// # Errors
     /// [`Error::Store`].
@@ -27,7 +27,7 @@ impl AuditLog {
         let Some((key, stored)) = self.find_accepted(space, name).await? else {
             return Ok(false);
         };
-        // Changed as JSON, which keeps the fields of later versions.
+        // Edit the raw JSON to preserve fields from newer versions.
         let mut ended = stored.clone();
         ended["outcome"] = json!(error.map_or(AuditOutcome::Succeeded, |_| AuditOutcome::Failed));
         if let Some(error) = error {

@@ -1,4 +1,5 @@
-//! `audit/<space>/<inverted id>`: one changing request. The bits of the id are inverted, so the newest entry has the first key.
+//! `audit/<space>/<inverted id>`: one mutating request. The ID's bits are inverted so that the newest entry sorts
+//! first.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +11,10 @@ use crate::UserId;
 
 pub(super) const PREFIX: &str = "audit/";
 
-/// Stands for the space in the keys of entries that only admins read.
+/// Replaces the space in the keys of admin-only entries.
 const ADMINS_ONLY: &str = "*";
 
-/// The bits of an id below its time.
+/// The number of bits below the timestamp in an ID.
 const ID_TIME_SHIFT: u32 = 80;
 
 /// A request that changed something, or tried to.
@@ -24,23 +25,23 @@ pub struct AuditEntry {
     pub id: String,
     /// When the request ended, in milliseconds since 1970.
     pub at_ms: u64,
-    /// Who sent it.
+    /// The sender of the request.
     pub actor: AuditActor,
     /// The client's IP address.
     pub address: String,
-    /// The node that received it.
+    /// The node that received the request.
     pub node: String,
     /// The HTTP method.
     pub method: String,
     /// The request path, including query parameters that select records.
     pub path: String,
-    /// The space that it concerns.
+    /// The affected space.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub space: Option<Space>,
     /// The record that a `POST` returned. Other requests name their record in `path`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// The status of the response; absent if the client left before it, so the change may have happened.
+    /// The response status. Absent if the client disconnected first, in which case the change may still have happened.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<u16>,
     /// A readable name for the target, such as a user's email or a key's name, when `path` and `name` contain only an
@@ -108,7 +109,7 @@ pub struct AuditActor {
 )]
 #[serde(rename_all = "camelCase")]
 pub enum ActorKind {
-    /// None: the path needs none, or auth is off.
+    /// No credential: the endpoint is public, or authentication is off.
     #[default]
     Anonymous,
     /// The token of a user's session.
@@ -123,8 +124,8 @@ pub enum ActorKind {
     Ci,
 }
 
-/// The entries that compete only with each other when the log is full: those of one actor in one space. Refused requests and
-/// logins have shares of their own, so that they cannot displace changes.
+/// One actor's entries in one space, which compete only with each other when the log is full. Rejected requests and
+/// logins have separate shares, so that they cannot evict changes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Share {
     prefix: String,
@@ -149,7 +150,7 @@ impl AuditEntry {
     }
 }
 
-/// The prefix of the entries that a space reads; for `None`, of those that only admins read.
+/// The key prefix of a space's entries, or of admin-only entries for `None`.
 pub(super) fn prefix_of(space: Option<&Space>) -> String {
     format!("{PREFIX}{}/", space.map_or(ADMINS_ONLY, Space::as_str))
 }
@@ -164,7 +165,7 @@ pub(super) fn id_of(key: &str) -> Option<u128> {
     u128::from_str_radix(inverted, 16).ok().map(|id| !id)
 }
 
-/// A UUID of version 7: it begins with the time, and grows within a process.
+/// Generates a UUIDv7, which starts with a timestamp and is monotonic within a process.
 pub(super) fn new_id() -> u128 {
     uuid::Uuid::now_v7().as_u128()
 }

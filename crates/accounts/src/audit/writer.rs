@@ -17,17 +17,17 @@ use crate::accounts::value;
 /// How long an entry waits for others to join its batch.
 const BATCH_DELAY: Duration = Duration::from_millis(200);
 
-/// Writes in one transaction; etcd takes 128.
+/// Writes per transaction, below etcd's limit of 128.
 const BATCH_LEN: usize = 100;
 
 /// How long a reader, or a node that stops, waits for the pending entries to be stored.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The time between two removals of expired entries. Readers skip these meanwhile.
+/// How often expired entries are deleted. Readers skip them in the meantime.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(3600);
 
 impl AuditLog {
-    /// Stores entries until `stop` is cancelled, and then the last ones.
+    /// Stores entries until `stop` is cancelled, then flushes once more.
     pub(crate) async fn run(self, stop: CancellationToken) {
         stop.run_until_cancelled(self.maintain()).await;
         self.try_flush().await;
@@ -40,7 +40,7 @@ impl AuditLog {
         }
     }
 
-    /// Stores the pending entries if the store takes them in time. Otherwise they stay pending.
+    /// Flushes with a timeout. Entries that were not stored stay pending.
     pub(super) async fn try_flush(&self) {
         let _ = time::timeout(FLUSH_TIMEOUT, self.flush()).await;
     }
@@ -77,7 +77,7 @@ impl AuditLog {
         Ok(())
     }
 
-    /// An entry stays pending until the store has confirmed it. Writing it twice does no harm.
+    /// Stores the pending entries. Each stays pending until the store confirms it; repeating a write is harmless.
     pub(super) async fn flush(&self) -> Result<(), Error> {
         let _permit = self.0.writing.acquire().await;
         let ids: Vec<u128> = self.0.pending.lock().entries.keys().copied().collect();
@@ -99,7 +99,7 @@ impl AuditLog {
             .collect()
     }
 
-    /// Removes the entries that are too old or too many. Nodes that do so at once choose the same ones.
+    /// Deletes expired and excess entries. Nodes that trim concurrently choose the same ones.
     pub(super) async fn trim(&self) -> Result<(), Error> {
         let stored = self.read_all().await?;
         let keys = surplus_keys(stored, self.retention_cutoff_id(), self.0.entries_max);

@@ -27,8 +27,8 @@ pub struct NewKey {
     /// The lifetime of the key in seconds. Without this field, it does not expire.
     #[serde(default)]
     pub expires_in_seconds: Option<u64>,
-    /// Whether to create an access key for AWS clients: an id and a secret access key that sign requests to the API of AWS
-    /// Lambda. Its calls go to the space in `spaces`, which may name only one, or else to its user's own space.
+    /// Whether to create an access key for AWS clients: an ID and a secret that sign AWS Lambda API requests. Requests
+    /// use the single space in `spaces`, or the user's own space by default.
     #[serde(default)]
     pub aws: bool,
 }
@@ -56,12 +56,12 @@ pub struct Key {
     pub access_key_id: Option<String>,
 }
 
-/// A key as the store has it.
+/// The stored form of an API key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Record {
     pub(crate) name: String,
-    /// The hash of the secret that was shown once. Empty for an access key, as no text has an empty hash.
+    /// The hash of the secret. Empty for an access key, so that no bearer token can match it.
     pub(crate) hash: String,
     pub(crate) scopes: BTreeSet<Scope>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -92,7 +92,7 @@ impl Record {
     }
 }
 
-/// The key of a key's record.
+/// The store key of an API key.
 pub(crate) fn record_key(user: &UserId, id: &str) -> String {
     format!("{PREFIX}{user}/{id}")
 }

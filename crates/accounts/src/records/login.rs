@@ -10,7 +10,7 @@ use super::{Millis, hash};
 /// The prefix of failed logins.
 pub const PREFIX: &str = "logins/";
 
-/// Failed logins as the store has them.
+/// The stored count of failed logins.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Record {
@@ -23,7 +23,7 @@ pub(crate) fn account(email: &Email) -> String {
     format!("a-{}", email.hash())
 }
 
-/// The subject of an address. For IPv6 it is the /64, as a client usually has all of it.
+/// The subject of an address. IPv6 addresses are grouped by /64, because a client usually controls the whole prefix.
 pub(crate) fn address(address: IpAddr) -> String {
     let text = match address.to_canonical() {
         IpAddr::V4(address) => address.to_string(),

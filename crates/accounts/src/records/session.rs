@@ -8,7 +8,7 @@ use super::user::UserId;
 /// The prefix of sessions.
 pub const PREFIX: &str = "sessions/";
 
-/// A session as the store has it.
+/// The stored form of a session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Record {
@@ -26,7 +26,7 @@ pub(crate) struct Record {
 pub(crate) struct SessionLimits {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ends_at_ms: Option<Millis>,
-    /// When the API keys that it creates expire.
+    /// The latest expiry for API keys created in this session.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) keys_end_at_ms: Option<Millis>,
 }

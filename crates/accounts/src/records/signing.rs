@@ -7,17 +7,17 @@ use super::Millis;
 /// The prefix of signing keys.
 pub const PREFIX: &str = "signing/";
 
-/// A signing key as the store has it.
+/// The stored form of a signing key.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Record {
-    /// The public half, Ed25519, base64url.
+    /// The Ed25519 public key, base64url-encoded.
     pub(crate) public: String,
     /// The sealed seed, base64url.
     pub(crate) sealed: String,
-    /// When it starts to sign; every node knows it by then.
+    /// When the key starts signing. Every node has replicated it by then.
     pub(crate) active_from_ms: Millis,
-    /// When the last token that it signed has expired; none while it has no successor.
+    /// The time by which all tokens signed with this key have expired. `None` until the key has a successor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) retires_at_ms: Option<Millis>,
 }

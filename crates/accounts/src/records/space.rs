@@ -27,13 +27,13 @@ pub struct SpaceSettings {
     /// The limits of the space.
     #[serde(default, skip_serializing_if = "is_default")]
     pub limits: SpaceLimits,
-    /// The host names that its members may take as domains; `*.example.com` means all names below that one.
+    /// The host names that members may register as domains. `*.example.com` allows all subdomains.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub domains: Vec<String>,
-    /// The groups of the identity provider whose people become members at their next sign-in.
+    /// The identity provider groups whose users become members at their next sign-in.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub member_groups: Vec<String>,
-    /// The groups whose people become viewers.
+    /// The identity provider groups whose users become viewers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub viewer_groups: Vec<String>,
     /// The CI jobs that may act as members.

@@ -1,5 +1,5 @@
-//! `users/<id>`, and `emails/<hash of the email>`, which prevents two users with the same email. A user of an identity
-//! provider has the hash of issuer and subject there, so its email is only a label.
+//! `users/<id>` holds a user, and `emails/<hash of the email>` keeps emails unique. Users from an identity provider are
+//! indexed by the hash of issuer and subject instead, so their email is only a label.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -15,7 +15,7 @@ use crate::Error;
 /// The prefix of users.
 pub const PREFIX: &str = "users/";
 
-/// The prefix of the guards of emails.
+/// The prefix of the unique email index.
 pub const EMAILS_PREFIX: &str = "emails/";
 
 /// How long an email may be, by RFC 5321.
@@ -122,7 +122,7 @@ pub enum UserState {
     /// The user is active.
     #[default]
     Active,
-    /// The user is being deleted: its credentials have ended, and its records are being removed.
+    /// The user is being deleted: their credentials are revoked, and their records are being removed.
     Deleting,
 }
 
@@ -178,12 +178,12 @@ fn is_default(limits: &UserLimits) -> bool {
     *limits == UserLimits::default()
 }
 
-/// A user as the store has it.
+/// The stored form of a user.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Record {
     pub(crate) email: String,
-    /// The PHC string of its argon2id hash; empty with an identity.
+    /// The argon2id hash as a PHC string. Empty for users from an identity provider.
     pub(crate) password: String,
     #[serde(default)]
     pub(crate) role: Role,

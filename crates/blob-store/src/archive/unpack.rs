@@ -9,7 +9,7 @@ use super::{Content, walk};
 use crate::Error;
 use crate::directory::remove;
 
-/// Unpacks an archive into `root`. It replaces what earlier archives put at its paths, and never follows their links.
+/// Unpacks an archive into `root`, overwriting files from earlier archives without following their symlinks.
 pub(crate) fn unpack(reader: impl Read + Seek, bytes_max: u64, root: &Path) -> Result<(), Error> {
     walk(reader, bytes_max, |path, content| {
         Ok(write(root, path, content)?)
@@ -17,7 +17,7 @@ pub(crate) fn unpack(reader: impl Read + Seek, bytes_max: u64, root: &Path) -> R
     .map(drop)
 }
 
-/// Creates a directory unless there is one, in place of a file or link.
+/// Ensures that `path` is a directory, replacing any file or symlink.
 pub(crate) fn create_dir(path: &Path) -> io::Result<()> {
     if path.symlink_metadata().is_ok_and(|found| found.is_dir()) {
         return Ok(());
@@ -44,7 +44,7 @@ fn write(root: &Path, relative: &Path, content: Content<'_>) -> io::Result<()> {
             remove(&path)?;
             let mut file = File::create_new(&path)?;
             io::copy(reader, &mut file)?;
-            // Python compares this time with that in its compiled files.
+            // Python uses the modification time to validate cached bytecode.
             file.set_modified(modified)?;
             file.set_permissions(Permissions::from_mode(if is_executable {
                 0o755

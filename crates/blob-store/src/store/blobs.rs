@@ -1,4 +1,5 @@
-//! The configurations and layers of images, as files by owner and digest. Unlike an archive, a blob is never in memory whole.
+//! Stores image configurations and layers as files, keyed by owner and digest. Unlike archives, blobs are always
+//! streamed.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -21,7 +22,7 @@ use crate::directory::{Scratch, entry_name};
 
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// The largest size of a blob in bytes, by the setting that it follows from.
+/// A blob's size limit in bytes, and the setting that imposes it.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum SizeLimit {
     Unlimited,
@@ -69,7 +70,7 @@ impl BlobWriter {
         })
     }
 
-    /// What was written so far.
+    /// The digest and size of the bytes written so far.
     pub(super) fn blob(&self) -> Blob {
         Blob {
             sha256: Digest(self.hasher.clone().finalize().into()),
@@ -113,10 +114,10 @@ impl BlobWriter {
 }
 
 impl Packages {
-    /// Checks that the disk has room for an image of this size twice: as blobs, and as a runtime reads or writes it.
+    /// Checks that there is disk space for two copies of an image: its blobs and the runtime's copy.
     ///
     /// # Errors
-    /// When that would leave less than `containers.disk_reserve` free.
+    /// Fails if less than `containers.disk_reserve` would remain free.
     pub fn check_disk_space_for_image(&self, bytes: u64) -> Result<(), Error> {
         let args = &self.0.args;
         // The first blob creates the directory.
@@ -135,7 +136,7 @@ fn check_reserve(disk: Disk, reserve_bytes: Option<u64>, needed: u64) -> io::Res
     // Some file systems report no size.
     if disk.size_bytes > 0 && disk.free_bytes < free_min {
         let more = if needed > 0 {
-            " and twice the image"
+            " plus twice the image size"
         } else {
             ""
         };
@@ -234,11 +235,11 @@ impl Packages {
             || self.find_holder(space, blob).await.is_some()
     }
 
-    /// Reads a blob in pieces. If this node has no intact copy, those of a peer are passed on and not stored. The stream then fails
-    /// before its last piece if the digest differs.
+    /// Streams a blob. Without an intact local copy, relays a peer's copy without storing it; on a digest mismatch, the
+    /// stream fails before its last chunk.
     ///
     /// # Errors
-    /// When no live node has it.
+    /// Fails if no live node stores the blob.
     pub async fn stream_blob(
         &self,
         space: Option<&Space>,
@@ -263,7 +264,7 @@ impl Packages {
         Ok(stream::try_unfold(reader, PeerReader::next_piece).boxed())
     }
 
-    /// The first live peer that answers with a part of a blob.
+    /// Returns the first live peer to confirm that it stores the blob.
     async fn find_holder(&self, space: Option<&Space>, blob: Blob) -> Option<NodeId> {
         let mut probes = self.probe_peers(Item::Blob(space, blob));
         while let Some(probed) = probes.next().await {
@@ -274,8 +275,8 @@ impl Packages {
         None
     }
 
-    /// Fetches a blob from a peer, unless this node has it. Only each piece has a time limit, and the fetch goes on if this future is
-    /// dropped, so that a large blob arrives over a slow link.
+    /// Fetches a missing blob from a peer. The timeout applies per chunk and the fetch survives cancellation, so large
+    /// blobs can complete over slow links.
     pub(super) async fn fetch_blob(&self, space: Option<&Space>, blob: Blob) -> Result<(), Error> {
         let lease = self.0.blobs.lease(&blob_name(space, blob.sha256));
         let creation = Arc::clone(&lease.creation).acquire_owned().await;
@@ -292,7 +293,7 @@ impl Packages {
     }
 
     async fn download_from_peers(&self, space: Option<&Space>, blob: Blob) -> Result<(), Error> {
-        // A peer's empty answer means that it has no copy.
+        // Create empty blobs locally, because an empty response from a peer means "not found".
         if blob.size == 0 {
             return self.write_blob(space, io::empty()).await.map(drop);
         }
@@ -352,7 +353,7 @@ pub fn stream_file(file: File) -> BoxStream<'static, io::Result<Bytes>> {
     pieces.boxed()
 }
 
-/// The name of a blob's file, or of that of an image's record.
+/// The file name of a blob or an image manifest.
 pub(super) fn blob_name(space: Option<&Space>, sha256: Digest) -> String {
     entry_name(owner(space), [sha256])
 }

@@ -1,6 +1,7 @@
-//! Copies of the trees of Python packages with bytecode added. A tree is read-only, so Python would compile it at every start.
+//! Precompiled copies of Python packages. Package trees are read-only, so Python would otherwise recompile them at
+//! every start.
 //!
-//! Bytecode depends on the interpreter, so the name of a copy includes the digest of the base image.
+//! Bytecode depends on the interpreter, so a copy's name includes the base image's digest.
 
 use std::collections::HashMap;
 use std::io::{BufReader, Cursor};
@@ -43,7 +44,7 @@ pub trait Compiler: Send + Sync + 'static {
 /// The compilations of a node. One runs at a time.
 #[derive(Debug)]
 pub(super) struct Compilations {
-    /// When each copy that does not exist was last tried.
+    /// The time of the last attempt for each copy that is still missing.
     tried: Mutex<HashMap<String, Instant>>,
     waiting: Arc<Semaphore>,
     running: Semaphore,
@@ -56,11 +57,11 @@ pub(super) struct CompiledTree {
     archives: Vec<Archive>,
 }
 
-/// Further trees are compiled after a later start.
+/// The queue limit. Trees that do not fit are compiled after a later cold start.
 const WAITING_MAX: usize = 32;
 /// The pause after a compilation that failed, or found nothing to add.
 const RETRY_PAUSE: Duration = Duration::from_secs(3600);
-/// The list of tried copies is emptied when it has this many.
+/// The size at which the map of attempts is cleared.
 const TRIED_LEN_MAX: usize = 4096;
 
 impl Default for Compilations {
@@ -74,7 +75,7 @@ impl Default for Compilations {
 }
 
 impl Compilations {
-    /// Records an attempt, unless there was one lately.
+    /// Records an attempt. Returns false if there was a recent one.
     fn begin(&self, name: &str) -> bool {
         let mut tried = self.tried.lock();
         if tried.get(name).is_some_and(|at| at.elapsed() < RETRY_PAUSE) {
@@ -106,7 +107,7 @@ impl Packages {
         unpacked
     }
 
-    /// Makes the compiled copies that a function lacks, in tasks that nothing waits for.
+    /// Spawns tasks that create a function's missing compiled copies.
     pub fn compile_in_background(&self, function: &Function, compiler: impl Compiler) {
         let compilations = &self.0.compilations;
         let compiler = Arc::new(compiler);

@@ -19,7 +19,7 @@ use crate::{ArchiveRecord, Error};
 
 const PAGE_LEN: usize = 500;
 
-/// A file of code that the cluster stores. Manifests of backups have it as JSON.
+/// A stored code file. Serialized as JSON in backup manifests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum Code {
@@ -59,7 +59,7 @@ impl Code {
         }
     }
 
-    /// Where a node with this [`crate::Args::dir`] looks for it.
+    /// The file's path under a node's [`crate::Args::dir`].
     pub fn path_in(&self, dir: &Path) -> PathBuf {
         match self {
             Self::Archive { space, archive } => dir.join(ARCHIVES).join(file_name(space, archive)),
@@ -71,11 +71,11 @@ impl Code {
 }
 
 impl Packages {
-    /// Lists the archives and the blobs of images, each once. That includes all that records have used within
-    /// `packages.keep_unused`. Empty blobs are left out, since nodes need no copy of them.
+    /// Lists all distinct archives and image blobs, including any used within `packages.keep_unused`. Omits empty
+    /// blobs, which need no copy.
     ///
     /// # Errors
-    /// When the config store fails.
+    /// Fails if the config store fails.
     pub async fn list_code(&self) -> Result<Vec<Code>, Error> {
         let records = self.read_pages::<ArchiveRecord>(ArchiveRecord::PREFIX);
         let records = records.await?;

@@ -12,8 +12,8 @@ use super::Packages;
 use crate::Error;
 
 impl Packages {
-    /// Stores content like [`Packages::put`]. It is removed unless a key below [`protocol::workflow::ARCHIVES_PREFIX`] has its
-    /// archive within `packages.keep_unused`.
+    /// Stores content like [`Packages::put`]. The archive is removed unless a record under
+    /// [`protocol::workflow::ARCHIVES_PREFIX`] references it within `packages.keep_unused`.
     ///
     /// # Errors
     /// As [`Packages::put`].

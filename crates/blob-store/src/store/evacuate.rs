@@ -30,11 +30,11 @@ struct ImageIndex {
 }
 
 impl Packages {
-    /// Gives each archive and stored image of this node `packages.copies_min` copies on these peers, or one on each if they are
-    /// fewer. Images that functions use and only this node's runtime has are stored first.
+    /// Replicates this node's archives and images to `packages.copies_min` of `peers`, or to all if there are fewer.
+    /// First stores any images in use that exist only in this node's runtime.
     ///
     /// # Errors
-    /// At the first one that does not get its copies.
+    /// Stops at the first archive or image that cannot be replicated.
     pub async fn evacuate(&self, peers: &[NodeId]) -> Result<(), Error> {
         let stored = self.index_images().await?;
         let mut unstored = BTreeSet::new();
@@ -75,11 +75,11 @@ impl Packages {
         Ok(())
     }
 
-    /// Describes the functions, versions and layers with an archive or a stored image that is neither on one of these peers, nor
-    /// in the bucket, nor, with `counts_own`, on this node. A peer that does not answer has nothing.
+    /// Describes the functions, versions and layers whose code is neither on `peers` nor in the bucket. Local copies
+    /// count only if `counts_own` is set. Unresponsive peers are treated as empty.
     ///
     /// # Errors
-    /// When the config store fails, or the search takes longer than `packages.transfer_timeout`.
+    /// Fails if the config store fails, or the search exceeds `packages.transfer_timeout`.
     pub async fn code_missing_from(
         &self,
         peers: &[NodeId],
@@ -156,7 +156,7 @@ impl Packages {
         false
     }
 
-    /// Asks the peers in the order in which images get their copies, so that existing copies count first.
+    /// Requests copies in the same peer order as image replication, so that existing copies are counted first.
     async fn copy_to(
         &self,
         peers: &[NodeId],

@@ -14,7 +14,7 @@ use crate::Error;
 use crate::archive::digest;
 use crate::directory::Lease;
 
-/// The size of the pieces in which a fetched archive is passed on.
+/// The chunk size for streaming a fetched archive.
 const PIECE_BYTES: usize = 1 << 20;
 
 impl Packages {
@@ -37,7 +37,7 @@ impl Packages {
         .await
     }
 
-    /// Reads an archive in pieces. One that this node lacks passes through its memory, and is not stored.
+    /// Streams an archive. Without a local copy, fetches it into memory without storing it.
     pub(super) async fn stream_archive(
         &self,
         space: &Space,
@@ -86,7 +86,7 @@ impl Packages {
         .await
     }
 
-    /// Opens a file if it has this digest, and removes it if it has another.
+    /// Opens a file and verifies its digest. Deletes the file on a mismatch.
     pub(super) async fn open_file(
         &self,
         lease: &Lease,

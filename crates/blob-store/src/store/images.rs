@@ -41,11 +41,11 @@ impl Packages {
         self.0.runtime.get_or_init(|| runtime);
     }
 
-    /// Writes the blobs of an image of the cluster on this node. They are removed unless a record names them within
+    /// Writes a cluster-wide image's blobs to this node. They are removed unless a record references them within
     /// `packages.keep_unused`.
     ///
     /// # Errors
-    /// When the disk fails.
+    /// Fails on disk errors.
     pub async fn write_image<R: Read + Send + 'static>(
         &self,
         sha256: Digest,
@@ -164,14 +164,14 @@ impl Packages {
 
     /// Fetches the blobs of an image that this node lacks.
     pub(super) async fn copy_image(&self, image: &StoredImage) -> Result<(), Error> {
-        // The configuration comes last: a node that has it takes part in restoring the copies.
+        // Fetch the configuration last, because its presence makes this node responsible for replicating the image.
         for blob in image.blobs().into_iter().rev() {
             self.fetch_blob(image.space.as_ref(), blob).await?;
         }
         self.write_manifest(image).await
     }
 
-    /// Completes this node's copy, and has enough peers make one. All nodes ask them in the same order, so that they agree.
+    /// Completes the local copy and replicates it. All nodes use the same peer order, so they choose the same replicas.
     async fn replicate_image(&self, image: &StoredImage) -> Result<Vec<NodeId>, Error> {
         self.copy_image(image).await?;
         let mut peers = self.0.args.peers.live();
@@ -184,7 +184,8 @@ impl Packages {
         self.request_copies(&what, &query, peers, copies_max).await
     }
 
-    /// Writes an image's record with each name, so that a removal which names its revision removes no named image.
+    /// Writes a name together with its image's record. The new revision makes a concurrent conditional delete of the
+    /// image fail.
     async fn put_image(&self, image: &StoredImage, name: &ImageName) -> Result<(), Error> {
         let transaction = Transaction {
             preconditions: Vec::new(),
@@ -197,7 +198,7 @@ impl Packages {
         Ok(())
     }
 
-    /// Moves the revision of an image's record, which postpones its removal. Returns whether it exists.
+    /// Bumps the revision of an image's record to postpone its removal. Returns whether the record exists.
     async fn touch_image(&self, space: Option<&Space>, sha256: Digest) -> Result<bool, Error> {
         let store = &self.0.args.store;
         let key = StoredImage::key_for(space, sha256);

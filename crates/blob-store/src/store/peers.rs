@@ -26,14 +26,14 @@ pub(super) const CACHED: &str = "cached";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Query {
-    /// The answer is a piece of the peer's copy; empty if it has none.
+    /// Responds with a chunk of the archive, or an empty body if the peer has no copy.
     ReadArchive {
         space: Space,
         archive: Archive,
         offset: u64,
         len: u64,
     },
-    /// The answer is empty once the peer has a copy on disk, or else the text of its error.
+    /// Responds with an empty body once the copy is on disk, or with an error message.
     CopyArchive { space: Space, archive: Archive },
     /// Like `ReadArchive`.
     ReadBlob {
@@ -44,16 +44,17 @@ pub(super) enum Query {
     },
     /// Like `CopyArchive`, for all blobs of an image.
     CopyImage { image: StoredImage },
-    /// The answer is the record of an image that the peer has for a space; empty if it has none.
+    /// Responds with the image's record, or an empty body if the peer has none for this space.
     ReadManifest { space: Space, sha256: Digest },
-    /// The answer is `true` if only runtimes have the image, and the peer's can export it. Otherwise it is [`CACHED`] if that runtime
-    /// has the image and the architecture, or else empty. Earlier versions send no architecture, and take any answer for `true`.
+    /// Responds with `true` if the image exists only in runtimes and the peer can export it, with [`CACHED`] if the
+    /// peer's runtime has it for this architecture, and otherwise with an empty body. Earlier versions send no
+    /// architecture and treat any non-empty response as `true`.
     CanExportImage {
         sha256: Digest,
         #[serde(default)]
         architecture: Option<String>,
     },
-    /// The answer is the record of the exported image, or else the text of the peer's error.
+    /// Responds with the exported image's record, or with an error message.
     ExportImage { sha256: Digest },
     /// Like `ExportImage`, but the cluster does not store the image. Only for a peer that answered [`CACHED`].
     ExportCachedImage { sha256: Digest },
@@ -67,7 +68,7 @@ pub(super) enum Item<'a> {
 }
 
 impl Packages {
-    /// Answers the query of a peer; `None` if it is not about archives or images.
+    /// Handles a peer's query. Returns `None` if it is not about archives or images.
     pub async fn answer(&self, query: &[u8]) -> Option<Bytes> {
         let query: Query = serde_json::from_slice(query).ok()?;
         let packages = self.clone();
@@ -157,8 +158,8 @@ impl Packages {
         copies.await.map(drop)
     }
 
-    /// Asks peers for a copy, in their order, until `packages.copies_min` nodes have one with this node. At most `copies_max` peers
-    /// make one. Returns those that have confirmed theirs.
+    /// Requests copies from `peers` in order until `packages.copies_min` nodes, including this one, hold a copy. At
+    /// most `copies_max` peers make one. Returns the peers that confirmed.
     pub(super) async fn request_copies(
         &self,
         what: &str,
@@ -211,7 +212,7 @@ impl Packages {
         probes
     }
 
-    /// Tries the peers that have a copy, in the order in which they answer.
+    /// Tries the peers that have a copy, fastest responder first.
     pub(super) async fn fetch_from_peers(
         &self,
         space: &Space,

@@ -23,10 +23,10 @@ use crate::{ArchiveRecord, Error};
 /// How often the log says that archives are kept after a restore.
 const KEPT_LOG_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// What the records of a space use is read again after `packages.keep_unused` divided by this number.
+/// How many times per `packages.keep_unused` the records are reread.
 pub(super) const READS_PER_KEEP: u32 = 6;
 
-/// For each space, what its records used when they were read last, and when that was.
+/// Caches the files that each space uses, with the time of the read.
 #[derive(Default)]
 pub(super) struct KnownUses(HashMap<Space, (InUse, Instant)>);
 
@@ -116,7 +116,7 @@ impl Packages {
         for name in expired {
             let (record, revision) = unused[&name].clone();
             match self.remove(record, revision).await {
-                // It is in use again, or another node came first.
+                // The archive is in use again, or another node removed it.
                 Err(Error::Store(StoreError::Precondition { .. })) => {}
                 removed => outcome = outcome.and(removed),
             }
@@ -127,7 +127,8 @@ impl Packages {
         outcome
     }
 
-    /// How much longer no archive is removed, because the store's history changed. Trees are, since archives restore them.
+    /// How much longer archive removal is suspended after the store's history changed. Trees are still removed, since
+    /// they can be unpacked again.
     pub(super) fn keeps_all_for(&self) -> Option<Duration> {
         let changed_at_ms = self.0.args.store.history().epoch().began_at_ms?;
         let passed = Duration::from_millis(retention_ms().saturating_sub(changed_at_ms));
@@ -181,7 +182,8 @@ impl Packages {
 
     async fn read_uses(&self, space: &Space) -> Result<InUse, Error> {
         let mut in_use = InUse::default();
-        // Functions before versions: publishing passes archives that way without writing their records.
+        // Read functions before versions. Publishing hands archives from a function to a version without bumping their
+        // records.
         let mut functions = self.list::<Function>(space).await?;
         let versions = self.list::<PublishedVersion>(space).await?;
         functions.extend(versions.into_iter().map(|version| version.function));
@@ -214,7 +216,7 @@ impl Packages {
         let mut key = record.key();
         if record.in_bucket {
             let (bucket, object) = self.object(&record.space, &record.archive)?;
-            // The tombstone holds off uploads of the same archive, whose object would be deleted too.
+            // The tombstone blocks uploads of the same archive, whose new object would otherwise be deleted too.
             let tombstone = record.tombstone();
             let mut writes = vec![Write::Put(tombstone.key(), tombstone.encode())];
             writes.extend((!record.deleting).then(|| Write::Delete(key.clone())));

@@ -95,7 +95,7 @@ impl Packages {
     }
 }
 
-/// The archives of the tree of the code, and those of the tree of the layers.
+/// The archives that make up the code tree and the layer tree.
 pub(super) fn trees_of(package: &Package) -> [Vec<Archive>; 2] {
     let layers = package.layers.iter().map(|layer| layer.content);
     [vec![package.code], layers.collect()]

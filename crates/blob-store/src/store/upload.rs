@@ -1,4 +1,4 @@
-//! Checks new archives, and stores them so that the loss of a node loses none.
+//! Validates new archives and stores them durably.
 
 use std::sync::Arc;
 
@@ -12,10 +12,10 @@ use crate::record::decode;
 use crate::{ArchiveRecord, CheckedArchive, Error};
 
 impl Packages {
-    /// Checks an archive that a user sent.
+    /// Validates an uploaded archive.
     ///
     /// # Errors
-    /// When it is damaged or too large, or has a path or link that leaves it.
+    /// Fails if the archive is damaged or too large, or contains an invalid path or link.
     pub async fn check(&self, bytes: Bytes) -> Result<CheckedArchive, Error> {
         self.receive(async { Ok(bytes) }).await
     }
@@ -86,7 +86,7 @@ impl Packages {
         .await
     }
 
-    /// Creates the record or moves its revision, unless a concurrent change does.
+    /// Creates the record or bumps its revision. On a conflict, returns the concurrently written record.
     async fn put_record(&self, space: &Space, archive: Archive) -> Result<ArchiveRecord, Error> {
         let store = &self.0.args.store;
         let key = ArchiveRecord::key_for(space, archive.sha256);

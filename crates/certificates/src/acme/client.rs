@@ -1,4 +1,4 @@
-//! The HTTP client for an authority. It follows `Retry-After` (RFC 8555, section 6.6).
+//! The HTTP client for a CA. Honors `Retry-After` (RFC 8555, section 6.6).
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use super::other;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
-/// How often one client repeats requests. All pauses together fit into the timeout of an order.
+/// The retry budget per client. The total delay must fit within the order timeout.
 const REPEATS_MAX: u32 = 5;
 const REPEAT_PAUSE_MIN: Duration = Duration::from_secs(1);
 const REPEAT_PAUSE_MAX: Duration = Duration::from_secs(20);
@@ -55,7 +55,8 @@ impl Client {
         Box::pin(self.send(parts, None)).await
     }
 
-    /// If the authority has used up the nonce of a repeated request, it answers `badNonce`, and `instant_acme` signs again.
+    /// Sends a request, retrying if throttled. If the nonce was already consumed, the CA responds with `badNonce` and
+    /// `instant_acme` signs again.
     async fn send(
         &self,
         parts: http::request::Parts,
@@ -106,7 +107,7 @@ struct Throttling {
 }
 
 impl Throttling {
-    /// Records a response. Returns the pause after which its request is repeated, if it is.
+    /// Records a response, and returns the delay if the request should be retried.
     fn observe(&mut self, status: StatusCode, retry_after: Option<Duration>) -> Option<Duration> {
         let is_busy = matches!(
             status,
@@ -122,7 +123,7 @@ impl Throttling {
     }
 }
 
-/// Reads the header `Retry-After`, which has seconds or a date.
+/// Parses `Retry-After` as seconds or a date.
 pub(super) fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
     let value = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
     if let Ok(seconds) = value.parse() {
@@ -132,7 +133,7 @@ pub(super) fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Durati
     Some(until.duration_since(now).unwrap_or_default())
 }
 
-/// An error with its causes, since only the last one says what to correct.
+/// Includes the whole error chain, because only the root cause says what to fix.
 fn failed_request(error: reqwest::Error) -> Error {
     let causes = support::error_chain(&error);
     let text = match error.url().and_then(proxy_for) {

@@ -1,4 +1,4 @@
-//! Asks an authority when it wants a certificate renewed (RFC 9773).
+//! Asks a CA when to renew a certificate (RFC 9773).
 
 use std::ops::Range;
 
@@ -37,7 +37,7 @@ impl Window {
     }
 }
 
-/// The request needs no account, unlike that of `instant_acme`.
+/// Fetches renewal advice directly, because `instant_acme` would require an account.
 pub(super) async fn fetch(
     client: &Client,
     directory: &str,

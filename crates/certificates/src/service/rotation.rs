@@ -1,4 +1,4 @@
-//! Replaces the private keys that a stolen machine knew.
+//! Rotates private keys after a machine was compromised.
 
 use config::retry_on_conflict;
 use config::store::{self, Precondition};
@@ -41,7 +41,7 @@ impl Service {
         Ok(names.map(str::to_owned).collect())
     }
 
-    /// A certificate is due when it is not from the current directory.
+    /// Forces a renewal by clearing the record's directory, which then no longer matches the settings.
     async fn make_due(&self, key: &str) -> Result<(), Error> {
         let store = &self.0.args.store;
         retry_on_conflict!(key, {

@@ -1,4 +1,4 @@
-//! Limits for queued jobs, which wait for a permit or a token instead of being refused.
+//! Limits for queued jobs, which wait for a permit or token instead of being rejected.
 
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -9,10 +9,10 @@ use crate::rate::Verdict;
 use crate::subject::{LimitKind, Subject};
 
 impl Limits {
-    /// Waits for a permit of which there may be `max` at once; `None` if there is none by `until`.
+    /// Waits for one of `max` permits. Returns `None` if `until` passes first.
     ///
     /// # Cancel safety
-    /// Safe: a dropped call has no permit.
+    /// Safe: a dropped call holds no permit.
     pub async fn wait_for_permit(
         &self,
         subject: &Subject,
@@ -49,7 +49,7 @@ impl Limits {
                 let _ = timeout_at(until, settled).await;
                 continue;
             }
-            // The bucket is empty. Nodes ask again at random times, so that none always comes just after another one.
+            // The bucket is empty. Retry with jitter, so that no node always loses to the same peer.
             let pause = self.0.args.settings.settle_interval.mul_f64(rand::random());
             tokio::select! {
                 () = settled => {}

@@ -38,7 +38,7 @@ async fn whole_burst_is_available_on_one_node() {
     let refused = limits.take(&ada, rate(10, 50)).await.unwrap_err();
     assert_eq!(
         refused.to_string(),
-        "user ada may have 10 calls a second and 50 at once after a pause (limits.rate)"
+        "user ada is limited to 10 calls a second, with bursts of 50 (limits.rate)"
     );
     let rate_limit_status = refused.rate_limit_status.unwrap();
     assert_eq!(

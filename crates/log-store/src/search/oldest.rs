@@ -13,7 +13,7 @@ use crate::file::{BATCH_SPAN_MS_MAX, BATCHES};
 use crate::record::{Kind, Line};
 
 impl Search<'_> {
-    /// The oldest lines of the filter's function; `is_truncated` says whether newer ones pass it too.
+    /// The oldest matching lines of the filter's function. `is_truncated` is set if newer lines also match.
     pub(crate) fn oldest_lines(
         &self,
         filter: &Filter,

@@ -1,4 +1,4 @@
-//! Keeps the node's data key and its copy equal to the store's, and the store's record wrapped for the node's secrets.
+//! Keeps the node's data key in sync with the store, and the stored key wrapped for the node's secrets.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -10,13 +10,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Error, RECORD, Vault, Wrapped, read};
 
-/// How long to wait after a failed change of the wraps.
+/// The delay after a failed reload or rewrap.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 impl Vault {
-    /// Follows the record and the node's secrets until `stop`. The key is wrapped for the secrets at first, when they change, and
-    /// when the store is listed again. So a node that has only the new one of two secrets can open it, and a node that has only the
-    /// old one no longer can once the new one is alone.
+    /// Watches the record and the keyring until `stop`. Rewraps the key at startup, when the keyring changes, and when
+    /// the watch resets. During a secret rotation either secret opens the key; afterwards only the new one does.
     pub async fn follow(self, stop: CancellationToken) {
         stop.run_until_cancelled(self.follow_record()).await;
     }
@@ -56,7 +55,7 @@ impl Vault {
     async fn reload(&self) -> Result<(), Error> {
         let (_, entry) = self.load().await?;
         let stored = read(&entry)?;
-        // The copy must open at the next start.
+        // Save only a copy that this node can decrypt at its next start.
         if self.unwrap(&stored).is_some() {
             self.write_copy(&stored).await;
         }

@@ -1,4 +1,5 @@
-//! Passes an image that a runtime has pulled to a peer. It gets no record, so the sweep removes its blobs and restores no copies.
+//! Shares pulled images between peers. These images have no record, so the sweep removes their blobs and does not
+//! replicate them.
 
 use std::time::Duration;
 
@@ -14,9 +15,10 @@ use crate::{Error, Packages};
 const HOLDERS_MAX: usize = 3;
 
 impl Packages {
-    /// Fetches the blobs of an image that the runtimes of `holders` have. `None` if none delivers them within `limit`.
+    /// Fetches an image from the runtimes of `holders`. Returns `None` if none delivers it within `limit`.
     ///
-    /// After a failure, peers are skipped for three times as long as it took, so that the next start has all its time for the registry.
+    /// After a failure, peers are skipped for three times the attempt's duration, so that the next cold start can spend
+    /// its whole timeout on the registry.
     pub(super) async fn fetch_cached(
         &self,
         holders: Vec<NodeId>,

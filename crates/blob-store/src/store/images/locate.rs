@@ -19,15 +19,15 @@ use crate::record::decode;
 use crate::store::peers::{CACHED, Query};
 use crate::{Error, Packages};
 
-/// How long a peer that does not answer delays the pull of an image from its registry.
+/// The longest that an unresponsive peer can delay a registry pull.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Packages {
-    /// Finds the image with a digest or an alias: that of the space, that of the cluster, or one that a peer has pulled. The last
-    /// is fetched within `cached_timeout`. `None` if only a registry is left.
+    /// Finds an image by digest or alias: first in the space, then in the cluster, then among images that peers have
+    /// pulled, which are fetched within `cached_timeout`. `None` means that it must come from a registry.
     ///
     /// # Errors
-    /// When that is not known now.
+    /// Fails if the config store or a peer's export fails, and the image is not found elsewhere.
     pub async fn locate_image(
         &self,
         space: &Space,
@@ -70,7 +70,7 @@ impl Packages {
         Ok((config, layers))
     }
 
-    /// Like [`Packages::locate_image`], with this node's disk alone.
+    /// Like [`Packages::locate_image`], but searches only this node's disk.
     pub(crate) async fn find_manifest(&self, space: &Space, sha256: Digest) -> Option<StoredImage> {
         for space in [Some(space), None] {
             if let Some(image) = self.read_manifest(space, sha256).await {
@@ -111,7 +111,7 @@ impl Packages {
         Ok(None)
     }
 
-    /// Asks all live peers. The answer of one that fails is empty.
+    /// Queries all live peers. A failure yields an empty response.
     fn ask_all<'a>(&'a self, query: &'a Query) -> FuturesUnordered<BoxFuture<'a, (NodeId, Bytes)>> {
         let answers = FuturesUnordered::<BoxFuture<'a, (NodeId, Bytes)>>::new();
         for peer in self.0.args.peers.live() {
@@ -123,7 +123,7 @@ impl Packages {
         answers
     }
 
-    /// The first answer of a live peer that is not empty.
+    /// Returns the first non-empty response from a live peer.
     async fn first_answer(&self, query: &Query) -> Option<Bytes> {
         let mut answers = self.ask_all(query);
         while let Some((_, answer)) = answers.next().await {
@@ -134,7 +134,8 @@ impl Packages {
         None
     }
 
-    /// Has a peer store an image that only its runtime has, or else fetches one that peers have pulled.
+    /// Asks a peer to store an image that exists only in its runtime. Falls back to fetching an image that peers have
+    /// pulled.
     async fn export_at_peer(
         &self,
         sha256: Digest,
@@ -168,7 +169,7 @@ impl Packages {
         let answer = self.ask(peer, query, timeout).await?;
         serde_json::from_slice::<StoredImage>(&answer).map_err(|_| {
             let why = String::from_utf8_lossy(&answer);
-            Error::Unavailable(format!("peer {peer} cannot export it: {why}"))
+            Error::Unavailable(format!("peer {peer} cannot export the image: {why}"))
         })
     }
 
@@ -179,7 +180,7 @@ impl Packages {
         runtime.can_export(sha256).await
     }
 
-    /// Makes an image of this node's runtime one of the cluster, without a name.
+    /// Stores an image from this node's runtime as an unnamed cluster-wide image.
     pub(crate) async fn adopt_image(&self, sha256: Digest) -> Result<StoredImage, Error> {
         let store = &self.0.args.store;
         let key = StoredImage::key_for(None, sha256);

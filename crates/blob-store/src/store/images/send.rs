@@ -1,4 +1,5 @@
-//! Receives an image blob by blob. A space has a blob only after it has sent its bytes, so a digest alone grants nothing.
+//! Receives an image blob by blob. A space owns a blob only after uploading its bytes, so knowing a digest grants no
+//! access.
 
 use std::collections::HashMap;
 use std::io::{self, Read, Seek};
@@ -21,16 +22,16 @@ use crate::{Error, Packages};
 
 /// How long one blob may take to arrive.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(3600);
-/// The most blobs of a space. They and the images have records, which every node reads in each sweep.
+/// The blob limit per space. Bounds the records that every node reads in a sweep.
 const BLOBS_MAX: usize = 10_000;
-/// The most images of a space, and the most names.
+/// The limit per space on images, and separately on image names.
 const IMAGES_MAX: usize = 1_000;
-/// The largest configuration; the runtimes read no larger one.
+/// The largest image configuration that the runtimes accept.
 const CONFIG_BYTES_MAX: u64 = 4 << 20;
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 const MAGIC_BYTES_MAX: u64 = 6;
 
-/// Keeps a blob for `packages.keep_unused`, and counts it against the quota, until an image has it.
+/// Retains a blob for `packages.keep_unused` and counts it against the quota, until an image references it.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Upload {
     pub(super) space: Option<Space>,
@@ -113,7 +114,7 @@ impl Packages {
         sha256: Digest,
         body: BoxStream<'static, io::Result<Bytes>>,
     ) -> Result<Blob, Error> {
-        // One upload of a space at a time, since each may use all that is left of its quota.
+        // Serialize a space's uploads, because each may use all of the remaining quota.
         let lease = self.0.blobs.lease(&format!("upload-{}", owner(space)));
         let waiting = Arc::clone(&lease.creation).acquire_owned();
         let permit = self
@@ -128,7 +129,7 @@ impl Packages {
         let received = received.map_err(|_| {
             Error::Unavailable(format!("the blob did not arrive within {UPLOAD_TIMEOUT:?}"))
         })??;
-        // The thread holds the permit, since it goes on when the client leaves.
+        // Move the permit into the thread, which keeps running if the client disconnects.
         let checked = self.blocking(move |shared| {
             Ok((
                 check_blob(shared, received, sha256, limit)?,
@@ -160,7 +161,7 @@ impl Packages {
         let other_names = names.iter().filter(|other| other.name != name.name);
         if other_images.count().max(other_names.count()) >= IMAGES_MAX {
             return Err(Error::Invalid(format!(
-                "space {} has {IMAGES_MAX} images or names of images, the maximum: delete old images and versions",
+                "space {} has reached the limit of {IMAGES_MAX} images or image names: delete old images and versions",
                 owner(space)
             )));
         }
@@ -169,7 +170,8 @@ impl Packages {
         self.put_image(&image, name).await
     }
 
-    /// The layers are the blobs that have the configuration's diff IDs as their digests. A runtime trusts a diff ID that it knows.
+    /// Builds an image from the blobs whose digests equal the configuration's diff IDs. They must match, because a
+    /// runtime trusts any diff ID that it already knows.
     async fn assemble_image(
         &self,
         space: Option<&Space>,
@@ -206,7 +208,8 @@ impl Packages {
         })
     }
 
-    /// A runtime decompresses a layer that begins like a compressed file, so its content would not have the diff ID.
+    /// Rejects a layer that looks compressed. A runtime would decompress it, and the content would no longer match its
+    /// diff ID.
     async fn check_uncompressed(&self, space: Option<&Space>, layer: Blob) -> Result<(), Error> {
         let lease = self.0.blobs.lease(&blob_name(space, layer.sha256));
         self.fetch_blob(space, layer).await?;
@@ -225,7 +228,7 @@ impl Packages {
         }
     }
 
-    /// What is left of the quota for a blob. The cluster has no quota.
+    /// The remaining quota for a blob. Cluster-wide blobs are only limited individually.
     async fn room_for_blob(&self, space: Option<&Space>, sha256: Digest) -> Result<u64, Error> {
         let max = self.settings().space_max.as_u64();
         let Some(space) = space else {

@@ -18,7 +18,7 @@ use crate::store::sweep::READS_PER_KEEP;
 use crate::unused::UnusedSince;
 use crate::{Error, ImageUse, Packages};
 
-/// How long a live peer's copy counts without asking it again, and the pause between two exports of an image.
+/// How long a peer's confirmed copy is trusted, and the delay between attempts to export an image.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(600);
 
 /// What a node remembers between two sweeps.
@@ -36,7 +36,7 @@ pub(crate) struct ImageSweep {
     unstored: BTreeSet<Digest>,
 }
 
-/// What shows that something has changed, without reading a record.
+/// A cheap summary that detects changes without reading any records.
 #[derive(Debug, PartialEq)]
 struct Inputs {
     image_count: usize,
@@ -46,7 +46,8 @@ struct Inputs {
 }
 
 impl Packages {
-    /// Skips the records while its inputs are the same, up to a time limit. That can only delay a removal or the check of a copy.
+    /// Sweeps images, skipping the records for a while if the inputs are unchanged. Skipping can only delay a removal
+    /// or a replica check.
     pub(crate) async fn sweep_images(&self, state: &mut ImageSweep) -> Result<(), Error> {
         let store = &self.0.args.store;
         let uses = self.runtime().map(|runtime| runtime.uses());
@@ -123,7 +124,7 @@ impl Packages {
         state
             .copies
             .retain(|_, (_, at)| at.elapsed() < RECHECK_INTERVAL);
-        // Only a node that has the configuration takes care of an image.
+        // Only nodes that store an image's configuration replicate it.
         let present = self.blocking(|shared| Ok(shared.blobs.names()?)).await?;
         for (image, _) in &images {
             if present.contains(&blob_name(image.space.as_ref(), image.config.sha256)) {
@@ -152,10 +153,11 @@ impl Packages {
         Ok(())
     }
 
-    /// Stores the images that functions use and only runtimes have: built there, or imported by an earlier version.
+    /// Stores images in use that exist only in runtimes, because they were built there or imported by an earlier
+    /// version.
     async fn adopt_images(&self, state: &mut ImageSweep) -> Result<(), Error> {
         let mut outcome = Ok(());
-        // The backups of a cluster with etcd need them too.
+        // With etcd, even a single node stores these images, because backups need them.
         if self.0.args.peers.live().is_empty() && self.0.args.store.etcd().is_none() {
             return outcome;
         }
@@ -190,7 +192,7 @@ impl Packages {
         Ok(())
     }
 
-    /// Returns false if the record was written again, or another node came first.
+    /// Returns false if the record has since been rewritten or deleted.
     async fn delete_unchanged(&self, key: &str, revision: Revision) -> Result<bool, Error> {
         let unchanged = Some(Precondition::At(revision));
         Ok(unless_conflict(self.0.args.store.delete(key, unchanged).await)?.is_some())
@@ -226,7 +228,7 @@ impl Packages {
         if expired.is_empty() {
             return Ok(());
         }
-        // What the node knows may be behind, so the store decides.
+        // This node's view may be stale, so confirm against the store.
         let uses = self.read_image_uses().await?;
         let used = used_keys(&uses);
         let store = &*self.0.args.store;
@@ -251,7 +253,8 @@ impl Packages {
     }
 
     async fn read_image_uses(&self) -> Result<BTreeSet<ImageUse>, Error> {
-        // Functions before versions: publishing passes an image that way without writing its record.
+        // Read functions before versions. Publishing hands an image from a function to a version without bumping its
+        // record.
         let functions = self.read_all::<Function>(Function::PREFIX).await?;
         let versions = self
             .read_all::<PublishedVersion>(PublishedVersion::PREFIX)
@@ -282,7 +285,8 @@ fn is_used(image: &StoredImage, used: &HashSet<UseKey<'_>>) -> bool {
     keys_of_image(image).any(|key| used.contains(&key))
 }
 
-/// Leaves out base images, which are large and have a registry. They are stored when a peer asks for them.
+/// The images in use that have no record. Omits base images, which are large, come from a registry, and are stored only
+/// at a peer's request.
 fn unstored_digests(
     images: &[(StoredImage, Revision)],
     uses: &BTreeSet<ImageUse>,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use config::settings::{AuthSettings, Secret};
-use config::store::{self, Entry, Transaction, Write};
+use config::store::{Entry, Transaction, Write, unless_conflict};
 use config::{Revision, Store};
 use parking_lot::{RwLock, RwLockReadGuard};
 use serde::Serialize;
@@ -168,14 +168,11 @@ impl Accounts {
     /// Commits a transaction and waits until this node's replica has it; false when a precondition failed.
     pub(crate) async fn commit(&self, transaction: Transaction) -> Result<bool, Error> {
         let writes = transaction.writes.clone();
-        match self.inner.store.commit(transaction).await {
-            Ok(revision) => {
-                self.wait_until_replicated(revision, &writes).await;
-                Ok(true)
-            }
-            Err(store::Error::Precondition { .. }) => Ok(false),
-            Err(error) => Err(error.into()),
-        }
+        let Some(revision) = unless_conflict(self.inner.store.commit(transaction).await)? else {
+            return Ok(false);
+        };
+        self.wait_until_replicated(revision, &writes).await;
+        Ok(true)
     }
 
     async fn wait_until_replicated(&self, revision: Revision, writes: &[Write]) {

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use config::store::retry::{ContentionError, STORE_TIMEOUT};
-use config::store::{self, Entry, Epoch, Precondition};
+use config::store::{self, Entry, Epoch, Precondition, unless_conflict};
 use config::{Keyring, Store, retry_on_conflict};
 use parking_lot::RwLock;
 use protocol::{Component, Effect, ErrorCode, Failure};
@@ -251,10 +251,8 @@ impl Vault {
             }
             let value = protocol::stored::rewrite(&entry.value, &wrapped);
             let unchanged = Some(Precondition::At(entry.revision));
-            match self.0.store.put(RECORD, value.into(), unchanged).await {
-                Ok(_) => return self.load().await.map(drop),
-                Err(store::Error::Precondition { .. }) => {}
-                Err(error) => return Err(error.into()),
+            if unless_conflict(self.0.store.put(RECORD, value.into(), unchanged).await)?.is_some() {
+                return self.load().await.map(drop);
             }
         })
     }

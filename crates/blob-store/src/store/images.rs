@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use config::Revision;
-use config::store::{Error as StoreError, Precondition, Transaction, Write};
+use config::store::{Precondition, Transaction, Write, unless_conflict};
 use protocol::image::{ImageName, Reference, StoredImage, format_digest, owner};
 use protocol::package::Digest;
 use protocol::{NodeId, Space};
@@ -206,11 +206,8 @@ impl Packages {
             return Ok(false);
         };
         let unchanged = Some(Precondition::At(entry.revision));
-        match store.put(&key, entry.value, unchanged).await {
-            Ok(_) => Ok(true),
-            Err(StoreError::Precondition { .. }) => Ok(store.get(&key).await?.is_some()),
-            Err(error) => Err(error.into()),
-        }
+        let written = unless_conflict(store.put(&key, entry.value, unchanged).await)?;
+        Ok(written.is_some() || store.get(&key).await?.is_some())
     }
 
     /// The blobs of an image of this node's runtime. The runtime is asked only if they are not on the disk.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use config::store::{Error as StoreError, Precondition, Transaction, Write};
+use config::store::{Precondition, Transaction, Write};
 use protocol::package::Archive;
 use protocol::{Record, Space};
 
@@ -111,14 +111,11 @@ impl Packages {
             ],
             writes: vec![Write::Put(key.clone(), value)],
         };
-        match store.commit(transaction).await {
-            Ok(_) => Ok(record),
-            Err(StoreError::Precondition { .. }) => {
-                let entry = store.get(&key).await?;
-                Ok(decode(&entry.ok_or_else(being_removed)?)?)
-            }
-            Err(error) => Err(error.into()),
+        if store.try_commit(transaction).await? {
+            return Ok(record);
         }
+        let entry = store.get(&key).await?;
+        Ok(decode(&entry.ok_or_else(being_removed)?)?)
     }
 
     async fn new_record(&self, space: &Space, archive: Archive) -> Result<ArchiveRecord, Error> {

@@ -1,7 +1,7 @@
 //! Rotates private keys after a machine was compromised.
 
 use config::retry_on_conflict;
-use config::store::{self, Precondition};
+use config::store::{Precondition, unless_conflict};
 use protocol::Record;
 use protocol::certificate::UploadedCertificate;
 
@@ -53,12 +53,9 @@ impl Service {
                 return Ok(());
             };
             record.directory = None;
-            match store
-                .put(key, encode(&record), Some(Precondition::At(entry.revision)))
-                .await
-            {
-                Err(store::Error::Precondition { .. }) => {}
-                stored => return Ok(stored.map(drop)?),
+            let unchanged = Some(Precondition::At(entry.revision));
+            if unless_conflict(store.put(key, encode(&record), unchanged).await)?.is_some() {
+                return Ok(());
             }
         })
     }

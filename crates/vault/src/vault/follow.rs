@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use config::retry_on_conflict;
-use config::store::{self, Follower, Precondition, WatchEvent};
+use config::store::{Follower, Precondition, WatchEvent, unless_conflict};
 use tokio::time;
 use tokio_util::sync::CancellationToken;
 
@@ -73,13 +73,9 @@ impl Vault {
             }
             let unchanged = Some(Precondition::At(entry.revision));
             let value = protocol::stored::rewrite(&entry.value, &wrapped);
-            match self.0.store.put(RECORD, value.into(), unchanged).await {
-                Ok(_) => {
-                    self.write_copy(&wrapped).await;
-                    return Ok(());
-                }
-                Err(store::Error::Precondition { .. }) => {}
-                Err(error) => return Err(error.into()),
+            if unless_conflict(self.0.store.put(RECORD, value.into(), unchanged).await)?.is_some() {
+                self.write_copy(&wrapped).await;
+                return Ok(());
             }
         })
     }

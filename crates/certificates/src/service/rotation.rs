@@ -1,7 +1,7 @@
-//! Replaces the private keys that a stolen machine knew.
+//! Rotates private keys after a machine was compromised.
 
 use config::retry_on_conflict;
-use config::store::{self, Precondition};
+use config::store::{Precondition, unless_conflict};
 use protocol::Record;
 use protocol::certificate::UploadedCertificate;
 
@@ -41,7 +41,7 @@ impl Service {
         Ok(names.map(str::to_owned).collect())
     }
 
-    /// A certificate is due when it is not from the current directory.
+    /// Forces a renewal by clearing the record's directory, which then no longer matches the settings.
     async fn make_due(&self, key: &str) -> Result<(), Error> {
         let store = &self.0.args.store;
         retry_on_conflict!(key, {
@@ -53,12 +53,9 @@ impl Service {
                 return Ok(());
             };
             record.directory = None;
-            match store
-                .put(key, encode(&record), Some(Precondition::At(entry.revision)))
-                .await
-            {
-                Err(store::Error::Precondition { .. }) => {}
-                stored => return Ok(stored.map(drop)?),
+            let unchanged = Some(Precondition::At(entry.revision));
+            if unless_conflict(store.put(key, encode(&record), unchanged).await)?.is_some() {
+                return Ok(());
             }
         })
     }

@@ -63,7 +63,7 @@ async fn root_is_unprivileged_on_the_machine_unless_switched_off() {
     .await;
     let findings = findings(&host).await;
     assert!(
-        findings.contains("raw of space default has the capability NET_RAW"),
+        findings.contains("raw in space default has the capability NET_RAW"),
         "{findings}"
     );
 }

@@ -1,4 +1,4 @@
-//! The URLs of a node's APIs: for clients on other machines, and for commands on its own.
+//! Builds the URLs of a node's APIs, for remote clients and for local commands.
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -10,7 +10,7 @@ use config::Settings;
 use config::settings::Flags;
 use protocol::api::NodeAddresses;
 
-/// The settings of the node that the package runs as a service.
+/// The settings file of the packaged systemd service.
 const SERVICE_SETTINGS_FILE: &str = "/etc/hearth/node.toml";
 
 /// Reads the settings of the node on this machine, for commands that were given no address.
@@ -21,7 +21,7 @@ pub fn local_settings() -> LocalSettings {
     }
 }
 
-/// The URLs that a node tells clients, for the bound addresses of its functions, events and config APIs.
+/// Returns the URLs to advertise to clients, given the bound addresses of the functions, events and config APIs.
 pub(crate) fn advertised(settings: &Settings, listeners: [SocketAddr; 3]) -> NodeAddresses {
     urls(settings, listeners, |ip| {
         let is_that_of_peers = !ip.is_loopback() && ip == settings.listen.peer.ip();
@@ -50,7 +50,7 @@ fn read(file: &Path, is_selected: bool) -> LocalSettings {
     }
 }
 
-/// `None` if the system chooses the ports.
+/// Describes how local commands reach the node. Returns `None` if the OS picks one of its ports.
 fn local_node(settings: &Settings, is_selected: bool) -> Option<LocalNode> {
     let listen = &settings.listen;
     let tls = &settings.tls;
@@ -63,7 +63,7 @@ fn local_node(settings: &Settings, is_selected: bool) -> Option<LocalNode> {
         if ip.is_unspecified() || ip == IpAddr::V4(Ipv4Addr::LOCALHOST) {
             return Ipv4Addr::LOCALHOST.to_string();
         }
-        // The cluster's authority certifies no other host.
+        // The cluster's CA issues the certificate only for the advertised host.
         let advertised = settings.node.advertise.clone();
         advertised
             .filter(|_| machine.managed)

@@ -1,4 +1,4 @@
-//! The AWS account that `hearth migrate aws` reads, with the same chain of credentials as a node.
+//! Reads an AWS account for `hearth migrate aws`, using the same credential chain as a node.
 
 use bytes::Bytes;
 use cli::{AccountArgs, AccountError, LambdaAccount};
@@ -6,7 +6,7 @@ use config::Settings;
 use futures_util::future::BoxFuture;
 use providers_remote::aws::{AwsClient, Request, RequestError, S3};
 
-/// AWS's limit for the unpacked code of a function, 250 MiB, and room for the structure of the archive.
+/// AWS's limit of 250 MiB for a function's unpacked code, plus headroom for zip metadata.
 const ARCHIVE_BYTES_MAX: usize = 300 * 1024 * 1024;
 
 struct Account(AwsClient);
@@ -14,7 +14,7 @@ struct Account(AwsClient);
 /// Opens the account that the arguments and the environment select.
 ///
 /// # Errors
-/// When a variable of the environment is invalid.
+/// Fails if an environment variable is invalid.
 pub fn connect(args: &AccountArgs) -> Result<Box<dyn LambdaAccount>, String> {
     let flags = [
         ("aws.profile", &args.profile),
@@ -26,7 +26,7 @@ pub fn connect(args: &AccountArgs) -> Result<Box<dyn LambdaAccount>, String> {
         .filter_map(|(key, value)| Some((key.to_owned(), value.as_deref()?.into())));
     let mut settings = Settings::load(None, &flags.collect()).map_err(|error| error.to_string())?;
     if args.profile.is_some() {
-        // As in AWS's tools, the flag goes before keys in the environment, which may be those for Hearth.
+        // As in the AWS CLI, `--profile` overrides access keys in the environment, which may be meant for Hearth.
         let aws = &mut settings.aws;
         (aws.access_key_id, aws.secret_access_key, aws.session_token) = (None, None, None);
     }

@@ -29,21 +29,21 @@ use crate::args::DevArguments;
 use crate::telemetry::Telemetry;
 use crate::{Node, NodeHandle, StartError, shutdown};
 
-/// The subcommand that runs one command under a guard, which stops it when the parent process ends.
+/// The hidden subcommand that runs a command and stops it when the parent process exits.
 pub const GUARD: &str = "instance-guard";
 
-/// The distance between the client ports of two nodes: n1 has 3000, 4000 and 4001, n2 has 3010, 4010 and 4011.
+/// The offset between consecutive nodes' client ports: n1 uses 3000, 4000 and 4001, and n2 uses 3010, 4010 and 4011.
 const PORT_STEP: u16 = 10;
 
-/// The data directory of a project, unless it has one of the first release.
+/// A project's data directory, unless the legacy `hearth-data` directory exists.
 const PROJECT_DATA_DIR: &str = ".hearth";
-/// The directory of a cluster's nodes in that of the project. A single node has its files beside it.
+/// The subdirectory of the project's data directory that keeps a cluster apart from a single node's files.
 const CLUSTER_DIR: &str = "cluster";
 
-/// Runs until a signal arrives, or a node in this process fails.
+/// Runs until a signal arrives or an in-process node fails.
 ///
 /// # Errors
-/// When a setting is invalid or a process does not start.
+/// Fails if a setting is invalid or a process cannot start.
 pub async fn run(arguments: &DevArguments) -> anyhow::Result<ExitCode> {
     let mut flags = arguments.node.flags()?;
     flags
@@ -114,7 +114,7 @@ fn warn_about_ignored_flags(arguments: &DevArguments) {
     }
 }
 
-/// The default data directory of this many nodes. A cluster has its own below that of the project; that of the first release has both.
+/// Returns the default data directory. A cluster uses a subdirectory, except in the legacy `hearth-data` layout.
 fn data_dir(nodes: u16, project: PathBuf) -> PathBuf {
     if nodes == 1 || !project.ends_with(PROJECT_DATA_DIR) {
         project
@@ -225,7 +225,7 @@ async fn run_processes(
         let command = node_arguments(arguments, &node, &secret);
         servers.push(Server::new(&node.node.name, kind, command, dir)?);
     }
-    // n1 has the configured addresses.
+    // n1 listens on the configured addresses.
     let deployments = Box::pin(deployments.run(addresses(settings)));
     Box::pin(Supervisor { dir, servers }.run(deployments)).await
 }
@@ -331,7 +331,8 @@ fn node_arguments(arguments: &DevArguments, node: &Settings, secret: &Path) -> V
     for (name, value) in &arguments.node.label {
         flag("--label", format!("{name}={value}").into());
     }
-    // Only those of the command line: the settings file has its own, with their settings.
+    // Pass only the plugins from the command line. The node reads the others, with their options, from the settings
+    // file.
     for plugin in &arguments.node.plugin {
         flag("--plugin", plugin.into());
     }
@@ -341,7 +342,7 @@ fn node_arguments(arguments: &DevArguments, node: &Settings, secret: &Path) -> V
     if !node.store.etcd.endpoints.is_empty() {
         flag("--etcd", node.store.etcd.endpoints.join(",").into());
     }
-    // The last `--set` of a key wins, so the port of this node overrides a given one.
+    // The last `--set` for a key wins, so this node's port overrides the user's.
     for (key, value) in &arguments.node.set {
         flag("--set", format!("{key}={value}").into());
     }
@@ -353,7 +354,7 @@ fn node_arguments(arguments: &DevArguments, node: &Settings, secret: &Path) -> V
     command
 }
 
-/// Returns the file with the secret of all nodes below a directory, and creates it if missing.
+/// Returns the path of the secret file that all nodes under `base` share, creating the file if needed.
 fn secret_file(base: &Path) -> anyhow::Result<PathBuf> {
     let path = base.join("cluster-secret");
     let [first, second] = [(); 2].map(|()| protocol::NodeId::random());

@@ -1,4 +1,4 @@
-//! The queues of custom and system events, and their delivery loops.
+//! The queues for custom and system events, and their delivery loops.
 
 use std::sync::Arc;
 
@@ -17,14 +17,14 @@ use workflows::Workflows;
 use crate::node::StartError;
 use crate::wire::{self, Plugins, QueueParts};
 
-/// The open queue of custom events, before its delivery starts. Dropping it closes the queue.
+/// The custom event queue, opened but not delivering yet. Dropping it closes the queue.
 #[derive(Debug)]
 pub(crate) struct Queues {
     custom: Arc<dyn Queue>,
     custom_meters: delivery::Meters,
 }
 
-/// The running delivery of events.
+/// The running delivery loops.
 #[derive(Debug)]
 pub(crate) struct Events {
     /// Emits events into the queues.
@@ -35,10 +35,10 @@ pub(crate) struct Events {
 }
 
 impl Queues {
-    /// Opens the queue that the settings select. The metrics recorder must be installed before.
+    /// Opens the configured queue. The metrics recorder must already be installed.
     ///
     /// # Errors
-    /// When its stored deliveries cannot be read, or another process uses it.
+    /// Fails if the stored deliveries cannot be read, or another process is using the queue.
     pub(crate) async fn open(
         settings: &Settings,
         identity: &Identity,
@@ -63,7 +63,7 @@ impl Queues {
         &self.custom
     }
 
-    /// The task that audits the books of the queue.
+    /// Returns the task that compares the queue's counters with its storage.
     pub(crate) fn audit(&self, settings: &Settings) -> impl Future<Output = ()> + use<> {
         audit::run(audit::Args {
             queue: Arc::clone(&self.custom),
@@ -74,7 +74,7 @@ impl Queues {
         })
     }
 
-    /// Starts the delivery through the node.
+    /// Starts the delivery loops.
     pub(crate) fn start(
         self,
         settings: &Settings,
@@ -148,20 +148,22 @@ fn retry(settings: &QueueSettings, guarantee: DeliveryGuarantee) -> Retry {
 }
 
 impl Events {
-    /// Starts no more deliveries of custom events and executions until the drain.
+    /// Pauses the delivery of custom events and executions until [`Self::drain`].
     pub(crate) fn pause(&self) {
         self.custom.pause();
     }
 
-    /// The same for system events too.
+    /// Like [`Self::pause`], but also pauses system events.
     pub(crate) fn pause_all(&self) {
         self.custom.pause();
         self.system.pause();
     }
 
-    /// Stops the delivery, at the latest at the deadline. Running deliveries finish. Queued ones stay on disk, or in etcd for the
-    /// other nodes; those in memory are delivered until the deadline, and then lost. Must run after the last emit; only system
-    /// events about these last deliveries follow.
+    /// Stops delivering by `deadline`, letting running deliveries finish.
+    ///
+    /// Durable deliveries stay on disk, or in etcd for other nodes. In-memory deliveries continue until the deadline,
+    /// and any that remain are lost. Call this only once clients can no longer emit events. System events are drained
+    /// last, because the final deliveries emit more of them.
     pub(crate) async fn drain(self, deadline: Instant) {
         let remaining = self.custom.drain(deadline).await;
         warn("events", self.custom_guarantee, remaining);

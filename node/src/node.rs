@@ -1,4 +1,4 @@
-//! One node: its settings before the start, and its handle, which stops it in order.
+//! The [`Node`] builder, and the [`NodeHandle`] that shuts a running node down in order.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -23,12 +23,12 @@ mod jobs;
 mod secret_check;
 mod start;
 
-/// The end of the drain time that is reserved for stopping instances: queued events are given up before.
+/// Time reserved at the end of a drain for stopping instances. Event delivery stops this long before the deadline.
 const EVENTS_MARGIN: Duration = Duration::from_secs(5);
-/// The longest wait for the instances that replace this node's on its peers.
+/// How long to wait for peers to start replacements for this node's instances.
 const HANDOFF_MAX: Duration = Duration::from_secs(10);
 
-/// Why a node did not start. The text says what to change.
+/// The reason a node failed to start. The message tells the operator what to change.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// A setting is invalid.
@@ -37,7 +37,6 @@ pub enum StartError {
     /// The data directory cannot be used.
     #[error("node.data_dir {path}: {why}")]
     DataDir {
-        /// The directory.
         path: PathBuf,
         /// The operation and its error.
         why: String,
@@ -45,7 +44,7 @@ pub enum StartError {
     /// A plugin cannot be loaded.
     #[error("{0}")]
     Plugin(String),
-    /// Another socket has the port of a listener.
+    /// A listener's port is already in use.
     #[error(
         "{key} {address}: address already in use; stop the program that listens there, or choose another port with {} or in the settings file",
         port_option(key)
@@ -53,7 +52,6 @@ pub enum StartError {
     PortInUse {
         /// The setting that names the address.
         key: &'static str,
-        /// The address.
         address: SocketAddr,
     },
     /// A client listener cannot be bound, or its certificate cannot be used.
@@ -62,21 +60,19 @@ pub enum StartError {
     /// The peer listener cannot be bound.
     #[error("listen.peer {address}: {source}")]
     BindPeer {
-        /// The address.
         address: SocketAddr,
-        /// The operating system's error.
         source: std::io::Error,
     },
     /// Identity, gossip or peers cannot start.
     #[error("{0}")]
     Cluster(String),
-    /// The cluster in this node's etcd has another secret.
+    /// Another node on the same etcd uses a different cluster secret.
     #[error(transparent)]
     SecretConflict(#[from] SecretConflict),
     /// The config store cannot be opened.
     #[error(transparent)]
     Store(#[from] config::store::Error),
-    /// The queue of events cannot be opened.
+    /// The event queue cannot be opened.
     #[error("{0}")]
     Queue(String),
     /// The records or the queue of a single node cannot be moved to etcd.
@@ -84,7 +80,7 @@ pub enum StartError {
     MoveToEtcd(String),
     /// The native runtime is required and cannot be used.
     #[error(
-        "containers.runtime is \"native\", which cannot be used: {0}. With \"engine\", Docker or Podman runs the containers"
+        "containers.runtime is \"native\", which cannot be used: {0}. Set it to \"engine\" to run containers with Docker or Podman"
     )]
     NativeRuntime(String),
     /// An actor cannot start.
@@ -104,7 +100,7 @@ impl StartError {
         )
     }
 
-    /// Turns the error of a port that is in use into [`StartError::PortInUse`], and keeps others.
+    /// Converts an "address in use" error to [`StartError::PortInUse`], and returns other errors unchanged.
     fn classify_bind_failure(self) -> Self {
         let (key, address, kind) = match &self {
             Self::Listen(gateway::ListenError::Bind(error)) => {
@@ -129,7 +125,7 @@ fn port_option(key: &str) -> String {
     }
 }
 
-/// Starts nodes.
+/// Builder for a node.
 #[derive(Debug)]
 pub struct Node {
     settings: Arc<Settings>,
@@ -180,14 +176,14 @@ impl Node {
         self
     }
 
-    /// Names the file with the settings, for the backups of a single node.
+    /// Sets the path of the settings file, which single-node backups include.
     #[must_use]
     pub fn with_settings_file(mut self, file: Option<PathBuf>) -> Self {
         self.settings_file = file;
         self
     }
 
-    /// Serves the routes of a managed machine.
+    /// Attaches a managed machine's agent, which enables the machine management API.
     #[must_use]
     pub fn with_agent(mut self, agent: Arc<machines::Agent>) -> Self {
         self.agent = Some(agent);
@@ -203,12 +199,12 @@ impl Node {
 }
 
 impl NodeHandle {
-    /// The addresses for clients.
+    /// The bound addresses of the client listeners.
     pub fn addresses(&self) -> gateway::Addresses {
         self.addresses
     }
 
-    /// The address for peers.
+    /// The bound address of the peer listener.
     pub fn peer_address(&self) -> SocketAddr {
         self.peer_address
     }
@@ -237,12 +233,13 @@ impl NodeHandle {
         self.secret_check.conflict().map(StartError::from)
     }
 
-    /// Has [`NodeHandle::stop`] leave the instances with volumes running, for the node's next run to adopt.
+    /// Makes [`NodeHandle::stop`] leave instances with volumes running, so that the restarted node can adopt them.
     pub fn keep_volumes_running(&self) {
         self.running.control.volumes.keep_running();
     }
 
-    /// The longest stop timeout of the functions whose volumes are on this node. It comes on top of `node.drain_timeout`.
+    /// The longest stop timeout among functions with volumes on this node. Shutdown may take this long in addition to
+    /// `node.drain_timeout`.
     pub fn volumes_stop_timeout(&self) -> Option<Duration> {
         let control = &self.running.control;
         let registry = control.registry.load();
@@ -261,9 +258,13 @@ impl NodeHandle {
             .filter(|_| !control.volumes.is_kept_running())
     }
 
-    /// Drains and stops the node. In order: it lets its peers start replacements for its instances, reports itself as draining to load balancers and peers, leaves schedules to the
-    /// other nodes, stops accepting connections, finishes requests in flight, delivers queued events, and stops the instances and
-    /// actors. Work that is unfinished after `node.drain_timeout` is cancelled.
+    /// Drains and stops the node. Work that is unfinished after `node.drain_timeout` is cancelled.
+    ///
+    /// 1. Gossip `leaving`, and wait for peers to start replacements for this node's instances.
+    /// 2. Report not ready and gossip `draining`. Other nodes take over schedules and SQS polling.
+    /// 3. After `node.drain_delay`, which lets load balancers notice, stop accepting connections.
+    /// 4. Finish running calls, and deliver events that are queued only in memory.
+    /// 5. Close the inner listener, stop the instances and actors, and leave the cluster.
     pub async fn stop(self) {
         let deadline = Instant::now() + self.settings.node.drain_timeout();
         let volumes_timeout = self.volumes_stop_timeout().unwrap_or_default();
@@ -279,7 +280,7 @@ impl NodeHandle {
             tokio::time::sleep_until(deadline.min(delayed)),
         );
         self.edge_shutdown.cancel();
-        // Queued events are still delivered meanwhile. Their delivery is drained only when no request can emit more.
+        // Delivery continues for now. The queues are drained only once no request can emit more events.
         let events_until = deadline - EVENTS_MARGIN.min(self.settings.node.drain_timeout() / 4);
         let invoker = &self.running.control.invoker;
         let client_work = async {
@@ -295,7 +296,7 @@ impl NodeHandle {
             tracing::warn!("drain deadline passed (node.drain_timeout), requests interrupted");
         }
         invoker.finish_detached(events_until).await;
-        // Only now, as functions in flight may have called others through this listener.
+        // The inner listener closes last, because running functions use it to call other functions.
         self.edge.end(deadline).await;
         let deadline = deadline + volumes_timeout;
         self.running.handle.stop(deadline).await;

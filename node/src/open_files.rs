@@ -1,5 +1,5 @@
-//! The limit of open files. A node raises its soft limit to the hard one. The commands of functions run with the node's initial
-//! limit, since some programs iterate over all possible file descriptors.
+//! Manages the open file limit. A node raises its soft limit to the hard limit. Function processes run with the
+//! original limit, because some programs iterate over all possible file descriptors.
 
 use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-/// The guard's option with the limit for its command.
+/// The guard option that sets the open file limit for the guarded command.
 const LIMIT_OPTION: &str = "--open-files";
 
 /// The soft limit before this process raised it.
@@ -39,7 +39,7 @@ pub(crate) fn limit() -> usize {
     usize::try_from(soft).unwrap_or(usize::MAX)
 }
 
-/// The start of a guard's command line; the command to guard follows.
+/// Returns the guard's command line, to which the caller appends the guarded command.
 pub(crate) fn guard_command(program: PathBuf) -> Vec<OsString> {
     let mut line = vec![program.into(), crate::dev::GUARD.into()];
     if let Some(soft) = INITIAL_LIMIT.get() {
@@ -48,7 +48,7 @@ pub(crate) fn guard_command(program: PathBuf) -> Vec<OsString> {
     line
 }
 
-/// Applies the limit at the start of a guard's arguments, and returns the remaining arguments.
+/// Applies a leading `--open-files` option, and returns the guard's remaining arguments.
 pub fn restore_limit(arguments: impl Iterator<Item = OsString>) -> impl Iterator<Item = OsString> {
     let mut arguments = arguments.peekable();
     if arguments

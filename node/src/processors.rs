@@ -1,4 +1,4 @@
-//! Measures how many processors the node has, and how busy they are. Without `/proc`, as on macOS, they count as idle.
+//! Measures the node's CPU count and utilization. Without `/proc`, as on macOS, the CPUs are reported as idle.
 
 mod cgroup;
 mod cores;
@@ -18,19 +18,19 @@ use self::cores::{Affinity, Times};
 
 /// How often the affinity and the quota are read again.
 const LIMITS_INTERVAL: Duration = Duration::from_secs(3);
-/// The kernel counts in steps of 10 ms, so an earlier call gets the previous sample.
+/// The kernel counts in 10 ms ticks, so calls within this interval reuse the previous sample.
 const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(50);
 
 /// Reads the kernel's counters.
 #[derive(Debug)]
 pub(crate) struct KernelMeter {
-    /// The directory that has `proc` and `sys`.
+    /// The directory that contains `proc` and `sys`.
     root: PathBuf,
-    /// `node.processors`.
+    /// The `node.processors` setting.
     configured: Option<f64>,
-    /// Read once: with many containers, the table of mounts takes milliseconds.
+    /// The cgroup mounts. They are read only once, because that takes milliseconds on a host with many containers.
     mounts: Vec<Mount>,
-    /// The number of cores where the kernel lists none.
+    /// The core count to use if the kernel lists none.
     parallelism: f64,
     state: Mutex<State>,
 }
@@ -57,7 +57,7 @@ struct Counters {
 }
 
 impl KernelMeter {
-    /// Starts to measure. `configured` replaces the detected number of processors.
+    /// Starts measuring. `configured` overrides the detected CPU count.
     pub(crate) fn new(configured: Option<f64>) -> Self {
         Self::below(Path::new("/"), configured)
     }
@@ -142,7 +142,7 @@ impl Counters {
     }
 }
 
-/// The text of a file; empty if it cannot be read.
+/// Reads a file, returning an empty string on failure.
 fn read(path: &Path) -> String {
     String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into_owned()
 }

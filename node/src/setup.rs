@@ -161,14 +161,14 @@ async fn recover(
         }
     };
     let outcome = Box::pin(outcome).await;
-    // It only takes space if it stays.
+    // Ignore errors, because a leftover download only wastes disk space.
     let _ = tokio::fs::remove_dir_all(&download).await;
     let mut setup = outcome?;
     setup.notes.extend(notes);
     Ok(setup)
 }
 
-/// Reads each backup whole, and returns a note for each.
+/// Reads each volume backup in full, and returns a note for each.
 async fn verify_volumes(
     backups: &[volumes::LastBackup],
     password_file: Option<&Path>,
@@ -177,10 +177,10 @@ async fn verify_volumes(
         warn_of_unchecked_password(password_file);
         return Ok(Vec::new());
     }
-    let remedy =
-        "give --volume-password-file a file with your copy of what `hearth volume password` prints";
-    let file = password_file
-        .ok_or_else(|| Error::invalid("the backups of volumes need their password", remedy))?;
+    let remedy = "save the output of `hearth volume password` in a file, and pass it with --volume-password-file";
+    let file = password_file.ok_or_else(|| {
+        Error::invalid("a password is required to read the volume backups", remedy)
+    })?;
     let password = support::input::read_text(file).map_err(|error| {
         Error::invalid(format!("cannot read {}: {error}", file.display()), remedy)
     })?;
@@ -207,14 +207,15 @@ fn warn_of_unchecked_password(password_file: Option<&Path>) {
     }
 }
 
-/// A file of a backup that is no snapshot of etcd stands for that backup.
+/// Maps the path of a backup's `node.tar` or `manifest.json` to the backup itself. Other paths, such as etcd snapshots,
+/// are unchanged.
 fn backup_of_file(from: String) -> String {
     let mut names = ["/node.tar", "/manifest.json"].into_iter();
     let backup = names.find_map(|name| from.strip_suffix(name));
     backup.map(str::to_owned).unwrap_or(from)
 }
 
-/// Returns the backup with its `cluster.id`.
+/// Downloads a backup, and returns it with its `cluster.id`.
 async fn fetch(
     settings: &Settings,
     location: &str,
@@ -233,6 +234,7 @@ async fn fetch(
 }
 
 fn unusable_backup(error: &anyhow::Error) -> Error {
-    let remedy = "give --from the destination of `hearth cluster backup schedule`, or one backup in it; if that is damaged, an earlier one";
+    let remedy = "set --from to the destination of `hearth cluster backup schedule`, or to one backup in it; if that backup \
+     is damaged, try an earlier one";
     Error::invalid(format!("{error:#}"), remedy)
 }

@@ -1,4 +1,4 @@
-//! Waits for the signals that end the process, and tells a restart from a stop.
+//! Waits for shutdown signals, and distinguishes a restart from a stop.
 
 use std::io;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 pub(crate) const DEV_VARIABLE: &str = "STARTED_BY_HEARTH_DEV";
 const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// SIGTERM and SIGINT, recorded from the creation of this value on.
+/// Receives every SIGTERM and SIGINT that arrives after its creation.
 #[derive(Debug)]
 pub struct Signals {
     terminate: Signal,
@@ -19,10 +19,10 @@ pub struct Signals {
 }
 
 impl Signals {
-    /// Installs handlers for both signals, which then no longer end the process.
+    /// Installs handlers for both signals, so that they no longer terminate the process.
     ///
     /// # Errors
-    /// When the handlers cannot be installed.
+    /// Fails if the handlers cannot be installed.
     pub fn take() -> io::Result<Self> {
         Ok(Self {
             terminate: signal(SignalKind::terminate())?,
@@ -42,8 +42,8 @@ impl Signals {
         }
     }
 
-    /// Whether another run of the node is expected to follow this one. It is not after Ctrl-C, or when systemd stops the service,
-    /// as it does at a shutdown.
+    /// Whether the node is expected to start again. Returns false after Ctrl-C, under `hearth dev`, and when systemd
+    /// stops the service, for example at system shutdown.
     pub async fn expects_restart(&self) -> bool {
         !self.was_interrupted
             && std::env::var_os(DEV_VARIABLE).is_none()
@@ -54,13 +54,13 @@ impl Signals {
 /// Resolves at SIGTERM or SIGINT.
 ///
 /// # Errors
-/// When the handlers cannot be installed.
+/// Fails if the handlers cannot be installed.
 pub async fn requested() -> io::Result<()> {
     Signals::take()?.next().await;
     Ok(())
 }
 
-/// systemd sends the same signal for a stop and a restart, so this asks for its job.
+/// Checks for a pending systemd stop job, because systemd sends the same signal for a stop and a restart.
 async fn is_service_stopping() -> bool {
     let cgroups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let Some(unit) = std::env::var_os("NOTIFY_SOCKET").and_then(|_| service_name(&cgroups)) else {
@@ -75,7 +75,7 @@ async fn is_service_stopping() -> bool {
         Ok(Ok(output)) if output.status.success() => {
             has_stop_job(&String::from_utf8_lossy(&output.stdout))
         }
-        // At a shutdown, the bus may be gone already.
+        // During system shutdown, D-Bus may already be gone.
         _ => true,
     }
 }

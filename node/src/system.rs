@@ -1,6 +1,6 @@
-//! The budgets of the warm path: allocations and system calls of one call, with authentication on. Nothing is timed.
+//! Budgets for the allocations and system calls of one warm call, with authentication on. Nothing is timed.
 //!
-//! Two nodes and their client share one thread, so each call does the same work in the same order.
+//! Two nodes and their client share one thread, so every call does the same work in the same order.
 
 mod counters;
 mod nodes;
@@ -9,12 +9,12 @@ use counters::Cost;
 pub(crate) use nodes::hearth_beside;
 use nodes::{HOST, Nodes, TOKEN};
 
-/// Lower a budget when a change saves work. A commit that raises one says why.
+/// Lower a budget when a change saves work. A commit that raises one must explain why.
 const WARM: Cost = Cost {
     allocations: 19,
     system_calls: 5,
 };
-/// Both nodes together.
+/// The total for both nodes.
 const FORWARDED: Cost = Cost {
     allocations: 46,
     system_calls: 9,

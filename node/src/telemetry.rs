@@ -27,13 +27,14 @@ pub mod meters;
 mod otlp;
 mod traces;
 
-/// Targets without logs and spans: the exporter's own traffic must not create spans that are exported in turn.
+/// Targets whose logs and spans are suppressed. The exporter's own requests would otherwise create more spans to
+/// export.
 const SILENCED_TARGETS: &str = "async_nats=off,hyper=off,h2=off,reqwest=off,tonic=off,tower=off,bollard=off,rustls=off,aws_=off,chitchat=off,ractor=warn";
 
 /// How often the samples of histograms are moved into their buckets.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Access to metrics and traces for the parts of a node; cheap to clone.
+/// A cheaply cloneable handle to the process's metrics and traces.
 #[derive(Clone)]
 pub struct Metrics {
     prometheus: PrometheusHandle,
@@ -44,7 +45,7 @@ pub struct Metrics {
 /// Running telemetry of the process; flushed by [`Telemetry::shutdown`].
 #[derive(Debug)]
 pub struct Telemetry {
-    /// For the nodes.
+    /// The handle shared by all nodes in this process.
     pub metrics: Metrics,
 }
 
@@ -65,10 +66,10 @@ fn doubling_buckets(first: f64, count: u32) -> Vec<f64> {
 }
 
 impl Telemetry {
-    /// Installs logs, metrics and, if an endpoint is configured, traces for the whole process.
+    /// Installs process-wide logging, metrics and, if an endpoint is configured, tracing.
     ///
     /// # Errors
-    /// When the log directives or the endpoint are invalid, or on a second call.
+    /// Fails if the log filter or the endpoint is invalid, or if called twice.
     pub fn install(settings: &Settings) -> anyhow::Result<Self> {
         let processing = Matcher::Full("gateway_events_custom_processing_seconds".to_owned());
         let prometheus = PrometheusBuilder::new()
@@ -84,7 +85,7 @@ impl Telemetry {
             )?
             .install_recorder()?;
         meters::register();
-        // The start of the export warns about invalid variables, before the subscriber of the process can exist.
+        // The exporters warn about invalid variables before the global subscriber exists, so use a temporary one.
         let early = tracing_subscriber::registry().with(log_layer(settings)?);
         let (provider, logs) = tracing::subscriber::with_default(early, || {
             anyhow::Ok((traces::start(settings)?, logs::start(settings)?))
@@ -113,7 +114,7 @@ impl Telemetry {
         })
     }
 
-    /// Sends the remaining lines and spans. The latter blocks, so it runs on a blocking thread.
+    /// Flushes the remaining log lines and spans. Flushing spans blocks, so it runs on a blocking thread.
     pub async fn shutdown(self) {
         if let Some(logs) = &self.metrics.logs {
             logs.flush().await;
@@ -161,7 +162,8 @@ fn log_layer(settings: &Settings) -> anyhow::Result<Box<dyn Layer<Registry> + Se
 /// Whether a directive may enable a log line.
 fn may_log(target: &str, level: Level, name: &str) -> bool {
     if target.starts_with("opentelemetry") {
-        // Its lower levels show the collector's URL and responses, and we log failed exports ourselves.
+        // OpenTelemetry's verbose levels reveal the collector's URL and responses, and we log failed exports
+        // ourselves.
         return level <= Level::WARN && !name.starts_with("Export.Failed.");
     }
     // bollard logs its requests, which contain the environment of containers, and AWS's libraries log responses with credentials.
@@ -169,7 +171,8 @@ fn may_log(target: &str, level: Level, name: &str) -> bool {
 }
 
 impl Metrics {
-    /// Moves the samples of histograms into their buckets, until it is dropped. They would pile up on a node that is not scraped.
+    /// Moves histogram samples into their buckets until dropped. Samples would otherwise pile up on a node that is
+    /// never scraped.
     pub async fn run_upkeep(self) {
         loop {
             tokio::time::sleep(UPKEEP_INTERVAL).await;

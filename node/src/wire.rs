@@ -1,4 +1,4 @@
-//! Selects the backends. No other module names them.
+//! Selects and constructs the concrete backends, which the rest of the node uses through traits.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -67,7 +67,7 @@ pub(crate) use without_http::destinations;
 /// The share of the machine's memory for instances, unless `executor.memory_max` is set.
 const MEMORY_SHARE: (u64, u64) = (3, 4);
 
-/// The parts that are created before the control plane.
+/// The dependencies that must exist before the control plane starts.
 pub(crate) struct Backends<'a> {
     pub(crate) settings: &'a Arc<Settings>,
     pub(crate) identity: &'a Identity,
@@ -79,10 +79,10 @@ pub(crate) struct Backends<'a> {
     pub(crate) callers: Callers,
     /// The limits of callers, functions and spaces.
     pub(crate) quotas: Quotas,
-    /// Which addresses webhooks may call; `None` if any.
+    /// Restricts the addresses that webhooks may call. `None` allows all.
     #[cfg_attr(not(feature = "http"), expect(dead_code))]
     pub(crate) outbound: Option<Arc<OutboundPolicy>>,
-    /// What containers must not reach on other machines.
+    /// Endpoints on other machines that containers must not reach.
     pub(crate) blocked: providers_local::BlockedDestinations,
     /// Receives the bridges whose firewall rules could not be set.
     pub(crate) firewall_failures: watch::Sender<BTreeMap<String, String>>,
@@ -92,11 +92,11 @@ pub(crate) struct Backends<'a> {
     pub(crate) aws: AwsClient,
     /// The URL of the engine if `docker.host` is not set.
     pub(crate) default_engine: Option<String>,
-    /// Without this the node has no provider at all.
+    /// If false, the node starts without any provider.
     pub(crate) runs_functions: bool,
 }
 
-/// Identifies the instances of this node for the listener that they call.
+/// Identifies which local instance sent a request to the inner listener.
 #[derive(Debug)]
 pub(crate) struct Instances(pub(crate) Callers);
 
@@ -203,7 +203,7 @@ impl Plugins {
     }
 }
 
-/// The plugins of a binary without the feature `plugins`: none.
+/// A no-op replacement for builds without the `plugins` feature.
 #[cfg(not(feature = "plugins"))]
 #[derive(Debug)]
 pub(crate) struct Plugins;
@@ -227,8 +227,10 @@ impl Plugins {
     pub(crate) async fn drain(&self, _deadline: Instant) {}
 }
 
-/// The gossiped state of this node until its actors update it. It has no capacity yet, which its maximum of 0 shows. Callers
-/// without another node for a function wait for the update, whereas they would skip a node that reports itself full.
+/// Returns the state that the node gossips until its actors publish their own.
+///
+/// A memory maximum of 0 means "not known yet". Callers with no other node for a function wait for the update, whereas
+/// they would skip a node that reports itself as full.
 pub(crate) fn local_state(settings: &Settings, addresses: gateway::Addresses) -> LocalState {
     let listeners = [addresses.functions, addresses.events, addresses.config];
     LocalState {
@@ -270,7 +272,7 @@ pub(crate) async fn advertise(
         .map_err(cluster_error)
 }
 
-/// The limits of callers, functions and spaces, shared among all live members.
+/// Starts enforcing the limits for callers, functions and spaces, which all live nodes share.
 pub(crate) fn quotas(
     settings: &Settings,
     store: &Arc<dyn Store>,
@@ -303,7 +305,7 @@ pub(crate) fn cluster_error(error: impl std::error::Error) -> StartError {
 }
 
 impl Backends<'_> {
-    /// Builds the parts of the control plane.
+    /// Opens the providers and builds the supervisor's arguments.
     pub(crate) async fn parts(
         self,
         metrics: &Metrics,
@@ -413,7 +415,7 @@ impl Backends<'_> {
         }
         let program = std::env::current_exe().map_err(|error| {
             StartError::Cluster(format!(
-                "the path of this program, which guards processes, is not known: {error}"
+                "cannot find the path of the hearth binary, which is needed to run processes: {error}"
             ))
         })?;
         #[cfg(test)]
@@ -433,7 +435,7 @@ impl Backends<'_> {
     }
 }
 
-/// Three quarters of the memory of the machine, or of this process's control group.
+/// Returns three quarters of the machine's memory or of the cgroup's memory limit, whichever is lower.
 fn machine_share_mb() -> u64 {
     let line_kb = |line: &str| {
         line.strip_prefix("MemTotal:")?
@@ -463,7 +465,7 @@ fn machine_share_mb() -> u64 {
 mod tests {
     use super::*;
 
-    /// A caller without another node skips a full one, but waits for one without any capacity yet.
+    /// A caller with no alternative skips a full node, but waits for a node whose capacity is not known yet.
     #[test]
     fn new_node_advertises_no_capacity() {
         let mut settings = Settings::default();

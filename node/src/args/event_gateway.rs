@@ -13,33 +13,33 @@ mod tests;
 #[derive(Debug, Clone, Copy)]
 struct Flag {
     name: &'static str,
-    /// The name of its value; `None` for a switch.
+    /// Placeholder for the flag's value, or `None` for a boolean flag.
     value: Option<&'static str>,
     translation: Translation,
     /// A note for the table in the documentation.
     note: &'static str,
 }
 
-/// The translation of a flag.
+/// The Hearth equivalent of a flag.
 #[derive(Debug, Clone, Copy)]
 enum Translation {
     /// `hearth dev` instead of `hearth node`.
     Dev,
-    /// A flag of Hearth without a value.
+    /// A Hearth flag without a value.
     Switch(&'static str),
-    /// A flag of Hearth with the same value.
+    /// A Hearth flag that takes the same value.
     Flag(&'static str),
-    /// The same, and it can be repeated.
+    /// A repeatable Hearth flag that takes the same value.
     Repeated(&'static str),
-    /// A flag of Hearth for an address on loopback; the value is the port.
+    /// A Hearth flag that takes an address. The value becomes a port on loopback.
     Port(&'static str),
-    /// The client URLs of etcd, from hosts with ports.
+    /// `--etcd`, with each `HOST:PORT` converted to a URL.
     Etcd,
-    /// A setting.
+    /// A setting, passed with `--set`.
     Setting(&'static str),
-    /// A setting with one of these values.
+    /// A setting that accepts only the listed values.
     Choice(&'static str, &'static [&'static str]),
-    /// No translation: the flag is refused, and the note says what to do instead.
+    /// The flag is rejected, and its note says what to do instead.
     Refused,
 }
 
@@ -173,10 +173,11 @@ pub struct FlagError {
     why: String,
 }
 
-/// Translates arguments that begin with a flag of the Event Gateway, and returns others unchanged. The first argument is the program.
+/// Translates the arguments if they begin with an Event Gateway flag, and otherwise returns them unchanged. The first
+/// argument is the program name.
 ///
 /// # Errors
-/// When a flag has no counterpart, or an invalid value; the error names the first one.
+/// Fails at the first flag that has no equivalent or an invalid value.
 pub fn translate(
     arguments: impl IntoIterator<Item = OsString>,
 ) -> Result<Vec<OsString>, FlagError> {
@@ -208,7 +209,7 @@ pub fn translate(
     Ok(arguments)
 }
 
-/// The table for the documentation.
+/// Renders the Markdown table of flags for the documentation.
 pub fn table() -> String {
     let mut table = String::from("| flag of the Event Gateway | here | |\n|---|---|---|\n");
     for flag in FLAGS {
@@ -234,7 +235,7 @@ pub fn table() -> String {
     table
 }
 
-/// The flag in a word, and the value after `=`.
+/// Parses an argument as an Event Gateway flag with an optional `=value`.
 fn recognize(word: &OsStr) -> Option<(&'static Flag, Option<String>)> {
     let word = word.to_str()?.strip_prefix('-')?;
     let word = word.strip_prefix('-').unwrap_or(word);
@@ -256,7 +257,7 @@ impl Flag {
     }
 }
 
-/// The translated arguments. If a flag is repeated, the last one counts, as in Go.
+/// The translated arguments. If a flag is repeated, the last value wins, as in Go.
 #[derive(Debug, Default)]
 struct Translated {
     is_dev: bool,

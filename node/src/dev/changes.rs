@@ -1,4 +1,4 @@
-//! The contents of a function's files, to notice changes.
+//! Detects changes to a function's files by polling their contents.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -8,24 +8,24 @@ use std::time::{Duration, SystemTime};
 use cli::{has_ending, outside_function_dirs, source_files};
 use tokio::time::Instant;
 
-/// Changes that follow each other within this time are one.
+/// Changes less than this far apart are merged into one.
 const QUIET_PERIOD: Duration = Duration::from_millis(200);
-/// After this many readings with changes, the wait for quiet ends: a function may write all the time.
+/// Stop waiting for a quiet period after this many scans with changes, because a function may write continuously.
 const BUSY_READS_MAX: u32 = 10;
-/// The part of the time that may be spent on reading: one in this number.
+/// The pause between scans is at least this multiple of a scan's duration, which bounds the cost of polling.
 const COST_DIVISOR: u32 = 20;
-/// Files above this size are compared by their size and time, not by their contents.
+/// Larger files are compared by size and modification time instead of by contents.
 const READ_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-/// Endings of files that people edit, also while a deployment runs.
+/// Extensions of files that users edit, possibly during a deployment.
 const SOURCE_ENDINGS: &str = "c cc cjs cpp cs css go h html j2 java jinja js jsx kt mjs mod mts php proto py rb rs scss sh sql \
     svelte tmpl toml ts tsx vue";
-/// After changes during this many deployments in a row, a file counts as written by the function or its build.
+/// A file that changes during this many consecutive deployments is treated as output of the function or its build.
 const OUTPUT_WRITES: u32 = 2;
-/// The same for a source file. It stays watched between deployments.
+/// Like [`OUTPUT_WRITES`], but for source files, which are still watched between deployments.
 const SOURCE_WRITES: u32 = 5;
 
-/// The files of a directory, without those that are hidden, or ignored by `.gitignore`.
+/// A snapshot of a directory's files, excluding hidden files and files that `.gitignore` matches.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Files(BTreeMap<PathBuf, File>);
 
@@ -33,9 +33,9 @@ pub(super) struct Files(BTreeMap<PathBuf, File>);
 struct File {
     modified: Option<SystemTime>,
     len: u64,
-    /// The hash of its contents.
+    /// Hash of the file's contents.
     hash: u64,
-    /// During how many deployments in a row it has changed.
+    /// The number of consecutive deployments during which the file changed.
     writes: u32,
 }
 
@@ -46,12 +46,13 @@ impl File {
 }
 
 impl Files {
-    /// Reads a directory, and those of its functions elsewhere. Files that look the same as `before` are not read again.
+    /// Scans `dir` and any function directories outside it. Reuses hashes from `before` if size and modification time
+    /// match.
     pub(super) async fn read(dir: &Path, before: &Self) -> Self {
         let dir = dir.to_owned();
         let before = before.clone();
         let read = tokio::task::spawn_blocking(move || Self::read_blocking(&dir, &before)).await;
-        // The task fails only when the runtime ends.
+        // The task fails only when the runtime shuts down.
         read.unwrap_or_default()
     }
 
@@ -78,7 +79,7 @@ impl Files {
         Self(files.collect())
     }
 
-    /// The first file whose contents are not those of `before`, or that exists only in one of both. Outputs do not count.
+    /// Returns the first file that was added, changed or removed since `before`, ignoring generated output.
     pub(super) fn first_change<'a>(&'a self, before: &'a Self) -> Option<&'a Path> {
         let differs = |one: &Self, path: &PathBuf, file: &File| {
             one.0.get(path).is_none_or(|other| other.hash != file.hash)
@@ -97,8 +98,10 @@ impl Files {
         Some(path)
     }
 
-    /// Takes over what a deployment has caused, given the files after it: new files, removed ones that are no sources, and changes
-    /// that come with each deployment. Other changes may be edits, and remain. Returns the files to tell the user about.
+    /// Absorbs the changes that a deployment caused, given the snapshot taken after it: new files, removed files other
+    /// than sources, and files that change in every deployment. Other changes may be the user's edits and stay pending.
+    ///
+    /// Returns the files to report as ignored.
     pub(super) fn accept_outputs(&mut self, later: &Self) -> Vec<PathBuf> {
         self.0
             .retain(|path, _| later.0.contains_key(path) || is_source(path));
@@ -127,7 +130,8 @@ impl Files {
         ignored
     }
 
-    /// Waits until files of a directory differ from these, and no more changes follow. Returns the files, and one that has changed.
+    /// Waits until `dir` differs from this snapshot and has stopped changing. Returns the new snapshot and one changed
+    /// path.
     pub(super) async fn changed(&self, dir: &Path) -> (Self, PathBuf) {
         let mut last = self.clone();
         let mut took = Duration::ZERO;
@@ -156,7 +160,7 @@ fn is_source(path: &Path) -> bool {
         || path.ends_with("package.json")
 }
 
-/// The hash of a file's contents. One that is too large, or was removed meanwhile, has that of its size and time.
+/// Hashes a file's contents, or its size and modification time if it is too large or was just removed.
 fn hash(path: &Path, modified: Option<SystemTime>, len: u64) -> u64 {
     let mut hasher = DefaultHasher::new();
     let contents = (len <= READ_BYTES_MAX).then(|| std::fs::read(path));
@@ -177,7 +181,7 @@ mod tests {
         std::fs::write(path, text).unwrap();
     }
 
-    /// Writes a file, and checks whether that is a change of the function.
+    /// Writes a file and checks whether that counts as a change.
     #[track_caller]
     fn check(dir: &Path, path: &str, text: &str, is_change: bool) {
         let before = Files::read_blocking(dir, &Files::default());
@@ -230,7 +234,7 @@ mod tests {
         );
     }
 
-    /// Counts the deployments until the files are quiet, if each one writes to a file.
+    /// Counts how many deployments run in a row if each one writes to the file `written`.
     fn count_deployments(dir: &Path, files: &mut Files, written: &str) -> u32 {
         for count in 1..10 {
             let text = std::fs::read_to_string(dir.join(written)).unwrap_or_default();

@@ -1,4 +1,5 @@
-//! Deploys the function or application in the current directory when the node is ready, and after each change of its files.
+//! Deploys the function or application in the current directory once the node is ready, and again whenever its files
+//! change.
 
 use std::convert::Infallible;
 use std::ffi::OsString;
@@ -29,14 +30,14 @@ const READY_TIMEOUT: &str = "2m";
 /// Deploys the function in the current directory to a node.
 #[derive(Debug)]
 pub(super) struct Deployments {
-    /// The directory with the function. Without one, nothing is deployed.
+    /// The directory to deploy, or `None` to deploy nothing.
     dir: Option<PathBuf>,
     space: Option<Space>,
     admin_token_file: Option<PathBuf>,
     docker: DockerSettings,
     /// The schemes of the node's functions, events and config APIs.
     schemes: [&'static str; 3],
-    /// Options of `hearth` with the URLs of these APIs.
+    /// The command-line options that point `hearth` at the node's APIs.
     urls: Vec<OsString>,
 }
 
@@ -58,8 +59,9 @@ impl Deployments {
         }
     }
 
-    /// Deploys the function to the node with these addresses of its functions, events and config APIs, and again after each change,
-    /// forever. After a failure the old version stays in service.
+    /// Deploys now and after every change. If a deployment fails, the previous version keeps serving.
+    ///
+    /// `addresses` are the node's functions, events and config listeners.
     pub(super) async fn run(mut self, addresses: [SocketAddr; 3]) -> Infallible {
         let options = ["--functions-api", "--events-api", "--api"].into_iter();
         let urls = options.zip(self.schemes).zip(addresses);
@@ -84,7 +86,8 @@ impl Deployments {
                 Ok(()) => print_line("deployed; waiting for changes"),
                 Err(error) => print_line(&format!("not deployed: {error:#}; waiting for changes")),
             }
-            // What the build or the function writes, such as a lock file or a database, is not a change that needs a deployment.
+            // Files written by the build or the function, such as a lock file or a database, must not trigger a
+            // deployment.
             let built = Files::read(dir, &files).await;
             for path in files.accept_outputs(&built) {
                 let path = path.strip_prefix(dir).unwrap_or(&path).display();
@@ -114,7 +117,7 @@ impl Deployments {
         }
     }
 
-    /// Runs `hearth up`, as a local command if no container engine answers.
+    /// Runs `hearth up`, with `--process` if no container engine is available.
     async fn deploy(&self, dir: &Path) -> anyhow::Result<()> {
         let mut variables: Vec<(&str, OsString)> = Vec::new();
         if let Some(file) = &self.admin_token_file {
@@ -125,7 +128,7 @@ impl Deployments {
         }
         let mut command = vec![program()?.into(), "up".into(), dir.into()];
         command.push("--localhost".into());
-        // After a kill during a release, that release keeps its claim until its lease has expired.
+        // If the previous run was killed during a release, that release holds its claim until the lease expires.
         command.push("--wait".into());
         command.extend(self.urls.iter().cloned());
         match self.engine().await {
@@ -142,7 +145,7 @@ impl Deployments {
         }
     }
 
-    /// The URL of the node's container engine, if it answers and there is a program that builds images.
+    /// Returns the URL of the node's container engine, if it responds and an image builder is installed.
     async fn engine(&self) -> Option<String> {
         let has_builder = std::env::var_os("HEARTH_ENGINE").is_some()
             || IMAGE_BUILDERS
@@ -171,5 +174,5 @@ fn function_dir(settings_file: Option<&Path>) -> Option<PathBuf> {
 }
 
 fn program() -> anyhow::Result<PathBuf> {
-    std::env::current_exe().context("the path of this program")
+    std::env::current_exe().context("cannot find the path of the hearth binary")
 }

@@ -18,7 +18,7 @@ use super::GUARD;
 /// How long a node or etcd may take to stop after SIGTERM.
 const STOP_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// A child process that stops when this process ends, even by `kill -9`: it runs under the guard of instances.
+/// A child process that runs under the instance guard, so it stops when this process exits, even after `kill -9`.
 #[derive(Debug)]
 pub(super) struct GuardedProcess {
     child: Child,
@@ -26,10 +26,10 @@ pub(super) struct GuardedProcess {
 }
 
 impl GuardedProcess {
-    /// Starts a command with these environment variables besides those of this process.
+    /// Starts a command with additional environment variables.
     ///
     /// # Errors
-    /// When the guard cannot be started.
+    /// Fails if the guard cannot be started.
     pub(super) fn start_with(
         command: Vec<OsString>,
         variables: Vec<(&str, OsString)>,
@@ -55,7 +55,8 @@ impl GuardedProcess {
         stderr: Stdio,
     ) -> anyhow::Result<Self> {
         let (link, guard_link) = UnixStream::pair()?;
-        let program = std::env::current_exe().context("the path of this program")?;
+        let program =
+            std::env::current_exe().context("cannot find the path of the hearth binary")?;
         let child = Command::new(program)
             .arg(GUARD)
             .arg("--")
@@ -64,16 +65,17 @@ impl GuardedProcess {
             .stdin(Stdio::from(OwnedFd::from(guard_link)))
             .stdout(stdout)
             .stderr(stderr)
-            // In its own process group, so that a Ctrl-C reaches only this process, which stops the others in order.
+            // Use a separate process group, so that Ctrl-C reaches only this process, which stops its children in
+            // order.
             .process_group(0)
             .spawn()?;
         Ok(Self { child, link })
     }
 
-    /// Reads the command's process ID from the first report of its guard. Call it only once.
+    /// Reads the command's process ID from the guard's first report. Must be called only once.
     ///
     /// # Errors
-    /// When the guard could not run the command.
+    /// Fails if the guard could not run the command.
     pub(super) async fn read_process_id(&self) -> anyhow::Result<u32> {
         let mut reports = BufReader::new(self.link.try_clone()?).lines();
         let report = tokio::task::spawn_blocking(move || reports.next()).await?;
@@ -81,22 +83,22 @@ impl GuardedProcess {
         providers_local::process::guard::started_process_id(&report).context(report)
     }
 
-    /// Waits until the command ends.
+    /// Waits until the command exits.
     ///
     /// # Errors
-    /// When the operating system does not tell.
+    /// Fails if the OS cannot report the exit status.
     pub(super) async fn wait(&mut self) -> std::io::Result<ExitStatus> {
         self.child.wait().await
     }
 
-    /// Asks the command to stop, and kills it if it does not in time.
+    /// Sends SIGTERM to the command, and kills it after [`STOP_TIMEOUT`].
     pub(super) async fn stop(self) {
         use std::io::Write;
         let Self {
             mut child,
             mut link,
         } = self;
-        // This byte makes the guard forward SIGTERM. Writing fails only if the guard has ended.
+        // This byte makes the guard forward SIGTERM. The write fails only if the guard has exited.
         let _ = link.write_all(&[providers_local::process::guard::TERMINATE]);
         if tokio::time::timeout(STOP_TIMEOUT, child.wait())
             .await
@@ -109,10 +111,10 @@ impl GuardedProcess {
     }
 }
 
-/// Returns the client URL and the command line of an etcd with its data below a directory.
+/// Returns the client URL and the command line for an etcd that stores its data under `base`.
 ///
 /// # Errors
-/// When no port is free.
+/// Fails if no port is free.
 pub(super) fn etcd_command(etcd: &Path, base: &Path) -> anyhow::Result<(String, Vec<OsString>)> {
     let client = free_port()?;
     let peer = free_port()?;

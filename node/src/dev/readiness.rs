@@ -1,5 +1,5 @@
-//! How a node tells `hearth dev` that it is ready: with a line on its standard output. A request to its port could reach another
-//! program, and would need a trusted certificate.
+//! A node reports readiness to `hearth dev` by printing a line to stdout. An HTTP probe could reach another program on
+//! the same port, and would need a trusted certificate.
 
 use std::convert::Infallible;
 use std::time::Duration;

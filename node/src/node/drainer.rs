@@ -1,4 +1,4 @@
-//! Empties the node while the store marks it as drained, and lets it take work again afterwards.
+//! Moves work off the node while the store marks it as drained, and accepts work again when the mark is removed.
 
 use std::fmt::Display;
 use std::io::ErrorKind;
@@ -20,16 +20,16 @@ use tokio::time::{Instant, sleep};
 
 use super::HANDOFF_MAX;
 
-/// Exists in the data directory while the node is drained, so that it starts drained before the store has answered.
+/// A marker file in the data directory, which keeps a restarted node drained until it has read the store.
 const FILE: &str = "drained";
-/// How often the node looks whether its work has ended.
+/// How often a draining node checks whether its work has finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a drained node looks for new work. The check reads a few counters.
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
-/// The pauses after code could not be copied.
+/// Backoff between attempts to copy code to peers.
 const COPY_BACKOFF: Backoff = Backoff::capped(Duration::from_secs(1), Duration::from_secs(30));
 
-/// Follows the drain mark of this node.
+/// Watches this node's drain mark in the store.
 pub(super) struct Drainer {
     pub(super) settings: Arc<Settings>,
     pub(super) store: Arc<dyn Store>,
@@ -37,7 +37,7 @@ pub(super) struct Drainer {
     pub(super) members: watch::Receiver<Arc<Members>>,
     pub(super) emitter: Arc<Emitter>,
     pub(super) event_sources: EventSources,
-    /// True from the end of the handoff. Pauses the scheduler and the event sources.
+    /// Set once the handoff has finished. Pauses the scheduler and the event sources.
     pub(super) paused: watch::Sender<bool>,
 }
 
@@ -54,7 +54,8 @@ impl Drainer {
         }
     }
 
-    /// Runs until it is dropped. Each new revision of the mark repeats the checks, so a repeated command gets a current answer.
+    /// Runs until dropped. Every new revision of the mark reruns the checks, so repeating the drain command gives a
+    /// current result.
     pub(super) async fn run(self) {
         let key = mark_key(self.settings.node.name.as_str());
         let (listing, mut follower) = Follower::start(&self.store, PREFIX).await;
@@ -69,7 +70,7 @@ impl Drainer {
         }
     }
 
-    /// Never returns.
+    /// Drains or undrains the node, and then stays pending.
     async fn apply(&self, mark: Option<Revision>) -> Option<Revision> {
         match mark {
             Some(mark) => self.drain(mark).await,
@@ -87,7 +88,8 @@ impl Drainer {
         self.report(mark, Some("load balancers to notice".to_owned()));
         self.set_paused(true);
         sleep(self.settings.node.drain_delay).await;
-        // Deliveries go on, and run on other nodes. Waiting for those too might never end.
+        // Wait only for jobs that have already started. The node keeps forwarding new ones to peers, so waiting for
+        // all jobs could take forever.
         let last_job = self.running.control.invoker.last_job_number();
         empty_and_watch(
             || self.remaining_work(last_job),
@@ -151,7 +153,7 @@ impl Drainer {
         *self.paused.borrow()
     }
 
-    /// Returns whether that changed anything.
+    /// Returns whether the state changed.
     fn set_paused(&self, is_paused: bool) -> bool {
         self.paused
             .send_if_modified(|paused| std::mem::replace(paused, is_paused) != is_paused)
@@ -172,8 +174,8 @@ impl Drainer {
     }
 }
 
-/// Waits for the end of the work, and copies the code. Then it keeps the report current until it is dropped, since the node still accepts
-/// events into its own queue.
+/// Waits for the remaining work to finish and copies the code to peers. Then keeps reporting until dropped, because a
+/// drained node still accepts events into its own queue.
 async fn empty_and_watch<F, E>(
     remaining_work: impl Fn() -> Option<String>,
     copy_code: impl Fn() -> F,

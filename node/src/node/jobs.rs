@@ -10,19 +10,20 @@ use super::NodeHandle;
 
 /// The longest time that a drain waits for jobs.
 const WAIT_MAX: Duration = Duration::from_secs(15 * 60);
-/// How often it looks whether they have ended.
+/// How often to check whether the jobs have finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How often it says what it waits for.
+/// How often to report the jobs that are still running.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
-/// The most functions that a report names.
+/// The maximum number of functions listed in a report.
 const NAMED_MAX: usize = 10;
 
 impl NodeHandle {
-    /// Starts no more jobs, and waits for those that run, unless `node.drain_timeout` is set. Passes what it waits for to `report`,
-    /// at once and then every ten seconds. [`NodeHandle::stop`] must follow.
+    /// Stops starting jobs and waits for running ones to finish. Does nothing if `node.drain_timeout` is set.
+    ///
+    /// Calls `report` with the remaining jobs at the start and every ten seconds. Call [`NodeHandle::stop`] afterwards.
     ///
     /// # Cancel safety
-    /// Dropping the future ends the wait.
+    /// Dropping the future only stops the wait.
     pub async fn finish_jobs(&self, mut report: impl FnMut(&str)) {
         if self.settings.node.drain_timeout.is_some() {
             return;
@@ -60,7 +61,7 @@ impl NodeHandle {
     }
 }
 
-/// The number of jobs of each function, as `2 of default/mail, 1 of shop/report`.
+/// Formats the job count per function, such as `2 of default/mail, 1 of shop/report`.
 fn describe(jobs: &[(Space, FunctionId)], has_batches: bool) -> String {
     let mut counts = BTreeMap::<_, usize>::new();
     for (space, function_id) in jobs {
@@ -72,7 +73,7 @@ fn describe(jobs: &[(Space, FunctionId)], has_batches: bool) -> String {
         .collect();
     if counts.len() > NAMED_MAX {
         parts.push(format!(
-            "those of {} more functions",
+            "jobs of {} more functions",
             counts.len() - NAMED_MAX
         ));
     }

@@ -1,4 +1,5 @@
-//! Stops a new node that lacks the secret of the cluster in its etcd. It would otherwise serve as a separate cluster of one.
+//! Stops a new node whose cluster secret differs from the other nodes on its etcd. The node would otherwise run as a
+//! separate one-node cluster.
 
 use std::time::Duration;
 

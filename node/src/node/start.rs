@@ -1,4 +1,4 @@
-//! Starts a node, step by step. After a failed step, what the earlier ones made is dropped in reverse order.
+//! Starts a node step by step. If a step fails, the components created so far are dropped in reverse order.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
@@ -39,10 +39,11 @@ use reports::{
     report_delivery_problems, report_processors, warn_about_etcd_ports, warn_about_settings,
 };
 
-/// The most bytes of a peer's message besides its payload.
+/// The maximum size of a peer message, excluding its payload.
 const HEAD_BYTES: usize = 128 * 1024;
 
-/// In a debug build, this variable lets superseded invocations of workflows write, which the chaos checker must notice.
+/// In debug builds, this variable lets superseded workflow invocations write. Tests use it to prove that the chaos
+/// checker detects the bug.
 const NO_FENCING: &str = "WORKFLOW_FAULT_NO_FENCING";
 
 /// The bound ports of a node.
@@ -52,7 +53,7 @@ struct Ports {
     clients: Listeners,
 }
 
-/// What the steps share, once the ports are bound and the store is open.
+/// State shared by the startup steps, once the ports are bound and the store is open.
 struct Startup<'a> {
     settings: &'a Arc<Settings>,
     identity: &'a Identity,
@@ -61,7 +62,8 @@ struct Startup<'a> {
     default_engine: Option<String>,
     settings_file: Option<PathBuf>,
     agent: Option<Arc<machines::Agent>>,
-    /// Whether the node only serves the records of a backup. It then starts nothing that runs functions or sends requests.
+    /// Whether this is a recovery drill, in which the node serves a backup's records but runs no functions and sends no
+    /// requests.
     is_drill: bool,
     base: LocalState,
     store: Arc<dyn Store>,
@@ -72,10 +74,10 @@ struct Startup<'a> {
 }
 
 impl Node {
-    /// Starts the node. It listens when this returns; `/v1/ready` tells whether it is ready.
+    /// Starts the node. The listeners are open on return, and `/v1/ready` reports when the node is ready.
     ///
     /// # Errors
-    /// [`StartError`]; then no part of the node is left running.
+    /// Fails if a component cannot start, leaving nothing running.
     pub async fn start(self, metrics: &Metrics) -> Result<NodeHandle, StartError> {
         let settings = &self.settings;
         let admin_token = settings.auth.read_admin_token()?;
@@ -282,7 +284,8 @@ impl Startup<'_> {
         Ok((vault, check))
     }
 
-    /// The order matters: a rejected node that had saved the history would pass for a former member at its next start.
+    /// The order matters: a rejected node that had saved the history would be mistaken for a former member at its next
+    /// start.
     fn check_secret_then_follow_history(
         &self,
         vault: Vault,
@@ -312,7 +315,7 @@ impl Startup<'_> {
         SecretCheck(receiver)
     }
 
-    /// Starts gossip and the search for peers, and watches the file of the cluster's secret.
+    /// Starts gossip and peer discovery, and watches the cluster secret file.
     async fn join(
         &self,
         socket: UdpSocket,
@@ -331,7 +334,8 @@ impl Startup<'_> {
             shutdown: self.stop.clone(),
         });
         let membership = membership.await.map_err(wire::cluster_error)?;
-        // Also without a secret file: another node may be started with a copy of the generated secret.
+        // Discover peers even without a secret file, because another node may be started with a copy of the generated
+        // secret.
         if self.settings.store.etcd.is_used() && !self.is_drill {
             let store = Arc::clone(&self.store);
             let node_id = self.identity.node_id().clone();
@@ -422,7 +426,7 @@ impl Startup<'_> {
         .map_err(wire::cluster_error)
     }
 
-    /// Starts the audit of the queue, the delivery of events, and the maintenance of executions.
+    /// Starts the queue audit, event delivery and execution maintenance.
     fn start_events(
         &self,
         queues: Queues,

@@ -1,18 +1,19 @@
-//! The tightest CPU quota of the node's cgroup and its ancestors, and its use, with cgroup v1 and v2.
+//! Finds the tightest CPU quota among the node's cgroup and its ancestors, and measures its usage. Supports cgroup v1
+//! and v2.
 
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use super::read;
 
-/// Stands for the controllers of cgroup v2, which `/proc/self/cgroup` lists without a name.
+/// The controller name for cgroup v2, which is empty in `/proc/self/cgroup`.
 const UNIFIED: &str = "";
 
 /// A mounted hierarchy of cgroups.
 #[derive(Debug)]
 pub(super) struct Mount {
     controllers: Vec<String>,
-    /// The cgroup that is mounted. In a container without a cgroup namespace, that is the container's.
+    /// The cgroup at the root of the mount. In a container without a cgroup namespace, this is the container's cgroup.
     top: PathBuf,
     dir: PathBuf,
 }
@@ -23,7 +24,7 @@ pub(super) struct Quota {
     pub(super) processors: f64,
     period: Duration,
     stat_file: PathBuf,
-    /// With v1, `cpuacct.usage` of the same group, if the node is counted there.
+    /// The group's `cpuacct.usage` file in cgroup v1, if the node's CPU time is accounted there.
     usage_file: Option<PathBuf>,
 }
 
@@ -35,7 +36,7 @@ pub(super) struct Usage {
     throttled_periods: u64,
 }
 
-/// Finds the hierarchies in the text of `/proc/self/mountinfo`, whose mount points are below `root`.
+/// Parses the cgroup mounts in `/proc/self/mountinfo`, resolving mount points relative to `root`.
 pub(super) fn parse_mounts(mountinfo: &str, root: &Path) -> Vec<Mount> {
     let unescape = |path: &str| path.replace("\\040", " ").replace("\\134", "\\");
     let parse = |line: &str| {
@@ -55,7 +56,8 @@ pub(super) fn parse_mounts(mountinfo: &str, root: &Path) -> Vec<Mount> {
     mountinfo.lines().filter_map(parse).collect()
 }
 
-/// The node's cgroup for a controller, in the text of `/proc/self/cgroup`; `None` if it is outside its cgroup namespace.
+/// Finds the node's cgroup for a controller in `/proc/self/cgroup`. Returns `None` if it is outside the cgroup
+/// namespace.
 fn own_group<'a>(membership: &'a str, controller: &str) -> Option<&'a Path> {
     let group = membership.lines().find_map(|line| {
         let (names, group) = line.split_once(':')?.1.split_once(':')?;
@@ -74,7 +76,7 @@ fn dir_of(mounts: &[Mount], controller: &str, group: &Path) -> Option<PathBuf> {
         .find_map(|mount| Some(mount.dir.join(group.strip_prefix(&mount.top).ok()?)))
 }
 
-/// Reads a quota and its period in microseconds, as processors and period. `max` and -1 stand for no quota.
+/// Parses a quota and a period in microseconds into a CPU count and a period. `max` and -1 mean no quota.
 fn parse_quota(text: &str) -> Option<(f64, Duration)> {
     let mut numbers = text.split_ascii_whitespace().map(str::parse::<u64>);
     let quota = numbers.next()?.ok()?;
@@ -83,7 +85,7 @@ fn parse_quota(text: &str) -> Option<(f64, Duration)> {
     (quota > 0 && period > 0).then_some((processors, Duration::from_micros(period)))
 }
 
-/// Reads the text of `cpu.stat`. Only v2 has the time there.
+/// Parses `cpu.stat`, which includes the CPU time only in cgroup v2.
 fn parse_stat(stat: &str) -> Option<Usage> {
     let field = |name: &str| -> Option<u64> {
         let mut fields = stat.lines().filter_map(|line| line.split_once(' '));
@@ -97,9 +99,10 @@ fn parse_stat(stat: &str) -> Option<Usage> {
 }
 
 impl Quota {
-    /// Finds the tightest quota, given the text of `/proc/self/cgroup`. Of equal ones it takes the outermost, which is used up first.
+    /// Finds the tightest quota, given the contents of `/proc/self/cgroup`. Ties go to the outermost group, which runs
+    /// out first.
     pub(super) fn find(mounts: &[Mount], membership: &str) -> Option<Self> {
-        // A controller that v1 has is missing in v2.
+        // A controller that is attached to v1 is unavailable in v2.
         let is_v1 = own_group(membership, "cpu").is_some();
         let controller = if is_v1 { "cpu" } else { UNIFIED };
         let accounted = own_group(membership, "cpuacct").filter(|_| is_v1);

@@ -1,12 +1,13 @@
-//! The cores on which the node may run, and their busy time. The formats are those of proc_pid_status(5) and proc_stat(5).
+//! Parses the node's CPU affinity and the busy time of those cores. See proc_pid_status(5) and proc_stat(5) for the
+//! formats.
 
 use std::ops::RangeInclusive;
 
-/// The numbers of the cores on which the node may run; empty if they are unknown.
+/// The IDs of the cores that the node may run on, or empty if unknown.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Affinity(Vec<RangeInclusive<u32>>);
 
-/// The time that some cores have spent since the machine started, in clock ticks.
+/// The total busy and idle time of a set of cores since boot, in clock ticks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Times {
     pub(super) cores: u32,
@@ -15,7 +16,7 @@ pub(super) struct Times {
 }
 
 impl Affinity {
-    /// Reads the text of `/proc/self/status`.
+    /// Parses `/proc/self/status`.
     pub(super) fn parse(status: &str) -> Self {
         let list = status
             .lines()
@@ -38,11 +39,11 @@ impl Affinity {
 }
 
 impl Times {
-    /// Adds up the cores of the affinity in the text of `/proc/stat`.
+    /// Parses `/proc/stat` and sums the times of the cores in `affinity`.
     pub(super) fn parse(stat: &str, affinity: &Affinity) -> Self {
         let lines = stat.lines().take_while(|line| line.starts_with("cpu"));
         let listed: Vec<_> = lines.filter_map(Self::parse_core).collect();
-        // A mask may have cores that are offline, and LXCFS lists only those of its container, under other numbers.
+        // The mask may include offline cores, and LXCFS lists only the container's cores and renumbers them.
         let takes_all = affinity.0.is_empty() || affinity.count() >= listed.len();
         let mut sum = Self::default();
         for (core, times) in listed {
@@ -55,7 +56,8 @@ impl Times {
         sum
     }
 
-    /// `None` for the line with the sum of all cores. The times of guests are part of `user` and `nice`.
+    /// Parses one core's line, returning `None` for the total line. Guest time is already included in `user` and
+    /// `nice`.
     fn parse_core(line: &str) -> Option<(u32, Self)> {
         let mut fields = line.split_ascii_whitespace();
         let core = fields.next()?.strip_prefix("cpu")?.parse().ok()?;
@@ -70,7 +72,7 @@ impl Times {
         Some((core, times))
     }
 
-    /// The share of the time since an earlier reading in which the cores were busy; 0 if that was of other cores, or failed.
+    /// Returns the busy fraction since an earlier reading, or 0 if that reading failed or covered other cores.
     pub(super) fn utilization_since(self, before: Self) -> f64 {
         let busy = self.busy.saturating_sub(before.busy);
         let total = busy.saturating_add(self.idle.saturating_sub(before.idle));

@@ -7,7 +7,7 @@ const HYBRID: &str = "1 0 0:1 / /sys/cpu rw - cgroup cgroup rw,cpu
 2 0 0:2 / /sys/cpuacct rw - cgroup cgroup rw,cpuacct
 3 0 0:3 / /sys/unified rw - cgroup2 cgroup2 rw";
 
-/// The kernel's files of a machine with three cores, of which the node may use two.
+/// Fake `/proc` and `/sys` files for a machine with three cores, two of which the node may use.
 struct Machine(TempDir);
 
 impl Machine {
@@ -42,7 +42,7 @@ impl Machine {
     }
 }
 
-/// The processors and their utilization one second later.
+/// Advances the clock by a second, and returns the CPU count and utilization.
 async fn next(meter: &KernelMeter) -> (f64, f64) {
     tokio::time::advance(Duration::from_secs(1)).await;
     let sample = meter.sample();

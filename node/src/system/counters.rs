@@ -20,30 +20,31 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 const CALLS: usize = 100;
 
-/// The call that counts, in order of cost. Other threads, and periodic work that had begun before the count, add to some calls.
+/// Which call to report when sorted by cost. Other threads and periodic work that was already running inflate some
+/// calls.
 const RANK: usize = 3;
 
 const WITHIN: Duration = Duration::from_secs(30);
 
-/// Without what depends on the machine: waits, a clock that is not in the vDSO, and the journal of busy instances, which is
-/// written for each call only while calls are slow or rare.
+/// Excludes machine-dependent system calls: waits, clock reads outside the vDSO, and writes to the journal of busy
+/// instances, which happen per call only while calls are slow or rare.
 const TRACED: &str = "--trace=!/^(epoll_p?wait|clock_gettime|pwrite64)";
 
-/// The work of one call.
+/// The number of allocations and system calls in one call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Cost {
     pub(super) allocations: usize,
     pub(super) system_calls: usize,
 }
 
-/// What one call did.
+/// The measured allocations and traced system calls of one call.
 pub(super) struct Counted {
     allocations: usize,
     system_calls: Vec<String>,
 }
 
 impl Counted {
-    /// A cost below the budget fails too, since the difference would hide later additions.
+    /// Asserts that the cost equals the budget. A lower cost fails too, because slack would hide later regressions.
     #[track_caller]
     pub(super) fn assert_cost(&self, budget: Cost) {
         let cost = Cost {
@@ -58,9 +59,9 @@ impl Counted {
     }
 }
 
-/// Repeats a request to nodes that run on this thread, once it succeeds.
+/// Waits until a request succeeds, and then measures repetitions of it. The nodes must run on this thread.
 pub(super) async fn count(address: SocketAddr, request: String) -> Counted {
-    // A task, since waking the test's own future costs a system call.
+    // Run in a task, because waking the test's own future costs a system call.
     let task = TaskTracker::new().spawn(async move {
         let connect = || async {
             let mut stream = TcpStream::connect(address).await.unwrap();
@@ -95,7 +96,7 @@ async fn system_calls(stream: &mut TcpStream, request: &str) -> Vec<String> {
     let dir = tempfile::tempdir().unwrap();
     let mut command = Command::new("strace");
     command.args([TRACED, &format!("--attach={}", nix::unistd::gettid())]);
-    // Not its log: reading that would be traced, and never reach the end.
+    // Keep the trace out of strace's log. Reading the log is itself traced, so the read would never finish.
     let trace = dir.path().join("trace");
     command.arg("--output").arg(&trace);
     let strace = Process::spawn("strace", command, &dir.path().join("log"));
@@ -121,7 +122,8 @@ async fn system_calls(stream: &mut TcpStream, request: &str) -> Vec<String> {
     calls.swap_remove(RANK)
 }
 
-/// Stops the runtime's clock meanwhile. On a busy machine, gossip and other periodic work would otherwise add to every call.
+/// Runs `calls` with the clock paused. On a busy machine, gossip and other periodic work would otherwise add to every
+/// call.
 async fn without_timers(calls: impl Future<Output = ()>) {
     tokio::time::pause();
     // An idle runtime advances a paused clock, unless a blocking task runs.
@@ -135,7 +137,7 @@ async fn without_timers(calls: impl Future<Output = ()>) {
     drop(release);
 }
 
-/// The lines between each two requests of the client, without its own.
+/// Splits the trace at each client request, and drops the client's own system calls.
 fn split_trace(trace: &str, client: RawFd) -> Vec<Vec<String>> {
     let send = format!("\nsendto({client},");
     let receive = format!("recvfrom({client},");

@@ -43,7 +43,7 @@ impl Nodes {
                 "node.name": name,
                 "node.data_dir": dir.path().join(name),
                 "node.drain_delay": "0s",
-                // Other load of the machine must not change the routing.
+                // Unrelated load on the machine must not affect routing.
                 "node.processors": 64.0,
                 "listen.functions": address(),
                 "listen.events": address(),
@@ -79,7 +79,7 @@ impl Nodes {
         Box::pin(self.home.stop()).await;
     }
 
-    /// The site gets a version and an alias, as from `hearth up`.
+    /// Registers both functions, and publishes the site with a version and an alias as `hearth up` does.
     async fn deploy(&self) {
         assert!(Path::new(HELLO).exists(), "run scripts/examples.sh");
         let function = |id: &str| {
@@ -103,7 +103,7 @@ impl Nodes {
             (Method::POST, "domains", domain),
             (Method::POST, "subscriptions", route),
         ] {
-            // A node refuses changes until it has read the store.
+            // A node rejects changes until it has read the store.
             eventually(path, Duration::from_secs(30), || async {
                 let request = client.request(method.clone(), format!("{space}/{path}"));
                 let answer = request.bearer_auth(TOKEN).json(&body).send().await.unwrap();
@@ -116,7 +116,7 @@ impl Nodes {
     }
 }
 
-/// The program that guards the processes of a node that runs in a test binary.
+/// Returns the path of the `hearth` binary, which a node inside a test binary needs as its process guard.
 pub(crate) fn hearth_beside(test_binary: &Path) -> PathBuf {
     test_binary.ancestors().nth(2).unwrap().join("hearth")
 }

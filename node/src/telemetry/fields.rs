@@ -1,11 +1,11 @@
-//! Formats the fields of the node's text log, which may have the text of visitors and functions.
+//! Formats fields for the text log, which may contain untrusted input from clients and functions.
 
 use std::fmt;
 
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 
-/// Escapes control characters, and indents further lines so that none looks like an entry of its own.
+/// Escapes control characters, and indents continuation lines so that they cannot pass for log entries.
 pub(super) struct PrintableFields;
 
 impl<'w> FormatFields<'w> for PrintableFields {

@@ -1,5 +1,5 @@
-//! The export of the output of functions. It has its own queue and thread, since the SDK's batch processor limits records rather
-//! than bytes, and does not report what it drops.
+//! Exports function output over OTLP. The exporter has its own queue and thread, because the SDK's batch processor
+//! limits records rather than bytes and does not report drops.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -21,24 +21,25 @@ use tokio::time::{Instant, timeout};
 
 use super::otlp::{client, origin, resource, standard_endpoint};
 
-/// The size of the queue up to which it takes any batch, and a small one. The reserve is for functions that write little.
+/// The queue accepts any batch up to this size, and small batches up to [`SMALL_BYTES_MAX`]. The reserve keeps noisy
+/// functions from crowding out quiet ones.
 const ANY_BYTES_MAX: usize = 12 << 20;
 const SMALL_BYTES_MAX: usize = 16 << 20;
 const SMALL_BATCH_BYTES: usize = 4 << 10;
-/// What a batch counts besides its lines.
+/// The size charged for each batch in addition to its lines.
 const BATCH_OVERHEAD_BYTES: usize = 256;
-/// A request takes no further batch once it has this many lines or bytes.
+/// No more batches are added to a request once it reaches this many lines, or [`REQUEST_BYTES`].
 const REQUEST_LINES: u64 = 2_048;
 const REQUEST_BYTES: usize = 1 << 20;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pauses between the attempts of a request while the collector is down, and their longest sum.
+/// Backoff while the collector is down. A request is retried for up to [`RETRY_TIME_MAX`].
 const RETRY_BACKOFF: Backoff = Backoff::capped(Duration::from_millis(500), Duration::from_secs(5));
 const RETRY_TIME_MAX: Duration = Duration::from_secs(15 * 60);
 
-/// The lines that wait for the collector.
+/// Log lines waiting to be sent to the collector.
 #[derive(Debug)]
 pub(super) struct LogQueue {
-    /// Bounded by `bytes`.
+    /// The channel is unbounded, but `bytes` limits what is sent into it.
     messages: Sender<Message>,
     bytes: Arc<AtomicUsize>,
     dropped: Counter,
@@ -47,26 +48,27 @@ pub(super) struct LogQueue {
 #[derive(Debug)]
 enum Message {
     Lines(LineBatch),
-    /// Answered once all earlier lines were sent or lost.
+    /// Requests a reply once all earlier lines have been sent or dropped.
     Flush(oneshot::Sender<()>),
 }
 
 /// The thread that sends the lines.
 struct Worker {
     exporter: opentelemetry_otlp::LogExporter,
-    /// Only creates records.
+    /// Used only to construct records.
     logger: SdkLogger,
-    /// Scheme, host and port. The rest of the URL may be a credential.
+    /// The collector's origin, for logs. The rest of its URL may contain a credential.
     collector: String,
     failures: FailureLog,
     queued_bytes: Arc<AtomicUsize>,
     dropped: Counter,
 }
 
-/// Starts the export, if the settings or the environment ask for it.
+/// Starts the exporter if the settings or the environment enable it.
 ///
 /// # Errors
-/// When `telemetry.otlp_logs_endpoint` cannot be used. An unusable variable is only logged, since it may be meant for other programs.
+/// Fails if `telemetry.otlp_logs_endpoint` is unusable. An unusable variable is only logged, because it may be meant
+/// for other programs.
 pub(super) fn start(settings: &Settings) -> anyhow::Result<Option<LogQueue>> {
     if let Some(endpoint) = &settings.telemetry.otlp_logs_endpoint {
         return start_worker(settings, endpoint)
@@ -82,8 +84,8 @@ pub(super) fn start(settings: &Settings) -> anyhow::Result<Option<LogQueue>> {
     Ok(queue.ok())
 }
 
-/// The URL that the standard variables give, if one of them names logs: output may be confidential, so a collector for traces is
-/// not enough.
+/// Returns the endpoint from the `OTEL_*` variables, but only if a log-specific one is set. Function output may be
+/// confidential, so configuring a trace collector must not export it.
 fn requested_endpoint(variable: impl Fn(&str) -> Option<String>) -> Option<String> {
     let is_set = |name: &str| variable(name).is_some_and(|value| !value.is_empty());
     let is_requested = is_set("OTEL_LOGS_EXPORTER") || is_set("OTEL_EXPORTER_OTLP_LOGS_ENDPOINT");
@@ -125,7 +127,7 @@ impl LogQueue {
         (queue, received)
     }
 
-    /// Waits a few seconds at most until the queued lines are sent.
+    /// Waits up to [`FLUSH_TIMEOUT`] for the queued lines to be sent.
     pub(super) async fn flush(&self) {
         let (reply, flushed) = oneshot::channel();
         let is_asked = self.messages.send(Message::Flush(reply)).is_ok();
@@ -184,7 +186,7 @@ impl Worker {
         }
     }
 
-    /// Sends one request, and repeats it while the collector is down. Further lines wait in the queue.
+    /// Sends one request, retrying while the collector is down. New lines wait in the queue.
     fn send(&mut self, batches: &[LineBatch], line_count: u64) {
         let mut records = Vec::new();
         for batch in batches {
@@ -242,7 +244,7 @@ impl Worker {
     }
 }
 
-/// Whether OTLP allows a retry after this error. The exporter tells the kind only in the text.
+/// Whether OTLP allows a retry after this error. The exporter exposes the kind of error only in its message.
 fn is_temporary(error: &str) -> bool {
     let ends = ["network error", "429", "502", "503", "504"];
     ends.iter().any(|end| error.ends_with(end))
@@ -292,7 +294,7 @@ mod tests {
             line_count: 1,
             encoded: Vec::new(),
         });
-        // The exporter itself makes four attempts. Each connection is closed without an answer.
+        // The exporter itself makes four attempts. Each connection is closed without a response.
         let (sender, attempts) = channel();
         std::thread::spawn(move || listener.incoming().try_for_each(|_| sender.send(())));
         for _ in 0..5 {

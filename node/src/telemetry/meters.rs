@@ -1,7 +1,7 @@
-//! All metrics of a node, with their descriptions. Their series are registered at the start, so that an alert on a rate also sees
-//! the first increment.
+//! Describes all of a node's metrics. Series are registered at startup, so that rate alerts see the first increment.
 //!
-//! The code that updates a metric repeats its name; a test checks that this list, docs/reference/metrics.md and that code agree.
+//! Code that updates a metric repeats its name. A test checks that the code, this list and docs/reference/metrics.md
+//! agree.
 
 use metrics::Label;
 
@@ -10,16 +10,14 @@ mod list;
 
 pub use list::METERS;
 
-/// One metric.
+/// The definition of a metric.
 #[derive(Debug, Clone, Copy)]
 pub struct Meter {
-    /// Its name.
     pub name: &'static str,
-    /// Its kind.
     pub kind: Kind,
-    /// Its labels, with the values that are registered at the start; empty if they are only known later.
+    /// Label names, each with the values to register at startup. The list is empty if the values are not known yet.
     pub labels: &'static [(&'static str, &'static [&'static str])],
-    /// Its description.
+    /// The description for `# HELP` and the documentation.
     pub help: &'static str,
 }
 
@@ -58,7 +56,7 @@ const fn gauge(
     }
 }
 
-/// Describes all metrics and registers their series with 0; the recorder must be installed before.
+/// Describes all metrics and initializes their series to 0. The recorder must already be installed.
 pub(super) fn register() {
     for meter in METERS {
         let Meter {
@@ -97,7 +95,7 @@ impl Meter {
         series
     }
 
-    /// Its row in the table of docs/reference/metrics.md.
+    /// Renders the metric's table row for docs/reference/metrics.md.
     pub fn row(&self) -> String {
         let labels = match self.labels {
             [(name, values)] if !values.is_empty() => format!("{name}: {}", values.join(", ")),
@@ -130,7 +128,7 @@ mod tests {
             "hearth_store_staleness_seconds 0",
             r#"hearth_gossip_dropped_total{reason="key"} 0"#,
             r#"hearth_actor_restarts_total{actor="executor"} 0"#,
-            "# HELP hearth_engine_up 1 while the container engine answers",
+            "# HELP hearth_engine_up 1 while the container engine responds",
             "# TYPE hearth_engine_timeouts_total counter",
         ] {
             assert!(text.contains(series), "{series} is not in\n{text}");

@@ -1,4 +1,4 @@
-//! What the exports of traces and of logs share: the address of the collector, the client, and the description of the node.
+//! Setup shared by the trace and log exporters: the endpoint, the HTTP client and the resource attributes.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use reqwest::Url;
 use reqwest::blocking::{Client, ClientBuilder};
 use reqwest::redirect::Policy;
 
-/// The URL for `traces` or `logs` that the standard variables give, unless they turn the export off.
+/// Returns the endpoint for `traces` or `logs` from the `OTEL_*` variables, unless they disable the export.
 pub(super) fn standard_endpoint(
     signal: &str,
     variable: impl Fn(&str) -> Option<String>,
@@ -34,7 +34,7 @@ pub(super) fn standard_endpoint(
     })
 }
 
-/// The origin of a URL that the exporter accepts. Its own error would quote the whole URL.
+/// Validates an endpoint and returns its origin. The exporter's own validation error would reveal the whole URL.
 pub(super) fn origin(endpoint: &str) -> Option<String> {
     let url = Url::parse(endpoint).ok()?;
     let is_valid =
@@ -42,7 +42,8 @@ pub(super) fn origin(endpoint: &str) -> Option<String> {
     is_valid.then(|| url.origin().ascii_serialization())
 }
 
-/// The client for `traces` or `logs`. The exporter applies the standard timeout only to a client of its own.
+/// Builds the HTTP client for `traces` or `logs`. The timeout is set here, because the exporter does not apply it to a
+/// custom client.
 pub(super) fn client(signal: &str) -> reqwest::Result<Client> {
     let millis = |name: &str| std::env::var(name).ok()?.parse::<u64>().ok();
     let upper = signal.to_ascii_uppercase();
@@ -50,7 +51,7 @@ pub(super) fn client(signal: &str) -> reqwest::Result<Client> {
         .or_else(|| millis("OTEL_EXPORTER_OTLP_TIMEOUT"))
         .map_or(OTEL_EXPORTER_OTLP_TIMEOUT_DEFAULT, Duration::from_millis);
     let subscriber = tracing::dispatcher::get_default(Clone::clone);
-    // A blocking client cannot be built on a thread of the runtime.
+    // A blocking client cannot be built on a Tokio thread.
     let thread = std::thread::spawn(move || {
         let _logging = tracing::dispatcher::set_default(&subscriber);
         http_client::build(&UrlSource::Operator, |builder| {
@@ -69,7 +70,7 @@ pub(super) fn resource(settings: &Settings) -> Resource {
         .build()
 }
 
-/// The name in `OTEL_SERVICE_NAME` or `OTEL_RESOURCE_ATTRIBUTES`, else ours.
+/// Returns the name from `OTEL_SERVICE_NAME` or `OTEL_RESOURCE_ATTRIBUTES`, defaulting to `hearth`.
 fn service_name() -> Value {
     let detected = SdkProvidedResourceDetector.detect();
     detected

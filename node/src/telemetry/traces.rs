@@ -1,4 +1,4 @@
-//! The export of traces. Settings go before the standard `OTEL_*` variables, most of which the SDK reads itself.
+//! Exports traces over OTLP. Settings override the standard `OTEL_*` variables, most of which the SDK reads itself.
 
 use anyhow::Context;
 use config::Settings;
@@ -16,15 +16,16 @@ use super::otlp::{client, origin, resource, standard_endpoint};
 #[derive(Debug)]
 struct LoggingExporter {
     inner: opentelemetry_otlp::SpanExporter,
-    /// Scheme, host and port. The rest of the URL may be a credential.
+    /// The collector's origin, for logs. The rest of its URL may contain a credential.
     collector: String,
     failures: Mutex<FailureLog>,
 }
 
-/// Starts the export, if the settings or the environment name a collector.
+/// Starts the exporter if the settings or the environment name a collector.
 ///
 /// # Errors
-/// When `telemetry.otlp_endpoint` cannot be used. An unusable variable is only logged, since it may be meant for other programs.
+/// Fails if `telemetry.otlp_endpoint` is unusable. An unusable variable is only logged, because it may be meant for
+/// other programs.
 pub(super) fn start(settings: &Settings) -> anyhow::Result<Option<SdkTracerProvider>> {
     if let Some(endpoint) = &settings.telemetry.otlp_endpoint {
         let provider = build_provider(settings, endpoint);
@@ -56,7 +57,7 @@ fn build_provider(settings: &Settings, endpoint: &str) -> anyhow::Result<SdkTrac
     let mut provider = SdkTracerProvider::builder()
         .with_resource(resource(settings))
         .with_batch_exporter(exporter);
-    // Otherwise the SDK follows OTEL_TRACES_SAMPLER, whose default is the same as a ratio of 1.
+    // Without an explicit sampler, the SDK follows OTEL_TRACES_SAMPLER, whose default equals a ratio of 1.
     let ratio = settings.telemetry.sample_ratio;
     if ratio < 1.0 {
         let root = Box::new(Sampler::TraceIdRatioBased(ratio));
@@ -66,7 +67,7 @@ fn build_provider(settings: &Settings, endpoint: &str) -> anyhow::Result<SdkTrac
 }
 
 impl SpanExporter for LoggingExporter {
-    /// Always succeeds, since the SDK would only log an error again, for each batch.
+    /// Always succeeds, because the SDK would otherwise log the error again for every batch.
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         let outcome = self.inner.export(batch).await;
         self.log(outcome);

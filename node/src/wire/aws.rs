@@ -1,4 +1,4 @@
-//! The node's own access to AWS.
+//! Adapters that call AWS with the node's own credentials.
 
 use std::io;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use providers_remote::aws::{RequestError, S3};
 use super::cluster_error;
 use crate::node::StartError;
 
-/// The client with the node's credentials. It looks for them at its first request.
+/// Creates the node's AWS client. Credentials are looked up at the first request.
 pub(crate) fn aws_client(settings: &Settings) -> Result<AwsClient, StartError> {
     // Without authentication, every caller may do everything.
     let is_open = settings.auth.mode == AuthMode::Off;

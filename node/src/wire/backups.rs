@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use super::archives::PACKAGES_DIR;
 use super::aws::{AwsClient, aws_client, backup_storage};
 
-/// The backups of a cluster, or of a single node that has these settings in `settings_file`.
+/// Creates the backup service. A single node's backups include `settings_file`.
 pub(crate) fn open(
     (settings, settings_file): (&Settings, Option<&Path>),
     node_id: &NodeId,
@@ -40,7 +40,7 @@ pub(crate) fn open(
     })
 }
 
-/// Tells the backups of removed machines and new credentials, until it is dropped.
+/// Notifies the backup service of removed machines and new credentials, until dropped.
 pub(crate) async fn report_machines(agent: Arc<Agent>, sender: watch::Sender<Machines>) {
     let report = move |names, generation| {
         sender.send_replace(Machines { names, generation });
@@ -48,11 +48,14 @@ pub(crate) async fn report_machines(agent: Arc<Agent>, sender: watch::Sender<Mac
     agent.follow_machines(report).await;
 }
 
-/// Verifies a backup, writes its snapshot below `into`, and puts its code into `node.data_dir`, where no node may run.
-/// `location` is one backup, or a destination for the newest complete one in it. The files belong to the user of this process.
+/// Verifies a backup, writes its snapshot under `into`, and restores its code to `node.data_dir`, which must not be in
+/// use. The files are owned by the current user.
+///
+/// `location` is either one backup, or a destination whose newest complete backup is used.
 ///
 /// # Errors
-/// When there is no backup or those of several clusters, a file is damaged, or a later version wrote it.
+/// Fails if `location` holds no backup or backups of several clusters, or if the backup is damaged or from a newer
+/// version.
 pub(crate) async fn fetch(
     settings: &Settings,
     location: &str,
@@ -64,10 +67,10 @@ pub(crate) async fn fetch(
     Ok(Box::pin(backups::fetch(&location, &s3, into, &packages_dir)).await?)
 }
 
-/// Whether the backup that [`fetch`] would read is of a node with the embedded store.
+/// Whether the backup that [`fetch`] would read comes from a node with the embedded store.
 ///
 /// # Errors
-/// When there is no backup or those of several clusters.
+/// Fails if `location` holds no backup or backups of several clusters.
 pub(crate) async fn is_single_node_backup(
     settings: &Settings,
     location: &str,
@@ -77,10 +80,10 @@ pub(crate) async fn is_single_node_backup(
     Ok(Box::pin(backups::is_single_node_backup(&location, &s3)).await?)
 }
 
-/// The last backup of each volume of the cluster whose backup [`fetch`] would read.
+/// Returns each volume's latest backup, for the cluster whose backup [`fetch`] would read.
 ///
 /// # Errors
-/// When there is no backup or those of several clusters, or a file is damaged.
+/// Fails if `location` holds no backup or backups of several clusters, or if a file is damaged.
 pub(crate) async fn of_volumes(
     settings: &Settings,
     location: &str,

@@ -8,7 +8,7 @@ use config::{Settings, Store};
 use protocol::Space;
 use vault::Vault;
 
-/// The certificates of the domains in a registry.
+/// Creates the certificate service for the domains in `registry`.
 pub(crate) fn open(
     settings: &Settings,
     store: &Arc<dyn Store>,

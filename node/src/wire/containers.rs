@@ -8,8 +8,8 @@ use providers_local::Setup;
 
 use crate::node::StartError;
 
-/// Opens the runtime that `containers.runtime` selects, and removes what the node left in the other one. `None` if
-/// it selects an engine, and the node was built without the feature `docker`.
+/// Opens the runtime that `containers.runtime` selects, and removes this node's leftovers from the other runtime.
+/// Returns `None` if an engine is selected but the `docker` feature is disabled.
 pub(super) async fn open(
     mut setup: Setup,
     default_engine: Option<String>,
@@ -54,7 +54,7 @@ pub(super) async fn open(
     }
 }
 
-/// A choice of the operator that only an engine can honour.
+/// Describes the setting that requires a container engine, if there is one.
 fn engine_setting(setup: &Setup) -> Option<&'static str> {
     if setup.settings.host.is_some() {
         Some("docker.host is set")
@@ -76,7 +76,7 @@ async fn open_native(
 ) -> Result<Arc<dyn Launch>, String> {
     use providers_local::native::Native;
 
-    const NO_NAME_SERVER: &str = "/etc/resolv.conf has no name server off loopback that native containers reach, so they cannot resolve names";
+    const NO_NAME_SERVER: &str = "/etc/resolv.conf lists no non-loopback name server that native containers can reach, so they cannot resolve names";
     let binary =
         std::env::current_exe().map_err(|error| format!("finding the node's binary: {error}"))?;
     let drawback = (!Native::can_resolve_names()).then_some(NO_NAME_SERVER);

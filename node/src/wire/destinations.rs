@@ -1,4 +1,4 @@
-//! Notifications to URLs.
+//! Sends notifications to callback and destination URLs.
 
 use std::sync::Arc;
 
@@ -11,7 +11,6 @@ use providers_remote::http::{Notification, NotificationClient, OutboundPolicy};
 use super::cluster_error;
 use crate::node::StartError;
 
-/// Posts to callbacks and destinations that are URLs.
 #[derive(Debug)]
 struct UrlPoster(NotificationClient);
 

@@ -1,4 +1,4 @@
-//! Finds what containers must not reach on other machines: the store, the queue and the peers.
+//! Discovers the store, queue and peer endpoints that containers must not reach.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -18,13 +18,13 @@ use tokio::sync::watch;
 
 use crate::node::StartError;
 
-/// How long etcd and NATS may take to list their members, and a name to resolve. The first container of a node waits for each.
+/// The timeout for listing etcd or NATS members and for DNS lookups. A node's first container waits for each of them.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
-/// The default ports of NATS for clients, and for the routes between its servers. NATS does not tell clients the second.
+/// The default NATS ports for clients and for routes between servers. NATS does not announce the route port to clients.
 const NATS_PORT: u16 = 4222;
 const NATS_ROUTE_PORT: u16 = 6222;
 
-/// A server that may listen on each of its ports at each of its hosts.
+/// A server that may listen on any combination of its hosts and ports.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Server {
     hosts: BTreeSet<String>,
@@ -33,7 +33,7 @@ struct Server {
 
 #[derive(Debug)]
 struct Cluster {
-    /// The seeds and the servers of NATS that the settings name.
+    /// The seeds and NATS servers from the settings.
     configured: Vec<Server>,
     etcd: Option<config::etcd::Members>,
     /// The ports that are blocked at each node, besides its peer port.
@@ -94,7 +94,7 @@ impl ClusterEndpoints for Cluster {
 }
 
 impl Server {
-    /// The server with these URLs or `HOST:PORT` pairs. Those of Unix sockets have no port, and are skipped.
+    /// Builds a server from URLs or `HOST:PORT` pairs. Unix socket URLs have no port and are skipped.
     fn at(urls: &[impl AsRef<str>]) -> Self {
         let mut server = Self::default();
         for url in urls.iter().filter_map(|url| parse_url(url.as_ref())) {
@@ -146,7 +146,7 @@ fn machine_ports(machine: &MachineSettings) -> Vec<u16> {
     }
 }
 
-/// Each of the ports at each address of a node.
+/// Returns every combination of a node's addresses and blocked ports.
 fn node_endpoints(
     addresses: &[SocketAddr],
     peer_port: u16,

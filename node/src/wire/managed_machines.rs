@@ -1,4 +1,4 @@
-//! Gives the APIs and the checks the agent of a managed machine.
+//! Exposes a managed machine's agent to the APIs and to `hearth doctor`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,7 @@
-//! Moves the records and the queue of a single node to etcd at its start, if the data directory has the marker file.
+//! Migrates a single node's records and queue to etcd at startup, if the marker file exists in the data directory.
 //!
-//! The rename of `store.redb` is the commit point. Before it the node's files are complete, and each attempt copies them anew.
-//! After it etcd is complete, and an attempt only cleans up.
+//! Renaming `store.redb` is the commit point. Until then, the local files are authoritative and every attempt copies
+//! them from scratch. Afterwards etcd is authoritative, and an attempt only cleans up.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -29,10 +29,10 @@ pub(crate) use check::check_move;
 const MARKER: &str = "move-to-etcd";
 const STORE: &str = "store.redb";
 const QUEUE: &str = "queue";
-/// Copies of records, with revisions of the embedded store. The node writes them again.
+/// Cached records whose revisions refer to the embedded store. They are deleted, and the node recreates them.
 const SNAPSHOTS: [&str; 2] = ["functions.snapshot", "accounts.snapshot"];
 
-/// How long attempts are repeated while etcd or NATS does not answer. They may start at the same time as the node.
+/// How long to retry while etcd or NATS is unavailable. They may be starting at the same time as the node.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// How long systemd waits for a start that includes a move: 30 minutes.
 const START_MICROS_MAX: u32 = 30 * 60 * 1_000_000;
@@ -56,11 +56,11 @@ enum Error {
     Queue(#[from] transfer::Error),
 }
 
-/// What the node's files contain.
+/// The data to migrate, read from the node's files.
 struct Content {
-    /// As [`catalog::transfer::commit_groups`] returns them.
+    /// The records, grouped by [`catalog::transfer::commit_groups`].
     records: Vec<Vec<Entry>>,
-    /// `None` if the queue is not moved.
+    /// The queue's contents, or `None` if the queue is not moved.
     queue: Option<Export>,
 }
 
@@ -71,10 +71,11 @@ struct Move<'a> {
     members: &'a Members,
 }
 
-/// Does the move, if it is requested and the store is etcd. Call it before anything else uses the store or the queue.
+/// Runs the migration if it was requested and the store is etcd. Must run before anything else uses the store or the
+/// queue.
 ///
 /// # Errors
-/// [`StartError::MoveToEtcd`]; the next start repeats the move.
+/// Fails with [`StartError::MoveToEtcd`]. The next start tries again.
 pub(crate) async fn move_to_etcd(
     settings: &Settings,
     identity: &Identity,
@@ -216,7 +217,7 @@ fn exists(path: &Path) -> Result<bool, Error> {
         .map_err(|source| Error::file(path, source))
 }
 
-/// Removes a file, if it is there.
+/// Removes a file if it exists.
 fn remove(path: &Path) -> Result<(), Error> {
     match std::fs::remove_file(path).and_then(|()| support::files::sync_parent(path)) {
         Err(source) if source.kind() != io::ErrorKind::NotFound => Err(Error::file(path, source)),

@@ -1,4 +1,4 @@
-//! The policy for URLs of users: determines the addresses of the cluster and of this machine.
+//! Builds the policy that keeps user-supplied URLs from reaching this machine and the cluster.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -13,7 +13,8 @@ use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::SockaddrStorage;
 use providers_local::is_bridge;
 
-/// The policy for webhooks, callbacks and destinations. `None` without authentication: then every caller may do everything.
+/// Returns the policy for webhooks, callbacks and destinations. Returns `None` if authentication is off, because every
+/// caller is trusted then.
 pub(crate) fn outbound(
     settings: &Settings,
     membership: &Membership,
@@ -37,8 +38,8 @@ pub(crate) fn outbound(
     Some(Arc::new(OutboundPolicy::new(&settings.outbound.allow, own)))
 }
 
-/// The addresses of this machine's interfaces, and the networks of functions' containers. Read again for each new connection,
-/// which costs one exchange with the kernel, since interfaces change.
+/// Returns this machine's interface addresses and the container networks. Interfaces can change, so this runs for every
+/// new connection, at the cost of one kernel query.
 fn machine_ranges() -> Vec<IpNet> {
     let interfaces = match getifaddrs() {
         Ok(interfaces) => interfaces,

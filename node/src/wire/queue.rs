@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use super::{bytes, error_chain};
 use crate::node::StartError;
 
-/// The parts that the event queue needs.
+/// The event queue's dependencies.
 pub(crate) struct QueueParts<'a> {
     pub(crate) settings: &'a Settings,
     pub(crate) identity: &'a Identity,
@@ -59,7 +59,7 @@ pub(super) async fn export_embedded(settings: &Settings) -> Result<Export, trans
     read.map_err(|error| transfer::Error::Failed(error.to_string()))?
 }
 
-/// Writes the content of the embedded queue to the shared queue that the settings select, before that is opened.
+/// Imports the embedded queue's contents into the configured shared queue, which must not be open yet.
 pub(super) async fn import(
     settings: &Settings,
     identity: &Identity,
@@ -207,7 +207,7 @@ async fn in_nats(parts: &QueueParts<'_>) -> Result<Arc<dyn Queue>, StartError> {
     Ok(Arc::new(queue))
 }
 
-/// The binary was built without the feature `jetstream`.
+/// Always fails, because the `jetstream` feature is disabled.
 #[cfg(not(feature = "jetstream"))]
 async fn in_nats(_parts: &QueueParts<'_>) -> Result<Arc<dyn Queue>, StartError> {
     Err(StartError::Queue(

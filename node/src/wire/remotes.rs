@@ -1,4 +1,4 @@
-//! Clients of functions that run elsewhere: webhooks, and functions, streams and queues of other clouds.
+//! Creates the clients for remote functions: webhooks, and cloud functions, streams and queues.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Replaces `aws.rs` without the feature `aws`: every request to SQS, SNS or S3 is refused.
+//! Replaces `aws.rs` when the `aws` feature is disabled. Every request to SQS, SNS or S3 fails.
 
 use std::io;
 use std::sync::Arc;

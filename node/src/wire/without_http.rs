@@ -1,4 +1,4 @@
-//! Replaces `destinations.rs` without the feature `http`: the node notifies no URL of a user.
+//! Replaces `destinations.rs` when the `http` feature is disabled. Every notification to a URL fails.
 
 use std::sync::Arc;
 

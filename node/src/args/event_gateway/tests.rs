@@ -7,7 +7,7 @@ fn words(line: &str) -> Vec<OsString> {
     line.split_whitespace().map(OsString::from).collect()
 }
 
-/// Checks the translation of a line, and that Hearth accepts it.
+/// Checks how a command line is translated, and that Hearth accepts the result.
 fn check(line: &str, expected: &str) {
     let translated = translate(words(line)).expect(line);
     assert_eq!(translated, words(expected), "{line}");
@@ -146,7 +146,6 @@ fn unsupported_flag_is_refused_with_advice() {
     );
 }
 
-/// Section 1 of the reference: all flags of the Event Gateway are known.
 #[test]
 fn every_event_gateway_flag_is_known() {
     let all = "version log-level log-format dev db-hosts embed-peer-addr embed-cli-addr embed-data-dir config-port config-tls-cert \

@@ -1,4 +1,4 @@
-//! Reports a node's condition: risky settings at its start, and then its queue and its processors.
+//! Warns about risky settings at startup, and periodically reports queue health and CPU load.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,11 +11,11 @@ use queue::Queue;
 /// How often the queue is asked whether it can deliver.
 const QUEUE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often the gauges of the processors are set.
+/// How often the CPU gauges are updated.
 const PROCESSORS_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reports to the cluster and in the metrics whether the queue can deliver, until the future is dropped. The router reads the copy,
-/// so it never waits for a lock of the queue.
+/// Publishes whether the queue can deliver to gossip and metrics, until dropped. The router reads the published value,
+/// so it never waits for a queue lock.
 pub(super) async fn report_delivery_problems(queue: Arc<dyn Queue>, membership: Arc<Membership>) {
     let stalled = metrics::gauge!("hearth_queue_stalled");
     loop {
@@ -26,7 +26,7 @@ pub(super) async fn report_delivery_problems(queue: Arc<dyn Queue>, membership: 
     }
 }
 
-/// Copies what the node tells its peers about its processors to the metrics, until the future is dropped.
+/// Exports the CPU count and load that the node gossips as metrics, until dropped.
 pub(super) async fn report_processors(view: NodeView) {
     let total = metrics::gauge!("hearth_processors");
     let pressure = metrics::gauge!("hearth_processor_pressure");

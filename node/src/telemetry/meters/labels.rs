@@ -1,9 +1,9 @@
-//! The values of labels that are known at the start.
+//! Label values that are known at startup.
 
-/// `inner` is the listener for the instances of the node's functions.
+/// `inner` is the listener that the node's own instances call.
 pub(super) const LISTENERS: &[&str] = &["functions", "events", "config", "http", "https", "inner"];
 pub(super) const CLIENT_LISTENERS: &[&str] = &["functions", "events", "config"];
-/// Statuses that alerts use; the series of others appear with their first response.
+/// Status codes that alerts use. Other series appear with their first response.
 pub(super) const STATUSES: &[&str] = &["200", "429", "500", "502", "503", "504"];
 pub(super) const FREEZER_OPERATIONS: &[&str] = &["freeze", "thaw", "reclaim"];
 pub(super) const DROPPED: &[&str] = &[

@@ -6,22 +6,22 @@ use super::labels::{
 };
 use super::{Kind, Meter, counter, gauge};
 
-/// All metrics. Those with the prefix `gateway_` have the names and labels of the serverless Event Gateway.
+/// All metrics. The `gateway_` metrics keep the names and labels of the serverless Event Gateway.
 pub const METERS: &[Meter] = &[
     counter(
         "hearth_http_requests_total",
         &[("listener", LISTENERS), ("status", STATUSES)],
-        "responses of the three APIs, and to functions that call their node (`inner`)",
+        "HTTP responses by listener and status; `inner` is the listener that functions call",
     ),
     gauge(
         "hearth_http_connections",
         &[("listener", LISTENERS)],
-        "open connections of clients, and of functions (`inner`); at `limits.connections_max` new ones wait",
+        "open connections from clients and from functions (`inner`); at `limits.connections_max`, new connections wait",
     ),
     counter(
         "hearth_http_connections_refused_total",
         &[("listener", LISTENERS)],
-        "connections closed at once, because their address already had `limits.connections_per_address_max`",
+        "connections closed immediately because their address had reached `limits.connections_per_address_max`",
     ),
     counter(
         "hearth_http_connections_over_files_total",
@@ -39,20 +39,21 @@ pub const METERS: &[Meter] = &[
             ("listener", CLIENT_LISTENERS),
             ("outcome", &["replaced", "refused"]),
         ],
-        "changed certificates: `replaced`, or `refused` because they are invalid, so that the previous one stays in use",
+        "certificate reloads: `replaced`, or `refused` if the new certificate is invalid and the previous one stays in use",
     ),
     gauge(
         "hearth_tls_certificate_end_seconds",
         // Not registered at the start: zero would mean a certificate that expired in 1970.
         &[("listener", &[])],
-        "when the certificate of a listener expires, in seconds since 1970",
+        "expiry time of the listener's certificate, as a Unix timestamp",
     ),
     Meter {
         kind: Kind::Histogram,
         ..counter(
             "hearth_invocation_duration_seconds",
             &[("start", &["warm", "cold", "none"])],
-            "histogram of the time from the received request to the response, or to the end of a streamed one; `none`: the function did not respond, or its response broke off",
+            "histogram of the time from request to response, or to the end of a streamed response; `none` \
+             means that the function did not respond or its response was interrupted",
         )
     },
     Meter {
@@ -68,7 +69,7 @@ pub const METERS: &[Meter] = &[
         ..counter(
             "hearth_registry_swap_seconds",
             &[("records", RECORDS)],
-            "histogram of the time from a change reported by the store to the snapshot that calls use",
+            "histogram of the time from the store reporting a change until calls see it",
         )
     },
     counter(
@@ -79,29 +80,30 @@ pub const METERS: &[Meter] = &[
     counter(
         "hearth_function_errors_total",
         OF_FUNCTION,
-        "those that failed, were refused, or were answered with a status of 500 or more",
+        "calls that failed, were rejected, or returned a status of 500 or above",
     ),
     counter(
         "hearth_function_cold_starts_total",
         OF_FUNCTION,
-        "those that a new instance answered",
+        "calls served by a newly started instance",
     ),
     counter(
         "hearth_function_forwards_total",
         OF_FUNCTION,
-        "those that were forwarded to another node",
+        "calls forwarded to another node",
     ),
     counter(
         "hearth_function_duration_seconds_bucket",
         &[("space", &[]), ("function", &[]), ("le", &[])],
-        "those that took at most `le` seconds, for `histogram_quantile`",
+        "calls that took at most `le` seconds, for `histogram_quantile`",
     ),
     Meter {
         kind: Kind::Histogram,
         ..counter(
             "hearth_function_call_duration_seconds",
             OF_FUNCTION,
-            "histogram of the durations of those calls, with the same bounds. Its sum is an estimate, at most 12.5% off for calls from 16 µs to 18 minutes",
+            "histogram of call durations, with the same buckets as `hearth_function_duration_seconds_bucket`. \
+             The sum is an estimate, within 12.5% for calls from 16 µs to 18 minutes",
         )
     },
     gauge(
@@ -122,12 +124,12 @@ pub const METERS: &[Meter] = &[
     gauge(
         "hearth_function_queued",
         OF_FUNCTION,
-        "deliveries that wait or run in this node's queue",
+        "waiting and running deliveries in this node's queue",
     ),
     gauge(
         "hearth_function_queued_oldest_seconds",
         OF_FUNCTION,
-        "age of the oldest of them, including a requested delay",
+        "age of the function's oldest delivery in this node's queue, including any requested delay",
     ),
     counter(
         "hearth_streams_total",
@@ -148,17 +150,17 @@ pub const METERS: &[Meter] = &[
     counter(
         "hearth_freezer_operations_total",
         &[("operation", FREEZER_OPERATIONS)],
-        "instances that were frozen, were thawed, or gave memory back",
+        "operations that froze an instance, thawed it, or reclaimed its memory",
     ),
     counter(
         "hearth_freezer_failures_total",
         &[("operation", FREEZER_OPERATIONS)],
-        "such operations that failed or timed out",
+        "freeze, thaw and reclaim operations that failed or timed out",
     ),
     gauge(
         "hearth_engine_up",
         &[],
-        "1 while the container engine answers",
+        "1 while the container engine responds",
     ),
     gauge(
         "hearth_findings",
@@ -166,27 +168,27 @@ pub const METERS: &[Meter] = &[
             ("check", monitor::CHECKS),
             ("severity", &["error", "warning"]),
         ],
-        "problems that this node found in its last run of the checks of `hearth doctor`, which it repeats each minute",
+        "problems found by this node's latest `hearth doctor` checks, which run every minute",
     ),
     gauge(
         "hearth_volume_problems",
         &[("check", volumes::CHECKS)],
-        "volumes of this node, and of nodes that are away, that fail a check of `hearth doctor`",
+        "volumes that fail a `hearth doctor` check, on this node or on nodes that are down",
     ),
     gauge(
         "hearth_volume_used_bytes",
         OF_VOLUME,
-        "what the files of a volume of this node take; 0 after it has left",
+        "disk space used by a volume on this node; 0 once the volume has left the node",
     ),
     gauge(
         "hearth_volume_size_bytes",
         OF_VOLUME,
-        "the size of such a volume",
+        "size of a volume on this node",
     ),
     gauge(
         "hearth_volume_backup_timestamp_seconds",
         OF_VOLUME,
-        "the time of its last backup; 0 if it has none",
+        "Unix timestamp of the volume's latest backup; 0 if it has none",
     ),
     gauge(
         "hearth_domain_certificates",
@@ -194,33 +196,33 @@ pub const METERS: &[Meter] = &[
             "state",
             &["valid", "ordering", "failed", "expired", "missing"],
         )],
-        "hosts of domains, by the state of their certificate",
+        "domain hosts, by certificate state",
     ),
     counter(
         "hearth_certificate_orders_total",
         &[("outcome", &["ok", "failed"])],
-        "orders of certificates that this node has finished",
+        "certificate orders that this node has finished",
     ),
     counter(
         "hearth_log_export_dropped_total",
         &[("reason", &["queue_full", "failed"])],
-        "lines of functions that did not reach the OTLP collector, as it was too slow or failed",
+        "function log lines dropped because the OTLP collector was too slow or failed",
     ),
     counter(
         "hearth_log_records_dropped_total",
         &[("kind", &["line", "call", "failed_call", "counts"])],
-        "records that this node did not write to its log store, as the disk was too slow or failed",
+        "log store records dropped because this node's disk was too slow or failed",
     ),
     gauge(
         "hearth_log_store_bytes",
         &[],
         "size of the records in this node's log store; at `logs.disk_max` old ones are removed",
     ),
-    gauge("hearth_processors", &[], "processors of this node"),
+    gauge("hearth_processors", &[], "number of CPUs on this node"),
     gauge(
         "hearth_processor_pressure",
         &[],
-        "measured utilization of this node's processors, from 0 to 1",
+        "CPU utilization of this node, from 0 to 1",
     ),
     counter(
         "hearth_engine_timeouts_total",
@@ -235,7 +237,7 @@ pub const METERS: &[Meter] = &[
     counter(
         "hearth_webhook_ejections_total",
         &[],
-        "webhooks, and functions of other clouds, ejected after connection failures",
+        "webhooks and cloud functions ejected after connection failures",
     ),
     counter(
         "hearth_cloud_retries_total",
@@ -261,22 +263,23 @@ pub const METERS: &[Meter] = &[
     gauge(
         "hearth_accounts_staleness_seconds",
         &[],
-        "seconds since this node last learned of revoked tokens and keys; it still accepts those revoked since then",
+        "seconds since this node last synchronized revocations; it still accepts tokens and keys revoked since then",
     ),
     counter(
         "hearth_credentials_denied_total",
         &[("reason", DENIED)],
-        "refused tokens and keys: `unavailable` (too new for the node to know while the store is unreachable, or an access key that it cannot open), `busy` (more than `auth.asks_max` lookups at once)",
+        "rejected tokens and keys: `unavailable` (too new to verify while the store is unreachable, or an \
+         access key that the node cannot decrypt), `busy` (more than `auth.asks_max` concurrent lookups)",
     ),
     counter(
         "hearth_issuer_key_fetches_total",
         &[("outcome", &["succeeded", "failed"])],
-        "fetches of the keys of identity providers; after a failure, the known keys stay in use",
+        "requests for identity providers' signing keys; after a failure, the cached keys stay in use",
     ),
     counter(
         "hearth_logins_total",
         &[("outcome", LOGINS)],
-        "logins; `slowed` ones are refused before the password is checked, `busy` ones because of `auth.hashes_waiting_max`",
+        "login attempts; `slowed` means throttled before the password check, and `busy` means rejected at `auth.hashes_waiting_max`",
     ),
     counter(
         "hearth_limits_refused_total",
@@ -294,12 +297,12 @@ pub const METERS: &[Meter] = &[
     counter(
         "hearth_store_watch_reconnects_total",
         &[],
-        "how often the watch was reconnected",
+        "reconnections of the config store watch",
     ),
     counter(
         "hearth_store_watch_relists_total",
         &[],
-        "how often all records were read again",
+        "full reloads of the records from the config store",
     ),
     counter(
         "hearth_store_history_changes_total",
@@ -309,7 +312,8 @@ pub const METERS: &[Meter] = &[
     counter(
         "hearth_gossip_dropped_total",
         &[("reason", DROPPED)],
-        "dropped datagrams: `key` means a wrong secret, `replay` and `stale` mean old ones (`stale` is normal after a restart)",
+        "dropped gossip datagrams: `key` means a wrong cluster secret, `replay` and `stale` mean an old \
+         datagram (`stale` is normal after a restart)",
     ),
     counter(
         "hearth_gossip_malformed_total",
@@ -319,12 +323,12 @@ pub const METERS: &[Meter] = &[
     counter(
         "hearth_gossip_send_errors_total",
         &[],
-        "datagrams that could not be sent",
+        "gossip datagrams that could not be sent",
     ),
     counter(
         "hearth_gossip_sent_bytes_total",
         &[],
-        "bytes of gossip sent to peers, with the headers of IP and UDP",
+        "gossip bytes sent to peers, including IP and UDP headers",
     ),
     gauge(
         "hearth_private_connections",
@@ -354,7 +358,7 @@ pub const METERS: &[Meter] = &[
     counter(
         "hearth_actor_restarts_total",
         &[("actor", ACTORS)],
-        "restarts of actors, each because of a bug; see the log",
+        "actor restarts, each of which indicates a bug; see the log",
     ),
     counter(
         "hearth_deliveries_total",
@@ -375,7 +379,7 @@ pub const METERS: &[Meter] = &[
     gauge(
         "hearth_queue_pending",
         &[],
-        "deliveries that wait or run on this node according to these counts, as of the last audit",
+        "waiting and running deliveries on this node according to `hearth_queue_deliveries_total`, as of the last audit",
     ),
     gauge(
         "hearth_queue_drift",
@@ -395,17 +399,18 @@ pub const METERS: &[Meter] = &[
     gauge(
         "hearth_dead_letters",
         &[],
-        "stored dead letters: with `embedded` those on this node's disk, with `etcd` and `jetstream` those of the whole cluster, reported by every node",
+        "stored dead letters: on this node with `embedded`; in the whole cluster, reported by every node, with `etcd` and `jetstream`",
     ),
     counter(
         "hearth_queue_overflow_total",
         &[],
-        "deliveries that became dead letters without an attempt, because their subscriber was failing and had no room (`delivery.whenFull`)",
+        "deliveries dead-lettered without an attempt, because their subscriber was failing and its share of \
+         the queue was full (`delivery.whenFull`)",
     ),
     counter(
         "hearth_queue_overflow_dropped_total",
         &[],
-        "such dead letters that were dropped to make room for later ones; their subscribers never get these events",
+        "overflow dead letters evicted by newer ones; their subscribers never receive these events",
     ),
     gauge(
         "hearth_queue_stalled",
@@ -420,12 +425,12 @@ pub const METERS: &[Meter] = &[
     gauge(
         "hearth_queue_disk_bytes",
         &[],
-        "size of the queue's files in bytes; at `queue.disk_max` events are refused with 503",
+        "size of the queue's files in bytes; at `queue.disk_max`, events are rejected with 503",
     ),
     gauge(
         "hearth_queue_etcd_bytes",
         &[],
-        "with `etcd`: bytes that etcd uses; at half of `queue.storage_max` events are refused with 503",
+        "with `etcd`: bytes that etcd uses; at half of `queue.storage_max`, events are rejected with 503",
     ),
     counter(
         "hearth_queue_sessions_lost_total",
@@ -445,7 +450,7 @@ pub const METERS: &[Meter] = &[
     counter(
         "hearth_group_requeues_total",
         &[],
-        "how often the next member of a group was offered to the queue again, because it was refused, lost, or had not started for 10 minutes",
+        "times that the next member of a group was requeued because it was rejected, was lost, or had not started for 10 minutes",
     ),
     counter(
         "hearth_executions_total",
@@ -453,7 +458,7 @@ pub const METERS: &[Meter] = &[
             "status",
             &["accepted", "succeeded", "failed", "cancelled", "expired"],
         )],
-        "asynchronous invocations that this node accepted, and those that it ended, by status",
+        "asynchronous invocations that this node accepted or finished, by status",
     ),
     counter(
         "hearth_workflows_total",
@@ -461,7 +466,7 @@ pub const METERS: &[Meter] = &[
             "status",
             &["running", "succeeded", "failed", "timed_out", "stopped"],
         )],
-        "workflows that this node started or resumed (`running`), and those that it ended, by status",
+        "workflows that this node started or resumed (`running`) or finished, by status",
     ),
     counter(
         "hearth_workflow_checkpoints_total",
@@ -471,7 +476,7 @@ pub const METERS: &[Meter] = &[
     gauge(
         "hearth_workflow_store_bytes",
         &[],
-        "size of the workflows of all nodes and spaces, which `workflows.bytes_max` limits",
+        "storage used by workflows across all nodes and spaces, limited by `workflows.bytes_max`",
     ),
     counter(
         "hearth_execution_payloads_dropped_total",
@@ -486,47 +491,47 @@ pub const METERS: &[Meter] = &[
     gauge(
         "hearth_domains",
         &[("space", &[])],
-        "domains that this node knows: the same on every node",
+        "domains in the cluster, reported by every node",
     ),
     gauge(
         "hearth_function_urls",
         &[("space", &[])],
-        "function URLs that this node knows: the same on every node",
+        "function URLs in the cluster, reported by every node",
     ),
     gauge(
         "hearth_schedules",
         &[("space", &[])],
-        "schedules that this node knows: the same on every node",
+        "schedules in the cluster, reported by every node",
     ),
     gauge(
         "hearth_secrets",
         &[("space", &[])],
-        "secrets that this node knows: the same on every node",
+        "secrets in the cluster, reported by every node",
     ),
     gauge(
         "hearth_versions",
         &[("space", &[])],
-        "versions of functions that this node knows: the same on every node",
+        "function versions in the cluster, reported by every node",
     ),
     gauge(
         "hearth_aliases",
         &[("space", &[])],
-        "aliases that this node knows: the same on every node",
+        "aliases in the cluster, reported by every node",
     ),
     gauge(
         "hearth_volumes",
         &[("space", &[])],
-        "volumes that this node knows: the same on every node",
+        "volumes in the cluster, reported by every node",
     ),
     gauge(
         "hearth_applications",
         &[("space", &[])],
-        "applications that this node knows: the same on every node",
+        "applications in the cluster, reported by every node",
     ),
     gauge(
         "hearth_event_source_mappings",
         &[("space", &[])],
-        "event source mappings that this node knows: the same on every node",
+        "event source mappings in the cluster, reported by every node",
     ),
     gauge(
         "hearth_event_source_pollers",
@@ -547,24 +552,28 @@ pub const METERS: &[Meter] = &[
             ("space", &[]),
             ("step", &["receive", "invoke", "extend", "delete"]),
         ],
-        "failures of event source mappings on this node: `receive` (the queue was not read), `invoke` (a whole batch failed), `extend` (the rest of a split batch was not hidden for longer), `delete` (processed messages stay in the queue)",
+        "event source mapping failures on this node: `receive` (reading the queue), `invoke` (a whole batch \
+         failed), `extend` (extending the visibility timeout for the rest of a split batch), `delete` \
+         (processed messages stay in the queue)",
     ),
     counter(
         "hearth_schedule_slots_total",
         &[("outcome", &["fired", "missed", "skipped"])],
-        "slots of schedules: `fired` by this node, `skipped` because the last run had not ended, or `missed` because no node could fire them in time, counted by the node that fired the next one",
+        "scheduled runs: `fired` by this node, `skipped` because the previous run had not finished, or \
+         `missed` because no node could fire them in time (counted by the node that fired the next run)",
     ),
     counter(
         "hearth_schedule_failures_total",
         &[("reason", &["store", "queue"])],
-        "failed attempts of this node to fire slots: `store` (the config store was not available), `queue` (the queue did not accept the event); another node or attempt may have succeeded",
+        "failed attempts by this node to fire a schedule: `store` (the config store was unavailable), `queue` \
+         (the queue rejected the event); another node or attempt may have succeeded",
     ),
     Meter {
         kind: Kind::Histogram,
         ..counter(
             "hearth_schedule_late_seconds",
             &[],
-            "histogram of the time from a slot until its event was queued",
+            "histogram of the delay from the scheduled time until the event was queued",
         )
     },
     gauge(
@@ -593,7 +602,7 @@ pub const METERS: &[Meter] = &[
     counter(
         "hearth_plugin_reloads_total",
         &[("plugin", &[]), ("outcome", &[])],
-        "changed plugin files: `loaded`, or `refused`, so that the previous version stays in use",
+        "plugin reloads: `loaded`, or `refused` if the previous version stays in use",
     ),
     counter(
         "gateway_events_received_total",
@@ -608,7 +617,7 @@ pub const METERS: &[Meter] = &[
     counter(
         "gateway_events_dropped_total",
         OF_SPACE_AND_TYPE,
-        "events dropped because a queue was full: custom ones, which are refused with 503, and system events",
+        "events dropped because a queue was full: custom events, which are rejected with 503, and system events",
     ),
     gauge(
         "gateway_events_backlog",
@@ -626,22 +635,22 @@ pub const METERS: &[Meter] = &[
     gauge(
         "gateway_functions_total",
         &[("space", &[])],
-        "functions that this node knows: the same on every node, unlike in the Event Gateway",
+        "functions in the cluster; unlike in the Event Gateway, every node reports the same value",
     ),
     gauge(
         "gateway_subscriptions_total",
         &[("space", &[])],
-        "subscriptions that this node knows",
+        "subscriptions in the cluster, reported by every node",
     ),
     gauge(
         "gateway_eventtypes_total",
         &[("space", &[])],
-        "event types that this node knows",
+        "event types in the cluster, reported by every node",
     ),
     gauge(
         "gateway_cors_total",
         &[("space", &[])],
-        "CORS configurations that this node knows",
+        "CORS configurations in the cluster, reported by every node",
     ),
     counter(
         "gateway_config_requests_total",
@@ -653,7 +662,7 @@ pub const METERS: &[Meter] = &[
         ..counter(
             "gateway_config_request_duration_seconds",
             &[],
-            "histogram of the duration of these requests",
+            "histogram of the duration of the requests in `gateway_config_requests_total`",
         )
     },
 ];

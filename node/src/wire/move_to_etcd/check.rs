@@ -1,4 +1,4 @@
-//! Finds what would fail a move at the node's next start, while `hearth cluster init` can still refuse.
+//! Detects problems that would fail the migration at the next start, while `hearth cluster init` can still abort.
 
 use std::fmt::Display;
 
@@ -52,14 +52,15 @@ fn refusal(error: transfer::Error) -> Error {
                 "delivery {id} to function {function_id} of space {space} has {bytes} bytes, and etcd accepts at most {max}"
             ),
             format!(
-                "run the node until the function has got it, and repeat the command. If it is a dead letter, \
-                 `hearth dead-letter redrive {id}` delivers it, and `hearth dead-letter purge {id}` deletes it. Or {keep}"
+                "run the node until it is delivered, and repeat the command. If it is a dead letter, `hearth \
+                 dead-letter redrive {id}` delivers it, and `hearth dead-letter purge {id}` deletes it. \
+                 Alternatively, {keep}"
             ),
         ),
         transfer::Error::Unavailable(why) | transfer::Error::Failed(why) => Error::conflict(
             why,
             format!(
-                "to give up all waiting events and dead letters, move that directory away. Or {keep}"
+                "to discard all waiting events and dead letters, move that directory away. Alternatively, {keep}"
             ),
         ),
     }

@@ -1,7 +1,7 @@
-//! Copies records to a store that has none of its own.
+//! Copies records to an empty store.
 //!
-//! Every commit also writes a claim with the node's ID. So a repetition recognizes what an interrupted copy left: no record is newer
-//! than the claim.
+//! Every commit also rewrites a claim that holds the node's ID. A retry recognizes the leftovers of an interrupted copy
+//! because none of them is newer than the claim.
 
 use bytes::Bytes;
 use config::store::{Entry, Precondition, Transaction, Write};
@@ -14,9 +14,9 @@ const CLAIM: &str = "move-to-etcd";
 /// The prefix of the queue in etcd, whose commits do not write the claim.
 const QUEUE_PREFIX: &str = "queue/";
 
-/// The writes of one commit; etcd accepts 128 operations by default.
+/// The maximum number of writes per commit. With the claim, it must fit in [`config::store::OPERATIONS_MAX`].
 const COMMIT_LEN_MAX: usize = 100;
-/// The size of one commit; etcd accepts 1.5 MiB by default. A larger record gets a commit of its own.
+/// The maximum size of a commit, well below etcd's default of 1.5 MiB. A larger record is committed alone.
 const COMMIT_BYTES_MAX: usize = 512 << 10;
 
 /// A store that this node has claimed.
@@ -28,10 +28,10 @@ pub(super) struct Target<'a> {
 }
 
 impl<'a> Target<'a> {
-    /// Claims the store, and deletes what an interrupted copy left: the source may have changed since.
+    /// Claims the store and deletes the leftovers of an interrupted copy, because the source may have changed since.
     ///
     /// # Errors
-    /// [`Error::Occupied`], before anything is written.
+    /// Fails with [`Error::Occupied`] before writing anything if the store contains other records.
     pub(super) async fn claim(store: &'a dyn Store, node: &str) -> Result<Self, Error> {
         let node = Bytes::copy_from_slice(node.as_bytes());
         let found = store.list("").await?.entries;
@@ -58,7 +58,7 @@ impl<'a> Target<'a> {
         Ok(target)
     }
 
-    /// Writes groups of records, each group in later commits than the one before.
+    /// Writes the groups in order, starting a new commit for each.
     pub(super) async fn write(&mut self, groups: &[Vec<Entry>]) -> Result<(), Error> {
         for group in groups {
             let puts: Vec<_> = group.iter().map(put).collect();
@@ -88,7 +88,7 @@ impl<'a> Target<'a> {
     }
 }
 
-/// Whether the store has the claim of this node.
+/// Whether this node holds the claim.
 pub(super) async fn is_claimed(store: &dyn Store, node: &str) -> Result<bool, Error> {
     let claim = store.get(CLAIM).await?;
     Ok(claim.is_some_and(|claim| claim.value == node))

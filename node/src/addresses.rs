@@ -24,10 +24,10 @@ pub fn local_settings() -> LocalSettings {
 /// Returns the URLs to advertise to clients, given the bound addresses of the functions, events and config APIs.
 pub(crate) fn advertised(settings: &Settings, listeners: [SocketAddr; 3]) -> NodeAddresses {
     urls(settings, listeners, |ip| {
-        let is_that_of_peers = !ip.is_loopback() && ip == settings.listen.peer.ip();
+        let is_peer_address = !ip.is_loopback() && ip == settings.listen.peer.ip();
         let advertised = settings.node.advertise.clone();
         advertised
-            .filter(|_| ip.is_unspecified() || is_that_of_peers)
+            .filter(|_| ip.is_unspecified() || is_peer_address)
             .unwrap_or_else(|| ip.to_string())
     })
 }

@@ -244,12 +244,14 @@ impl NodeHandle {
         let control = &self.running.control;
         let registry = control.registry.load();
         let records = registry.iter().chain(registry.published());
-        let local = records.filter(|it| {
-            it.placed_volume()
+        let local = records.filter(|registered| {
+            registered
+                .placed_volume()
                 .is_some_and(|volume| volume.node_id == *self.identity.node_id())
         });
-        let timeouts = local.map(|it| {
-            it.function
+        let timeouts = local.map(|registered| {
+            registered
+                .function
                 .stop_timeout()
                 .unwrap_or(self.settings.executor.stop_grace)
         });

@@ -59,10 +59,10 @@ struct Counters {
 impl KernelMeter {
     /// Starts measuring. `configured` overrides the detected CPU count.
     pub(crate) fn new(configured: Option<f64>) -> Self {
-        Self::below(Path::new("/"), configured)
+        Self::with_root(Path::new("/"), configured)
     }
 
-    fn below(root: &Path, configured: Option<f64>) -> Self {
+    fn with_root(root: &Path, configured: Option<f64>) -> Self {
         let mounts = cgroup::parse_mounts(&read(&root.join("proc/self/mountinfo")), root);
         let limits = Limits::read(root, &mounts);
         let counters = Counters::read(root, &limits);

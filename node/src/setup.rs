@@ -136,7 +136,7 @@ async fn recover(
     let single = NodeRestore::open(target, options.is_drill)?;
     let is_single = Box::pin(backups::is_single_node_backup(single.settings(), location)).await;
     let is_single = is_single.map_err(|error| unusable_backup(&error))?;
-    let volumes = Box::pin(backups::of_volumes(single.settings(), location)).await;
+    let volumes = Box::pin(backups::latest_volume_backups(single.settings(), location)).await;
     let notes = match volumes {
         volumes if options.is_drill => {
             verify_volumes(

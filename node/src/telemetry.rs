@@ -56,7 +56,7 @@ struct Traces {
 
 /// Links spans to W3C trace context through the OpenTelemetry layer.
 #[derive(Debug)]
-struct OtelPropagate;
+struct OtelPropagator;
 
 /// Histogram bucket bounds that double each time, as in the Event Gateway's histograms.
 fn doubling_buckets(first: f64, count: u32) -> Vec<f64> {
@@ -197,7 +197,7 @@ impl Metrics {
     pub fn propagate(&self) -> Option<Arc<dyn TracePropagator>> {
         self.traces
             .as_ref()
-            .map(|_| Arc::new(OtelPropagate) as Arc<dyn TracePropagator>)
+            .map(|_| Arc::new(OtelPropagator) as Arc<dyn TracePropagator>)
     }
 
     /// Makes a request's span a child of the trace in its headers; `None` if no traces are exported.
@@ -209,11 +209,11 @@ impl Metrics {
 
 /// Makes a span a child of the trace in a request's headers, and returns the context to pass on.
 fn continue_trace(headers: &http::HeaderMap, span: &tracing::Span) -> TraceContext {
-    OtelPropagate.set_parent(span, &gateway::incoming_trace(headers, None));
-    OtelPropagate.context(span)
+    OtelPropagator.set_parent(span, &gateway::incoming_trace(headers, None));
+    OtelPropagator.context(span)
 }
 
-impl TracePropagator for OtelPropagate {
+impl TracePropagator for OtelPropagator {
     fn set_parent(&self, span: &tracing::Span, trace: &TraceContext) {
         let context = TraceContextPropagator::new().extract(&Headers(trace));
         // This fails only for a span that was already entered, and this one was not.

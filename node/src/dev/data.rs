@@ -16,7 +16,9 @@ const GIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Creates and protects the directory. Warns if git already tracks it, because `.gitignore` does not untrack files.
 pub(super) async fn prepare(dir: &Path) -> anyhow::Result<()> {
     // A cluster's data directory is inside the project's.
-    let project = dir.parent().filter(|it| data_dir::has_default_name(it));
+    let project = dir
+        .parent()
+        .filter(|parent| data_dir::has_default_name(parent));
     for dir in project.into_iter().chain([dir]) {
         data_dir::prepare(dir).with_context(|| format!("node.data_dir {}", dir.display()))?;
     }

@@ -61,7 +61,7 @@ impl Drainer {
         let (listing, mut follower) = Follower::start(&self.store, PREFIX).await;
         let mut mark = find_mark(&listing, &key);
         loop {
-            self.remember(mark.is_some()).await;
+            self.persist_mark(mark.is_some()).await;
             let known = mark;
             mark = tokio::select! {
                 next = next_mark(&mut follower, &key, known) => next,
@@ -159,7 +159,7 @@ impl Drainer {
             .send_if_modified(|paused| std::mem::replace(paused, is_paused) != is_paused)
     }
 
-    async fn remember(&self, is_drained: bool) {
+    async fn persist_mark(&self, is_drained: bool) {
         let path = self.settings.node.data_dir.join(FILE);
         let written = if is_drained {
             tokio::fs::write(&path, "").await

@@ -62,7 +62,12 @@ impl Times {
         let mut fields = line.split_ascii_whitespace();
         let core = fields.next()?.strip_prefix("cpu")?.parse().ok()?;
         let [user, nice, system, idle, iowait, irq, softirq, steal]: [u64; 8] =
-            std::array::from_fn(|_| fields.next().and_then(|it| it.parse().ok()).unwrap_or(0));
+            std::array::from_fn(|_| {
+                fields
+                    .next()
+                    .and_then(|field| field.parse().ok())
+                    .unwrap_or(0)
+            });
         let busy = [user, nice, system, irq, softirq, steal];
         let times = Self {
             cores: 1,

@@ -38,7 +38,7 @@ impl Machine {
     }
 
     fn meter(&self, configured: Option<f64>) -> KernelMeter {
-        KernelMeter::below(self.0.path(), configured)
+        KernelMeter::with_root(self.0.path(), configured)
     }
 }
 
@@ -102,7 +102,7 @@ async fn version_1_uses_throttling_and_the_usage_of_a_matching_group() {
 #[tokio::test(start_paused = true)]
 async fn machine_without_proc_has_idle_processors() {
     let root = tempfile::tempdir().unwrap();
-    let meter = KernelMeter::below(root.path(), None);
+    let meter = KernelMeter::with_root(root.path(), None);
     let parallelism = std::thread::available_parallelism().unwrap().get();
     assert_eq!(next(&meter).await, (parallelism as f64, 0.0));
 }

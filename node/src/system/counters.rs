@@ -38,12 +38,12 @@ pub(super) struct Cost {
 }
 
 /// The measured allocations and traced system calls of one call.
-pub(super) struct Counted {
+pub(super) struct Measurement {
     allocations: usize,
     system_calls: Vec<String>,
 }
 
-impl Counted {
+impl Measurement {
     /// Asserts that the cost equals the budget. A lower cost fails too, because slack would hide later regressions.
     #[track_caller]
     pub(super) fn assert_cost(&self, budget: Cost) {
@@ -60,7 +60,7 @@ impl Counted {
 }
 
 /// Waits until a request succeeds, and then measures repetitions of it. The nodes must run on this thread.
-pub(super) async fn count(address: SocketAddr, request: String) -> Counted {
+pub(super) async fn count(address: SocketAddr, request: String) -> Measurement {
     // Run in a task, because waking the test's own future costs a system call.
     let task = TaskTracker::new().spawn(async move {
         let connect = || async {
@@ -68,7 +68,7 @@ pub(super) async fn count(address: SocketAddr, request: String) -> Counted {
             call(&mut stream, &request).await.map(|()| stream)
         };
         let mut stream = eventually("the function answers", WITHIN, connect).await;
-        Counted {
+        Measurement {
             allocations: allocations(&mut stream, &request).await,
             system_calls: system_calls(&mut stream, &request).await,
         }

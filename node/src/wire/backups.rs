@@ -84,7 +84,7 @@ pub(crate) async fn is_single_node_backup(
 ///
 /// # Errors
 /// Fails if `location` holds no backup or backups of several clusters, or if a file is damaged.
-pub(crate) async fn of_volumes(
+pub(crate) async fn latest_volume_backups(
     settings: &Settings,
     location: &str,
 ) -> anyhow::Result<Vec<volumes::LastBackup>> {

@@ -79,7 +79,7 @@ impl ClusterEndpoints for Cluster {
         }
         if let Some(queue) = self.queue.upgrade() {
             let announced = queue.announced_servers(LOOKUP_TIMEOUT).await;
-            servers.extend(announced.iter().map(|it| Server::nats(it)));
+            servers.extend(announced.iter().map(|url| Server::nats(url)));
         }
         let resolved = join_all(servers.iter().map(Server::endpoints)).await;
         let members = Arc::clone(&self.members.borrow());

@@ -57,14 +57,14 @@ enum Error {
 }
 
 /// The data to migrate, read from the node's files.
-struct Content {
+struct LocalContent {
     /// The records, grouped by [`catalog::transfer::commit_groups`].
     records: Vec<Vec<Entry>>,
     /// The queue's contents, or `None` if the queue is not moved.
     queue: Option<Export>,
 }
 
-struct Move<'a> {
+struct Migration<'a> {
     settings: &'a Settings,
     identity: &'a Identity,
     store: &'a dyn Store,
@@ -84,7 +84,7 @@ pub(crate) async fn move_to_etcd(
     let Some(members) = store.etcd() else {
         return Ok(());
     };
-    let task = Move {
+    let task = Migration {
         settings,
         identity,
         store,
@@ -94,7 +94,7 @@ pub(crate) async fn move_to_etcd(
     result.map_err(|error| StartError::MoveToEtcd(error.to_string()))
 }
 
-impl Move<'_> {
+impl Migration<'_> {
     async fn run(&self) -> Result<(), Error> {
         if !exists(&self.path(MARKER))? {
             return Ok(());
@@ -114,7 +114,7 @@ impl Move<'_> {
             tracing::info!(%error, "the move to etcd waits");
             backoff.sleep().await;
         }
-        if let Some(Content { records, queue }) = &content {
+        if let Some(LocalContent { records, queue }) = &content {
             tracing::info!(
                 records = records.iter().map(Vec::len).sum::<usize>(),
                 deliveries = queue.as_ref().map_or(0, Export::waiting_len),
@@ -126,7 +126,7 @@ impl Move<'_> {
     }
 
     /// Reads the node's files; `None` after the commit point.
-    async fn read(&self) -> Result<Option<Content>, Error> {
+    async fn read(&self) -> Result<Option<LocalContent>, Error> {
         let path = self.path(STORE);
         if !exists(&path)? {
             return Ok(None);
@@ -145,10 +145,10 @@ impl Move<'_> {
         if has_queue {
             queue = Some(export_embedded(self.settings).await?);
         }
-        Ok(Some(Content { records, queue }))
+        Ok(Some(LocalContent { records, queue }))
     }
 
-    async fn attempt(&self, content: Option<&Content>) -> Result<(), Error> {
+    async fn attempt(&self, content: Option<&LocalContent>) -> Result<(), Error> {
         let store = self.store;
         let node = self.identity.node_id().as_str();
         if let Some(content) = content

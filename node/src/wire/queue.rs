@@ -28,9 +28,9 @@ pub(crate) struct QueueParts<'a> {
 
 /// Reports dead nodes according to gossip.
 #[derive(Debug)]
-struct GossipDeaths(watch::Receiver<Arc<Members>>);
+struct GossipFailureDetector(watch::Receiver<Arc<Members>>);
 
-impl FailureDetector for GossipDeaths {
+impl FailureDetector for GossipFailureDetector {
     fn is_dead(&self, node: &NodeId, generation: Generation) -> bool {
         let members = Arc::clone(&self.0.borrow());
         // A restarted node has a new generation, so the process with the old one is dead.
@@ -166,7 +166,7 @@ async fn in_etcd(parts: &QueueParts<'_>) -> Result<Arc<dyn Queue>, StartError> {
         sessions_lost: metrics::counter!("hearth_queue_sessions_lost_total"),
         changes: Counters::exported(),
     };
-    let failure_detector = Arc::new(GossipDeaths(parts.membership.members()));
+    let failure_detector = Arc::new(GossipFailureDetector(parts.membership.members()));
     let opened = EtcdQueue::open(&store.etcd, &cluster.id, options, failure_detector, meters).await;
     let queue = opened.map_err(|error| StartError::Queue(error_chain(&error)))?;
     Ok(Arc::new(queue))
@@ -201,7 +201,7 @@ async fn in_nats(parts: &QueueParts<'_>) -> Result<Arc<dyn Queue>, StartError> {
         changes: Counters::exported(),
         dropped: metrics::counter!("hearth_dead_letters_dropped_total"),
     };
-    let failure_detector = Arc::new(GossipDeaths(parts.membership.members()));
+    let failure_detector = Arc::new(GossipFailureDetector(parts.membership.members()));
     let opened = JetStreamQueue::open(options, failure_detector, meters).await;
     let queue = opened.map_err(|error| StartError::Queue(error_chain(&error)))?;
     Ok(Arc::new(queue))

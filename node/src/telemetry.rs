@@ -22,6 +22,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry};
 
 mod fields;
+mod filter;
 mod logs;
 pub mod meters;
 mod otlp;
@@ -136,7 +137,8 @@ const BUCKETS: [f64; 15] = [
 ];
 
 fn log_layer(settings: &Settings) -> anyhow::Result<Box<dyn Layer<Registry> + Send + Sync>> {
-    let directives = format!("{SILENCED_TARGETS},{}", settings.logs.level);
+    let level = filter::translate_old_targets(&settings.logs.level);
+    let directives = format!("{SILENCED_TARGETS},{level}");
     let is_allowed =
         filter_fn(|metadata| may_log(metadata.target(), *metadata.level(), metadata.name()));
     let filter = EnvFilter::try_new(directives)?.and(is_allowed);

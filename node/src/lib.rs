@@ -14,7 +14,7 @@
 //!
 //! # Tests
 //!
-//! `system.rs` holds the warm path's budgets for allocations and system calls. `node/workload_tests.rs` checks every
+//! `system.rs` holds the warm path's budgets for allocations and system calls. `node/tests.rs` checks every
 //! kind of workload against deploys, secret changes, drains, restarts and memory pressure.
 
 pub mod addresses;

@@ -10,6 +10,7 @@ use cluster::Membership;
 use cluster::identity::Identity;
 use cluster::peer::server::PeerServer;
 use config::{Settings, Store};
+use providers::Launch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -22,6 +23,8 @@ mod drainer;
 mod jobs;
 mod secret_check;
 mod start;
+#[cfg(test)]
+mod tests;
 
 /// Time reserved at the end of a drain for stopping instances. Event delivery stops this long before the deadline.
 const EVENTS_MARGIN: Duration = Duration::from_secs(5);
@@ -130,6 +133,8 @@ fn port_option(key: &str) -> String {
 pub struct Node {
     settings: Arc<Settings>,
     store: Option<Arc<dyn Store>>,
+    /// Replaces the runtime that the settings select. Only tests set this.
+    container_runtime: Option<Arc<dyn Launch>>,
     default_engine: Option<String>,
     settings_file: Option<PathBuf>,
     agent: Option<Arc<machines::Agent>>,
@@ -163,6 +168,7 @@ impl Node {
         Self {
             settings: Arc::new(settings),
             store: None,
+            container_runtime: None,
             default_engine: None,
             settings_file: None,
             agent: None,

@@ -173,6 +173,16 @@ fn may_log(target: &str, level: Level, name: &str) -> bool {
 }
 
 impl Metrics {
+    /// Creates a handle that exports nothing and installs no global state.
+    #[cfg(test)]
+    pub(crate) fn disabled() -> Self {
+        Self {
+            prometheus: PrometheusBuilder::new().build_recorder().handle(),
+            traces: None,
+            logs: None,
+        }
+    }
+
     /// Moves histogram samples into their buckets until dropped. Samples would otherwise pile up on a node that is
     /// never scraped.
     pub async fn run_upkeep(self) {

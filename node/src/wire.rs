@@ -90,6 +90,8 @@ pub(crate) struct Backends<'a> {
     pub(crate) user_namespaces: &'a OnceLock<Result<(), String>>,
     /// Calls AWS with the node's credentials.
     pub(crate) aws: AwsClient,
+    /// Replaces the runtime that the settings select.
+    pub(crate) container_runtime: Option<Arc<dyn Launch>>,
     /// The URL of the engine if `docker.host` is not set.
     pub(crate) default_engine: Option<String>,
     /// If false, the node starts without any provider.
@@ -358,8 +360,13 @@ impl Backends<'_> {
         let mut container = None;
         let mut process = None;
         if self.runs_functions {
-            container =
-                containers::open(setup, self.default_engine.clone(), self.user_namespaces).await?;
+            container = match &self.container_runtime {
+                Some(runtime) => Some(Arc::clone(runtime)),
+                None => {
+                    containers::open(setup, self.default_engine.clone(), self.user_namespaces)
+                        .await?
+                }
+            };
             process = self.processes(&outputs, secrets, tracker, stop)?;
         }
         let launchers = Launchers { container, process };

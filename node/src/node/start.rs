@@ -19,6 +19,7 @@ use config::settings::{QueueBackend, Secret};
 use config::{Keyring, Settings, Store};
 use gateway::{Access, Edge, InnerListener, Listeners};
 use monitor::{DoctorArgs, Monitor};
+use providers::Launch;
 use providers_local::Callers;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -59,6 +60,7 @@ struct Startup<'a> {
     identity: &'a Identity,
     metrics: &'a Metrics,
     aws: wire::AwsClient,
+    container_runtime: Option<Arc<dyn Launch>>,
     default_engine: Option<String>,
     settings_file: Option<PathBuf>,
     agent: Option<Arc<machines::Agent>>,
@@ -110,6 +112,7 @@ impl Node {
             identity: &identity,
             metrics,
             aws,
+            container_runtime: self.container_runtime,
             default_engine: self.default_engine,
             settings_file: self.settings_file,
             is_drill: match &self.agent {
@@ -400,6 +403,7 @@ impl Startup<'_> {
             firewall_failures: self.firewall_failures.clone(),
             user_namespaces: &self.user_namespaces,
             aws: self.aws.clone(),
+            container_runtime: self.container_runtime.clone(),
             default_engine: self.default_engine.clone(),
             runs_functions: !self.is_drill,
         };

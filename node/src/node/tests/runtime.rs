@@ -1,0 +1,446 @@
+//! A fake container runtime with disks. Unlike the scripted `FakeProvider`, it derives an instance's behaviour from its
+//! function record, and records what runs across all nodes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::ensure;
+use boxed_async::boxed_async;
+use parking_lot::Mutex;
+use protocol::function::EventFormat;
+use protocol::invocation::Body;
+use protocol::{DiskId, Function, Generation, InstanceId, Invocation, Phases, Reply, Volume};
+use providers::{
+    DiskArchive, DiskSnapshot, DiskStatus, Disks, Error, FoundInstance, Invoke, Launch, LaunchSpec,
+    LaunchedInstance, ProviderEvent, VolumeMount,
+};
+use serde_json::{Value, json};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+
+use super::cluster::{POLL_INTERVAL, TIMEOUT};
+
+/// A worker with this `BUILD` variable crashes at startup. Other workloads crash on every request.
+pub(super) const BROKEN_BUILD: &str = "broken";
+
+const START_TIME: Duration = Duration::from_millis(300);
+const STOP_TIME: Duration = Duration::from_millis(300);
+/// Longer than any pause within a rollout, such as the backoff of a single worker that found another replica.
+const QUIET_PERIOD: Duration = Duration::from_secs(5);
+
+/// The instances on all nodes.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Instances(Arc<Mutex<State>>);
+
+#[derive(Debug, Default)]
+struct State {
+    alive: Vec<Instance>,
+    next_id: u32,
+    /// The function under test.
+    tracked: String,
+    timeline: Vec<(Instant, String)>,
+    lifetimes: Lifetimes,
+    has_disk_conflict: bool,
+}
+
+/// How the lifetimes of the tracked function's instances related to each other.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Lifetimes {
+    /// At some point, two instances existed, counting those that were starting or stopping.
+    pub(super) had_overlap: bool,
+    /// At some point, no instance was ready.
+    pub(super) had_gap: bool,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Instance {
+    pub(super) id: InstanceId,
+    pub(super) node: usize,
+    pub(super) build: String,
+    pub(super) secret: String,
+    phase: Phase,
+    disks: Vec<DiskId>,
+    listing: FoundInstance,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Phase {
+    Starting,
+    Ready,
+    Stopping,
+    Exited,
+}
+
+impl Instances {
+    pub(super) fn track(&self, function: &str) {
+        let mut state = self.0.lock();
+        state.tracked = function.to_owned();
+        state.timeline.clear();
+    }
+
+    pub(super) fn running(&self) -> Vec<Instance> {
+        self.0.lock().tracked().cloned().collect()
+    }
+
+    pub(super) fn take_lifetimes(&self) -> Lifetimes {
+        std::mem::take(&mut self.0.lock().lifetimes)
+    }
+
+    pub(super) fn check_disks(&self) -> anyhow::Result<()> {
+        ensure!(
+            !self.0.lock().has_disk_conflict,
+            "an instance was started on a disk that is missing or in use"
+        );
+        Ok(())
+    }
+
+    /// Waits until no instance has started or stopped for [`QUIET_PERIOD`].
+    pub(super) async fn settle(&self) -> anyhow::Result<()> {
+        sleep(QUIET_PERIOD).await;
+        self.wait_until("instances keep starting and stopping", |state| {
+            let last_change = state.timeline.last();
+            last_change.is_none_or(|(time, _)| time.elapsed() >= QUIET_PERIOD)
+        })
+        .await
+    }
+
+    pub(super) async fn wait_until_empty(&self) -> anyhow::Result<()> {
+        self.wait_until("an instance was leaked", |state| state.alive.is_empty())
+            .await
+    }
+
+    pub(super) fn timeline(&self) -> String {
+        let timeline = &self.0.lock().timeline;
+        let line = |(time, change): &(Instant, String)| {
+            format!("{:>10.2?} {change}", *time - timeline[0].0)
+        };
+        timeline.iter().map(line).collect::<Vec<_>>().join("\n")
+    }
+
+    /// Returns an error on timeout instead of panicking, so that the remaining cells still run.
+    async fn wait_until(&self, failure: &str, is_done: fn(&State) -> bool) -> anyhow::Result<()> {
+        let began = Instant::now();
+        while !is_done(&self.0.lock()) {
+            ensure!(began.elapsed() < TIMEOUT, "{failure}");
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    fn is_releasing(&self, disk: &DiskId) -> bool {
+        let state = self.0.lock();
+        state
+            .alive
+            .iter()
+            .any(|instance| instance.phase == Phase::Stopping && instance.disks.contains(disk))
+    }
+
+    fn find(&self, id: &InstanceId) -> Option<Instance> {
+        let state = self.0.lock();
+        state
+            .alive
+            .iter()
+            .find(|instance| instance.id == *id)
+            .cloned()
+    }
+
+    fn set_phase(&self, id: &InstanceId, phase: Phase) {
+        let state = &mut *self.0.lock();
+        let Some(instance) = state.alive.iter_mut().find(|instance| instance.id == *id) else {
+            return;
+        };
+        instance.phase = phase;
+        let Instance {
+            node,
+            build,
+            secret,
+            ..
+        } = instance;
+        let change = format!("n{node} {id} build={build} secret={secret} {phase:?}");
+        state.timeline.push((Instant::now(), change));
+        state
+            .alive
+            .retain(|instance| instance.phase != Phase::Exited);
+        let phases: Vec<_> = state.tracked().map(|instance| instance.phase).collect();
+        state.lifetimes.had_overlap |= phases.len() > 1;
+        state.lifetimes.had_gap |= !phases.contains(&Phase::Ready);
+    }
+}
+
+impl State {
+    fn tracked(&self) -> impl Iterator<Item = &Instance> {
+        self.alive
+            .iter()
+            .filter(|instance| instance.listing.function_id.as_str() == self.tracked)
+    }
+
+    fn is_mounted(&self, disk: &DiskId) -> bool {
+        self.alive
+            .iter()
+            .any(|instance| instance.disks.contains(disk))
+    }
+}
+
+/// The container runtime of one node.
+#[derive(Debug, Clone)]
+pub(super) struct FakeRuntime {
+    node: usize,
+    instances: Instances,
+    host: Arc<Mutex<Host>>,
+}
+
+#[derive(Debug)]
+struct Host {
+    generation: Generation,
+    volumes: Vec<Volume>,
+    /// Keeps the channel of [`Launch::watch`] open.
+    watcher: Option<mpsc::Sender<ProviderEvent>>,
+}
+
+impl FakeRuntime {
+    pub(super) fn new(node: usize, instances: Instances) -> Self {
+        let host = Host {
+            generation: Generation(0),
+            volumes: Vec::new(),
+            watcher: None,
+        };
+        Self {
+            node,
+            instances,
+            host: Arc::new(Mutex::new(host)),
+        }
+    }
+
+    pub(super) fn set_generation(&self, generation: Generation) {
+        self.host.lock().generation = generation;
+    }
+
+    fn create_instance(&self, spec: &LaunchSpec) -> Result<Instance, Error> {
+        let host = self.host.lock();
+        let mut state = self.instances.0.lock();
+        let disks: Vec<_> = spec
+            .volumes
+            .iter()
+            .map(|mount| mount.volume.disk.clone())
+            .collect();
+        for disk in &disks {
+            if state.is_mounted(disk) || !host.volumes.iter().any(|volume| volume.disk == *disk) {
+                state.has_disk_conflict = true;
+                let why = "the disk is missing or in use".to_owned();
+                return Err(Error::StartFailed { why });
+            }
+        }
+        state.next_id += 1;
+        let id: InstanceId = format!("fake-{}", state.next_id).parse().unwrap();
+        let record = json!(*spec.function);
+        let build = record["provider"]["env"]["BUILD"].as_str();
+        let secret = spec.secrets.env.first().map(|(_, value)| value.expose());
+        let instance = Instance {
+            id: id.clone(),
+            node: self.node,
+            build: build.unwrap_or_default().to_owned(),
+            secret: String::from_utf8_lossy(secret.unwrap_or_default()).into_owned(),
+            phase: Phase::Starting,
+            disks,
+            listing: FoundInstance {
+                id,
+                space: spec.function.space.clone(),
+                function_id: spec.function.function_id.clone(),
+                key: spec.key,
+                generation: host.generation,
+                is_adoptable: true,
+                created_at: support::clock::now(),
+            },
+        };
+        state.alive.push(instance.clone());
+        Ok(instance)
+    }
+
+    fn connect(&self, id: &InstanceId) -> Arc<dyn Invoke> {
+        Arc::new(Connection {
+            id: id.clone(),
+            instances: self.instances.clone(),
+        })
+    }
+}
+
+#[boxed_async]
+impl Launch for FakeRuntime {
+    async fn start(&self, spec: LaunchSpec) -> Result<LaunchedInstance, Error> {
+        // Like the real runtime, wait for a stopping instance to release the disk.
+        while spec
+            .volumes
+            .iter()
+            .any(|mount| self.instances.is_releasing(&mount.volume.disk))
+        {
+            sleep(POLL_INTERVAL).await;
+        }
+        let Instance { id, build, .. } = self.create_instance(&spec)?;
+        let invoke = self.connect(&id);
+        self.instances.set_phase(&id, Phase::Starting);
+        sleep(START_TIME).await;
+        if spec.function.worker && build == BROKEN_BUILD {
+            let why = "the program crashed".to_owned();
+            return Err(Error::StartFailed { why });
+        }
+        self.instances.set_phase(&id, Phase::Ready);
+        Ok(LaunchedInstance {
+            id,
+            invoke,
+            phases: Phases::default(),
+        })
+    }
+
+    async fn run(&self, _: LaunchSpec, _: &Invocation) -> (Phases, Result<Reply, Error>) {
+        (Phases::default(), Err(unsupported()))
+    }
+
+    async fn stop(&self, id: &InstanceId) -> Result<(), Error> {
+        self.instances.set_phase(id, Phase::Stopping);
+        sleep(STOP_TIME).await;
+        self.instances.set_phase(id, Phase::Exited);
+        Ok(())
+    }
+
+    fn disks(&self) -> Option<Arc<dyn Disks>> {
+        Some(Arc::new(self.clone()))
+    }
+
+    async fn freeze(&self, _: &InstanceId) -> Result<(), Error> {
+        Ok(())
+    }
+
+    async fn list(&self) -> Result<Vec<FoundInstance>, Error> {
+        let state = self.instances.0.lock();
+        let local = state
+            .alive
+            .iter()
+            .filter(|instance| instance.node == self.node);
+        Ok(local.map(|instance| instance.listing.clone()).collect())
+    }
+
+    async fn adopt(
+        &self,
+        found: &FoundInstance,
+        _: Arc<Function>,
+    ) -> Result<Arc<dyn Invoke>, Error> {
+        Ok(self.connect(&found.id))
+    }
+
+    fn watch(&self) -> mpsc::Receiver<ProviderEvent> {
+        let (sender, receiver) = mpsc::channel(1);
+        self.host.lock().watcher = Some(sender);
+        receiver
+    }
+
+    fn images(&self) -> Arc<Vec<String>> {
+        Arc::new(vec![image_digest()])
+    }
+
+    fn is_available(&self) -> bool {
+        true
+    }
+
+    async fn resolve_present(&self, _: &str) -> Result<Option<String>, Error> {
+        Ok(Some(image_digest()))
+    }
+
+    async fn resolve_remote(&self, _: &str) -> Result<String, Error> {
+        Ok(image_digest())
+    }
+}
+
+#[boxed_async]
+impl Disks for FakeRuntime {
+    async fn create(&self, mount: &VolumeMount, _: &Function) -> Result<(), Error> {
+        self.relabel(&mount.volume).await
+    }
+
+    async fn import(&self, _: &Volume, _: DiskArchive) -> Result<(), Error> {
+        Err(unsupported())
+    }
+
+    async fn snapshot(&self, _: &[DiskId]) -> Result<DiskSnapshot, Error> {
+        Err(unsupported())
+    }
+
+    async fn relabel(&self, volume: &Volume) -> Result<(), Error> {
+        self.delete(&volume.disk).await?;
+        self.host.lock().volumes.push(volume.clone());
+        Ok(())
+    }
+
+    async fn delete(&self, disk: &DiskId) -> Result<(), Error> {
+        self.host
+            .lock()
+            .volumes
+            .retain(|volume| volume.disk != *disk);
+        Ok(())
+    }
+
+    async fn list(&self) -> Result<Vec<DiskStatus>, Error> {
+        let status = |volume: &Volume| DiskStatus {
+            volume: volume.clone(),
+            used_bytes: 0,
+            is_in_use: self.instances.0.lock().is_mounted(&volume.disk),
+        };
+        Ok(self.host.lock().volumes.iter().map(status).collect())
+    }
+
+    async fn available_bytes(&self) -> Result<u64, Error> {
+        Ok(1 << 40)
+    }
+}
+
+#[derive(Debug)]
+struct Connection {
+    id: InstanceId,
+    instances: Instances,
+}
+
+#[boxed_async]
+impl Invoke for Connection {
+    async fn invoke(&self, function: &Function, invocation: &Invocation) -> Result<Reply, Error> {
+        let instance = self.instances.find(&self.id);
+        let Some(instance) = instance.filter(|instance| instance.phase == Phase::Ready) else {
+            return Err(Error::unreachable("the instance has stopped"));
+        };
+        if instance.build == BROKEN_BUILD {
+            let why = "the program crashed".to_owned();
+            return Err(Error::Interrupted { why });
+        }
+        // Like real frameworks, a Lambda handler fails on an event in another format.
+        let event: Value = serde_json::from_slice(&invocation.payload).unwrap_or_default();
+        let is_understood = match function.event_format() {
+            EventFormat::ApigatewayV1 => event["requestContext"]["resourcePath"].is_string(),
+            EventFormat::Alb => event["requestContext"]["elb"].is_object(),
+            _ => true,
+        };
+        let status = if is_understood { 200 } else { 500 };
+        let body = json!({"statusCode": status, "body": ""});
+        Ok(Reply {
+            status: 200,
+            content_type: Some("application/json".into()),
+            body: Body::Whole(body.to_string().into()),
+            ..Reply::default()
+        })
+    }
+}
+
+/// Removes the instance if its start failed or was cancelled.
+impl Drop for Connection {
+    fn drop(&mut self) {
+        let instance = self.instances.find(&self.id);
+        if instance.is_some_and(|instance| instance.phase == Phase::Starting) {
+            self.instances.set_phase(&self.id, Phase::Exited);
+        }
+    }
+}
+
+fn image_digest() -> String {
+    format!("sha256:{}", "a".repeat(64))
+}
+
+fn unsupported() -> Error {
+    Error::unreachable("the fake runtime does not support this")
+}

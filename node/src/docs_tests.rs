@@ -12,8 +12,9 @@ use crate::telemetry::meters::{METERS, Meter};
 /// Set to write the generated page instead of comparing it.
 const REGENERATE: &str = "HEARTH_REGENERATE";
 
-/// Names that look like those of metrics: the exports of plugins, a label of Prometheus, and a prefix.
-const NOT_METRICS: [&str; 5] = [
+/// Names that look like metrics: a former crate, plugin exports, a Prometheus label, and a prefix.
+const NOT_METRICS: [&str; 6] = [
+    "gateway_events",
     "hearth_alloc",
     "hearth_handle",
     "hearth_hooks",
@@ -149,7 +150,7 @@ fn named_tests(line: &str) -> Vec<(&str, &str)> {
         if span.ends_with(".rs") {
             file = span;
         } else {
-            tests.push((file, span))
+            tests.push((file, span));
         }
     }
     tests

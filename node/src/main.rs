@@ -1,4 +1,4 @@
-//! The binary `hearth`.
+//! Entry point of the `hearth` binary.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -34,8 +34,8 @@ fn main() -> ExitCode {
         return machines::exec_etcd(std::env::args_os().skip(2));
     }
     if first == dev::GUARD {
-        // Before the runtime and the parser are set up: one guard runs for each instance, so it must be small, and the following
-        // arguments belong to its command.
+        // Dispatch before setting up the runtime and the parser. Every instance has a guard, so guards must use little
+        // memory, and the remaining arguments belong to the guarded command.
         let arguments = open_files::restore_limit(std::env::args_os().skip(2));
         return providers_local::process::guard::main(arguments);
     }
@@ -116,7 +116,7 @@ async fn run_node(settings: Settings, file: Option<&Path>) -> ExitCode {
         Err(error) => return fail(&format!("{error:#}"), EXIT_SETTINGS),
     };
     open_files::raise_limit();
-    // Before the node starts: as soon as it accepts clients, a signal must drain it.
+    // Install the handlers first, because a signal must drain the node as soon as it accepts clients.
     let mut signals = match Signals::take() {
         Ok(signals) => signals,
         Err(error) => return fail(&format!("cannot handle signals: {error}"), EXIT_UNAVAILABLE),
@@ -134,7 +134,7 @@ async fn run_node(settings: Settings, file: Option<&Path>) -> ExitCode {
     };
     let node = Node::new(settings).with_settings_file(file.map(Path::to_owned));
     let code = Box::pin(serve(node, agent.as_ref(), &telemetry, &mut signals)).await;
-    // Last, since the drain needs etcd.
+    // Stop the agent last, because the drain needs its etcd.
     if let Some(agent) = agent {
         agent.stop().await;
     }
@@ -152,7 +152,7 @@ async fn serve(
     if let Some(agent) = agent {
         node = node.with_agent(agent.agent());
     }
-    // A service must not change its engine because somebody's Docker client is set to another one.
+    // A service must not switch engines when a user changes their Docker context.
     if Path::new(DOCKER_SOCKET).exists() {
         node = node.with_default_engine(format!("unix://{DOCKER_SOCKET}"));
     }

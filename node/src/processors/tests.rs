@@ -7,7 +7,7 @@ const HYBRID: &str = "1 0 0:1 / /sys/cpu rw - cgroup cgroup rw,cpu
 2 0 0:2 / /sys/cpuacct rw - cgroup cgroup rw,cpuacct
 3 0 0:3 / /sys/unified rw - cgroup2 cgroup2 rw";
 
-/// The kernel's files of a machine with three cores, of which the node may use two.
+/// Fake `/proc` and `/sys` files for a machine with three cores, two of which the node may use.
 struct Machine(TempDir);
 
 impl Machine {
@@ -38,11 +38,11 @@ impl Machine {
     }
 
     fn meter(&self, configured: Option<f64>) -> KernelMeter {
-        KernelMeter::below(self.0.path(), configured)
+        KernelMeter::with_root(self.0.path(), configured)
     }
 }
 
-/// The processors and their utilization one second later.
+/// Advances the clock by a second, and returns the CPU count and utilization.
 async fn next(meter: &KernelMeter) -> (f64, f64) {
     tokio::time::advance(Duration::from_secs(1)).await;
     let sample = meter.sample();
@@ -102,7 +102,7 @@ async fn version_1_uses_throttling_and_the_usage_of_a_matching_group() {
 #[tokio::test(start_paused = true)]
 async fn machine_without_proc_has_idle_processors() {
     let root = tempfile::tempdir().unwrap();
-    let meter = KernelMeter::below(root.path(), None);
+    let meter = KernelMeter::with_root(root.path(), None);
     let parallelism = std::thread::available_parallelism().unwrap().get();
     assert_eq!(next(&meter).await, (parallelism as f64, 0.0));
 }

@@ -35,7 +35,31 @@ impl Invoker {
             return pick(&local, &peers, &request);
         }
         let (local, peers, request) = self.view(registered, pool, attempt, Detail::All);
-        pick(&local, &peers, &request)
+        self.pick_with_eviction(registered, &local, &peers, &request)
+    }
+
+    /// Like [`pick`], but tries a full peer rather than reject the call. Gossip does not say how much of a peer's memory
+    /// belongs to idle instances, which it can evict.
+    pub(super) fn pick_with_eviction(
+        &self,
+        registered: &RegisteredFunction,
+        local: &Local,
+        peers: &[Remote],
+        request: &PickRequest,
+    ) -> Choice {
+        let choice = pick(local, peers, request);
+        if choice != Choice::Shed(ShedReason::NoRoom) {
+            return choice;
+        }
+        let routes = self.parts.routes.load();
+        let memory_mb = u64::from(registered.function.limits().memory_mb);
+        let mut peers = peers.to_vec();
+        for peer in &mut peers {
+            let route = routes.peers.get(&peer.id);
+            peer.site.has_room =
+                route.is_some_and(|route| memory_mb <= route.state.load.memory_max_mb);
+        }
+        pick(local, &peers, request)
     }
 
     /// Chooses as [`Self::choose`] does. A node that has just started may not know its peers yet. If it cannot run the function

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::choose::Detail;
 use super::{Attempt, Invoker, Mode};
-use crate::router::pick::{Choice, Local, Remote, ShedReason, pick};
+use crate::router::pick::{Choice, Local, Remote, ShedReason};
 use crate::router::site::Site;
 
 impl Invoker {
@@ -45,7 +45,7 @@ impl Invoker {
         };
         let attempt = Attempt::new(Mode::Call);
         let (local, peers, request) = self.view(registered, pool, &attempt, Detail::All);
-        let choice = pick(&local, &peers, &request);
+        let choice = self.pick_with_eviction(registered, &local, &peers, &request);
         let routes = self.parts.routes.load();
         let name =
             |id: &protocol::NodeId| routes.peers.get(id).map(|route| route.peer.name.clone());

@@ -191,8 +191,7 @@ async fn check_cell(
             Drain => app.client.set_drained(old.node, true).await?,
             Restart => cluster.restart(old.node).await?,
             MemoryPressure => {
-                // Call the node itself, because peers do not forward to a node that looks full.
-                let fits = cluster.client(old.node).try_fill_memory(old.node).await?;
+                let fits = app.client.try_fill_memory(old.node).await?;
                 ensure!(fits == (expected == Stopped), "large function ran: {fits}");
             }
         }

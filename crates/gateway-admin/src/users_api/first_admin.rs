@@ -98,8 +98,9 @@ pub(super) struct RecoveredAdmin {
     user_id: String,
 }
 
-/// Create an admin, or promote an account and reset its password, using a one-time token from the node's data
-/// directory.
+/// Create an admin, or promote an account and reset its password.
+///
+/// Requires a one-time token from the node's data directory.
 #[utoipa::path(
     post,
     path = "/api/v1/admin/recover",

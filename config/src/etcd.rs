@@ -38,7 +38,7 @@ pub use compaction::{CompactionSchedule, StorageUsage};
 pub(crate) use fault::is_revision_gone;
 pub use fault::{Fault, FaultKind};
 pub use health::{MemberHealth, MemberStatus};
-pub use listing::Listed;
+pub use listing::RangeListing;
 pub use member::Member;
 pub use peer_port::endpoints_with_peer_port;
 pub use snapshot::save_snapshot;

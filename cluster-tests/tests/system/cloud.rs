@@ -209,7 +209,10 @@ async fn aws_refusal_is_reported_with_its_message() {
         (large.status, large.error.as_deref()),
         (413, Some("payload_too_large"))
     );
-    assert!(error(&large).contains("accepts at most 1048576"), "{large:?}");
+    assert!(
+        error(&large).contains("accepts at most 1048576"),
+        "{large:?}"
+    );
 
     moto.kill9();
     let answer = node.invoke("text", json!({"a": 1})).await;

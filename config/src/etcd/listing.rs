@@ -22,7 +22,7 @@ const TRIES_MAX: usize = 5;
 
 /// Records of a range, in the order of their keys, as they were at one revision.
 #[derive(Debug, Default)]
-pub struct Listed {
+pub struct RangeListing {
     /// The records.
     pub records: Vec<KeyValue>,
     /// The header of the first response; `None` if no page was requested.
@@ -49,7 +49,7 @@ impl Members {
         end: &[u8],
         max: usize,
         time: Duration,
-    ) -> Result<Listed, Error> {
+    ) -> Result<RangeListing, Error> {
         for _ in 0..TRIES_MAX {
             if let Some(listed) = self.try_list(from, end, max, time).await? {
                 return Ok(listed);
@@ -67,10 +67,10 @@ impl Members {
         end: &[u8],
         max: usize,
         time: Duration,
-    ) -> Result<Option<Listed>, Error> {
-        let mut listed = Listed {
+    ) -> Result<Option<RangeListing>, Error> {
+        let mut listed = RangeListing {
             next: Some(from.to_vec()),
-            ..Listed::default()
+            ..RangeListing::default()
         };
         let mut len = FIRST_LEN;
         while listed.records.len() < max
@@ -121,7 +121,7 @@ impl Members {
     }
 }
 
-impl Listed {
+impl RangeListing {
     /// Adds a page, and returns how many records the next one should have.
     fn add(&mut self, mut page: GetResponse) -> usize {
         let more = page.more();

@@ -281,7 +281,7 @@ impl FakeProvider {
                 });
                 let stream = BodyStream::new(None, invocation.deadline, pieces);
                 let is_websocket =
-                    (invocation.request_stream()).is_some_and(|it| it.is_websocket());
+                    (invocation.request_stream()).is_some_and(|stream| stream.is_websocket());
                 Ok(Reply {
                     status: if is_websocket { 101 } else { 200 },
                     ..reply(Body::Stream(stream))

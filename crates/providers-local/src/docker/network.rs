@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use bollard::models::{Network as Listed, NetworkCreateRequest};
+use bollard::models::{Network as EngineNetwork, NetworkCreateRequest};
 use bollard::query_parameters::ListNetworksOptionsBuilder;
 use protocol::InstanceKey;
 use tokio::sync::Mutex;
@@ -256,7 +256,7 @@ async fn oldest(engine: &Engine, name: &str) -> Result<Option<Network>, CallErro
     Ok(matching.min_by_key(creation_order).and_then(network))
 }
 
-fn network(listed: Listed) -> Option<Network> {
+fn network(listed: EngineNetwork) -> Option<Network> {
     let pools = listed.ipam.and_then(|ipam| ipam.config);
     let gateways = pools.into_iter().flatten().filter_map(|pool| pool.gateway);
     // Some engines append the length of the subnet's prefix.
@@ -279,7 +279,7 @@ fn network(listed: Listed) -> Option<Network> {
     })
 }
 
-fn creation_order(network: &Listed) -> (String, Option<String>) {
+fn creation_order(network: &EngineNetwork) -> (String, Option<String>) {
     (
         network
             .created
@@ -306,7 +306,7 @@ mod tests {
 
     #[test]
     fn only_a_unique_name_identifies_a_bridge() {
-        let listed = |name: Option<&str>, labels: &[(&str, &str)]| Listed {
+        let listed = |name: Option<&str>, labels: &[(&str, &str)]| EngineNetwork {
             id: Some("0123456789abcdef".into()),
             options: name.map(|name| [(BRIDGE_NAME.to_owned(), name.to_owned())].into()),
             labels: Some(
@@ -315,7 +315,7 @@ mod tests {
                     .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
                     .collect(),
             ),
-            ..Listed::default()
+            ..EngineNetwork::default()
         };
         let ours = [(labels::BRIDGE, "hth1")];
         // Earlier versions set only this label, and derived the bridge's name from the network's, which other engines may have

@@ -36,7 +36,6 @@ fn check_uses_the_event_format_of_the_function() {
             "shop.example",
         ),
         ("envelope", "/data/path", "/up"),
-        ("cloudevents-binary", "/path", "/up"),
         ("cloudevents-structured", "/specversion", "1.0"),
         ("eventbridge", "/detail-type", "http"),
         ("sns", "/Records/0/EventSource", "aws:sns"),

@@ -323,6 +323,9 @@ fn only_listed_files_read_the_clock_of_the_machine() {
         "/instances/journal.rs",
         "/actors/src/executor.rs",
         "/machines/src/layout.rs",
+        "/machines/src/agent/maintenance.rs",
+        "/accounts/src/recovery.rs",
+        "/log-store/src/store.rs",
         "/move_to_etcd/check.rs",
     ];
     let metadata = metadata();

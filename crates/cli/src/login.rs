@@ -5,7 +5,7 @@ use protocol::Space;
 use reqwest::StatusCode;
 use serde_json::json;
 
-use crate::api::{Api, paths};
+use crate::api::{Api, LOG_IN_HINT, paths};
 use crate::console::Console;
 use crate::credentials::{self, Login};
 use crate::failure::Failure;
@@ -14,6 +14,8 @@ use crate::password::PasswordArgs;
 use crate::user::CurrentUser;
 
 mod browser;
+
+const WRONG_PASSWORD_HINT: &str = "check the email and password; an admin can reset a password with `hearth admin set-password EMAIL`";
 
 #[derive(Debug, Clone, Args)]
 #[command(mut_arg("password_file", |file| file.requires("email")))]
@@ -64,11 +66,19 @@ async fn with_password(options: &Options, email: &str, password: &str) -> Result
         .call(call)
         .await?
         .accept()
-        .map_err(|failure| {
-            if !failure.message.contains("auth.passwords") {
-                return failure;
+        .map_err(|mut failure| {
+            if failure.message.contains("auth.passwords") {
+                return Failure::new(failure.exit, failure.message)
+                    .hint("run `hearth login` without an email");
             }
-            Failure::new(failure.exit, failure.message).hint("run `hearth login` without an email")
+            if let Some(hint) = failure
+                .hints
+                .iter_mut()
+                .find(|hint| hint.as_str() == LOG_IN_HINT)
+            {
+                WRONG_PASSWORD_HINT.clone_into(hint);
+            }
+            failure
         })?;
     Ok(Login::new(options, email, response.json()?))
 }

@@ -120,6 +120,12 @@ async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failur
     if options.json {
         return Ok(console.json(&json!({ "spaces": spaces }).to_string())?);
     }
+    if spaces.is_empty() {
+        writeln!(
+            console.err,
+            "no spaces to list; a space appears here once it has functions or other records and you can access it"
+        )?;
+    }
     Ok(console.text(&spaces.join("\n"))?)
 }
 
@@ -189,5 +195,18 @@ pub(crate) fn shown(limits: &Value) -> String {
     match limits.as_object() {
         Some(_) => limits.to_string(),
         None => "default".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::{Server, check_ok};
+
+    #[test]
+    fn empty_list_is_explained_on_stderr() {
+        let server = Server::new(&[("200 OK", &[], r#"{"spaces":[]}"#)]);
+        let outcome = server.run("space list");
+        check_ok(&outcome, "");
+        assert!(outcome.err.contains("no spaces to list"), "{outcome:?}");
     }
 }

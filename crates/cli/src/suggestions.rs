@@ -5,7 +5,7 @@ use clap::error::ContextKind;
 use crate::failure::Failure;
 
 #[rustfmt::skip]
-const HINTS: [(&[&str], &str); 10] = [
+const HINTS: [(&[&str], &str); 11] = [
     (&["deploy", "apply", "app deploy", "function deploy"], "`hearth up` deploys the application or function in this directory"),
     (&["status"], "`hearth cluster` shows the nodes, `hearth app list` the applications, and `hearth doctor` any problems"),
     (&["nodes", "cluster status", "cluster list", "cluster nodes"], "`hearth cluster` shows the nodes, and `hearth doctor` checks them"),
@@ -16,6 +16,7 @@ const HINTS: [(&[&str], &str); 10] = [
     (&["workflow", "workflows"], "`hearth execution list` shows workflows, and `hearth new --lang python --workflow NAME` creates one"),
     (&["exec", "shell", "ssh"], "`hearth run ID -- sh` runs a command in a new instance of a function"),
     (&["down", "destroy", "rm"], "`hearth app delete NAME` deletes an application, and `hearth delete ID` a function"),
+    (&["space create", "space add", "space new"], "spaces are created on first use: `hearth up --space NAME` deploys to one, and an admin adds members with `hearth admin join EMAIL --space NAME`"),
 ];
 
 /// The message for an unknown command, if there is a hint for it.

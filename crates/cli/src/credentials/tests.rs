@@ -118,6 +118,16 @@ fn login_for_other_addresses_is_named_in_the_hint() {
 }
 
 #[test]
+fn wrong_password_suggests_a_reset_instead_of_a_login() {
+    let body = r#"{"error":"email or password is wrong"}"#;
+    let server = Server::new(&[("401 Unauthorized", &[], body)]);
+    let outcome = Home::new().run(&server, "login a@b.c PASSWORD");
+    assert_eq!(outcome.code, 77);
+    assert!(outcome.err.contains("admin set-password"), "{outcome:?}");
+    assert!(!outcome.err.contains("hearth login"), "{outcome:?}");
+}
+
+#[test]
 fn expired_token_is_refreshed_and_ended_session_reported() {
     let home = Home::new();
     let over = GIVEN.replace("900", "1");

@@ -315,8 +315,12 @@ fn payload(args: &InvokeArgs, console: &mut Console<'_>) -> Result<Box<RawValue>
 /// When the text is not JSON.
 pub(crate) fn json(text: &str, origin: &str) -> Result<Box<RawValue>, Failure> {
     RawValue::from_string(text.trim().to_owned()).map_err(|error| {
-        Failure::usage(format!("{origin} is not JSON: {error}"))
-            .hint("a JSON string needs double quotes inside the shell's quotes: '\"text\"'")
+        let hint = if text.trim_start().starts_with('{') {
+            r#"a JSON object needs double quotes around its keys, inside the shell's quotes: '{"n":1}'"#
+        } else {
+            "a JSON string needs double quotes inside the shell's quotes: '\"text\"'"
+        };
+        Failure::usage(format!("{origin} is not JSON: {error}")).hint(hint)
     })
 }
 

@@ -85,7 +85,20 @@ pub(super) async fn run(
         decisions(nodes),
     ];
     let parts: Vec<_> = parts.into_iter().flatten().collect();
-    Ok(console.text(&parts.join("\n\n"))?)
+    console.text(&parts.join("\n\n"))?;
+    let missing: Vec<_> = nodes
+        .iter()
+        .filter(|node| node.error.is_some())
+        .map(|node| node.node.as_str())
+        .collect();
+    if !missing.is_empty() && nodes.iter().all(|node| node.instances.is_empty()) {
+        writeln!(
+            console.err,
+            "hint: instances may be running on nodes that did not report: {}",
+            missing.join(", ")
+        )?;
+    }
+    Ok(())
 }
 
 /// Resolves a qualifier to versions. `None` stands for `$LATEST`.
@@ -259,6 +272,16 @@ TIME                  NODE  VERSION  ACTION  INSTANCE  REASON
 1970-01-01T00:00:01Z  n1    -        start   -         calls wait
 "
         );
+    }
+
+    #[test]
+    fn empty_report_names_nodes_that_may_have_instances() {
+        let body = r#"{"space":"default","functionId":"hello","min":0,"max":10,"freeze":false,"nodes":[
+{"node":"n1","expected":[],"instances":[],"decisions":[]},
+{"node":"n2","error":"no answer","expected":[],"instances":[],"decisions":[]}]}"#;
+        let outcome = Server::new(&[("200 OK", &[], body)]).run("function scaling hello");
+        assert!(outcome.out.ends_with("no instances\n"), "{outcome:?}");
+        assert!(outcome.err.ends_with("did not report: n2\n"), "{outcome:?}");
     }
 
     #[test]

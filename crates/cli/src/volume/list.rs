@@ -85,9 +85,15 @@ pub(super) async fn volumes(
             writeln!(console.err, "volume {}: {}", volume.name, operation.step)?;
         }
         for finding in &volume.problems {
+            // Members of the space see these findings too.
+            let note = if finding.remedy.contains("hearth cluster backup schedule") {
+                " (only an admin can do this)"
+            } else {
+                ""
+            };
             writeln!(
                 console.err,
-                "{}: {}; {}",
+                "{}: {}; {}{note}",
                 finding.severity.as_str(),
                 finding.problem,
                 finding.remedy

@@ -124,7 +124,7 @@ fn login_stays_valid_on_the_next_node_which_is_remembered() {
     let moved = home.succeed(LOGIN);
     assert!(moved.err.contains(&first_url), "{}", moved.err);
     second.take_requests();
-    assert_eq!(home.succeed("space list").err, "");
+    assert_eq!(home.succeed("space list --json").err, "");
     home.succeed("user me");
     let expected = ["GET /v1/spaces Bearer t", "GET /api/v1/users/me Bearer t"];
     assert_eq!(second.take_requests(), expected);

@@ -72,6 +72,14 @@ fn it_prints_the_result_as_json_and_a_text_as_it_is() {
 }
 
 #[test]
+fn invalid_object_gets_an_object_as_example() {
+    let server = Server::new(&[("200 OK", &[], ANSWER)]);
+    let outcome = server.run("function invoke f --payload {n:1}");
+    assert_eq!(outcome.code, 64);
+    assert!(outcome.err.contains(r#"'{"n":1}'"#), "{outcome:?}");
+}
+
+#[test]
 fn a_payload_that_is_no_json_is_not_sent() {
     let server = Server::new(&[("200 OK", &[], ANSWER)]);
     let outcome = server.run("function invoke f --payload hello");

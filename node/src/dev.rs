@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, bail};
 use config::Settings;
-use config::settings::Flags;
+use config::settings::{AuthMode, Flags};
 use config::store::embedded::EmbeddedStore;
 use serde_json::json;
 
@@ -225,9 +225,22 @@ async fn run_processes(
         let command = node_arguments(arguments, &node, &secret);
         servers.push(Server::new(&node.node.name, kind, command, dir)?);
     }
+    print_first_admin_hint(settings);
     // n1 listens on the configured addresses.
     let deployments = Box::pin(deployments.run(addresses(settings)));
     Box::pin(Supervisor { dir, servers }.run(deployments)).await
+}
+
+/// Explains where the first admin's token is, because nodes in separate processes do not log to the terminal.
+fn print_first_admin_hint(settings: &Settings) {
+    let auth = &settings.auth;
+    if auth.mode == AuthMode::Required && auth.passwords && auth.admin_token_file.is_none() {
+        print_error(&format!(
+            "hint: if the cluster has no admin yet, run `hearth admin init EMAIL` once it is ready; \
+             find the one-time token with: grep one_time_token {}",
+            settings.node.data_dir.join("*.log").display()
+        ));
+    }
 }
 
 /// The settings of node `number`, with its own name, directory and ports.

@@ -1,4 +1,4 @@
-//! The command line of `hearth`.
+//! Defines the command-line arguments of `hearth`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -139,7 +139,7 @@ impl NodeArguments {
     /// Returns the flags that were passed, keyed by setting.
     ///
     /// # Errors
-    /// When a label has two values.
+    /// Fails if `--label` assigns different values to the same name.
     pub fn flags(&self) -> Result<Flags, Error> {
         let texts = [
             ("node.name", self.name.clone()),
@@ -182,7 +182,7 @@ impl NodeArguments {
         let labels = (!labels.is_empty()).then(|| ("node.labels", json!(labels)));
         let set = self.set.iter();
         let set = set.map(|(key, value)| (key.as_str(), json!(value)));
-        // A setting's own flag overrides `--set`.
+        // Later entries win, so a dedicated flag such as `--name` overrides `--set`.
         let named = texts.chain(paths).chain(lists).chain(allow).chain(plugins);
         let given = set.chain(named).chain(labels);
         Ok(given.map(|(key, value)| (key.to_owned(), value)).collect())
@@ -205,10 +205,10 @@ impl NodeArguments {
         Ok(labels)
     }
 
-    /// The effective settings.
+    /// Loads the settings from the file, the environment and these flags.
     ///
     /// # Errors
-    /// When a setting is invalid; the error names the first one.
+    /// Fails on the first invalid setting.
     pub fn load(&self) -> Result<Settings, Error> {
         Settings::load(self.settings.as_deref(), &self.flags()?)
     }

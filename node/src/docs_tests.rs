@@ -1,5 +1,5 @@
-//! Checks the documentation against the code: the page of the command line, links, commands, metrics, and the tests that
-//! guarantees refer to.
+//! Checks the documentation against the code: the CLI reference, links, example commands, metrics, and the tests
+//! that the guarantees cite.
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -9,10 +9,10 @@ use clap::CommandFactory;
 use crate::args::Arguments;
 use crate::telemetry::meters::{METERS, Meter};
 
-/// Set to write the generated page instead of comparing it.
+/// Set this environment variable to rewrite generated pages instead of comparing them.
 const REGENERATE: &str = "HEARTH_REGENERATE";
 
-/// Names that look like metrics: a former crate, plugin exports, a Prometheus label, and a prefix.
+/// Names that look like metrics but are not: a former crate, plugin exports, a Prometheus label, and a prefix.
 const NOT_METRICS: [&str; 6] = [
     "gateway_events",
     "hearth_alloc",
@@ -56,7 +56,7 @@ fn event_gateway_flag_table_matches_the_code() {
     }
 }
 
-/// Checks links as a view of the repository resolves them, those of the root's pages too. scripts/docs.sh checks the site's.
+/// Checks that relative links work when browsing the repository. `scripts/docs.sh` checks the links on the built site.
 #[test]
 fn every_relative_link_leads_somewhere() {
     let mut broken = Vec::new();
@@ -84,8 +84,8 @@ fn every_relative_link_leads_somewhere() {
     );
 }
 
-/// A line "- `path/file.rs`: `name`, `name`" names the tests of a guarantee. The last cell of a row names those of a rule, with a
-/// semicolon between files.
+/// A guarantee cites its tests in list items such as "- `path/file.rs`: `name`, `name`". A compatibility rule cites them
+/// in the last cell of its table row, with semicolons between files.
 #[test]
 fn every_promise_and_rule_names_tests_that_exist() {
     for (page, at_least) in [
@@ -110,7 +110,7 @@ fn every_promise_and_rule_names_tests_that_exist() {
     }
 }
 
-/// Each numbered guarantee has a section of the same number on the page of tests.
+/// Each numbered guarantee needs a section with the same number in `docs/internals/tests.md`.
 #[test]
 fn every_guarantee_has_tests() {
     let guarantees = read(&root().join("docs/concepts/guarantees.md"));
@@ -125,13 +125,13 @@ fn every_guarantee_has_tests() {
     assert_eq!(stated, tested, "the guarantees, and those that have tests");
 }
 
-/// The number of a section that begins with a heading such as "## 3. Events".
+/// Parses the section number from a heading such as "## 3. Events".
 fn section_number(section: &str) -> Option<u32> {
     let (number, _) = section.trim_start_matches(['#', ' ']).split_once('.')?;
     number.parse().ok()
 }
 
-/// The tests that a line names, each with its file.
+/// Returns the file and name of each test that a line cites.
 fn named_tests(line: &str) -> Vec<(&str, &str)> {
     let cells = line
         .strip_suffix(" |")
@@ -184,8 +184,8 @@ fn documented_commands_are_taken_by_the_command_line() {
     assert!(checked > 10, "only {checked} commands were found");
 }
 
-/// The list of metrics has exactly those that the code uses. The table on the page matches that list, and no page names another
-/// metric.
+/// The declared metrics must match both the metrics that the code uses and the reference table. No page may mention an
+/// undeclared metric.
 #[test]
 fn every_metric_is_explained() {
     let path = root().join("docs/reference/metrics.md");
@@ -239,7 +239,7 @@ fn read(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// The pages in docs/ and in the root.
+/// Lists the Markdown files in `docs/` and the repository root.
 fn pages() -> Vec<PathBuf> {
     let mut pages = files(&root().join("docs"), ".md");
     pages.extend(entries(&root()).filter(|path| path.extension() == Some("md".as_ref())));
@@ -252,7 +252,7 @@ fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
         .map(|entry| entry.unwrap().path())
 }
 
-/// The files below a folder with this ending, without build output and hidden folders.
+/// Recursively lists the files whose names end with `ending`, skipping build output and hidden directories.
 fn files(folder: &Path, ending: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for path in entries(folder) {
@@ -266,7 +266,7 @@ fn files(folder: &Path, ending: &str) -> Vec<PathBuf> {
     found
 }
 
-/// The targets of a page's links outside code blocks.
+/// Returns a page's link targets, ignoring code blocks.
 fn links(page: &str) -> Vec<String> {
     let mut is_code = false;
     let mut links = Vec::new();
@@ -300,7 +300,7 @@ fn anchor(heading: &str) -> String {
     text.map(|c| if c == ' ' { '-' } else { c }).collect()
 }
 
-/// The `hearth` commands of the `sh` blocks of a page, continued lines joined.
+/// Extracts the `hearth` commands from a page's `sh` blocks, joining continuation lines.
 fn commands(page: &str) -> Vec<String> {
     let mut is_shell = false;
     let mut commands = Vec::new();
@@ -309,14 +309,14 @@ fn commands(page: &str) -> Vec<String> {
         if let Some(kind) = line.strip_prefix("```") {
             is_shell = !is_shell && kind == "sh";
         } else if is_shell && line.starts_with("hearth ") {
-            // A guide keeps the id of an execution in this variable.
+            // Guides use `$id` for an execution ID, so substitute a valid one.
             commands.push(line.replace("$id", "01935b9e-7c1a-7000-8000-000000000001"));
         }
     }
     commands
 }
 
-/// Splits a command like a shell, as far as the pages need it, and drops everything after a pipe, a redirection or a `#`.
+/// Splits a command into words with simplified shell rules. Stops at a pipe, a redirection or a `#`.
 fn words(command: &str) -> Vec<String> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
@@ -338,7 +338,7 @@ fn words(command: &str) -> Vec<String> {
     words
 }
 
-/// The names of metrics in a text: quoted ones in code, those in backticks on a page.
+/// Finds metric names in string literals or Markdown code spans.
 fn names_of_metrics(text: &str) -> HashSet<String> {
     let spans = text.split(['"', '`']);
     let is_name = |span: &&str| {

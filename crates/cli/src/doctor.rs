@@ -61,6 +61,8 @@ pub(crate) fn report_failure(
             severity: Severity::Error,
             check: "nodes".to_owned(),
             node: None,
+            space: None,
+            subject: None,
             problem: failure.message,
             remedy: remedy.join("; "),
         }],

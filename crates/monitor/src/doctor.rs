@@ -172,6 +172,8 @@ mod tests {
             severity: Severity::Error,
             check: check.to_owned(),
             node: node.map(str::to_owned),
+            space: None,
+            subject: None,
             problem: "problem".to_owned(),
             remedy: "remedy".to_owned(),
         }

@@ -130,6 +130,8 @@ pub(crate) fn unsaved_password() -> Finding {
         severity: Warning,
         check: BACKUPS.to_owned(),
         node: None,
+        space: None,
+        subject: None,
         problem: "nobody has saved the password for volume backups; it is not part of any backup, and volumes cannot be restored without it".to_owned(),
         remedy: "run `hearth volume password`, and store the output outside the cluster and its backups".to_owned(),
     }
@@ -151,6 +153,8 @@ fn finding(
         severity,
         check: check.to_owned(),
         node: Some(view.node.clone()),
+        space: Some(view.space.to_string()),
+        subject: Some(format!("volume/{}", view.name)),
         problem: format!("volume {}/{} {problem}", view.space, view.name),
         remedy: remedy.to_owned(),
     }

@@ -21,6 +21,12 @@ pub struct Finding {
     pub check: String,
     /// The node that has the problem; null if it concerns the cluster, or every node.
     pub node: Option<String>,
+    /// The space that has the problem; absent if it concerns a node or the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub space: Option<String>,
+    /// What has the problem, such as `function/db`. Unlike the text, it stays the same while the problem lasts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subject: Option<String>,
     /// What is wrong.
     pub problem: String,
     /// The command or setting that fixes the problem.

@@ -38,6 +38,8 @@ pub(super) async fn add_findings(shared: &GatewayState, report: &mut Findings) {
         severity: Severity::Warning,
         check: CHECK.to_owned(),
         node: Some(shared.node.name().to_string()),
+        space: None,
+        subject: None,
         problem,
         remedy: "check the provider and the spelling of its issuer; list its host, without a port, in outbound.allow if it is on a machine of the cluster".to_owned(),
     }));

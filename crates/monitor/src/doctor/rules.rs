@@ -89,6 +89,8 @@ const TIME_MS_MAX: u64 = 253_402_300_799_000;
 struct Problem {
     severity: Severity,
     node: Option<String>,
+    space: Option<String>,
+    subject: Option<String>,
     text: String,
     remedy: String,
 }
@@ -122,6 +124,8 @@ impl Problem {
         Self {
             severity,
             node: None,
+            space: None,
+            subject: None,
             text: text.into(),
             remedy: remedy.into(),
         }
@@ -138,11 +142,25 @@ impl Problem {
         self.on(&facts.settings.node.name)
     }
 
+    /// Names the space that has the problem.
+    fn in_space(mut self, space: &impl ToString) -> Self {
+        self.space = Some(space.to_string());
+        self
+    }
+
+    /// Names what has the problem, which tells apart the problems of one check.
+    fn about(mut self, subject: impl Into<String>) -> Self {
+        self.subject = Some(subject.into());
+        self
+    }
+
     fn into_finding(self, check: &str) -> Finding {
         Finding {
             severity: self.severity,
             check: check.to_owned(),
             node: self.node,
+            space: self.space,
+            subject: self.subject,
             problem: self.text,
             remedy: self.remedy,
         }

@@ -17,7 +17,8 @@ pub(super) fn paused(facts: &Facts<'_>) -> Outcome {
         let since = format_time(paused.paused_at_ms);
         let text = format!("function {id} in space {space} has been paused since {since}, with {queued} waiting in the node's queue");
         let remedy = format!("run `hearth function resume {id} --space {space}`");
-        Problem::new(Warning, text, remedy).here(facts)
+        let problem = Problem::new(Warning, text, remedy).here(facts);
+        problem.in_space(space).about(format!("function/{id}"))
     });
     Some(problems.collect())
 }
@@ -35,7 +36,8 @@ pub(super) fn user_namespaces(facts: &Facts<'_>) -> Outcome {
     let problems = listed.map(|((space, id), name)| {
         let text = format!("function {id} in space {space} has the capability {name}, which has no effect outside its user namespace");
         let remedy = "remove it from sandbox.capabilities, or set sandbox.userNamespace = false";
-        Problem::new(Warning, text, remedy)
+        let problem = Problem::new(Warning, text, remedy);
+        problem.in_space(space).about(format!("function/{id}"))
     });
     Some(problems.collect())
 }

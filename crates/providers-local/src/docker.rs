@@ -220,7 +220,7 @@ impl Launch for Docker {
         if let Some(up) = &up {
             // The engine reports a lack of memory before the exit. The invocation that it ended may have led here in between.
             if let (Some(log), Some((why, at_us))) = (&up.log, up.end.why_and_when()) {
-                log.add_notice(at_us, why);
+                log.report_crash(at_us, why);
             }
             up.end.record_loss("the instance was stopped");
         }

@@ -196,6 +196,19 @@ impl Error {
         }
     }
 
+    /// Returns the message with at most two lines of the output tail.
+    pub fn summary(&self) -> String {
+        let tail = match self {
+            Self::NotReady { why, cause } | Self::InitFailed { why, cause, .. } => {
+                // A short label, which ends with a colon, introduces the tail.
+                let labelled = why.strip_prefix(cause.as_str());
+                labelled.and_then(|rest| Some(rest.split_once(':')?.1))
+            }
+            _ => None,
+        };
+        crate::output::with_last_output(&self.without_output(), tail.unwrap_or_default().trim())
+    }
+
     /// The error's code.
     pub fn code(&self) -> ErrorCode {
         match self {

@@ -1,6 +1,7 @@
 //! Captures each function's stdout and stderr in a bounded buffer that can be followed live. The node adds lines that
 //! explain why an instance or invocation stopped. Recent lines stay in memory, and all lines go to the log store.
 
+mod crashes;
 mod instance_log;
 mod pace;
 mod pipes;
@@ -8,6 +9,7 @@ mod running;
 mod store;
 mod writer;
 
+use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +23,9 @@ use parking_lot::Mutex;
 use protocol::{Function, FunctionId, InstanceId, InvocationId, Space};
 use serde::{Deserialize, Serialize};
 
+use self::crashes::CrashTable;
+pub(crate) use self::crashes::with_last_output;
+pub use self::crashes::{CRASH_WINDOW, Crashes, VersionKey};
 pub use self::instance_log::{InstanceLog, LineObserver};
 use self::pace::Paces;
 pub use self::pace::Pause;
@@ -60,6 +65,7 @@ struct Shared {
     function_bytes_max: usize,
     paces: Paces,
     store: Mutex<OutputStore>,
+    crashes: Mutex<CrashTable>,
     disk: LogStore,
 }
 
@@ -99,6 +105,7 @@ impl Outputs {
                     function_bytes_max,
                     bytes(settings.total_max),
                 )),
+                crashes: Mutex::default(),
                 disk,
             }),
         }
@@ -202,8 +209,14 @@ impl Outputs {
         stored.chain(live).boxed()
     }
 
+    /// Returns the crashes on this node within the last [`CRASH_WINDOW`].
+    pub fn recent_crashes(&self) -> HashMap<VersionKey, Crashes> {
+        self.shared.crashes.lock().recent()
+    }
+
     /// Drops the stored output and calls of a function, and all that its instances write from now on; followers end.
     pub fn forget(&self, space: &Space, function_id: &FunctionId) {
+        self.shared.crashes.lock().forget(space, function_id);
         let mut store = self.shared.store.lock();
         store.forget(space, function_id);
         self.shared.disk.forget(space, function_id);
@@ -211,6 +224,7 @@ impl Outputs {
 
     /// Like [`Self::forget`], but leaves what is on the disk.
     pub fn forget_in_memory(&self, space: &Space, function_id: &FunctionId) {
+        self.shared.crashes.lock().forget(space, function_id);
         self.shared.store.lock().forget(space, function_id);
     }
 

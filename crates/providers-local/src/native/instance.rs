@@ -279,7 +279,7 @@ impl Instance {
             .notify(ProviderEvent::Gone(self.id.clone()));
         let is_regular = exit.code == 0 && was_idle;
         if let (false, Some(log), Some((why, at_us))) = (is_regular, log, self.end.why_and_when()) {
-            log.add_notice(at_us, why);
+            log.report_crash(at_us, why);
         }
     }
 }

@@ -318,7 +318,7 @@ async fn watch_exit(
     if let (false, Some(why)) = (is_regular, end.why()) {
         // The instance's own last lines come first.
         tail(output).await;
-        log.add_notice(at_us, why);
+        log.report_crash(at_us, why);
     }
 }
 

@@ -2,10 +2,11 @@
 
 use std::sync::{Arc, OnceLock};
 
-use protocol::{Function, FunctionId, InvocationId, Space};
+use protocol::{Function, FunctionId, InvocationId, Space, Version};
 
+use super::crashes::{SEARCHED_LINES, with_last_output};
 use super::store::Epoch;
-use super::{Entry, Outputs, RunningInvocations, Stream, now_us};
+use super::{Entry, Line, Outputs, RunningInvocations, Stream, now_us};
 
 /// The output of a function, opened for one instance. Clones add to the same output.
 #[derive(Debug, Clone)]
@@ -13,6 +14,7 @@ pub struct InstanceLog {
     pub(super) outputs: Outputs,
     pub(super) space: Space,
     function_id: FunctionId,
+    version: Option<Version>,
     epoch: Epoch,
     instance: String,
     memory_mb: u32,
@@ -39,6 +41,7 @@ impl InstanceLog {
             outputs: outputs.clone(),
             space: function.space.clone(),
             function_id: function.function_id.clone(),
+            version: function.version,
             epoch: outputs.open(&function.space, &function.function_id),
             instance: instance.to_owned(),
             memory_mb: function.limits().memory_mb,
@@ -70,6 +73,32 @@ impl InstanceLog {
         let invocations = self.running.invocations_at(at_us);
         let text = self.outputs.one_line(text);
         self.add(at_us, Stream::Hearth, &invocations, &text);
+    }
+
+    /// Reports that the instance exited unexpectedly: in the function's log, in the node's log, and to `hearth doctor`.
+    pub fn report_crash(&self, at_us: u64, why: &str) {
+        let space = &self.space;
+        let function = &self.function_id;
+        tracing::warn!(%space, %function, instance = %self.instance, cause = why, "instance crashed");
+        let cause = with_last_output(why, &self.last_output());
+        let key = (space.clone(), function.clone(), self.version);
+        self.outputs.shared.crashes.lock().add(key, cause);
+        self.add_notice(at_us, why);
+    }
+
+    fn last_output(&self) -> String {
+        let key = (self.space.clone(), self.function_id.clone());
+        // Other instances of the function write to the same log.
+        let count = 10 * SEARCHED_LINES;
+        let stored = self.outputs.shared.store.lock().tail(&key, count);
+        let streams = [Stream::Stdout.as_str(), Stream::Stderr.as_str()];
+        let own = stored
+            .iter()
+            .filter_map(|json| serde_json::from_slice::<Line>(json).ok())
+            .filter(|line| {
+                line.instance == self.instance && streams.contains(&line.stream.as_str())
+            });
+        Vec::from_iter(own.map(|line| line.text)).join("\n")
     }
 
     /// Whether no invocation runs on the instance.

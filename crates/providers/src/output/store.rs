@@ -180,6 +180,14 @@ impl OutputStore {
         (output.lines.iter().cloned().collect(), Some(follower))
     }
 
+    /// Returns up to `count` of a function's newest lines, oldest first.
+    pub(super) fn tail(&self, key: &(Space, FunctionId), count: usize) -> Vec<Bytes> {
+        self.functions.get(key).map_or_else(Vec::new, |output| {
+            let start = output.lines.len().saturating_sub(count);
+            output.lines.range(start..).cloned().collect()
+        })
+    }
+
     /// Advances a follower; `None` if it has read all.
     pub(super) fn next(&mut self, follower: &mut Follower) -> Option<Next> {
         let output = self.functions.get_mut(&follower.key);

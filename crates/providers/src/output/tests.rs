@@ -307,3 +307,26 @@ async fn lines_from_before_a_restart_are_restored_once() {
     outputs.restore(space, id).await;
     assert!(read_lines(&outputs, &function).is_empty());
 }
+
+#[tokio::test(start_paused = true)]
+async fn crash_is_remembered_with_the_last_output_of_its_own_instance() {
+    let outputs = outputs(10_000, 100_000);
+    let function = function("f");
+    let mut crashing = Writer::new(&outputs, &function, "i1", Arc::default());
+    let mut other = Writer::new(&outputs, &function, "i2", Arc::default());
+    crashing.write(Stream::Stderr, b"no password\n", None);
+    other.write(Stream::Stdout, b"working\n", None);
+    crashing.log().report_crash(now_us(), "exit code 1");
+    let crashes = Vec::from_iter(outputs.recent_crashes().into_values());
+    assert_eq!(
+        crashes[0].cause,
+        "exit code 1; its last output: no password"
+    );
+    assert_eq!(texts(&read_lines(&outputs, &function))[2], "exit code 1");
+
+    tokio::time::advance(CRASH_WINDOW).await;
+    assert!(outputs.recent_crashes().is_empty());
+    crashing.log().report_crash(now_us(), "exit code 1");
+    outputs.forget(&function.space, &function.function_id);
+    assert!(outputs.recent_crashes().is_empty());
+}

@@ -11,6 +11,7 @@ use protocol::{Function, FunctionId, Space};
 use providers::Error;
 use tokio::time::Instant;
 
+use crate::failures::PoolFailures;
 use crate::processors::{CpuMeter, Pressure};
 
 /// How long other nodes are preferred after a failed start, before this one is tried again.
@@ -31,6 +32,7 @@ struct Shared {
     is_marked: AtomicBool,
     /// Whether `State::drain` is set, for the invoker.
     is_drained: AtomicBool,
+    pool_failures: PoolFailures,
     state: Mutex<State>,
 }
 
@@ -61,6 +63,7 @@ impl Condition {
             is_leaving: AtomicBool::new(false),
             is_marked: AtomicBool::new(false),
             is_drained: AtomicBool::new(false),
+            pool_failures: PoolFailures::default(),
             state: Mutex::default(),
         }));
         condition.measure(0.0);
@@ -142,6 +145,11 @@ impl Condition {
             }
             Some(_) => {}
         }
+    }
+
+    /// The recent failures of each pool, whether or not the node caused them.
+    pub(crate) fn pool_failures(&self) -> &PoolFailures {
+        &self.0.pool_failures
     }
 
     /// Why instances cannot start here now.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use catalog::{Backup, Catalog, Quotas, Reader, Registry};
 
+use crate::availability::Availability;
 use crate::calls::CallMeters;
 use crate::invoker::Invoker;
 use crate::output::ClusterOutput;
@@ -28,6 +29,8 @@ pub struct Control {
     pub output: ClusterOutput,
     /// Reports how functions are scaled on every node.
     pub scaling: ScalingReports,
+    /// Reports the functions that lack instances or keep crashing.
+    pub availability: Availability,
     /// Rate and concurrency limits; `None` for no limits.
     pub quotas: Option<Quotas>,
     /// Counts the calls of each function.

@@ -14,6 +14,7 @@
 //! - Deploys: `executor/state/rollout.rs` decides when old instances drain and new ones may start.
 //!   `executor/state/releases.rs` shares `scaling.max` between releases.
 //! - Health: `health.rs` checks a new instance, and `instances/pool/health.rs` schedules later checks.
+//! - Outages: `availability.rs` times how long a function has lacked instances, for `hearth doctor`.
 //! - Volumes: `invoker/volumes.rs` routes and holds calls, and `volumes/confirm.rs` verifies ownership before a start.
 //! - `hearth run` and secret checks: `invoker/one_off.rs` and `invoker/session.rs`.
 //! - Sticky sessions: `invoker/affinity.rs`. Connections to `NAME.internal`: `private_names.rs`.
@@ -41,10 +42,12 @@
 //! - Modules have no import cycles. That is why the shared pools live in `instances`.
 
 mod actor_table;
+pub mod availability;
 pub mod calls;
 mod condition;
 pub mod control;
 pub mod executor;
+mod failures;
 #[cfg(test)]
 mod fixtures;
 mod function_log;

@@ -4,6 +4,7 @@ use catalog::registry::RegisteredFunction;
 use tokio::time::Instant;
 
 use super::Incarnation;
+use crate::failures::FailureKind;
 use crate::health::{CHECK_TIMEOUT, HealthRequest};
 use crate::instances::pool::HealthCheck;
 
@@ -18,19 +19,30 @@ impl Incarnation {
             let request = request.clone();
             let record = registered.function.clone();
             let outputs = self.args.outputs.clone();
+            let failures = self.args.site_reader.condition.pool_failures().clone();
+            let key = registered.key;
             self.args.tracker.spawn(async move {
                 let result = request.send(&*check.invoke, Instant::now() + CHECK_TIMEOUT).await;
                 let instance = check.id.clone();
                 if !check.finish(result.is_ok()) {
                     return;
                 }
-                let text = match result {
-                    Ok(()) => "the instance is healthy again".to_owned(),
-                    Err(unhealthy) => format!("the instance is unhealthy: {}", unhealthy.why),
-                };
                 let space = &record.space;
                 let function = &record.function_id;
-                tracing::info!(%space, %function, %instance, health = text, "health of instance changed");
+                let text = match result {
+                    Ok(()) => {
+                        tracing::info!(%space, %function, %instance, "instance is healthy again");
+                        failures.clear(key);
+                        "the instance is healthy again".to_owned()
+                    }
+                    Err(unhealthy) => {
+                        let why = unhealthy.why;
+                        tracing::warn!(%space, %function, %instance, cause = why, "instance is unhealthy");
+                        let text = format!("the instance is unhealthy: {why}");
+                        failures.add(key, FailureKind::HealthCheck, why);
+                        text
+                    }
+                };
                 outputs.add_notice(&record, Some(&instance), None, &text);
             });
         }

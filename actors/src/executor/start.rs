@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
 use super::{Incarnation, Kind, Message, StartId, budget, state};
+use crate::failures::FailureKind;
 use crate::function_log;
 use crate::health::{HealthRequest, start_healthy};
 use crate::router::RouteTable;
@@ -89,9 +90,12 @@ impl Incarnation {
             match &result {
                 Ok(launched) => {
                     tracing::info!(%space, %function, instance = %launched.id, phases = ?launched.phases, "instance started");
+                    condition.pool_failures().clear(id.key());
                 }
                 Err(error) => {
                     tracing::warn!(%space, %function, %error, "instance did not start");
+                    let failures = condition.pool_failures();
+                    failures.add(id.key(), FailureKind::Start, error.summary());
                     function_log::add_failed_start(
                         &outputs,
                         &registry.load(),

@@ -23,6 +23,7 @@ use vault::Vault;
 use super::handoff::Handoff;
 use super::{Args, Handle, Supervisor};
 use crate::actor_table::{ActorTable, Depths, Name};
+use crate::availability::Availability;
 use crate::calls::{CallMeters, RegisteredFunctions};
 use crate::condition::Condition;
 use crate::control::Control;
@@ -362,6 +363,7 @@ impl Startup {
             queries.clone(),
         ));
         let control = Control {
+            availability: self.availability(),
             node_name: self.node_name,
             invoker,
             registry: self.registry.reader(),
@@ -436,6 +438,18 @@ impl Startup {
         .with_versions(settings.versions.clone())
         .with_packages(parts.packages.clone())
         .with_quotas(parts.quotas.clone())
+    }
+
+    fn availability(&self) -> Availability {
+        Availability {
+            registry: self.registry.reader(),
+            pools: self.pools.reader(),
+            routes: self.routes.reader(),
+            site_reader: self.site_reader.clone(),
+            volumes: self.volumes.clone(),
+            outputs: self.parts.outputs.clone(),
+            shortfalls: Arc::default(),
+        }
     }
 
     fn view(&self, invoker: &Invoker, announcer: Announcer) -> NodeView {

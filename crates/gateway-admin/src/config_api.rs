@@ -105,6 +105,7 @@ pub fn routes(debug_kill: bool) -> OpenApiRouter<Arc<GatewayState>> {
         .merge(certificates::routes())
         .routes(routes!(attention::list))
         .routes(routes!(findings::list))
+        .routes(routes!(findings::list_of_space))
         .routes(routes!(archives::download, archives::upload))
         .merge(accounts())
         .merge(audit::routes())

@@ -20,10 +20,14 @@ use crate::query::{NodeResponses, Query};
 
 mod facts;
 mod gather;
+mod log;
 mod machine;
 mod rules;
+mod workloads;
 
+use log::FindingLog;
 pub use rules::CHECKS;
+use rules::WORKLOADS;
 
 /// How often a node runs its checks for the metrics.
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -71,6 +75,9 @@ pub(crate) struct Doctor {
     /// When this node first saw each learner of etcd, by its ID.
     learners: Mutex<BTreeMap<u64, Instant>>,
     merged: TickCache<(), Findings>,
+    workloads: TickCache<(), Arc<[Finding]>>,
+    log: Mutex<FindingLog>,
+    started_at: Instant,
 }
 
 impl Doctor {
@@ -79,14 +86,36 @@ impl Doctor {
             args,
             learners: Mutex::default(),
             merged: TickCache::new(),
+            workloads: TickCache::new(),
+            log: Mutex::default(),
+            started_at: Instant::now(),
         }
+    }
+
+    /// Whether no live node has a lower ID.
+    fn is_first_node(&self) -> bool {
+        let members = self.args.members.borrow();
+        let mut peers = members.values();
+        !peers.any(|member| member.is_alive && member.id < self.args.node_id)
     }
 }
 
 impl Monitor {
     /// Runs the checks on all nodes. Callers of the same tick share one run.
     pub async fn findings(&self) -> Findings {
-        let run = async { merge(self.gather(Query::Findings, self.findings_here()).await) };
+        let run = async {
+            let (parts, workloads) = tokio::join!(
+                self.gather(Query::Findings, self.findings_here()),
+                self.workload_findings(),
+            );
+            let mut report = merge(parts);
+            if let Some(findings) = workloads {
+                report.checks.push(WORKLOADS.to_owned());
+                report.findings.extend_from_slice(&findings);
+                report.findings.sort();
+            }
+            report
+        };
         let tick = self.live.tick();
         self.doctor.merged.get(tick, (), Box::pin(run)).await
     }
@@ -97,26 +126,30 @@ impl Monitor {
             // Sleep first, because a node that has just started has not reached its peers or the store yet.
             tokio::time::sleep(INTERVAL).await;
             self.findings_here().await;
+            // This check asks every node, so only one node runs it for the gauge.
+            let workloads = if self.doctor.is_first_node() {
+                self.workload_findings().await
+            } else {
+                None
+            };
+            export([WORKLOADS], workloads.as_deref().unwrap_or_default());
         }
     }
 
     /// Runs the checks of this node, and sets the gauge.
     pub(crate) async fn findings_here(&self) -> Findings {
-        let readiness = self.control.view.readiness();
-        let queries = &self.control.queries;
-        let registry = self.control.registry.get();
-        let facts = self
-            .doctor
-            .gather(queries, readiness, &self.emitter, &registry);
-        let facts = Box::pin(facts).await;
-        let report = rules::apply(&facts);
-        export(&report.findings);
+        let backlogs = self.sampled.lock().backlogs.clone();
+        let facts = self.doctor.gather(&self.control, &self.emitter, backlogs);
+        let report = rules::apply(&Box::pin(facts).await);
+        let checks = CHECKS.iter().copied().filter(|check| *check != WORKLOADS);
+        export(checks, &report.findings);
+        self.doctor.log.lock().update(&report.findings);
         report
     }
 }
 
-fn export(findings: &[Finding]) {
-    for &check in CHECKS {
+fn export(checks: impl IntoIterator<Item = &'static str>, findings: &[Finding]) {
+    for check in checks {
         for severity in [Severity::Error, Severity::Warning] {
             let matching = findings
                 .iter()
@@ -218,7 +251,7 @@ mod tests {
     fn gauge_returns_to_zero() {
         let recorder = PrometheusBuilder::new().build_recorder();
         let check = |findings: &[Finding], count: u32| {
-            metrics::with_local_recorder(&recorder, || export(findings));
+            metrics::with_local_recorder(&recorder, || export(["disk"], findings));
             let series = format!("{{check=\"disk\",severity=\"error\"}} {count}\n");
             let text = recorder.handle().render();
             assert!(text.contains(&series), "{text}");

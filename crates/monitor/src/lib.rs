@@ -10,7 +10,7 @@
 //! - Memory use is bounded, so monitoring cannot exhaust a busy node. Older data goes to the log store.
 //! - Readers of the same live data share one query, so more open consoles do not add load on peers (ADR 0048).
 //! - Without readers, a node only probes a fixed number of peers each minute, so its idle traffic does not grow with
-//!   the cluster.
+//!   the cluster. One node also asks the others about their workloads.
 //! - A response lists the nodes whose data is missing, so that partial results are not mistaken for complete ones.
 //! - `doctor/rules.rs` does no I/O, so every finding can be tested without a cluster.
 

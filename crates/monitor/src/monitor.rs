@@ -23,7 +23,7 @@ use crate::usage::UsageTable;
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Computing backlogs locks the queue, so it is delayed by one sample interval for every this many waiting deliveries.
 const DELIVERIES_PER_SAMPLE: usize = 5_000;
-/// Expired history is removed and instances are exported once in this many samples.
+/// Expired history is removed, instances are exported and outages are timed once in this many samples.
 const SAMPLES_PER_SWEEP: usize = 5;
 /// The maximum number of concurrent dead letter searches per node.
 const SEARCHES_MAX: usize = 2;
@@ -110,6 +110,7 @@ impl Monitor {
                 self.sampled.lock().backlogs = backlogs;
             }
             if round.is_multiple_of(SAMPLES_PER_SWEEP) {
+                self.control.availability.sample();
                 let placements = self.placements();
                 let mut sampled = self.sampled.lock();
                 exporter.set_gauges(&placements, &sampled.backlogs);

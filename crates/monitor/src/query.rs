@@ -39,6 +39,7 @@ pub(crate) enum Query {
     },
     Findings,
     Probe,
+    Workloads,
     Lines(Filter),
     Calls(Filter),
     OldestLines(Filter),
@@ -103,6 +104,7 @@ impl QueryHandler for Monitor {
             }
             Query::Findings => encode(&self.findings_here().await),
             Query::Probe => encode(&self.doctor.answer_probe()),
+            Query::Workloads => encode(&self.workload_report()),
             Query::Lines(filter) => encode(&self.lines_here(filter).await),
             Query::OldestLines(filter) => encode(&self.oldest_lines_here(filter).await),
             Query::Calls(filter) => encode(&self.calls_here(filter).await),

@@ -220,6 +220,21 @@ async fn findings_are_for_admins_only() {
 }
 
 #[tokio::test]
+async fn findings_of_a_space_are_for_its_members() {
+    let scene = Scene::start(AuthMode::Required).await;
+    let config = scene.sandbox.addresses.config;
+    let path = "/v1/spaces/team/findings";
+    for (token, expected) in [
+        ("", 401),
+        (scene.stranger.1.token.expose(), 403),
+        // This reaches the handler, which finds no monitor in the sandbox.
+        (scene.member.1.token.expose(), 404),
+    ] {
+        check(config, Call::get(path), token, expected, path).await;
+    }
+}
+
+#[tokio::test]
 async fn foreign_credentials_are_refused_on_every_port() {
     let scene = Scene::start(AuthMode::Required).await;
     let good = scene.member.1.token.expose();

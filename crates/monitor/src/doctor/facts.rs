@@ -5,11 +5,14 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use actors::availability::FunctionAvailability;
+use actors::calls::FunctionKey;
 use background::PausedFunction;
 use config::Settings;
 use config::etcd::MemberHealth;
 use protocol::certificate::CertificateStatus;
 use protocol::{ExecutionId, FunctionId, Space};
+use queue::backend::{Backlog, Stats};
 use serde::Deserialize;
 use support::Disk;
 
@@ -40,6 +43,9 @@ pub(super) struct Facts<'a> {
     /// The functions with a capability that has no effect in their user namespace, and its name.
     pub(super) ineffective_capabilities: BTreeMap<(Space, FunctionId), String>,
     pub(super) disk: Result<Disk, String>,
+    pub(super) machine_memory: Option<MachineMemory>,
+    /// The memory of the instances that `scaling.min` keeps running, and the limit for all instances.
+    pub(super) permanent_memory_mb: (u64, u64),
     pub(super) certificates: Vec<Certificate>,
     pub(super) domain_certificates: Vec<CertificateStatus>,
     /// Whether every live node is known to have neither `listen.http` nor `listen.https`.
@@ -55,7 +61,45 @@ pub(super) struct Facts<'a> {
     pub(super) lacking_archives: Vec<(Space, ExecutionId)>,
     /// Why the NATS stream recently rejected events.
     pub(super) queue_overflow: Option<String>,
+    pub(super) queue_stats: Stats,
+    /// The function with the most deliveries waiting on this node.
+    pub(super) largest_backlog: Option<Backlog>,
     pub(super) paused_functions: Vec<PausedFunction>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct MachineMemory {
+    pub(super) total_bytes: u64,
+    /// The memory that is free, or that the kernel can reclaim without swapping.
+    pub(super) available_bytes: u64,
+}
+
+/// What the nodes report about a function that lacks instances or has crashed.
+#[derive(Debug)]
+pub(super) struct WorkloadFacts<'a> {
+    pub(super) name: &'a FunctionKey,
+    /// What to call it, such as "worker".
+    pub(super) noun: &'static str,
+    pub(super) application: Option<String>,
+    /// Whether a release of its application is in progress.
+    pub(super) is_in_release: bool,
+    /// The name of the node that has its volumes.
+    pub(super) volume_node: Option<String>,
+    /// The nodes that report the function.
+    pub(super) views: Vec<NodeView<'a>>,
+    /// The number of nodes that must agree on an outage. One without a view sees the function running.
+    pub(super) witnesses: usize,
+    /// The nodes that are dead or did not respond.
+    pub(super) down_nodes: &'a [String],
+}
+
+/// One node's view of a function.
+#[derive(Debug)]
+pub(super) struct NodeView<'a> {
+    pub(super) node: &'a str,
+    /// Whether the node is one of [`WorkloadFacts::witnesses`].
+    pub(super) is_witness: bool,
+    pub(super) availability: &'a FunctionAvailability,
 }
 
 /// The spaces that are at or near their storage quota for workflows.

@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use actors::Control;
 use actors::queries::PeerQueries;
 use actors::view::Readiness;
 use background::Emitter;
@@ -15,6 +16,7 @@ use cluster::{Member, Members};
 use config::etcd::MemberHealth;
 use futures_util::future::join_all;
 use protocol::{FunctionId, NodeId, Space};
+use queue::backend::Backlog;
 use serde::{Deserialize, Serialize};
 use support::clock::{self, local_ms, now_ms};
 use tokio::net::{TcpStream, lookup_host};
@@ -69,11 +71,12 @@ impl Doctor {
 
     pub(super) async fn gather(
         &self,
-        queries: &PeerQueries,
-        readiness: Readiness,
+        control: &Control,
         emitter: &Emitter,
-        registry: &Registry,
+        backlogs: Vec<Backlog>,
     ) -> Facts<'_> {
+        let readiness = control.view.readiness();
+        let queries = &control.queries;
         let args = &self.args;
         let members: Arc<Members> = Arc::clone(&args.members.borrow());
         let (later, earlier) = split_live(&members, &args.node_id);
@@ -146,8 +149,10 @@ impl Doctor {
             seeds,
             firewall_failure,
             user_namespaces: args.user_namespaces.clone(),
-            ineffective_capabilities: ineffective_capabilities(registry),
+            ineffective_capabilities: ineffective_capabilities(&control.registry.get()),
             disk,
+            machine_memory: machine::memory(),
+            permanent_memory_mb: control.availability.permanent_memory_mb(),
             certificates,
             domain_certificates: args.certificates.statuses(None),
             lacks_domain_listener,
@@ -161,6 +166,8 @@ impl Doctor {
                 .map(|workflows| workflows.lacking_archives())
                 .unwrap_or_default(),
             queue_overflow: emitter.queue().recent_overflow(),
+            queue_stats: emitter.queue().stats(),
+            largest_backlog: backlogs.into_iter().max_by_key(|backlog| backlog.waiting),
             paused_functions: emitter.paused_functions(),
         }
     }

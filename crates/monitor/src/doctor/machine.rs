@@ -1,4 +1,4 @@
-//! Reads the facts that are on the node's disk.
+//! Reads the facts about the node's disk and memory.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -12,7 +12,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::TIME_MAX;
-use super::facts::Certificate;
+use super::facts::{Certificate, MachineMemory};
 
 /// Measures the disk of the data directory, and reads the certificates that the settings name.
 pub(super) async fn read(settings: Arc<Settings>) -> (Result<Disk, String>, Vec<Certificate>) {
@@ -22,6 +22,23 @@ pub(super) async fn read(settings: Arc<Settings>) -> (Result<Disk, String>, Vec<
         Ok(Err(error)) => (Err(error.to_string()), Vec::new()),
         Err(_) => (Err(format!("no response within {TIME_MAX:?}")), Vec::new()),
     }
+}
+
+/// Measures the machine's memory. The kernel responds without touching a disk.
+pub(super) fn memory() -> Option<MachineMemory> {
+    parse_memory(&std::fs::read_to_string("/proc/meminfo").ok()?)
+}
+
+fn parse_memory(meminfo: &str) -> Option<MachineMemory> {
+    let bytes = |name: &str| {
+        let line = meminfo.lines().find_map(|line| line.strip_prefix(name))?;
+        let kib: u64 = line.split_whitespace().next()?.parse().ok()?;
+        Some(kib.saturating_mul(1024))
+    };
+    Some(MachineMemory {
+        total_bytes: bytes("MemTotal:")?,
+        available_bytes: bytes("MemAvailable:")?,
+    })
 }
 
 fn disk(dir: &Path) -> Result<Disk, String> {
@@ -55,4 +72,17 @@ fn validity(path: &Path) -> Result<(u64, u64), String> {
     let start = validity.not_before;
     let end = validity.not_after;
     Ok((ms(start.timestamp()), ms(end.timestamp())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn page_cache_counts_as_available_memory() {
+        let memory = parse_memory("MemTotal:  8 kB\nMemFree:  1 kB\nMemAvailable:  6 kB\n");
+        let memory = memory.unwrap();
+        assert_eq!((memory.total_bytes, memory.available_bytes), (8192, 6144));
+        assert!(parse_memory("MemTotal:  8 kB\n").is_none());
+    }
 }

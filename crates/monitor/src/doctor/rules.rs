@@ -4,7 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use protocol::api::{Finding, Findings, Severity};
 
-use super::facts::Facts;
+use super::facts::{Facts, WorkloadFacts};
 use crate::api::MissingNode;
 
 mod domains;
@@ -12,10 +12,15 @@ mod executions;
 mod functions;
 mod machine;
 mod peers;
+mod queue;
 mod store;
 #[cfg(test)]
 mod tests;
 mod workflows;
+mod workloads;
+
+/// The check that needs the facts of all nodes together. It comes last in [`CHECKS`], and [`workload`] is its rule.
+pub(super) const WORKLOADS: &str = "workloads";
 
 /// The names of all checks.
 pub const CHECKS: &[&str] = &[
@@ -35,6 +40,7 @@ pub const CHECKS: &[&str] = &[
     "firewall",
     "groups",
     "idempotency_keys",
+    "memory",
     "nodes",
     "paused_functions",
     "ports",
@@ -45,14 +51,15 @@ pub const CHECKS: &[&str] = &[
     "versions",
     "workflow_archives",
     "workflow_quota",
+    WORKLOADS,
 ];
 
 /// The problems that a rule found; `None` if the check does not apply, or lacks its facts.
 type Outcome = Option<Vec<Problem>>;
 type Rule = fn(&Facts<'_>) -> Outcome;
 
-/// The rule of each of [`CHECKS`].
-const RULES: [Rule; CHECKS.len()] = [
+/// The rule of each of [`CHECKS`] except [`WORKLOADS`].
+const RULES: [Rule; CHECKS.len() - 1] = [
     store::backup,
     machine::certificates,
     machine::client_tls,
@@ -69,10 +76,11 @@ const RULES: [Rule; CHECKS.len()] = [
     machine::firewall,
     executions::groups,
     executions::idempotency_keys,
+    machine::memory,
     peers::nodes,
     functions::paused,
     peers::ports,
-    store::queue,
+    queue::limits,
     peers::settings,
     machine::sign_up,
     functions::user_namespaces,
@@ -110,12 +118,18 @@ pub(super) fn apply(facts: &Facts<'_>) -> Findings {
     report
 }
 
+/// Returns the finding for a function that is down or keeps crashing.
+pub(super) fn workload(facts: &WorkloadFacts<'_>) -> Option<Finding> {
+    workloads::find(facts).map(|problem| problem.into_finding(WORKLOADS))
+}
+
 /// Returns the finding for a live node that did not report its checks.
 pub(super) fn unreported(missing: &MissingNode) -> Finding {
     let text = format!("the node was not checked: {}", missing.error);
     let remedy = "if `hearth cluster` shows that the node runs an older version, upgrade it; otherwise run `hearth doctor` on its machine";
     let problem = Problem::new(Severity::Warning, text, remedy);
-    problem.on(&missing.node).into_finding("nodes")
+    let problem = problem.on(&missing.node).about("checks");
+    problem.into_finding("nodes")
 }
 
 impl Problem {

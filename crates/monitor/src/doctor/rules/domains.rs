@@ -18,7 +18,10 @@ pub(super) fn certificates(facts: &Facts<'_>) -> Outcome {
     }
     let all = facts.domain_certificates.iter();
     let mut problems: Vec<_> = all
-        .filter_map(|status| problem(status, facts.now_ms))
+        .filter_map(|status| {
+            let problem = problem(status, facts.now_ms)?;
+            Some(problem.about(format!("host/{}", status.host)))
+        })
         .collect();
     problems.sort_by_key(|problem| matches!(problem.severity, Warning));
     problems.truncate(REPORTED_MAX);
@@ -46,7 +49,8 @@ pub(super) fn serving(facts: &Facts<'_>) -> Outcome {
             "domains on {host} are not served, because that host name is reserved for the cluster"
         );
         let remedy = "delete these domains, or remove the host from the domains.reserved and node.advertise settings";
-        problems.push(Problem::new(Warning, text, remedy).here(facts));
+        let problem = Problem::new(Warning, text, remedy).here(facts);
+        problems.push(problem.about(format!("host/{host}")));
     }
     let uses_acme = statuses
         .iter()
@@ -54,7 +58,7 @@ pub(super) fn serving(facts: &Facts<'_>) -> Outcome {
     if uses_acme && facts.lacks_domain_listener {
         let text = "automatic certificates (ACME) are enabled, but no node has listen.http or listen.https set";
         let remedy = "set both on at least one node, unless ports 80 and 443 are already forwarded to listen.events";
-        problems.push(Problem::new(Warning, text, remedy));
+        problems.push(Problem::new(Warning, text, remedy).about("listeners"));
     }
     Some(problems)
 }

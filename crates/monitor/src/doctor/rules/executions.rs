@@ -43,7 +43,7 @@ pub(super) fn idempotency_keys(facts: &Facts<'_>) -> Outcome {
              the last eviction was at {time}, in: {spaces}"
         );
         let remedy = "raise executions.keys_max, or lower executions.key_window";
-        Problem::new(Warning, text, remedy)
+        Problem::new(Warning, text, remedy).about(kind)
     });
     Some(problems.collect())
 }

@@ -12,6 +12,10 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// A disk with less free space is considered full, regardless of the reserve.
 const FREE_BYTES_MIN: u64 = 64 << 20;
 const FREE_INODES_MIN: u64 = 1_000;
+/// Below this share of available memory, a burst of calls can make the kernel kill a process.
+const AVAILABLE_MEMORY_PERCENT_MIN: u64 = 5;
+/// Above this share of the memory for instances, a release has little space to start new instances beside the old ones.
+const PERMANENT_MEMORY_PERCENT_MAX: u64 = 90;
 
 pub(super) fn disk(facts: &Facts<'_>) -> Outcome {
     let dir = facts.settings.node.data_dir.display();
@@ -48,6 +52,38 @@ pub(super) fn disk(facts: &Facts<'_>) -> Outcome {
     found(severity, state, remedy)
 }
 
+pub(super) fn memory(facts: &Facts<'_>) -> Outcome {
+    let mut problems = Vec::new();
+    if let Some(memory) = facts.machine_memory
+        && memory.available_bytes < memory.total_bytes / 100 * AVAILABLE_MEMORY_PERCENT_MIN
+    {
+        let available = ByteSize::b(memory.available_bytes);
+        let total = ByteSize::b(memory.total_bytes);
+        let text = format!(
+            "the machine has only {available} of {total} memory available, so the kernel may soon kill processes"
+        );
+        let remedy = "stop other programs on the machine, lower executor.memory_max, or add memory";
+        problems.push(
+            Problem::new(Warning, text, remedy)
+                .here(facts)
+                .about("machine"),
+        );
+    }
+    let (permanent_mb, max_mb) = facts.permanent_memory_mb;
+    if permanent_mb.saturating_mul(100) > max_mb.saturating_mul(PERMANENT_MEMORY_PERCENT_MAX) {
+        let text = format!(
+            "instances that always run reserve {permanent_mb} of {max_mb} MiB, so deploys and other functions may not fit"
+        );
+        let remedy = "lower limits.memoryMb or scaling.min of some functions, add a node, or raise executor.memory_max";
+        problems.push(
+            Problem::new(Warning, text, remedy)
+                .here(facts)
+                .about("instances"),
+        );
+    }
+    Some(problems)
+}
+
 pub(super) fn certificates(facts: &Facts<'_>) -> Outcome {
     if facts.certificates.is_empty() {
         return None;
@@ -71,7 +107,8 @@ fn certificate(facts: &Facts<'_>, certificate: &Certificate) -> Option<Problem> 
     };
     let found = |severity, state: String, remedy: &str| {
         let text = format!("the certificate {} {state}", path.display());
-        Some(Problem::new(severity, text, remedy).here(facts))
+        let problem = Problem::new(severity, text, remedy).here(facts);
+        Some(problem.about(format!("file/{}", path.display())))
     };
     let (start_ms, end_ms) = match &certificate.validity {
         Ok(validity) => *validity,

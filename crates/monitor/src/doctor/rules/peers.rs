@@ -14,6 +14,9 @@ const CLOCK_WARNING_MS: u64 = 1_000;
 /// The node uses cluster time, but its functions use the local clock, and a second wrong clock may outvote the correct
 /// ones.
 const CLOCK_ERROR_MS: u64 = 30_000;
+/// An overloaded machine misses probes and heartbeats just as one behind a firewall does.
+const RULE_OUT_OVERLOAD: &str =
+    "if `uptime` shows that either machine is overloaded, reduce its load";
 
 pub(super) fn nodes(facts: &Facts<'_>) -> Outcome {
     let dead = facts.dead.iter().filter(|peer| !peer.accepts_tcp);
@@ -71,7 +74,8 @@ pub(super) fn ports(facts: &Facts<'_>) -> Outcome {
         problems.extend(closed_ports(facts, peer));
     }
     for peer in facts.dead.iter().filter(|peer| peer.accepts_tcp) {
-        problems.push(no_gossip(facts, peer.address).on(&peer.name));
+        let problem = no_gossip(facts, peer.address);
+        problems.push(problem.on(&peer.name).about("gossip"));
     }
     for &(address, reach) in &facts.seeds {
         let problem = if reach == Reachability::Open {
@@ -84,7 +88,7 @@ pub(super) fn ports(facts: &Facts<'_>) -> Outcome {
             let remedy = format!("start that node, correct cluster.seeds, or {open}");
             Problem::new(Error, text, remedy)
         };
-        problems.push(problem.here(facts));
+        problems.push(problem.here(facts).about(format!("seed/{address}")));
     }
     Some(problems)
 }
@@ -109,7 +113,10 @@ fn closed_ports(facts: &Facts<'_>, peer: &LivePeer) -> Vec<Problem> {
         let own = &facts.settings.node.name;
         let address = peer.address.ip();
         let text = format!("node {own} cannot connect to TCP port {port} of {address}");
-        Some(Problem::new(severity?, text, open_ports(facts, peer.address)).on(&peer.name))
+        let open = open_ports(facts, peer.address);
+        let remedy = format!("{RULE_OUT_OVERLOAD}; otherwise {open}");
+        let problem = Problem::new(severity?, text, remedy).on(&peer.name);
+        Some(problem.about(format!("port/{port}/from/{own}")))
     });
     problems.collect()
 }
@@ -119,7 +126,7 @@ fn no_gossip(facts: &Facts<'_>, address: SocketAddr) -> Problem {
         "{address} accepts TCP connections, but its heartbeats (gossip over UDP) do not arrive"
     );
     let remedy = format!(
-        "{}. If the ports are open, that node is hung or uses a different cluster.id or secret: check `journalctl -u hearth` on its machine",
+        "{RULE_OUT_OVERLOAD}; otherwise {}. If the ports are open, that node is hung or uses a different cluster.id or secret: check `journalctl -u hearth` on its machine",
         open_ports(facts, address)
     );
     Problem::new(Error, text, remedy)
@@ -190,7 +197,7 @@ pub(super) fn settings(facts: &Facts<'_>) -> Outcome {
                 values.join("; ")
             );
             let remedy = "set the same value on every node, then restart the nodes one at a time";
-            problems.push(Problem::new(Warning, text, remedy));
+            problems.push(Problem::new(Warning, text, remedy).about(format!("setting/{key}")));
         }
     }
     Some(problems)

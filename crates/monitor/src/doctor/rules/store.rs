@@ -1,4 +1,4 @@
-//! The rules about the store, its backups and the queue.
+//! The rules about the store and its backups.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -56,7 +56,9 @@ fn no_quorum(facts: &Facts<'_>) -> Problem {
         "start the etcd members, and make sure that the nodes can reach their ports. Only if a majority of \
          members is permanently lost, {recover}"
     );
-    Problem::new(Error, text, remedy).here(facts)
+    Problem::new(Error, text, remedy)
+        .here(facts)
+        .about("quorum")
 }
 
 fn member_problem(
@@ -89,7 +91,7 @@ fn member_problem(
     let found = |severity, state: &str, remedy: String| {
         let urls = member.peer_urls.join(", ");
         let text = format!("etcd member {name} ({urls}) {state}");
-        Some(Problem::new(severity, text, remedy))
+        Some(Problem::new(severity, text, remedy).about(format!("member/{id}")))
     };
     let repair = format!("check {log} on its machine, and restart it. To replace it, {replace}");
     if member.is_learner {
@@ -143,7 +145,7 @@ fn few_voters(facts: &Facts<'_>, voters: usize) -> Problem {
     } else {
         "the nodes add voters automatically; if this warning persists, check `journalctl -u hearth`"
     };
-    Problem::new(Warning, text, remedy)
+    Problem::new(Warning, text, remedy).about("voters")
 }
 
 pub(super) fn etcd_quota(facts: &Facts<'_>) -> Outcome {
@@ -183,15 +185,6 @@ pub(super) fn etcd_quota(facts: &Facts<'_>) -> Outcome {
     };
     let text = format!("etcd uses {percent}% or more of its quota of {quota}");
     Some(vec![Problem::new(severity, text, remedy)])
-}
-
-pub(super) fn queue(facts: &Facts<'_>) -> Outcome {
-    let problem = facts.queue_overflow.as_ref().map(|why| {
-        let remedy = "find the functions with a backlog in the console's overview and fix them, or raise both queue limits \
-         on all nodes and give NATS enough disk space";
-        Problem::new(Error, format!("events and jobs were rejected in the last few minutes: {why}"), remedy)
-    });
-    Some(Vec::from_iter(problem))
 }
 
 pub(super) fn cluster_secret(facts: &Facts<'_>) -> Outcome {
@@ -249,13 +242,13 @@ pub(super) fn backup(facts: &Facts<'_>) -> Outcome {
         Backup::Scheduled(status) => status,
     };
     let destination = &status.destination;
-    let warnings = status.warnings.iter().map(|warning| {
+    let warnings = status.warnings.iter().enumerate().map(|(index, warning)| {
         let text = format!("the last backup in {destination} has a warning: {warning}");
         let remedy = format!(
             "if code is missing, start the nodes that are down or deploy it again; otherwise allow the nodes \
              to delete files in {destination}. Then run `hearth cluster backup now`"
         );
-        Problem::new(Warning, text, remedy)
+        Problem::new(Warning, text, remedy).about(format!("warning/{}", index + 1))
     });
     let late = late_or_failed_backup(facts, status);
     Some(late.into_iter().chain(warnings).collect())

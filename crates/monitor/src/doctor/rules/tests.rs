@@ -10,7 +10,9 @@ use support::Disk;
 
 use super::*;
 use crate::doctor::facts::Reachability::{Open, Refused, Silent};
-use crate::doctor::facts::{Backup, Certificate, DeadPeer, Etcd, LivePeer, WorkflowQuota};
+use crate::doctor::facts::{
+    Backup, Certificate, DeadPeer, Etcd, LivePeer, MachineMemory, WorkflowQuota,
+};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 const NOW_MS: u64 = 20_000 * DAY_MS;
@@ -94,6 +96,8 @@ fn healthy(settings: &Settings) -> Facts<'_> {
             free_bytes: 50 * GIB,
             free_inodes: None,
         }),
+        machine_memory: None,
+        permanent_memory_mb: (900, 1000),
         certificates: vec![Certificate {
             path: "/data/cluster/node.pem".into(),
             validity: Ok((NOW_MS - DAY_MS, NOW_MS + 89 * DAY_MS)),
@@ -115,6 +119,8 @@ fn healthy(settings: &Settings) -> Facts<'_> {
         executions: Some(background::executions::Capacity::default()),
         lacking_archives: Vec::new(),
         queue_overflow: None,
+        queue_stats: ::queue::backend::Stats::default(),
+        largest_backlog: None,
         paused_functions: Vec::new(),
     }
 }
@@ -145,6 +151,15 @@ fn check(settings: &Settings, change: impl FnOnce(&mut Facts<'_>), expected: &st
         texts.extend([finding.problem.as_str(), finding.remedy.as_str()]);
     }
     assert_eq!(heads.join(", "), expected, "{findings:#?}");
+    let identities = findings
+        .iter()
+        .map(|it| (&it.check, &it.node, &it.space, &it.subject));
+    let count = BTreeSet::from_iter(identities).len();
+    assert_eq!(
+        count,
+        findings.len(),
+        "alerts cannot tell them apart: {findings:#?}"
+    );
     assert!(texts.join("\n").contains(text), "{findings:#?}");
 }
 
@@ -153,7 +168,7 @@ fn healthy_cluster_passes_all_checks() {
     for settings in [by_hand(), managed()] {
         let report = apply(&healthy(&settings));
         assert!(report.findings.is_empty(), "{report:#?}");
-        assert_eq!(report.checks, CHECKS);
+        assert_eq!(report.checks, CHECKS.strip_suffix(&[WORKLOADS]).unwrap());
     }
 }
 
@@ -206,7 +221,7 @@ fn checks_without_facts_do_not_count_as_passed() {
         executions: None,
         ..healthy(&settings)
     };
-    let expected = "client_tls cluster_secret disk drains firewall nodes paused_functions queue settings sign_up user_namespaces versions workflow_archives workflow_quota";
+    let expected = "client_tls cluster_secret disk drains firewall memory nodes paused_functions queue settings sign_up user_namespaces versions workflow_archives workflow_quota";
     assert_eq!(apply(&facts).checks.join(" "), expected);
 }
 
@@ -397,7 +412,7 @@ fn etcd_size_is_compared_with_its_quota() {
     let hand = &by_hand();
     let managed = &managed();
     check(hand, |f| status(f).size = GIB * 17 / 10, "warning etcd_quota -", "etcdctl defrag");
-    check(hand, |f| status(f).size = 2 * GIB, "error etcd_quota -", "95%");
+    check(hand, |f| status(f).size = 2 * GIB, "error etcd_quota -, error queue -", "95%");
     check(managed, |f| status(f).size = 2 * GIB, "", "");
     check(managed, |f| status(f).size = 7 * GIB, "warning etcd_quota -", "80%");
     check(hand, |f| status(f).errors = vec!["memberID:2 alarm:NOSPACE ".into()], "error etcd_quota -", "alarm disarm");
@@ -464,4 +479,57 @@ fn warnings_of_the_last_backup_are_reported() {
     let warned = |at_ms: u64| backup_status(&at_ms.to_string(), r#"null,"warnings":["the backup lacks the code x"]"#);
     check(&by_hand(), |f| f.backup = warned(NOW_MS), "warning backup -", "lacks the code x");
     check(&by_hand(), |f| f.backup = warned(0), "error backup -, warning backup -", "lacks the code x");
+}
+
+#[test]
+#[rustfmt::skip]
+fn queue_in_etcd_is_reported_before_it_rejects_events() {
+    let mut settings = by_hand();
+    check(&settings, |f| status(f).used = GIB * 79 / 100, "", "");
+    check(&settings, |f| status(f).used = GIB * 81 / 100, "warning queue -", "will be rejected at 50%");
+    check(&settings, |f| status(f).used = GIB + 1, "error queue -", "are rejected");
+    settings.queue.backend = Some(config::settings::QueueBackend::Embedded);
+    check(&settings, |f| status(f).used = GIB + 1, "", "");
+}
+
+#[test]
+fn backlog_is_compared_with_the_share_of_one_function() {
+    for (waiting, mebibytes, of_largest, expected) in [
+        (39_000, 1, 39_000, ""),
+        (41_000, 1, 41_000, "warning queue a"),
+        (50_000, 1, 50_000, "error queue a"),
+        (60_000, 1, 30_000, "warning queue a"),
+        (90_000, 1, 30_000, "error queue a"),
+        (100, 52, 100, "warning queue a"),
+        (100, 64, 100, "error queue a"),
+    ] {
+        let fill = |facts: &mut Facts<'_>| {
+            facts.queue_stats.waiting = waiting;
+            facts.queue_stats.waiting_bytes = mebibytes << 20;
+            facts.largest_backlog = Some(::queue::backend::Backlog {
+                space: "shop".parse().unwrap(),
+                function_id: "mail".parse().unwrap(),
+                waiting: of_largest,
+                leased: 0,
+                oldest: UNIX_EPOCH,
+                is_failing: false,
+            });
+        };
+        let text = if expected.is_empty() {
+            ""
+        } else {
+            "mail in space shop"
+        };
+        check(&by_hand(), fill, expected, text);
+    }
+}
+
+#[test]
+#[rustfmt::skip]
+fn low_memory_of_the_machine_and_for_instances_are_warnings() {
+    let hand = &by_hand();
+    let memory = |available_bytes| Some(MachineMemory { total_bytes: 100 * GIB, available_bytes });
+    check(hand, |f| f.machine_memory = memory(5 * GIB), "", "");
+    check(hand, |f| f.machine_memory = memory(4 * GIB), "warning memory a", "kernel may soon kill");
+    check(hand, |f| f.permanent_memory_mb = (901, 1000), "warning memory a", "901 of 1000 MiB");
 }

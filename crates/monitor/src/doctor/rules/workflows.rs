@@ -19,11 +19,11 @@ pub(super) fn quota(facts: &Facts<'_>) -> Outcome {
         );
         if full.contains(space) {
             let text = format!("no workflow can start in space {space}, because its storage quota for workflows is full");
-            return Problem::new(Error, text, remedy);
+            return Problem::new(Error, text, remedy).in_space(space);
         }
         let percent = WorkflowQuota::WARNING_PERCENT;
         let text = format!("workflows in space {space} use over {percent}% of their storage quota; new workflows are rejected at 100%");
-        Problem::new(Warning, text, remedy)
+        Problem::new(Warning, text, remedy).in_space(space)
     });
     Some(problems.collect())
 }
@@ -35,7 +35,8 @@ pub(super) fn archives(facts: &Facts<'_>) -> Outcome {
             "start the nodes that are down. If their disks are lost, cancel the workflow with `hearth \
              execution cancel {id} --space {space}`"
         );
-        Problem::new(Error, text, remedy)
+        let problem = Problem::new(Error, text, remedy);
+        problem.in_space(space).about(format!("workflow/{id}"))
     });
     Some(problems.collect())
 }

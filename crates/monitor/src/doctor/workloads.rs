@@ -1,0 +1,125 @@
+//! Gathers the facts of the check `workloads`, which needs the reports of all nodes together. See docs/adr/0091.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actors::availability::FunctionAvailability;
+use actors::calls::FunctionKey;
+use actors::view::Readiness;
+use catalog::Registry;
+use protocol::api::{Finding, Findings};
+use protocol::workload::Kind;
+use protocol::{Space, Workload};
+use serde::{Deserialize, Serialize};
+
+use super::facts::{NodeView, WorkloadFacts};
+use super::rules::{self, WORKLOADS};
+use crate::Monitor;
+use crate::query::{NodeResponses, Query};
+
+/// A node that has started more recently has not watched for long enough to time an outage.
+const UPTIME_MIN: Duration = Duration::from_secs(60);
+/// A node that has not heard from the store for longer may lack the current functions.
+const STALENESS_MAX: Duration = Duration::from_secs(15);
+
+/// One node's response to [`Query::Workloads`].
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct WorkloadReport {
+    /// Whether a function that is not listed can be assumed to run.
+    is_reliable: bool,
+    functions: Vec<(FunctionKey, FunctionAvailability)>,
+}
+
+impl Monitor {
+    /// Lists the workloads of a space that are down or keep crashing. It probes nothing, so members may call it.
+    pub async fn space_findings(&self, space: &Space) -> Findings {
+        let mut report = Findings::default();
+        if let Some(findings) = self.workload_findings().await {
+            let own = findings
+                .iter()
+                .filter(|finding| finding.space.as_deref() == Some(space.as_str()));
+            report.findings.extend(own.cloned());
+            report.checks.push(WORKLOADS.to_owned());
+        }
+        report
+    }
+
+    /// Runs the check for all spaces; `None` in a recovery drill, which runs no functions.
+    pub(super) async fn workload_findings(&self) -> Option<Arc<[Finding]>> {
+        if self.doctor.args.is_drill {
+            return None;
+        }
+        let run = async {
+            let own = async { self.workload_report() };
+            let reports = self.gather(Query::Workloads, own).await;
+            let mut down_nodes = self.control.queries.dead_nodes();
+            down_nodes.extend(reports.missing.iter().map(|missing| missing.node.clone()));
+            let all = collect_facts(&self.control.registry.get(), &reports, &down_nodes);
+            let mut findings = Vec::from_iter(all.iter().filter_map(rules::workload));
+            findings.sort();
+            Arc::from(findings)
+        };
+        let tick = self.live.tick();
+        Some(self.doctor.workloads.get(tick, (), Box::pin(run)).await)
+    }
+
+    pub(crate) fn workload_report(&self) -> WorkloadReport {
+        let view = &self.control.view;
+        WorkloadReport {
+            is_reliable: matches!(view.readiness(), Readiness::Ready | Readiness::Drained)
+                && self.doctor.started_at.elapsed() >= UPTIME_MIN
+                && view.store_staleness() <= STALENESS_MAX,
+            functions: self.control.availability.sample(),
+        }
+    }
+}
+
+/// Groups the reports by function, and adds what the registry knows about each.
+fn collect_facts<'a>(
+    registry: &Registry,
+    reports: &'a NodeResponses<WorkloadReport>,
+    down_nodes: &'a [String],
+) -> Vec<WorkloadFacts<'a>> {
+    let answers = &reports.answers;
+    let has_reliable = answers.iter().any(|(_, report)| report.is_reliable);
+    let is_witness = |report: &WorkloadReport| report.is_reliable || !has_reliable;
+    let witnesses = answers
+        .iter()
+        .filter(|(_, report)| is_witness(report))
+        .count();
+    let mut views = BTreeMap::<_, Vec<_>>::new();
+    for (node, report) in answers {
+        for (name, availability) in &report.functions {
+            views.entry(name).or_default().push(NodeView {
+                node,
+                is_witness: is_witness(report),
+                availability,
+            });
+        }
+    }
+    let facts = views.into_iter().filter_map(|(name, views)| {
+        let (space, id) = name;
+        let record = registry.in_service(space, id)?;
+        let application = registry.application_of(space, id);
+        let workload = Workload::of(&record.function);
+        Some(WorkloadFacts {
+            name,
+            noun: match workload.kind {
+                Kind::Worker => "worker",
+                Kind::Server { .. } => "server",
+                Kind::Function { .. } => "function",
+            },
+            application: application.map(|application| application.name.to_string()),
+            is_in_release: application.is_some_and(|application| application.checking().is_some()),
+            volume_node: record
+                .placed_volume()
+                .map(|volume| volume.node_name.clone()),
+            views,
+            witnesses,
+            down_nodes,
+        })
+    });
+    facts.collect()
+}

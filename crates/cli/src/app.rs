@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use clap::{Args, Subcommand};
+use protocol::api::{Finding, Findings, Severity};
 use protocol::application::{ApplicationView, ReleaseStatus, ReleaseView};
 use protocol::{AliasName, ApplicationName, DomainName, FunctionId, Space};
 use serde_json::{Value, json};
@@ -11,6 +12,7 @@ use crate::alias::{self, AliasArgs};
 use crate::api::types::{Applications, Releases};
 use crate::api::{Api, paths};
 use crate::console::Console;
+use crate::doctor::describe_finding;
 use crate::failure::Failure;
 use crate::function::function_id;
 use crate::manifest::Project;
@@ -33,7 +35,7 @@ Exit codes:
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum AppCommand {
-    /// List the applications of the space
+    /// List the applications of the space, and any of their functions that are down or keep crashing
     List,
 
     /// Delete an application and its releases, functions, domains, subscriptions and schedules; volumes are kept
@@ -155,9 +157,21 @@ pub(crate) async fn run(
         }
         return Ok(());
     }
+    list(&api, options, console).await
+}
+
+async fn list(api: &Api, options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
+    let space = &options.space;
     let response = api.request(paths::applications(space).get()).await?;
+    // Older nodes have no findings, and a node in a recovery drill does not run the check.
+    let report: Option<Findings> = api.fetch(paths::space_findings(space).get()).await.ok();
+    let findings = report
+        .filter(|report| !report.checks.is_empty())
+        .map(|report| report.findings);
     if options.json {
-        return Ok(console.json(&response.text())?);
+        let mut listing: serde_json::Map<String, Value> = response.json()?;
+        listing.insert("findings".to_owned(), json!(findings));
+        return Ok(console.json(&Value::Object(listing).to_string())?);
     }
     let Applications { applications } = response.json()?;
     if applications.is_empty() {
@@ -167,8 +181,23 @@ pub(crate) async fn run(
             "space {space} has no applications; {hint}"
         )?);
     }
-    let heading = ["APP", "RELEASE", "DEPLOYING", "FUNCTIONS", "DOMAINS"];
-    Ok(console.text(&table(heading, applications.iter().map(application_row)))?)
+    let heading = [
+        "APP",
+        "RELEASE",
+        "DEPLOYING",
+        "FUNCTIONS",
+        "DOMAINS",
+        "STATUS",
+    ];
+    let findings = findings.as_deref();
+    let rows = applications
+        .iter()
+        .map(|application| application_row(application, findings));
+    console.text(&table(heading, rows))?;
+    for finding in findings.unwrap_or_default() {
+        writeln!(console.err, "{}", describe_finding(finding))?;
+    }
+    Ok(())
 }
 
 /// The names of the volumes of an application's functions.
@@ -309,7 +338,28 @@ fn mention_space(space: &Space, mut failure: Failure) -> Failure {
     failure
 }
 
-fn application_row(application: &ApplicationView) -> [String; 5] {
+/// Summarizes the findings about an application's functions in one word, followed by the affected functions.
+fn application_status(application: &ApplicationView, findings: Option<&[Finding]>) -> String {
+    if application.release.is_none() {
+        return String::new();
+    }
+    let Some(findings) = findings else {
+        return "unknown".to_owned();
+    };
+    let own = findings.iter().filter_map(|finding| {
+        let id = finding.subject.as_ref()?.strip_prefix("function/")?;
+        let is_own = application.functions.keys().any(|own| own.as_str() == id);
+        is_own.then_some((finding.severity, id))
+    });
+    let (severities, ids): (Vec<_>, Vec<_>) = own.unzip();
+    match severities.into_iter().min() {
+        None => "healthy".to_owned(),
+        Some(Severity::Error) => format!("failing:{}", ids.join(",")),
+        Some(Severity::Warning) => format!("degraded:{}", ids.join(",")),
+    }
+}
+
+fn application_row(application: &ApplicationView, findings: Option<&[Finding]>) -> [String; 6] {
     let number = |number: Option<u64>| number.map_or_else(String::new, |number| number.to_string());
     let functions: Vec<_> = application
         .functions
@@ -323,6 +373,7 @@ fn application_row(application: &ApplicationView) -> [String; 5] {
         number(application.deploying),
         functions.join(","),
         domains.join(","),
+        application_status(application, findings),
     ]
 }
 
@@ -453,6 +504,7 @@ mod tests {
         let server = Server::new(&[
             ("200 OK", &[], releases.as_str()),
             ("200 OK", &[], applications),
+            ("404 Not Found", &[], "{}"),
             (
                 "200 OK",
                 &[],
@@ -473,7 +525,7 @@ mod tests {
         let created = protocol::event::rfc3339(0);
         let expected = format!("3 live {created} ada@example.com abc restores 1");
         assert_eq!(row("releases shop"), expected);
-        assert_eq!(row("app list"), "shop 3 - web a.example");
+        assert_eq!(row("app list"), "shop 3 - web a.example unknown");
         let deleted = server.run("app delete shop");
         check_ok(&deleted, "deleted shop from space default\n");
         assert!(
@@ -481,7 +533,32 @@ mod tests {
             "{deleted:?}"
         );
         assert_eq!(deleted.err.lines().count(), 1);
-        assert_eq!(server.requests()[4].line, format!("DELETE {SHOP}"));
+        assert_eq!(server.requests()[5].line, format!("DELETE {SHOP}"));
+    }
+
+    #[test]
+    fn list_names_the_functions_that_are_down() {
+        let applications = r#"{"applications":[{"space":"default","name":"blog","release":1,"functions":{"web":1}},
+            {"space":"default","name":"shop","release":3,"functions":{"db":2}}]}"#;
+        let findings = r#"{"checks":["workloads"],"findings":[{"severity":"error","check":"workloads","node":null,
+            "space":"default","subject":"function/db","problem":"db is down","remedy":"start it"}]}"#;
+        let list = |line| {
+            Server::new(&[("200 OK", &[], applications), ("200 OK", &[], findings)]).run(line)
+        };
+        let outcome = list("app list");
+        let statuses = outcome.out.lines().filter_map(|row| row.rsplit(' ').next());
+        assert_eq!(
+            Vec::from_iter(statuses),
+            ["STATUS", "healthy", "failing:db"]
+        );
+        assert_eq!(
+            outcome.err,
+            "error [workloads]: db is down\n  remedy: start it\n"
+        );
+        let listing: serde_json::Value =
+            serde_json::from_str(&list("app list --json").out).unwrap();
+        assert_eq!(listing["applications"][1]["name"], "shop");
+        assert_eq!(listing["findings"][0]["subject"], "function/db");
     }
 
     #[test]

@@ -115,7 +115,8 @@ fn describe(report: &Findings) -> String {
     paragraphs.join("\n\n")
 }
 
-fn describe_finding(finding: &Finding) -> String {
+/// Formats a finding and its remedy.
+pub(crate) fn describe_finding(finding: &Finding) -> String {
     let node = finding.node.as_ref().map(|node| format!(" on {node}"));
     format!(
         "{} [{}]{}: {}\n  remedy: {}",

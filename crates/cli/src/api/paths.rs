@@ -104,6 +104,7 @@ paths! {
     alias(space: &Space, id: &FunctionId, name: &AliasName) = aliases(space, id) / name;
     roll_back_alias(space: &Space, id: &FunctionId, name: &AliasName) = alias(space, id, name) / "rollback";
 
+    space_findings(space: &Space) -> api::Findings = space(space) / "findings";
     applications(space: &Space) -> types::Applications = space(space) / "applications";
     application(space: &Space, app: &ApplicationName) -> ApplicationView = applications(space) / app;
     releases(space: &Space, app: &ApplicationName) -> types::Releases = application(space, app) / "releases";

@@ -40,6 +40,10 @@ await step('an application is as well as its worst function', () => {
     assert.equal(applicationHealth(application, { functions }).state, expected, JSON.stringify([web, jobs]));
   }
   assert.equal(applicationHealth(application).state, 'unknown');
+  // A worker in a crash loop looks healthy between its crashes.
+  const findings = [{ severity: 'error', subject: 'function/jobs', problem: 'jobs keeps crashing' }];
+  const { state, faults } = applicationHealth({ ...application, findings }, { functions: [entry('jobs', {})] });
+  assert.deepEqual([state, faults[0].detail], ['failing', 'jobs keeps crashing']);
 });
 
 await step('histories are added by time, and a pause does not end a failure', () => {

@@ -48,6 +48,16 @@ interface Problem {
   subject?: FailingFunction;
 }
 
+/** What is known about the health of a function. */
+interface FunctionRow {
+  space: string;
+  functionId: string;
+  activity?: Api['FunctionActivity'];
+  /** Of a worker, how many replicas it should have. */
+  copies?: number;
+  finding?: Api['Finding'];
+}
+
 /** A function that fails, or did in the last hour. */
 interface FailingFunction {
   space: string;
@@ -62,6 +72,8 @@ type Application = Api['ApplicationView'] & {
   workers: Map<string, number>;
   /** The paused functions of its space. */
   pausedIds: string[];
+  /** What `hearth doctor` reports about the functions of its space. */
+  findings: Api['Finding'][];
 };
 
 /** A release, as the charts mark it. */

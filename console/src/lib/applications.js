@@ -17,7 +17,7 @@ export async function readApplications(space, signal, isWanted = () => true) {
 }
 
 /**
- * Adds the releases and the workers.
+ * Adds the releases, the workers and the findings.
  * @param {string} space
  * @param {Api['ApplicationView'][]} views
  * @param {AbortSignal} signal
@@ -31,6 +31,8 @@ export async function completeApplications(space, views, signal) {
     functions.filter((record) => workerCopies(record) !== undefined).map((it) => it.functionId),
   );
   const pausedIds = functions.filter((record) => record.pausedAtMs).map((it) => it.functionId ?? '');
+  // A node of an earlier version has no findings for a space.
+  const { findings = [] } = await readBody(spacePath(space, 'findings'), signal).catch(() => ({}));
   const applications = [];
   for (const view of views) {
     const { releases } = await readBody(spacePath(space, 'applications', view.name, 'releases'), signal);
@@ -40,7 +42,7 @@ export async function completeApplications(space, views, signal) {
       const published = await readBody(spacePath(space, 'functions', id, 'versions', String(version)), signal);
       workers.set(id, workerCopies(published.function));
     }
-    applications.push({ ...view, releases, workers, pausedIds });
+    applications.push({ ...view, releases, workers, pausedIds, findings });
   }
   return applications;
 }

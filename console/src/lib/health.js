@@ -6,13 +6,29 @@ import { countInstances, errorShare, functionState, hasFailedLately, isFailing }
 /** @typedef {Pick<Problem, 'level' | 'text' | 'detail'> & Pick<FailingFunction, 'symptom'>} Fault */
 
 /**
- * What is wrong with a function, if anything.
+ * What is wrong with a function, if anything. The live data shows a problem sooner, but a finding of `hearth doctor` also
+ * covers crash loops and failed starts, and has the cause.
  * @param {string} name
- * @param {Api['FunctionActivity']} [activity]
- * @param {number} [copies] of a worker, how many it should have
+ * @param {FunctionRow} row
  * @returns {Fault | undefined}
  */
-export function findFault(name, activity, copies) {
+export function findFault(name, { activity, copies, finding }) {
+  const live = findLiveFault(name, activity, copies);
+  if (!finding) return live;
+  const detail = finding.problem;
+  if (live?.level === 'critical') return { ...live, detail };
+  const isError = finding.severity === 'error';
+  const text = `${name} is ${isError ? 'failing' : 'degraded'}`;
+  return { level: isError ? 'critical' : 'warning', text, detail, symptom: 'instances' };
+}
+
+/**
+ * @param {string} name
+ * @param {Api['FunctionActivity']} [activity]
+ * @param {number} [copies]
+ * @returns {Fault | undefined}
+ */
+function findLiveFault(name, activity, copies) {
   const state = functionState(activity, copies);
   const { all, unhealthy } = countInstances(activity);
   if (['down', 'unhealthy', 'degraded'].includes(state)) {
@@ -38,7 +54,7 @@ export function findFault(name, activity, copies) {
  * @param {Application} application
  * @param {Api['Activity']} [activity]
  */
-export function functionsOf({ space, functions = {}, workers }, activity) {
+export function functionsOf({ space, functions = {}, workers, findings = [] }, activity) {
   const inSpace = activity?.functions.filter((entry) => entry.space === space);
   const byId = new Map(inSpace?.map((entry) => [entry.functionId, entry]));
   return Object.entries(functions).map(([functionId, version]) => ({
@@ -47,6 +63,7 @@ export function functionsOf({ space, functions = {}, workers }, activity) {
     version,
     activity: byId.get(functionId),
     copies: workers.get(functionId),
+    finding: findings.find(({ subject }) => subject === `function/${functionId}`),
   }));
 }
 
@@ -59,7 +76,7 @@ export function applicationHealth(application, activity) {
   if (!application.release) return { state: 'not deployed', faults: [] };
   if (!activity) return { state: 'unknown', faults: [] };
   const faults = functionsOf(application, activity)
-    .flatMap((row) => findFault(row.functionId, row.activity, row.copies) ?? [])
+    .flatMap((row) => findFault(row.functionId, row) ?? [])
     .sort((left, right) => left.level.localeCompare(right.level));
   if (faults.some(({ level }) => level === 'critical')) return { state: 'failing', faults };
   if (faults.some(({ symptom }) => symptom === 'instances')) return { state: 'degraded', faults };

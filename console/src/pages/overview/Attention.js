@@ -13,11 +13,11 @@ const MEMORY_SHARE_MAX = 0.9;
 
 /**
  * What is wrong with nodes, functions and applications, or that nothing is.
- * @param {AttentionProps & { more?: Problem[] }} props
+ * @param {AttentionProps & { findings?: Api['Finding'][], more?: Problem[] }} props
  */
-export function Attention({ space, activity, applications, more = [] }) {
+export function Attention({ space, activity, applications, findings = [], more = [] }) {
   const problems = [
-    ...findApplicationProblems(space, activity, applications),
+    ...findApplicationProblems(space, activity, applications, findings),
     ...findProblems(space, activity),
     ...more,
   ];
@@ -30,17 +30,24 @@ export function Attention({ space, activity, applications, more = [] }) {
  * @param {string} space
  * @param {Api['Activity']} activity
  * @param {Resource<Application[]>} applications
+ * @param {Api['Finding'][]} findings
  * @returns {Problem[]}
  */
-function findApplicationProblems(space, activity, { data = [], error }) {
+function findApplicationProblems(space, activity, { data = [], error }, findings) {
   const owned = data.flatMap((application) =>
     functionsOf(application, activity).map((row) => ({ ...row, application })),
   );
-  const ownedActivity = new Set(owned.map((row) => row.activity));
-  const others = activity.functions.filter((entry) => !ownedActivity.has(entry));
+  /** @type {Map<string, FunctionRow>} */
+  const others = new Map(activity.functions.map((it) => [`${it.space}/${it.functionId}`, { ...it, activity: it }]));
+  for (const finding of findings.filter(({ check }) => check === 'workloads')) {
+    const row = { space: finding.space ?? '', functionId: finding.subject?.replace('function/', '') ?? '', finding };
+    const name = `${row.space}/${row.functionId}`;
+    others.set(name, { ...others.get(name), ...row });
+  }
+  for (const row of owned) others.delete(`${row.space}/${row.functionId}`);
   const problems = [
     ...owned.map((row) => functionProblem(space, row, row.application.name)),
-    ...others.map((entry) => functionProblem(space, { ...entry, activity: entry })),
+    ...[...others.values()].map((row) => functionProblem(space, row)),
     ...data.map((application) => releaseProblem(space, application)),
   ].flatMap((problem) => problem ?? []);
   if (error) {

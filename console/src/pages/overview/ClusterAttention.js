@@ -16,6 +16,8 @@ export function ClusterAttention({ space, activity, applications }) {
   const access = useResource('/v1/cluster/attention', INTERVAL_MS);
   /** @type {Resource<Api['BackupReport']>} */
   const backups = useResource('/v1/cluster/backups', INTERVAL_MS);
+  /** @type {Resource<Api['Findings']>} */
+  const { data: report } = useResource('/v1/cluster/findings', INTERVAL_MS);
   const more = [...findProblems(space, access)];
   const lastError = backups.data?.status?.lastError;
   if (lastError) {
@@ -26,7 +28,7 @@ export function ClusterAttention({ space, activity, applications }) {
       url: pageUrl(space, ['backups']),
     });
   }
-  return html`<${Attention} space=${space} activity=${activity} applications=${applications} more=${more} />`;
+  return html`<${Attention} space=${space} activity=${activity} applications=${applications} findings=${report?.findings} more=${more} />`;
 }
 
 /**

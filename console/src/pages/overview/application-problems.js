@@ -9,16 +9,17 @@ const FAILED_RELEASE_AGE_MS_MAX = 86_400_000;
 
 /**
  * @param {string} shownSpace
- * @param {{ space: string, functionId: string, activity?: Api['FunctionActivity'], copies?: number }} row
+ * @param {FunctionRow} row
  * @param {string} [application]
  * @returns {Problem | undefined}
  */
-export function functionProblem(shownSpace, { space, functionId, activity, copies }, application) {
-  const fault = findFault(space === shownSpace ? functionId : `${space}/${functionId}`, activity, copies);
+export function functionProblem(shownSpace, row, application) {
+  const { space, functionId } = row;
+  const fault = findFault(space === shownSpace ? functionId : `${space}/${functionId}`, row);
   if (!fault) return undefined;
   return {
     ...fault,
-    detail: application ? `${fault.detail}, in the application ${application}` : fault.detail,
+    detail: application && !row.finding ? `${fault.detail}, in the application ${application}` : fault.detail,
     url: pageUrl(space, ['functions', functionId]),
     subject: { space, functionId, symptom: fault.symptom },
   };

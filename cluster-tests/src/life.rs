@@ -12,6 +12,7 @@ mod clients;
 mod containers;
 mod databases;
 mod ledger;
+mod outages;
 mod plan;
 mod repairs;
 mod tokens;
@@ -156,9 +157,12 @@ pub async fn run(plan: Plan, instances: Instances, programs: &Path) -> Outcome {
             .map(|what| (Check::ActionEnds, what)),
     );
     let all = checks::PROMISES.into_iter().map(|(check, _)| check);
-    let skipped = all
+    let mut skipped: Vec<_> = all
         .filter(|check| !life.application.supports(check.feature()))
         .collect();
+    if history.outages.diagnoses.is_empty() {
+        skipped.push(Check::DoctorNamesOutage);
+    }
     let mut outcome = Outcome {
         plan,
         summary,
@@ -241,11 +245,12 @@ impl Life {
         wait_healthy(&self.machines.each_ref()).await;
         self.read_ends().await;
         self.wait_for_notifications().await;
+        Box::pin(self.break_worker()).await;
         self.expect(Check::DoctorIsClean, SETTLED, || async {
             let mut findings = self.machines[0].doctor().await.findings;
-            // The disk depends on the machine of the test, and the provider is down on purpose.
+            // The disk and the memory depend on the machine of the test, and the provider is down on purpose.
             findings.retain(|finding| {
-                !["disk", "identity_providers"].contains(&finding.check.as_str())
+                !["disk", "memory", "identity_providers"].contains(&finding.check.as_str())
             });
             findings.first().map(|finding| format!("{finding:?}"))
         })

@@ -74,6 +74,13 @@ impl Record {
         self
     }
 
+    /// Makes it a worker, which always runs and takes no calls.
+    #[must_use]
+    pub fn worker(mut self) -> Self {
+        self.0["worker"] = json!(true);
+        self
+    }
+
     /// Disables network access, except to the function's node.
     #[must_use]
     pub fn no_network(self) -> Self {

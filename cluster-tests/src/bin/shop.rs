@@ -6,6 +6,7 @@
 //! If `LIFE_RECORD` is set, the program reports these lines to that address:
 //!
 //! - `TIME start RUNTIME` when an instance starts.
+//! - `TIME consume RUNTIME` when a worker starts. The worker fails if it gets a response.
 //! - `TIME serve RUNTIME` on the instance's first web request, job or slot.
 //! - `TIME job NAME` or `TIME slot TIME` for a job or a slot.
 //! - `TIME run GROUP NUMBER BEGUN ENDED succeeded|failed` when a grouped job finishes. The job fails until its
@@ -34,6 +35,7 @@ fn main() -> io::Result<()> {
     }
     record("start", runtime())?;
     if env::args().any(|word| word == "consume") {
+        connect_consumer()?;
         loop {
             thread::park();
         }
@@ -126,6 +128,21 @@ fn record(kind: &str, name: &str) -> io::Result<()> {
         return Ok(());
     };
     TcpStream::connect(address)?.write_all(format!("{now_ms} {kind} {name}\n").as_bytes())
+}
+
+fn connect_consumer() -> io::Result<()> {
+    let Ok(address) = env::var("LIFE_RECORD") else {
+        return Ok(());
+    };
+    let mut stream = TcpStream::connect(address)?;
+    stream.write_all(format!("{} consume {}\n", now_ms()?, runtime()).as_bytes())?;
+    let mut error = String::new();
+    stream.read_to_string(&mut error)?;
+    if error.is_empty() {
+        Ok(())
+    } else {
+        Err(io::Error::other(error))
+    }
 }
 
 fn now_ms() -> io::Result<u128> {

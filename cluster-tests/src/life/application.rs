@@ -4,7 +4,7 @@ use std::fs;
 use std::io::Write;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -38,6 +38,8 @@ pub(super) struct Application {
     issuer: String,
     /// The step of a workflow, as `ID/STEP`, whose line gets an error in response.
     failing_step: Mutex<Option<String>>,
+    /// Whether the worker gets an error in response to its line, and therefore exits.
+    is_consumer_broken: AtomicBool,
 }
 
 impl Application {
@@ -62,6 +64,7 @@ impl Application {
             features,
             issuer: issuer.to_owned(),
             failing_step: Mutex::default(),
+            is_consumer_broken: AtomicBool::new(false),
         }
     }
 
@@ -72,6 +75,10 @@ impl Application {
 
     pub(super) fn set_failing_step(&self, step: Option<String>) {
         *self.failing_step.lock() = step;
+    }
+
+    pub(super) fn set_consumer_broken(&self, is_broken: bool) {
+        self.is_consumer_broken.store(is_broken, Ordering::Relaxed);
     }
 
     pub(super) fn record_address(&self) -> String {
@@ -96,12 +103,23 @@ impl Application {
 
     /// The instances of a function with this release, without their guards.
     pub(super) fn count_processes(&self, function: &str, release: &str) -> usize {
+        self.processes(&format!("{function}/{release}")).len()
+    }
+
+    /// The process IDs of the worker's replicas, of any release.
+    pub(super) fn consumers(&self) -> Vec<i32> {
+        self.processes("consumer")
+    }
+
+    /// The IDs of this run's instances whose variable `OWNER` begins with this path.
+    fn processes(&self, owner: &str) -> Vec<i32> {
         let program = format!("{}/shop", self.programs.display());
-        let all = with_environment(&format!("{}/{function}/{release}/", self.dir.display()));
+        let all = with_environment(&format!("{}/{owner}/", self.dir.display()));
         let commands = all.iter().filter_map(|line| line.split_once(' '));
         commands
             .filter(|(_, command)| command.starts_with(&program))
-            .count()
+            .filter_map(|(id, _)| id.parse().ok())
+            .collect()
     }
 
     pub(super) fn write_manifest(&self, release: &str, has_report: bool) {
@@ -209,7 +227,9 @@ env = {{ RELEASE = "{release}", OWNER = "{dir}/checkout/" }}
             }
             let step = line.trim_end().split_once(" step ").map(|(_, step)| step);
             let is_failing = step.is_some() && step == self.failing_step.lock().as_deref();
-            if is_failing {
+            let is_rejected =
+                line.contains(" consume ") && self.is_consumer_broken.load(Ordering::Relaxed);
+            if is_failing || is_rejected {
                 let _ = stream.write_all(b"the carrier is down").await;
             }
         }

@@ -1,6 +1,7 @@
 //! Checks the recorded history against the guarantees. Times are milliseconds since the Unix epoch.
 
 pub(super) mod databases;
+pub(super) mod outages;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -37,6 +38,7 @@ pub(super) enum Check {
     WorkerRuns,
     ActionEnds,
     DoctorIsClean,
+    DoctorNamesOutage,
     NothingIsLeft,
     InstancesRun,
     TokenIsRequired,
@@ -46,7 +48,7 @@ pub(super) enum Check {
     DatabaseKeepsRunning,
 }
 
-pub(super) const PROMISES: [(Check, &str); 24] = [
+pub(super) const PROMISES: [(Check, &str); 25] = [
     (
         Check::TokenIsRequired,
         "the site serves nobody without a token, and a CI job stays in its space",
@@ -108,6 +110,10 @@ pub(super) const PROMISES: [(Check, &str); 24] = [
         "hearth doctor finds nothing after the last repair",
     ),
     (
+        Check::DoctorNamesOutage,
+        "hearth doctor names a part of the application that is down for 60 s",
+    ),
+    (
         Check::NothingIsLeft,
         "no process outlasts the nodes, and no container a node that stops in order",
     ),
@@ -149,6 +155,7 @@ pub(super) struct History {
     pub(super) pauses: Vec<Range<u64>>,
     pub(super) resumed: Vec<Resumed>,
     pub(super) databases: databases::DatabaseHistory,
+    pub(super) outages: outages::OutageHistory,
 }
 
 /// A workflow that has failed in its second step. It is in `work` too.
@@ -238,6 +245,7 @@ impl History {
         }
         broken.extend(self.check_groups(record).1);
         broken.extend(self.check_databases());
+        broken.extend(self.check_outages());
         for Resumed { name, .. } in &self.resumed {
             let step = format!("{name}/step-0");
             let runs = starts.get(&("step", step.as_str()));

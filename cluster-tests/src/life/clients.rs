@@ -87,7 +87,8 @@ impl Life {
             join_all(clients),
             join_all(senders),
             life.use_tokens(stop),
-            life.write_rows(stop)
+            life.write_rows(stop),
+            life.observe_outages(stop)
         );
     }
 

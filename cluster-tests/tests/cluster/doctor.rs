@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use cluster_tests::doctor::describe;
 use cluster_tests::node::hearth;
-use cluster_tests::{Etcd, Node, NodeOptions, Sandbox, eventually, until};
+use cluster_tests::{Etcd, Node, NodeOptions, Record, Sandbox, eventually, until};
 use protocol::api::{Findings, Severity};
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use reqwest::Method;
@@ -169,6 +169,10 @@ async fn doctor_finds_ending_certificate_full_disk_closed_port_and_stopped_node(
     let first = sandbox.node(0);
     let second = sandbox.node(1);
     let report = expect_errors(&first, &["certificates n2", "disk n2"]).await;
+    until("the full disk is logged", FOUND, || async {
+        second.log().contains("resource is running out")
+    })
+    .await;
     for (breakage, check) in [
         ("a certificate of n2 ends in a day", "certificates"),
         ("the disk of n2 has less room than its reserve", "disk"),
@@ -256,4 +260,79 @@ async fn long_doctor_finds_full_etcd_and_its_remedy_restores_writes() {
     })
     .await;
     expect_errors(&node, &[]).await;
+}
+
+/// Waits until the only finding of the check `workloads` contains all these texts, or until there is none.
+async fn expect_workload(node: &Node, texts: &[&str]) -> Findings {
+    eventually("the workload is reported", 4 * FOUND, || async {
+        let (_, report) = doctor(node).await;
+        let findings = report.findings.iter();
+        let found = Vec::from_iter(findings.filter(|finding| finding.check == "workloads"));
+        let is_expected = match found[..] {
+            [] => texts.is_empty(),
+            [one] => !texts.is_empty() && texts.iter().all(|text| one.problem.contains(text)),
+            _ => false,
+        };
+        if is_expected {
+            Ok(report)
+        } else {
+            Err(format!("{report:#?}"))
+        }
+    })
+    .await
+}
+
+/// Starts two nodes, and a worker with this shell script that can only run on the second.
+async fn start_worker(script: &str) -> Sandbox {
+    let labelled = NodeOptions {
+        env: vec![("HEARTH_NODE__LABELS__DISK".into(), "ssd".into())],
+        ..NodeOptions::default()
+    };
+    let sandbox = Sandbox::builder().nodes(1).node(labelled).start().await;
+    let worker = Record::command("mailer", ["sh", "-c", script]).worker();
+    sandbox.register(&worker.on_nodes_with("disk", "ssd")).await;
+    sandbox
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_names_a_crash_loop_on_another_node_with_its_cause() {
+    // A worker counts as started after 5 s.
+    let sandbox = start_worker("sleep 7; echo wrong password >&2; exit 3").await;
+    let node = sandbox.node(0);
+    let texts = [
+        "worker mailer",
+        "on node n2",
+        "exit code 3",
+        "wrong password",
+    ];
+    let report = expect_workload(&node, &texts).await;
+    println!(
+        "{}",
+        describe("a worker keeps exiting", &report, "workloads")
+    );
+    assert!(sandbox.node(1).log().contains("instance crashed"));
+    for (space, count) in [("default", 1), ("other", 0)] {
+        let path = format!("/v1/spaces/{space}/findings");
+        let report = node.config(Method::GET, &path, None).await.json();
+        assert_eq!(report["findings"].as_array().map(Vec::len), Some(count));
+    }
+    node.delete("mailer").await;
+    expect_workload(&node, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_doctor_names_a_worker_whose_only_node_is_dead_until_it_returns() {
+    let sandbox = start_worker("exec sleep 600").await;
+    let [first, second] = [0, 1].map(|place| sandbox.node(place));
+    until("the worker runs", FOUND, || async {
+        second.log().contains("instance started")
+    })
+    .await;
+    expect_workload(&first, &[]).await;
+    second.kill9();
+    let report = expect_workload(&first, &["mailer", "is down", "without n2"]).await;
+    let breakage = "the only node that can run a worker is killed";
+    println!("{}", describe(breakage, &report, "workloads"));
+    second.restart();
+    expect_workload(&first, &[]).await;
 }

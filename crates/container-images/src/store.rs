@@ -1,5 +1,5 @@
 //! The node's image store. `index.json` lists the images, `layers/HEX` holds each layer by diff ID, `shifted/HEX` holds
-//! its mapped owners for user namespaces, and `tmp` holds unfinished work.
+//! its mapped owners for user namespaces, and `tmp` holds unfinished work. `attributes` is explained in `repair.rs`.
 
 mod add;
 mod collect;
@@ -8,6 +8,7 @@ mod index;
 mod load;
 mod pull;
 mod repack;
+mod repair;
 mod shift;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -158,6 +159,7 @@ impl Store {
             .get(digest)
             .map_or(digest, String::as_str);
         let record = state.index.images.get_mut(id)?;
+        record.used_at = Some(Instant::now());
         if record.last_use != state.uses || state.uses == 0 {
             state.uses += 1;
             record.last_use = state.uses;

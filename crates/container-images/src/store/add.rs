@@ -185,6 +185,7 @@ fn insert(index: &mut Index, images: &[NewImage], last_use: u64, imported_at: Sy
                 config,
                 layers,
                 last_use,
+                used_at: None,
             },
         );
     }

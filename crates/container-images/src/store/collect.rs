@@ -1,10 +1,12 @@
-//! Garbage collection: evicts unused images when the store exceeds its limit, and removes unreferenced files.
+//! Garbage collection: evicts unused images when the store exceeds its limit or the disk is nearly full, and removes unreferenced files.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
+use super::index::Record;
 use super::{State, Store, Writer};
 use crate::Error;
 use crate::blob::blocking;
@@ -40,13 +42,41 @@ impl Store {
         .await
     }
 
+    /// Evicts at least `bytes` of images that nobody has leased for `unused_for`, as far as there are any, and then
+    /// collects. Leased and tagged images are retained.
+    ///
+    /// # Errors
+    /// Fails on a disk error.
+    pub async fn shrink(&self, bytes: u64, unused_for: Duration) -> Result<(), Error> {
+        let store = self.clone();
+        let evict = move || {
+            let mut writer = store.0.writer.lock();
+            let mut state = store.0.state.lock();
+            state
+                .finished
+                .retain(|(needed_at, _)| needed_at.elapsed() < unused_for);
+            let bytes_max = state.index.bytes(|_| true).saturating_sub(bytes);
+            let is_idle =
+                |record: &Record| record.used_at.is_none_or(|at| at.elapsed() >= unused_for);
+            let images = state.evict_images(bytes_max, is_idle);
+            drop(state);
+            for image in images {
+                writer.is_index_stale = true;
+                tracing::info!(image, "removed an unused image: the disk is nearly full");
+            }
+            Ok(())
+        };
+        blocking(evict).await?;
+        self.collect().await
+    }
+
     fn discard_unused(&self) -> io::Result<()> {
         let mut writer = self.0.writer.lock();
         let (images, layers) = {
             let mut state = self.0.state.lock();
             state.release_finished_layers(self.0.bytes_max);
             (
-                state.evict_images(self.0.bytes_max),
+                state.evict_images(self.0.bytes_max, |_| true),
                 state.take_unused_layers(),
             )
         };
@@ -65,14 +95,16 @@ impl Store {
     /// Moves a layer, if it exists, to the garbage in one step, so that no half-removed layer is ever used.
     pub(super) fn discard_layer(&self, diff_id: &Digest, writer: &mut Writer) -> io::Result<()> {
         self.0.state.lock().shifted.remove(diff_id);
-        for layer in [self.shifted_dir(diff_id), self.layer_dir(diff_id)] {
-            if !layer.try_exists()? {
-                continue;
-            }
+        self.discard(&self.shifted_dir(diff_id), writer)?;
+        self.discard(&self.layer_dir(diff_id), writer)
+    }
+
+    pub(super) fn discard(&self, dir: &Path, writer: &mut Writer) -> io::Result<()> {
+        if dir.try_exists()? {
             let garbage = self
                 .scratch_dir()
                 .join(format!("{:x}", rand::random::<u128>()));
-            support::files::rename(&layer, &garbage)?;
+            support::files::rename(dir, &garbage)?;
             writer.garbage.push(garbage);
         }
         Ok(())
@@ -99,12 +131,20 @@ impl State {
         });
     }
 
-    fn evict_images(&mut self, bytes_max: u64) -> Vec<String> {
+    pub(super) fn evict_images(
+        &mut self,
+        bytes_max: u64,
+        is_idle: impl Fn(&Record) -> bool,
+    ) -> Vec<String> {
         self.leases.retain(|_, lease| lease.strong_count() > 0);
         let mut evicted = Vec::new();
         while self.index.bytes(|_| true) > bytes_max {
             let is_kept = |id: &str| self.leases.contains_key(id) || self.index.is_tagged(id);
-            let unused = self.index.images.iter().filter(|(id, _)| !is_kept(id));
+            let unused = self
+                .index
+                .images
+                .iter()
+                .filter(|(id, record)| !is_kept(id) && is_idle(record));
             let oldest = unused.min_by_key(|(_, record)| record.last_use);
             let Some(id) = oldest.map(|(id, _)| id.clone()) else {
                 break;
@@ -116,7 +156,7 @@ impl State {
         evicted
     }
 
-    fn take_unused_layers(&mut self) -> Vec<Digest> {
+    pub(super) fn take_unused_layers(&mut self) -> Vec<Digest> {
         let layers = self.index.images.values().flat_map(|record| &record.layers);
         let used: BTreeSet<_> = layers.map(|(diff_id, _)| diff_id).collect();
         let unused = self.layers.extract_if(.., |diff_id, slot| {

@@ -6,6 +6,7 @@ use std::time::SystemTime;
 use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use crate::Config;
 use crate::digest::Digest;
@@ -29,6 +30,9 @@ pub(super) struct Record {
     pub(super) layers: Vec<(Digest, u64)>,
     /// Higher for an image that was used later. A use alone does not write the file.
     pub(super) last_use: u64,
+    /// When the image was last leased, if that was since the store was opened.
+    #[serde(skip)]
+    pub(super) used_at: Option<Instant>,
 }
 
 /// The name of an imported image.
@@ -41,20 +45,22 @@ pub struct Tag {
 }
 
 impl Index {
-    /// Loads the index. A corrupt file is an error, because with an empty index, garbage collection would remove the
-    /// layers of imported images and running containers.
+    /// Loads the index. A corrupt file is an error of the kind `InvalidData`.
     pub(super) fn load(dir: &Path) -> io::Result<Self> {
         let path = dir.join(FILE);
         match fs::read(&path) {
             Ok(json) => serde_json::from_slice(&json).map_err(|error| {
-                io::Error::other(format!(
-                    "{} is damaged: {error}; delete it, and import archives again",
-                    path.display()
-                ))
+                let message = format!("{} is damaged: {error}", path.display());
+                io::Error::new(io::ErrorKind::InvalidData, message)
             }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
             Err(error) => Err(error),
         }
+    }
+
+    /// Deletes the file, which also works on a full disk.
+    pub(super) fn delete(dir: &Path) -> io::Result<()> {
+        fs::remove_file(dir.join(FILE))
     }
 
     pub(super) fn save(&self, dir: &Path) -> io::Result<()> {

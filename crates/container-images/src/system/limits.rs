@@ -1,6 +1,8 @@
 //! The size limit, a full disk, and what a crash leaves.
 
 use std::fs;
+use std::process::Command;
+use std::time::Duration;
 
 use super::support::*;
 use crate::Store;
@@ -35,6 +37,81 @@ fn least_recently_used_image_is_removed_unless_leased_or_tagged() {
             *open(dir).present(),
             [&*successor.id, &last, &used, &leased.id]
         );
+    });
+}
+
+#[test]
+fn shrinking_frees_the_requested_space_and_keeps_images_in_use() {
+    isolated(async |dir| {
+        let store = open(dir);
+        let add = async |name, tags: &[&str]| {
+            import_layers(&store, &[&layer("base"), &layer(name)], tags)
+                .await
+                .unwrap()
+        };
+        let tagged = add("tagged", &["app"]).await.id.clone();
+        let leased = add("leased", &[]).await;
+        add("old", &[]).await;
+        let new = add("new", &[]).await.id.clone();
+        store
+            .shrink(u64::MAX, Duration::from_secs(3600))
+            .await
+            .unwrap();
+        assert_eq!(store.present().len(), 4, "all were used recently");
+        store.shrink(1, Duration::ZERO).await.unwrap();
+        assert_eq!(*store.present(), [&*new, &leased.id, &tagged]);
+        store.shrink(u64::MAX, Duration::ZERO).await.unwrap();
+        assert_eq!(*open(dir).present(), [&*leased.id, &tagged]);
+        assert_eq!(list(dir.join("images/layers")).len(), 3);
+    });
+}
+
+#[test]
+fn store_with_an_emptied_index_opens_and_frees_its_layers() {
+    isolated(async |dir| {
+        import_layers(&open(dir), &[&layer("a")], &[])
+            .await
+            .unwrap();
+        fs::write(dir.join("images/index.json"), "").unwrap();
+        let store = Store::open_and_repair(&dir.join("images"), 1 << 30).unwrap();
+        check_empty(&store, dir).await;
+        let image = import_layers(&store, &[&layer("a")], &[]).await.unwrap();
+        assert_eq!(list(&image.layers[0]), ["a"]);
+    });
+}
+
+#[test]
+fn only_a_copy_without_attributes_is_rebuilt() {
+    isolated(async |dir| {
+        let open = |name: &str| {
+            let store = Store::open_and_repair(&dir.join(name), 1 << 30).unwrap();
+            store.set_owner_map(|id| id + 1);
+            store
+        };
+        let store = open("images");
+        import_layers(&store, &[&layer("a")], &[]).await.unwrap();
+        let tagged = import_layers(&store, &[&layer("b")], &["app"])
+            .await
+            .unwrap();
+        for (option, name) in [("-a", "complete"), ("-rp", "plain")] {
+            let mut copy = Command::new("cp");
+            copy.args([option, "images", name]).current_dir(dir);
+            assert!(copy.status().unwrap().success());
+        }
+        assert_eq!(open("complete").present().len(), 2);
+
+        let store = open("plain");
+        assert_eq!(*store.present(), [&*tagged.id]);
+        let image = store.lease(&tagged.id).unwrap();
+        let layers = store.shifted_layers(&image).await.unwrap().unwrap();
+        rustix::fs::getxattr(
+            layers[1].join("b"),
+            "trusted.overlay.metacopy",
+            &mut [0_u8; 1],
+        )
+        .unwrap();
+        import_layers(&store, &[&layer("a")], &[]).await.unwrap();
+        assert_eq!(open("plain").present().len(), 2, "it is rebuilt once");
     });
 }
 

@@ -30,6 +30,12 @@ pub(crate) trait DiskUser: Send + Sync {
     async fn is_removed(&self) -> bool;
 }
 
+/// Images that have been idle for `IMAGE_IDLE_TIME` are evicted while less than this multiple of the reserve is free.
+/// This is above the level at which `hearth doctor` warns.
+pub(crate) const IDLE_IMAGES_FACTOR: u64 = 3;
+/// The wait keeps a node from fetching the same image at every start if something else fills the disk.
+pub(crate) const IMAGE_IDLE_TIME: Duration = Duration::from_secs(3600);
+
 /// How often the free space is read, which is one system call.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The minimum interval between container measurements. `QUIET_INTERVAL` applies while free space is unchanged.
@@ -57,6 +63,16 @@ pub(crate) fn measure(dir: &Path) -> Option<Disk> {
         disk.free_bytes = disk.free_bytes.min(inodes.saturating_mul(INODE_BYTES));
     }
     Some(disk)
+}
+
+/// Returns how many bytes the disk of this directory lacks to have a multiple of its reserve free, if any.
+pub(crate) fn shortage(dir: &Path, reserve: Option<ByteSize>, factor: u64) -> Option<u64> {
+    let disk = measure(dir).filter(|disk| disk.size_bytes > 0)?;
+    let reserve = disk.reserve_bytes(reserve.map(|size| size.as_u64()));
+    let lacking = reserve
+        .saturating_mul(factor)
+        .saturating_sub(disk.free_bytes);
+    (lacking > 0).then_some(lacking)
 }
 
 /// Whether the disk of this directory has too little space or too few inodes for another container.

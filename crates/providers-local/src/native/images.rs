@@ -13,6 +13,7 @@ use std::time::{Duration, SystemTime};
 
 use blob_store::Packages;
 use bytes::Bytes;
+use bytesize::ByteSize;
 use config::settings::DockerSettings;
 use futures_util::stream::BoxStream;
 use images::{Image, Origin, RegistryOptions, Store};
@@ -26,6 +27,7 @@ use tokio_util::task::TaskTracker;
 
 use self::engine::LocalEngine;
 use crate::Error;
+use crate::containers::disk::{self, IDLE_IMAGES_FACTOR, IMAGE_IDLE_TIME};
 use crate::containers::reference::Reference;
 use crate::containers::registry::{lookup_error, no_answer, registry_options};
 use crate::containers::{Setup, micros, stored};
@@ -35,6 +37,9 @@ use providers::import_failure;
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(60);
 /// Concurrent fetches and imports; each needs disk space beyond the store's limit.
 const TRANSFERS_MAX: usize = 4;
+/// While less than a multiple of the disk's reserve is free, images that have been unused for this long are evicted.
+const EVICTION_STAGES: [(u64, Duration); 2] =
+    [(IDLE_IMAGES_FACTOR, IMAGE_IDLE_TIME), (2, Duration::ZERO)];
 
 /// The images of the native runtime; cheap to clone.
 #[derive(Debug, Clone)]
@@ -43,6 +48,8 @@ pub(super) struct Images(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     store: Store,
+    dir: PathBuf,
+    disk_reserve: Option<ByteSize>,
     engine: LocalEngine,
     packages: Option<Packages>,
     settings: DockerSettings,
@@ -73,8 +80,11 @@ impl Images {
             stop,
             ..
         } = setup;
+        let dir = data_dir.join("images");
         let images = Self(Arc::new(Shared {
-            store: Store::open(&data_dir.join("images"), docker.image_disk_max.as_u64())?,
+            store: Store::open_and_repair(&dir, docker.image_disk_max.as_u64())?,
+            dir,
+            disk_reserve: containers.disk_reserve,
             engine: LocalEngine::new(docker),
             packages: setup.packages.clone(),
             settings: docker.clone(),
@@ -293,7 +303,14 @@ impl Images {
     }
 
     async fn collect(&self) {
-        if let Err(error) = self.0.store.collect().await {
+        let store = &self.0.store;
+        let mut outcome = store.collect().await;
+        for (factor, unused_for) in EVICTION_STAGES {
+            if let Some(bytes) = disk::shortage(&self.0.dir, self.0.disk_reserve, factor) {
+                outcome = store.shrink(bytes, unused_for).await;
+            }
+        }
+        if let Err(error) = outcome {
             tracing::warn!(%error, "unused images could not be removed");
         }
     }

@@ -1,10 +1,11 @@
-//! Evicts images that this node pulled once they exceed the disk limit. Other images are never removed.
+//! Evicts images that this node pulled once they exceed the disk limit, or the disk is nearly full. Other images are never removed.
 
 use std::path::{Path, PathBuf};
 
 use bollard::query_parameters::RemoveImageOptionsBuilder;
 use serde::{Deserialize, Serialize};
 
+use crate::containers::disk::{self, IDLE_IMAGES_FACTOR, IMAGE_IDLE_TIME};
 use crate::docker::engine::CallError;
 use crate::docker::{Docker, now_seconds};
 
@@ -60,33 +61,50 @@ impl PulledImages {
     }
 }
 
-/// Removes pulled images, least recently used first, until the rest is within the limit. The engine itself refuses to remove one
-/// that a container uses.
+/// Removes pulled images, least recently used first, until the rest is within the limit and the disk has enough free
+/// space. The engine itself refuses to remove one that a container uses.
 pub(super) async fn collect(docker: &Docker) {
     let images = &docker.shared.images;
     let (mut bytes, candidates) = {
         let index = images.index.lock();
         let pulled = images.pulled.lock();
-        let mut present: Vec<(String, u64, u64)> = pulled
+        let mut present: Vec<(String, u64, u64, u64)> = pulled
             .images
             .iter()
             .filter_map(|image| {
-                index
-                    .image(&image.id)
-                    .map(|known| (image.id.clone(), known.bytes, known.used_at))
+                index.image(&image.id).map(|known| {
+                    (
+                        image.id.clone(),
+                        known.bytes,
+                        known.used_at,
+                        image.at_seconds,
+                    )
+                })
             })
             .collect();
         // Sorting is stable, so the oldest goes first among those unused since the node started.
-        present.sort_by_key(|(_, _, used_at)| *used_at);
+        present.sort_by_key(|(_, _, used_at, _)| *used_at);
         (
-            present.iter().map(|(_, bytes, _)| bytes).sum::<u64>(),
+            present.iter().map(|(_, bytes, ..)| bytes).sum::<u64>(),
             present,
         )
     };
-    for (id, size, _) in candidates {
-        if bytes <= images.disk_bytes_max {
-            return;
-        }
+    let reserve = docker.shared.setup.containers.disk_reserve;
+    let is_disk_short = || {
+        let dir = docker.shared.engine.local_dir();
+        dir.and_then(|dir| disk::shortage(dir, reserve, IDLE_IMAGES_FACTOR))
+            .is_some()
+    };
+    for (id, size, _, pulled_at) in candidates {
+        // A new image has no container yet, but a start is waiting for it.
+        let is_old = now_seconds().saturating_sub(pulled_at) >= IMAGE_IDLE_TIME.as_secs();
+        let why = if bytes > images.disk_bytes_max {
+            "images exceeded their disk limit"
+        } else if is_old && is_disk_short() {
+            "the disk is nearly full"
+        } else {
+            continue;
+        };
         let options = RemoveImageOptionsBuilder::new().force(false).build();
         let name = id.clone();
         let call = docker
@@ -100,11 +118,7 @@ pub(super) async fn collect(docker: &Docker) {
                 bytes -= size;
                 images.index.lock().remove(&id);
                 images.pulled.lock().remove(&id);
-                tracing::info!(
-                    image = id,
-                    bytes = size,
-                    "removed an unused image: images exceeded their disk limit"
-                );
+                tracing::info!(image = id, bytes = size, "removed an unused image: {why}");
             }
             // 409: in use, or someone tagged it.
             Err(error) => tracing::debug!(image = id, ?error, "an image could not be removed"),

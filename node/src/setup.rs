@@ -15,6 +15,8 @@ use protocol::api::MachineSetup;
 
 use crate::wire::backups;
 
+mod containers;
+
 const RESTORE_VOLUMES: &str = "No volume was restored. For those that `hearth volume list --all` shows as away, run \
     `hearth volume password --set FILE`, and then `hearth volume restore --all --node-is-off NODE`.";
 
@@ -23,6 +25,10 @@ pub fn run(
     command: SetupCommand,
 ) -> Pin<Box<dyn Future<Output = Result<MachineSetup, SetupError>>>> {
     Box::pin(async {
+        let is_new_machine = matches!(
+            command,
+            SetupCommand::Init { .. } | SetupCommand::Join { .. }
+        );
         let outcome = match command {
             SetupCommand::Init {
                 machine,
@@ -75,6 +81,9 @@ pub fn run(
                 .await
             }
         };
+        if let Some(setup) = outcome.as_ref().ok().filter(|_| is_new_machine) {
+            Box::pin(containers::warn_if_broken(setup)).await;
+        }
         outcome.map_err(|error| SetupError {
             code: error.code(),
             cause: error.cause().to_owned(),

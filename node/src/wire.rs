@@ -54,6 +54,7 @@ mod remotes;
 mod without_http;
 
 pub(crate) use aws::{AwsClient, Messages, Sqs, aws_client};
+pub(crate) use containers::check_container_runtime;
 #[cfg(feature = "http")]
 pub(crate) use destinations::destinations;
 pub(crate) use firewall::blocked_destinations;
@@ -88,6 +89,8 @@ pub(crate) struct Backends<'a> {
     pub(crate) firewall_failures: watch::Sender<BTreeMap<String, String>>,
     /// Receives whether the native runtime creates user namespaces, or why not.
     pub(crate) user_namespaces: &'a OnceLock<Result<(), String>>,
+    /// Receives the probe of the runtime that the settings select.
+    pub(crate) container_probe: &'a OnceLock<Arc<dyn monitor::ContainerProbe>>,
     /// Calls AWS with the node's credentials.
     pub(crate) aws: AwsClient,
     /// Replaces the runtime that the settings select.
@@ -363,8 +366,11 @@ impl Backends<'_> {
             container = match &self.container_runtime {
                 Some(runtime) => Some(Arc::clone(runtime)),
                 None => {
-                    containers::open(setup, self.default_engine.clone(), self.user_namespaces)
-                        .await?
+                    let engine = self.default_engine.clone();
+                    let runtime = containers::open(setup, engine, self.user_namespaces).await?;
+                    self.container_probe
+                        .get_or_init(|| Arc::new(runtime.clone()));
+                    runtime.into_launcher()
                 }
             };
             process = self.processes(&outputs, secrets, tracker, stop)?;

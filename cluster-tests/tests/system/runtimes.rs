@@ -9,6 +9,7 @@ mod isolation;
 mod leftovers;
 mod lifecycle;
 mod private_names;
+mod probe;
 mod selection;
 mod support;
 mod user_namespaces;

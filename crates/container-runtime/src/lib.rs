@@ -39,7 +39,9 @@ pub use network::Bridge;
 pub use network::hosts::add_hosts;
 pub use network::ipv6::is_ipv6_only;
 pub use network::mtu::reduced_mtu;
-pub use network::resolver::resolv_conf;
+pub use network::resolver::{
+    has_loopback_resolver, resolv_conf, resolv_conf_with_servers, update_resolv_conf,
+};
 pub use runtime::Runtime;
 pub use sandbox::{Sandbox, Started};
 pub use spec::{Limits, Program, ReadOnlyDir, VolumeDevice, WritablePaths};

@@ -18,11 +18,13 @@ use crate::Monitor;
 use crate::cache::TickCache;
 use crate::query::{NodeResponses, Query};
 
+mod containers;
 mod facts;
 mod gather;
 mod machine;
 mod rules;
 
+pub use containers::{ContainerProbe, ContainerProblem, ProbeStep};
 pub use rules::CHECKS;
 
 /// How often a node runs its checks for the metrics.
@@ -58,6 +60,8 @@ pub struct DoctorArgs {
     pub firewall_failures: watch::Receiver<BTreeMap<String, String>>,
     /// Whether containers can have user namespaces, or why not; `None` without the native runtime.
     pub user_namespaces: Option<Result<(), String>>,
+    /// Tests the container runtime; `None` if the node runs no functions.
+    pub container_probe: Option<Arc<dyn ContainerProbe>>,
     /// The certificates of domains.
     pub certificates: certificates::Service,
     /// Whether `hearth cluster recover --drill` created the node.
@@ -70,6 +74,7 @@ pub(crate) struct Doctor {
     args: DoctorArgs,
     /// When this node first saw each learner of etcd, by its ID.
     learners: Mutex<BTreeMap<u64, Instant>>,
+    probed: containers::ProbeCache,
     merged: TickCache<(), Findings>,
 }
 
@@ -78,6 +83,7 @@ impl Doctor {
         Self {
             args,
             learners: Mutex::default(),
+            probed: containers::ProbeCache::default(),
             merged: TickCache::new(),
         }
     }
@@ -108,7 +114,9 @@ impl Monitor {
         let facts = self
             .doctor
             .gather(queries, readiness, &self.emitter, &registry);
-        let facts = Box::pin(facts).await;
+        let probed = self.doctor.probe_containers(readiness, &registry);
+        let (mut facts, probed) = tokio::join!(Box::pin(facts), probed);
+        facts.containers = probed;
         let report = rules::apply(&facts);
         export(&report.findings);
         report

@@ -30,7 +30,7 @@ mod oldest_lines;
 mod query;
 mod usage;
 
-pub use doctor::{CHECKS, DoctorArgs, MachineList};
+pub use doctor::{CHECKS, ContainerProbe, ContainerProblem, DoctorArgs, MachineList, ProbeStep};
 pub use export::call_duration_bounds;
 pub use live::STREAMS_MAX;
 pub use log_store::{Filter, FoundLine, StatusFilter};

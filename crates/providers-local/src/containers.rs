@@ -7,6 +7,8 @@ pub(crate) mod disk;
 pub(crate) mod firewall;
 #[cfg(any(feature = "docker", feature = "native"))]
 pub(crate) mod package;
+pub(crate) mod probe;
+pub(crate) mod programs;
 pub(crate) mod reference;
 #[cfg(any(feature = "docker", feature = "native"))]
 pub(crate) mod registry;
@@ -106,6 +108,9 @@ pub(crate) const BRIDGE_PREFIX: &str = "hth";
 pub(crate) const PORT_DEFAULT: u16 = 8080;
 /// Where a container finds the files of its secrets.
 pub(crate) const SECRETS_DIR: &str = "/run/secrets";
+
+/// How often the machine's DNS settings are read.
+pub(crate) const NAME_SERVERS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The default of a durable function, as on AWS. Python's SDK starts a thread for each item of a map.
 const WORKFLOW_THREADS: i64 = 1024;

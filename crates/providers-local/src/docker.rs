@@ -21,6 +21,7 @@ mod launch;
 mod leftovers;
 mod logs;
 mod name;
+mod name_servers;
 mod network;
 mod oom;
 mod private_names;
@@ -61,7 +62,10 @@ use crate::containers::volumes::NodeDisks;
 use crate::containers::volumes::store::DiskStore;
 use crate::containers::{Setup, bytecode};
 use crate::watchers::Watchers;
-use crate::{Error, FoundInstance, Invoke, Launch, LaunchSpec, LaunchedInstance, ProviderEvent};
+use crate::{
+    Error, FoundInstance, Invoke, Launch, LaunchSpec, LaunchedInstance, ProbeFailure, ProbeScope,
+    ProviderEvent,
+};
 
 pub use self::engine::find_engine;
 pub use self::leftovers::remove_leftovers;
@@ -113,9 +117,18 @@ impl Docker {
         docker.spawn(volumes::maintain(docker.clone()));
         docker.spawn(image::maintain_images(docker.clone()));
         docker.spawn(network::maintain_firewall(docker.clone()));
+        docker.spawn(name_servers::follow(docker.clone()));
         let spares = sandbox::maintain_spares(docker.clone());
         docker.shared.setup.tasks.spawn(spares);
         docker
+    }
+
+    /// Runs a container that connects to the node.
+    ///
+    /// # Errors
+    /// The first step that failed.
+    pub async fn probe(&self, scope: ProbeScope) -> Result<(), ProbeFailure> {
+        sandbox::probe(self, scope).await
     }
 
     /// Runs a task until it ends or the node stops.

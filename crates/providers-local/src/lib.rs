@@ -43,6 +43,7 @@ use providers::{
 
 pub use callers::{Callers, Instance};
 pub use containers::firewall::{BlockedDestinations, ClusterEndpoints};
+pub use containers::probe::{ProbeFailure, ProbeScope};
 pub use containers::{Setup, is_bridge};
 pub use contract::lambda::Lambda;
 pub use secrets::SecretDirs;

@@ -8,8 +8,10 @@ mod fault;
 mod images;
 mod instance;
 mod launch;
+mod name_servers;
 mod networks;
 mod private_names;
+mod probe;
 mod program;
 mod run;
 mod spares;
@@ -38,10 +40,14 @@ use self::images::Images;
 use self::instance::Instance;
 use self::networks::{Network, Networks};
 use self::spares::Spares;
+use crate::containers::firewall::forwarding;
 use crate::containers::volumes::NodeDisks;
 use crate::containers::{Setup, bytecode};
 use crate::watchers::Watchers;
-use crate::{Error, FoundInstance, Invoke, Launch, LaunchSpec, LaunchedInstance, ProviderEvent};
+use crate::{
+    Error, FoundInstance, Invoke, Launch, LaunchSpec, LaunchedInstance, ProbeFailure, ProbeScope,
+    ProviderEvent,
+};
 
 pub use container::init::main as init;
 
@@ -113,7 +119,7 @@ impl Native {
         for (container, output, labels) in recovered {
             adopt::recover(&native, container, output, labels);
         }
-        // A node that never runs a container leaves the machine's network as it is.
+        // A node that never runs or probes a container leaves the machine's network as it is.
         if native.0.networks.was_used() {
             native.0.spares.request(Network::Open);
         }
@@ -123,8 +129,30 @@ impl Native {
         tasks.spawn(NodeDisks(native.clone()).remove_incomplete());
         let rules = networks::maintain(native.clone());
         tasks.spawn(stop.clone().run_until_cancelled_owned(rules));
+        let name_servers = name_servers::follow(native.clone());
+        tasks.spawn(stop.clone().run_until_cancelled_owned(name_servers));
         metrics::gauge!("hearth_engine_up").set(1.0);
         Ok(native)
+    }
+
+    /// Checks the requirements of [`Native::open`] without a node, and without changing the machine's network. Blocks
+    /// for milliseconds.
+    ///
+    /// # Errors
+    /// Why the native runtime cannot be used, and what to do.
+    pub async fn check_machine(data_dir: &Path, binary: &Path) -> Result<(), String> {
+        Runtime::open(&data_dir.join(CONTAINERS_DIR), binary, INIT_COMMAND)
+            .and_then(|runtime| runtime.check())
+            .map_err(|error| error.to_string())?;
+        forwarding::check().await
+    }
+
+    /// Runs a container that connects to the node.
+    ///
+    /// # Errors
+    /// The first step that failed.
+    pub async fn probe(&self, scope: ProbeScope) -> Result<(), ProbeFailure> {
+        probe::probe(self, scope).await
     }
 
     /// Returns the reason if user namespaces are unavailable on this machine.

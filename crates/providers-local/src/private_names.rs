@@ -6,7 +6,7 @@ mod addresses;
 mod maintain;
 
 use std::collections::{HashMap, HashSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddrV4};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -17,12 +17,13 @@ use protocol::{Function, InstanceId, Space};
 use providers::PrivateNames;
 use support::failure_log::FailureLog;
 use tokio::sync::Notify;
+use tokio::sync::futures::Notified;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 pub(crate) use self::addresses::HostEntry;
-use self::addresses::{AddressTable, range_of};
+use self::addresses::{AddressTable, probe_address, range_of};
 use crate::{Error, Outputs};
 
 /// The [`AddressTable`], in the node's directory.
@@ -73,6 +74,8 @@ pub(crate) struct Names {
     client_added: Notify,
     /// Notified when a container may lack a name.
     hosts_outdated: Notify,
+    /// Notified when a connection to the probe's address arrives.
+    probe_arrived: Notify,
     /// Counts the unidentified connections per source address. Each holds a clone of the `Arc`.
     unidentified: Mutex<HashMap<IpAddr, Arc<()>>>,
 }
@@ -107,6 +110,7 @@ impl Names {
             clients: Mutex::default(),
             client_added: Notify::new(),
             hosts_outdated: Notify::new(),
+            probe_arrived: Notify::new(),
             unidentified: Mutex::default(),
             args,
         });
@@ -132,6 +136,21 @@ impl Names {
         }
         self.args.outputs.add_notice(function, None, None, &why);
         Ok(Vec::new())
+    }
+
+    /// Sets or restores the rule, as for a container with names. Returns the address that a probe connects to.
+    pub(crate) async fn prepare_probe(&self) -> Result<SocketAddrV4, String> {
+        self.redirect().await?;
+        if let Some(runtime) = self.runtime.upgrade() {
+            self.restore_rule(&*runtime).await;
+        }
+        let port = self.args.inner_port;
+        Ok(SocketAddrV4::new(probe_address(port), port))
+    }
+
+    /// Completes when a connection to that address arrives after this call.
+    pub(crate) fn probe_arrival(&self) -> Notified<'_> {
+        self.probe_arrived.notified()
     }
 
     /// Registers a container whose `/etc/hosts` has these entries.

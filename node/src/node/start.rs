@@ -71,6 +71,7 @@ struct Startup<'a> {
     store: Arc<dyn Store>,
     firewall_failures: watch::Sender<BTreeMap<String, String>>,
     user_namespaces: OnceLock<Result<(), String>>,
+    container_probe: OnceLock<Arc<dyn monitor::ContainerProbe>>,
     stop: CancellationToken,
     tracker: TaskTracker,
 }
@@ -124,6 +125,7 @@ impl Node {
             store,
             firewall_failures: watch::Sender::default(),
             user_namespaces: OnceLock::new(),
+            container_probe: OnceLock::new(),
             stop,
             tracker,
         };
@@ -402,6 +404,7 @@ impl Startup<'_> {
             blocked,
             firewall_failures: self.firewall_failures.clone(),
             user_namespaces: &self.user_namespaces,
+            container_probe: &self.container_probe,
             aws: self.aws.clone(),
             container_runtime: self.container_runtime.clone(),
             default_engine: self.default_engine.clone(),
@@ -619,12 +622,14 @@ impl Startup<'_> {
                 .map(|agent| Arc::new(wire::ManagedMachines(agent)) as _),
             firewall_failures: self.firewall_failures.subscribe(),
             user_namespaces: self.user_namespaces.get().cloned(),
+            container_probe: self.container_probe.get().cloned(),
             certificates,
             is_drill: self.is_drill,
         };
         let monitor = Monitor::new(control.clone(), emitter, shares_dead_letters, doctor);
         self.spawn(Arc::clone(&monitor).run_checks());
         self.spawn(Arc::clone(&monitor).run_sampler());
+        self.spawn(Arc::clone(&monitor).run_container_probe());
         monitor
     }
 

@@ -16,6 +16,7 @@ use super::volumes::Volumes;
 use crate::channel::{Mount, Prepare};
 use crate::error::Context;
 use crate::id_map::ROOT_ID;
+use crate::network::resolver::RESOLV_CONF_COPY;
 use crate::{Error, Program, WritablePaths};
 
 /// Subdirectories of the container's directory: the root mount point, the writable layer, and the overlayfs work
@@ -40,6 +41,7 @@ pub(super) fn create_writable_layer(request: &Prepare) -> io::Result<()> {
     )?;
     fs::write(upper.join("etc/hosts"), &request.hosts)?;
     fs::write(upper.join("etc/resolv.conf"), &request.resolv_conf)?;
+    fs::write(RESOLV_CONF_COPY, &request.resolv_conf)?;
     symlink("/proc/mounts", upper.join("etc/mtab"))
 }
 

@@ -16,20 +16,7 @@ const READ_BYTES_MAX: u64 = 2 << 20;
 /// # Errors
 /// When the container has removed the file, or the disk is full.
 pub fn add_hosts(dir: &Path, lines: &[String]) -> io::Result<()> {
-    // The container chooses what is there: follow no link, and open no device or pipe.
-    let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let etc = open(
-        dir.join("upper/etc"),
-        flags | OFlags::DIRECTORY,
-        Mode::empty(),
-    )?;
-    let found = File::from(openat(etc, "hosts", flags, Mode::empty())?);
-    if !found.metadata()?.is_file() {
-        return Err(io::Error::other("/etc/hosts is not a regular file"));
-    }
-    let flags = OFlags::RDWR | OFlags::APPEND | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let path = format!("/proc/self/fd/{}", found.as_raw_fd());
-    let mut file = File::from(open(path, flags, Mode::empty())?);
+    let mut file = open_in_etc(dir, "hosts", OFlags::APPEND)?;
     let mut text = Vec::new();
     (&file).take(READ_BYTES_MAX).read_to_end(&mut text)?;
     let present: HashSet<_> = text.split(|byte| *byte == b'\n').collect();
@@ -41,6 +28,25 @@ pub fn add_hosts(dir: &Path, lines: &[String]) -> io::Result<()> {
         added.extend([line, "\n"]);
     }
     file.write_all(added.as_bytes())
+}
+
+/// Opens a file in `/etc` of a container for reading and writing.
+pub(super) fn open_in_etc(dir: &Path, name: &str, more_flags: OFlags) -> io::Result<File> {
+    // The container chooses what is there: follow no link, and open no device or pipe.
+    let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let etc = open(
+        dir.join("upper/etc"),
+        flags | OFlags::DIRECTORY,
+        Mode::empty(),
+    )?;
+    let found = File::from(openat(etc, name, flags, Mode::empty())?);
+    if !found.metadata()?.is_file() {
+        let message = format!("/etc/{name} is not a regular file");
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
+    }
+    let flags = OFlags::RDWR | OFlags::NONBLOCK | OFlags::CLOEXEC | more_flags;
+    let path = format!("/proc/self/fd/{}", found.as_raw_fd());
+    Ok(open(path, flags, Mode::empty())?.into())
 }
 
 #[cfg(test)]

@@ -33,6 +33,8 @@ pub(super) struct Facts<'a> {
     pub(super) is_drill: bool,
     /// The seeds other than this node, if it knows no peer.
     pub(super) seeds: Vec<(SocketAddr, Reachability)>,
+    /// The result of the container probe; `None` if it does not apply.
+    pub(super) containers: Option<super::containers::Probed>,
     /// Why firewall rules of containers are missing.
     pub(super) firewall_failure: Option<String>,
     /// Whether containers can have user namespaces, or why not; `None` without the native runtime.

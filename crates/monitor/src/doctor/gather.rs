@@ -144,6 +144,7 @@ impl Doctor {
             has_working_node,
             is_drill: args.is_drill,
             seeds,
+            containers: None,
             firewall_failure,
             user_namespaces: args.user_namespaces.clone(),
             ineffective_capabilities: ineffective_capabilities(registry),

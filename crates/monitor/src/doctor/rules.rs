@@ -7,6 +7,7 @@ use protocol::api::{Finding, Findings, Severity};
 use super::facts::Facts;
 use crate::api::MissingNode;
 
+mod containers;
 mod domains;
 mod executions;
 mod functions;
@@ -24,6 +25,7 @@ pub const CHECKS: &[&str] = &[
     "client_tls",
     "clock",
     "cluster_secret",
+    "containers",
     "delayed_executions",
     "disk",
     "domain_certificates",
@@ -58,6 +60,7 @@ const RULES: [Rule; CHECKS.len()] = [
     machine::client_tls,
     peers::clock,
     store::cluster_secret,
+    containers::probe,
     executions::delayed,
     machine::disk,
     domains::certificates,

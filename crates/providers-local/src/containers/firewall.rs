@@ -28,6 +28,7 @@ use self::frontends::Frontends;
 use self::iptables::{Error, Position, Tables};
 use super::Setup;
 
+const IP_FORWARD: &str = "/proc/sys/net/ipv4/ip_forward";
 /// The drop-in of the package that lets the service set rules, and the command that installs it.
 const DROP_IN: &str = "/usr/share/hearth/firewall.conf";
 const INSTALL_DROP_IN: &str = "install -D -m 644 /usr/share/hearth/firewall.conf /etc/systemd/system/hearth.service.d/firewall.conf \
@@ -289,6 +290,11 @@ pub(crate) async fn ensure_prerouting(rule: &[&str]) -> Result<(), String> {
         .ensure(Position::First, "PREROUTING", rule)
         .await;
     added.map_err(|error| error.to_string())
+}
+
+/// Whether the kernel routes IPv4 packets between interfaces. A setting that cannot be read counts as on.
+pub(crate) fn is_forwarding() -> bool {
+    !std::fs::read_to_string(IP_FORWARD).is_ok_and(|value| value.trim() == "0")
 }
 
 async fn is_intact(tables: Tables, bridge: &str, rules: &[String]) -> bool {

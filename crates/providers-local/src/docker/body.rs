@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use bollard::models::{
-    ContainerCreateBody, HostConfig, HostConfigLogConfig, Mount, MountType, RestartPolicy,
-    RestartPolicyNameEnum,
+    ContainerCreateBody, HostConfig, HostConfigLogConfig, Mount, MountType, ResourcesUlimits,
+    RestartPolicy, RestartPolicyNameEnum,
 };
 use container::ReadOnlyDir;
 use protocol::Function;
@@ -174,7 +174,17 @@ fn host_config(
     if !has_it {
         capabilities.push(LOW_PORTS.into());
     }
+    let open_files = docker
+        .shared
+        .engine
+        .open_files()
+        .map(|limit| ResourcesUlimits {
+            name: Some("nofile".into()),
+            soft: Some(limit),
+            hard: Some(limit),
+        });
     HostConfig {
+        ulimits: open_files.map(|limit| vec![limit]),
         memory: Some(memory_bytes),
         // Equal to `memory`: no swap.
         memory_swap: Some(memory_bytes),

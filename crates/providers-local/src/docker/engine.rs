@@ -3,11 +3,13 @@
 use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bollard::models::ContainerInspectResponse;
 use config::settings::DockerSettings;
 use http::HeaderValue;
+use nix::sys::resource::{Resource, getrlimit};
 use tokio::sync::{Notify, Semaphore, watch};
 
 use super::discovery::{self, ClientEnvironment, DiscoveredEngine};
@@ -30,6 +32,9 @@ pub(crate) struct Engine {
     dir: OnceLock<PathBuf>,
     /// Whether the files of containers have other owners on its machine than inside.
     remaps_users: OnceLock<bool>,
+    architecture: OnceLock<String>,
+    /// Whether containers get only 1,024 open files by default.
+    limits_open_files: AtomicBool,
 }
 
 /// The client of an engine.
@@ -85,6 +90,8 @@ const REGISTRY_CREDENTIALS: &str = "x-registry-auth";
 const CLIENT_TIMEOUT_SECONDS: u64 = 24 * 3600;
 /// How long a call waits for the first probe of the engine, right after the node started.
 const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// systemd's default hard limit of open files, which the containers of Docker 29 inherit.
+const OPEN_FILES_MAX: u64 = 524_288;
 
 impl Engine {
     pub(crate) fn new(settings: &DockerSettings) -> Self {
@@ -98,6 +105,8 @@ impl Engine {
             cpus: OnceLock::new(),
             dir: OnceLock::new(),
             remaps_users: OnceLock::new(),
+            architecture: OnceLock::new(),
+            limits_open_files: AtomicBool::new(false),
         }
     }
 
@@ -117,6 +126,21 @@ impl Engine {
     /// Caps `wanted` at the number of CPUs on the engine's machine.
     pub(crate) fn cpus(&self, wanted: f64) -> f64 {
         self.cpus.get().map_or(wanted, |cpus| wanted.min(*cpus))
+    }
+
+    /// The architecture of the engine's machine; `None` if the engine has never responded.
+    pub(super) fn architecture(&self) -> Option<&str> {
+        self.architecture.get().map(String::as_str)
+    }
+
+    /// The open file limit to set for containers, if the engine's default is too low for a web server. An engine may be
+    /// unable to exceed its own hard limit, and would then start no container. So this is at most the node's hard limit,
+    /// and applies only to an engine on the same machine.
+    pub(super) fn open_files(&self) -> Option<i64> {
+        self.local_dir()
+            .filter(|_| self.limits_open_files.load(Ordering::Relaxed))?;
+        let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).ok()?;
+        hard.min(OPEN_FILES_MAX).try_into().ok()
     }
 
     /// Where the engine keeps containers, if it is on this machine.
@@ -172,23 +196,27 @@ impl Engine {
         }
         // Clones share the negotiated version.
         client.clone().negotiate_version().await.map_err(failed)?;
-        if self.cpus.get().is_none() {
-            let info = client.info().await.map_err(failed)?;
-            let mut options = info.security_options.iter().flatten();
-            self.remaps_users.get_or_init(|| {
-                options.any(|option| option == "name=userns" || option == "name=rootless")
-            });
-            if let Some(dir) = &info.docker_root_dir {
-                self.dir.get_or_init(|| dir.into());
-            }
-            if let Some(cpus) = info
-                .ncpu
-                .filter(|cpus| *cpus > 0)
-                .and_then(|cpus| i32::try_from(cpus).ok())
-            {
-                let _ = self.cpus.set(f64::from(cpus));
-            }
+        let info = client.info().await.map_err(failed)?;
+        let mut options = info.security_options.iter().flatten();
+        self.remaps_users.get_or_init(|| {
+            options.any(|option| option == "name=userns" || option == "name=rootless")
+        });
+        if let Some(dir) = &info.docker_root_dir {
+            self.dir.get_or_init(|| dir.into());
         }
+        if let Some(cpus) = info
+            .ncpu
+            .filter(|cpus| *cpus > 0)
+            .and_then(|cpus| i32::try_from(cpus).ok())
+        {
+            let _ = self.cpus.set(f64::from(cpus));
+        }
+        self.architecture
+            .get_or_init(|| info.architecture.unwrap_or_default());
+        // An engine that is back may have been upgraded.
+        let version = info.server_version.unwrap_or_default();
+        self.limits_open_files
+            .store(limits_open_files(&version), Ordering::Relaxed);
         Ok(())
     }
 
@@ -356,6 +384,13 @@ pub async fn find_engine(settings: &DockerSettings) -> Option<String> {
     outcome.ok().map(|()| engine.host().to_owned())
 }
 
+/// Whether an engine of this version gives containers systemd's default soft limit of 1,024 open files, as Docker does
+/// since version 29.
+fn limits_open_files(version: &str) -> bool {
+    let major = version.split('.').next().unwrap_or_default();
+    major.parse().is_ok_and(|major: u32| major >= 29)
+}
+
 /// Encodes the credentials for a registry as base64url, which the engine reads. The client writes plain base64, and the engine
 /// pulls without credentials if it cannot decode them.
 fn with_url_safe_credentials(mut request: bollard::BollardRequest) -> bollard::BollardRequest {
@@ -405,6 +440,30 @@ impl From<CallError> for Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn open_file_limit_is_set_only_for_a_local_docker_29() {
+        let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
+        let raised = i64::try_from(hard.min(524_288)).ok();
+        for (host, version, expected) in [
+            ("unix:///engine.sock", "29.0.0-rc.1", raised),
+            ("unix:///engine.sock", "28.5.2", None),
+            ("unix:///engine.sock", "5.4.2", None),
+            ("unix:///engine.sock", "", None),
+            ("tcp://192.0.2.1:2375", "29.1.3", None),
+        ] {
+            // No request is sent.
+            let engine = Engine::new(&DockerSettings {
+                host: Some(host.to_owned()),
+                ..DockerSettings::default()
+            });
+            engine.dir.get_or_init(|| "/var/lib/docker".into());
+            engine
+                .limits_open_files
+                .store(limits_open_files(version), Ordering::Relaxed);
+            assert_eq!(engine.open_files(), expected, "{host} {version}");
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn call_without_a_permit_delays_no_other() {

@@ -100,6 +100,10 @@ impl Instances {
         }
     }
 
+    pub(super) fn ids(&self) -> HashSet<InstanceId> {
+        self.up.lock().keys().cloned().collect()
+    }
+
     /// All containers, each with its `limits.diskMb`.
     pub(super) fn disk_limits(&self) -> Vec<(InstanceId, Option<u32>)> {
         let up = self.up.lock();

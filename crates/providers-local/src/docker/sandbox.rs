@@ -5,6 +5,7 @@
 //! so that it outlives the node together with its instance.
 
 pub(super) mod image;
+mod probe;
 pub(super) mod script;
 mod spares;
 
@@ -25,6 +26,7 @@ use super::name::{self, labels};
 use super::{Docker, Setup, Shared, leftovers};
 use crate::Error;
 
+pub(super) use self::probe::probe;
 pub(super) use self::spares::{Spares, maintain_spares};
 
 /// Owns a sandbox from before its creation. Dropping this removes it.
@@ -59,15 +61,24 @@ impl Sandbox {
         })
     }
 
-    /// Creates and starts a sandbox on a network.
-    async fn start(docker: &Docker, network: &str, program: &[u8]) -> Result<Self, Error> {
+    /// Creates and starts a sandbox on a network. The image is built from `program` if the engine lacks it.
+    async fn start(
+        docker: &Docker,
+        network: &str,
+        image: &str,
+        program: &[u8],
+    ) -> Result<Self, Error> {
         let Shared { engine, setup, .. } = &*docker.shared;
-        image::ensure(engine, image::NAME, program).await?;
+        image::ensure(engine, image, program).await?;
         let name = &name::sandbox(setup);
         let mut sandbox = Self::own(docker, name, None).expect("the name is new");
         let options = CreateContainerOptionsBuilder::new().name(name).build();
+        let body = ContainerCreateBody {
+            image: Some(image.to_owned()),
+            ..body(setup, network)
+        };
         let created = engine.call("creating a sandbox", |client| {
-            client.create_container(Some(options), body(setup, network))
+            client.create_container(Some(options), body)
         });
         created.await?;
         let options = AttachContainerOptionsBuilder::new()
@@ -160,7 +171,7 @@ async fn program_for(engine: &Engine) -> Result<Option<Vec<u8>>, Error> {
         .any(|component| component.name.contains("Podman"));
     let runtime = info.default_runtime.unwrap_or_default();
     let is_supported = !is_podman && SHARING_RUNTIMES.contains(&runtime.as_str());
-    Ok(image::program(&info.architecture.unwrap_or_default()).filter(|_| is_supported))
+    Ok(image::pause_program(&info.architecture.unwrap_or_default()).filter(|_| is_supported))
 }
 
 /// Sandboxes use separate labels so that they are never counted or listed as instances.

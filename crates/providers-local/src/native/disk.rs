@@ -1,5 +1,6 @@
 //! Measures and stops native containers for the limits on disk space.
 
+use std::collections::HashSet;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -31,6 +32,15 @@ pub(super) struct DiskUse {
     pub(super) why: OnceLock<String>,
     /// Cancelled when the owner of the container must kill it.
     pub(super) exceeded: CancellationToken,
+}
+
+impl DiskUsers {
+    /// The directories of these containers.
+    pub(super) fn dirs(&self) -> HashSet<PathBuf> {
+        let users = self.0.lock();
+        let running = users.iter().filter_map(Weak::upgrade);
+        running.map(|user| user.dir.clone()).collect()
+    }
 }
 
 impl DiskUse {

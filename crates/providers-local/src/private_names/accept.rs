@@ -9,7 +9,7 @@ use providers::private_name;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
-use super::addresses::range_of;
+use super::addresses::{probe_address, range_of};
 use super::{Client, Names};
 
 /// How long a connection waits until its container is known: right after its start, or once a restarted node has adopted it.
@@ -30,6 +30,10 @@ impl Names {
         else {
             return Some(stream);
         };
+        if *to.ip() == probe_address(self.args.inner_port) {
+            self.probe_arrived.notify_waiters();
+            return None;
+        }
         let names = Arc::clone(self);
         self.spawn(async move {
             if !names.relay(&mut stream, from, to).await {

@@ -37,6 +37,11 @@ pub(super) fn range_of(inner_port: u16) -> Ipv4Net {
     Ipv4Net::new_assert(first.into(), 32 - INDEX_BITS)
 }
 
+/// The address in that range that stands for a private name in probes. No worker gets it.
+pub(super) fn probe_address(inner_port: u16) -> Ipv4Addr {
+    range_of(inner_port).network()
+}
+
 impl HostEntry {
     pub(crate) fn line(&self) -> String {
         format!("{}\t{}", self.address, self.name)

@@ -79,7 +79,7 @@ impl Names {
     }
 
     /// Another program may have removed the rule. Starts do not wait for this check, and do not fail with it.
-    async fn restore_rule(&self, runtime: &dyn NameRuntime) {
+    pub(super) async fn restore_rule(&self, runtime: &dyn NameRuntime) {
         let bridge = match &*self.rule.lock().await {
             Some(known) if known.outcome.is_ok() && known.check_at <= Instant::now() => {
                 known.bridge.clone()

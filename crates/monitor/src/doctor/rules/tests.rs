@@ -9,6 +9,7 @@ use protocol::certificate::{CertificateSource, CertificateState, CertificateStat
 use support::Disk;
 
 use super::*;
+use crate::doctor::containers::{Demand, Probed};
 use crate::doctor::facts::Reachability::{Open, Refused, Silent};
 use crate::doctor::facts::{Backup, Certificate, DeadPeer, Etcd, LivePeer, WorkflowQuota};
 
@@ -73,7 +74,7 @@ fn backup_status(success_at: &str, error: &str) -> Backup {
     Backup::Scheduled(serde_json::from_str(&json).unwrap())
 }
 
-fn healthy(settings: &Settings) -> Facts<'_> {
+pub(super) fn healthy(settings: &Settings) -> Facts<'_> {
     Facts {
         settings,
         now_ms: NOW_MS,
@@ -86,6 +87,11 @@ fn healthy(settings: &Settings) -> Facts<'_> {
         has_working_node: true,
         is_drill: false,
         seeds: Vec::new(),
+        containers: Some(Probed {
+            demand: Demand::Containers,
+            outcome: Ok(()),
+            has_peer_with_runtime: true,
+        }),
         firewall_failure: None,
         user_namespaces: Some(Ok(())),
         ineffective_capabilities: [].into(),
@@ -204,6 +210,7 @@ fn checks_without_facts_do_not_count_as_passed() {
         etcd: Etcd::Unused,
         backup: Backup::Unscheduled,
         executions: None,
+        containers: None,
         ..healthy(&settings)
     };
     let expected = "client_tls cluster_secret disk drains firewall nodes paused_functions queue settings sign_up user_namespaces versions workflow_archives workflow_quota";

@@ -8,10 +8,10 @@ use std::fs;
 
 use container::Bridge;
 
+use super::IP_FORWARD;
 use super::iptables::{Error, Position, Tables};
 use crate::containers::BRIDGE_PREFIX;
 
-const IP_FORWARD: &str = "/proc/sys/net/ipv4/ip_forward";
 const IPV6_FORWARD: &str = "/proc/sys/net/ipv6/conf/all/forwarding";
 /// How the names of bridges with containers begin: Hearth's, Docker's and Podman's.
 const CONTAINER_BRIDGES: [&str; 4] = [BRIDGE_PREFIX, "docker", "br-", "podman"];
@@ -44,7 +44,8 @@ pub(crate) async fn set_up_ipv6(bridge: &Bridge) -> Result<(), String> {
         .map_err(|error| error.to_string())
 }
 
-/// Whether each table still has a rule of the bridge. Programs that remove rules empty a whole chain or table.
+/// Whether forwarding is still on, and each table still has a rule of the bridge. Programs that remove rules empty a
+/// whole chain or table.
 pub(crate) async fn is_set_up(bridge: &Bridge, reaches_outside: bool) -> bool {
     if !reaches_outside {
         return Tables::Ipv4
@@ -57,9 +58,18 @@ pub(crate) async fn is_set_up(bridge: &Bridge, reaches_outside: bool) -> bool {
 async fn is_connected(tables: Tables, bridge: &Bridge) -> bool {
     let name = bridge.name();
     let subnet = subnet(tables, bridge);
-    tables.has("FORWARD", &drop_rule(&incoming(name))).await
+    // Reloading the machine's sysctl files can turn forwarding off.
+    fs::read_to_string(forwarding_switch(tables)).is_ok_and(|value| value.trim() != "0")
+        && tables.has("FORWARD", &drop_rule(&incoming(name))).await
         && tables.has("FORWARD", &["-i", name, "-j", "ACCEPT"]).await
         && tables.has("POSTROUTING", &masquerade(name, &subnet)).await
+}
+
+fn forwarding_switch(tables: Tables) -> &'static str {
+    match tables {
+        Tables::Ipv4 => IP_FORWARD,
+        Tables::Ipv6 => IPV6_FORWARD,
+    }
 }
 
 fn subnet(tables: Tables, bridge: &Bridge) -> String {
@@ -78,9 +88,9 @@ async fn connect(tables: Tables, bridge: &Bridge) -> Result<(), Error> {
     let name = bridge.name();
     let subnet = subnet(tables, bridge);
     drop_packets(tables, &incoming(name)).await?;
-    let (routes, switch) = match tables {
-        Tables::Ipv4 => ("/proc/net/route", IP_FORWARD),
-        Tables::Ipv6 => ("/proc/net/ipv6_route", IPV6_FORWARD),
+    let routes = match tables {
+        Tables::Ipv4 => "/proc/net/route",
+        Tables::Ipv6 => "/proc/net/ipv6_route",
     };
     let routes = fs::read_to_string(routes)?;
     for prefix in CONTAINER_BRIDGES
@@ -102,6 +112,7 @@ async fn connect(tables: Tables, bridge: &Bridge) -> Result<(), Error> {
     tables
         .ensure(Position::Last, "POSTROUTING", &masquerade(name, &subnet))
         .await?;
+    let switch = forwarding_switch(tables);
     if fs::read_to_string(switch)?.trim() == "0" {
         // Forwarding was off, so drop by default to avoid routing unrelated traffic.
         tables.run(&["-P", "FORWARD", "DROP"]).await?;
@@ -109,6 +120,7 @@ async fn connect(tables: Tables, bridge: &Bridge) -> Result<(), Error> {
             keep_advertised_routes()?;
         }
         fs::write(switch, "1")?;
+        tracing::info!(switch, "forwarding turned on for containers");
     }
     Ok(())
 }

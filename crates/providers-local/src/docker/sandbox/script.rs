@@ -45,7 +45,7 @@ impl Script<'_> {
         let setup = &docker.shared.setup;
         let describe =
             |(CallError::Answered { message, .. } | CallError::Unavailable(message))| message;
-        let program = image::program(std::env::consts::ARCH).unwrap_or_default();
+        let program = image::pause_program(std::env::consts::ARCH).unwrap_or_default();
         image::ensure(engine, image::NAME, &program)
             .await
             .map_err(describe)?;

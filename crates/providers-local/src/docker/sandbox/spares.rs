@@ -8,7 +8,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::{Sandbox, program_for};
+use super::{Sandbox, image, program_for};
 use crate::Error;
 use crate::docker::Docker;
 
@@ -131,7 +131,7 @@ async fn add_spare(
         );
         return Ok(false);
     };
-    let sandbox = Sandbox::start(docker, network, program).await?;
+    let sandbox = Sandbox::start(docker, network, image::NAME, program).await?;
     let spares = &docker.shared.spares;
     spares.pool.lock().add(network, sandbox, Instant::now());
     Ok(true)

@@ -12,7 +12,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use rustix::fs::{FallocateFlags, fallocate, fstatvfs, major, minor};
+use rustix::fs::{
+    FallocateFlags, IFlags, fallocate, fstatvfs, ioctl_getflags, ioctl_setflags, major, minor,
+};
 use rustix::mount::{UnmountFlags, unmount};
 
 use super::DATA_DIR;
@@ -74,6 +76,9 @@ impl FileSystem {
     /// Writes and mounts a new image. [`FileSystem::limit`] must follow once it has its content.
     pub fn create(image: &Path, size_mb: u32, lock: &File) -> io::Result<Self> {
         let file = File::create_new(image)?;
+        // With copy-on-write, each overwrite needs new disk space, so Btrfs would not honour the reservation. Other file
+        // systems reject or ignore the flag.
+        let _ = disable_copy_on_write(&file);
         reserve(&file, size_mb)?;
         let options = format!(
             "-q -F -m 0 -b {BLOCK_BYTES} -i 8192 -I 256 -e remount-ro -J size={} -E nodiscard,lazy_itable_init=1,lazy_journal_init=1",
@@ -162,6 +167,12 @@ impl FileSystem {
         Ok(((usage.f_blocks - usage.f_bfree) * BLOCK_BYTES).saturating_sub(ballast))
     }
 
+    /// Returns the number of used inodes, and the total.
+    pub fn inodes(&self) -> io::Result<(u64, u64)> {
+        let usage = fstatvfs(&self.root.0)?;
+        Ok((usage.f_files.saturating_sub(usage.f_ffree), usage.f_files))
+    }
+
     /// Opens the directory that is mounted in containers.
     pub fn data(&self) -> io::Result<Tree> {
         self.root.dir(Path::new(DATA_DIR))
@@ -177,10 +188,13 @@ impl FileSystem {
     /// supports reflinks, as XFS and Btrfs do.
     pub fn clone_image(&self, to: &Path) -> io::Result<()> {
         self.root.sync()?;
-        Ok(rustix::fs::ioctl_ficlone(
-            File::create_new(to)?,
-            File::open(&self.image)?,
-        )?)
+        let image = File::open(&self.image)?;
+        let clone = File::create_new(to)?;
+        // Btrfs clones only between files that agree on this flag.
+        if ioctl_getflags(&image).is_ok_and(|flags| flags.contains(IFlags::NOCOW)) {
+            disable_copy_on_write(&clone)?;
+        }
+        Ok(rustix::fs::ioctl_ficlone(clone, image)?)
     }
 
     /// Describes the device for a container to mount at `target`. Valid only while this file system is mounted.
@@ -221,6 +235,11 @@ impl FileSystem {
             device_number,
         })
     }
+}
+
+/// Takes effect only while the file is empty.
+fn disable_copy_on_write(file: &File) -> io::Result<()> {
+    Ok(ioctl_setflags(file, ioctl_getflags(file)? | IFlags::NOCOW)?)
 }
 
 fn reserve(image: &File, size_mb: u32) -> io::Result<()> {

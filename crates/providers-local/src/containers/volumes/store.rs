@@ -63,6 +63,9 @@ pub(crate) struct ScratchDir {
 }
 
 const STATE_FILE: &str = "disk.json";
+/// Read if the state file is damaged. The state cannot be rebuilt from the volume's record, because only the state says
+/// which container may still be writing. The copy is written first, so it is never the older of the two.
+const STATE_COPY_FILE: &str = "disk.copy.json";
 /// Marks a directory that may be removed. A missing state alone is no reason for that.
 const INCOMPLETE_FILE: &str = "incomplete";
 const SCRATCH_DIR: &str = "tmp";
@@ -176,7 +179,7 @@ impl DiskStore {
     }
 
     pub(crate) fn try_lock(&self, disk: &DiskId) -> io::Result<DiskLock> {
-        let dir = self.dir.join(disk.as_str());
+        let dir = self.dir_of(disk);
         let file = File::open(&dir).map_err(|error| explain_missing(disk, error))?;
         file.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => io::Error::new(
@@ -202,14 +205,21 @@ impl DiskStore {
         self.tasks.spawn_blocking(move || work(&lock)).await?
     }
 
+    pub(crate) fn dir_of(&self, disk: &DiskId) -> PathBuf {
+        self.dir.join(disk.as_str())
+    }
+
     pub(super) fn load(&self, disk: &DiskId) -> io::Result<DiskState> {
-        let path = self.dir.join(disk.as_str()).join(STATE_FILE);
+        let path = self.dir_of(disk).join(STATE_FILE);
         let json = fs::read(&path).map_err(|error| explain_missing(disk, error))?;
-        serde_json::from_slice(&json).map_err(|error| {
-            io::Error::new(
-                ErrorKind::InvalidData,
-                format!("{}: {error}", path.display()),
-            )
+        serde_json::from_slice(&json).or_else(|error| {
+            let copy = fs::read(path.with_file_name(STATE_COPY_FILE)).unwrap_or_default();
+            serde_json::from_slice(&copy).map_err(|_| {
+                io::Error::new(
+                    ErrorKind::InvalidData,
+                    format!("{}: {error}", path.display()),
+                )
+            })
         })
     }
 
@@ -224,7 +234,7 @@ impl DiskStore {
     }
 
     pub(super) fn is_incomplete(&self, disk: &DiskId) -> bool {
-        self.dir.join(disk.as_str()).join(INCOMPLETE_FILE).exists()
+        self.dir_of(disk).join(INCOMPLETE_FILE).exists()
     }
 
     pub(super) fn new_state(&self, volume: Volume) -> DiskState {
@@ -240,7 +250,7 @@ impl DiskStore {
 
     /// Makes the directory of a new disk. `None` if the disk exists.
     pub(super) async fn begin(&self, disk: &DiskId) -> io::Result<Option<DiskLock>> {
-        create_private(&self.dir.join(disk.as_str()))?;
+        create_private(&self.dir_of(disk))?;
         let lock = self.lock(disk).await?;
         if !self.is_incomplete(disk) && fs::read_dir(&lock.dir)?.next().is_some() {
             return self.load(disk).map(|_| None);
@@ -261,14 +271,13 @@ impl DiskStore {
 
 impl DiskLock {
     pub(crate) fn save(&self, state: &DiskState) -> io::Result<()> {
-        files::replace(&self.dir.join(STATE_FILE), serde_json::to_vec(state)?)
+        self.write_state(STATE_FILE, state)
     }
 
     /// Renames the incomplete marker to the state file, so that a disk never has both.
     pub(super) fn complete(&self, state: &DiskState) -> io::Result<()> {
-        let mark = self.dir.join(INCOMPLETE_FILE);
-        files::replace(&mark, serde_json::to_vec(state)?)?;
-        files::rename(&mark, &self.dir.join(STATE_FILE))
+        self.write_state(INCOMPLETE_FILE, state)?;
+        files::rename(&self.dir.join(INCOMPLETE_FILE), &self.dir.join(STATE_FILE))
     }
 
     pub(super) fn mark_deleted(&self) -> io::Result<()> {
@@ -278,6 +287,12 @@ impl DiskLock {
     pub(super) fn remove(&self) -> io::Result<()> {
         self.remove_content()?;
         fs::remove_dir_all(&self.dir)
+    }
+
+    fn write_state(&self, name: &str, state: &DiskState) -> io::Result<()> {
+        let json = serde_json::to_vec(state)?;
+        files::replace(&self.dir.join(STATE_COPY_FILE), json.clone())?;
+        files::replace(&self.dir.join(name), json)
     }
 
     fn remove_content(&self) -> io::Result<()> {

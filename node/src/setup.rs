@@ -15,9 +15,6 @@ use protocol::api::MachineSetup;
 
 use crate::wire::backups;
 
-const RESTORE_VOLUMES: &str = "No volume was restored. For those that `hearth volume list --all` shows as away, run \
-    `hearth volume password --set FILE`, and then `hearth volume restore --all --node-is-off NODE`.";
-
 /// Sets up this machine.
 pub fn run(
     command: SetupCommand,
@@ -146,7 +143,7 @@ async fn recover(
             .await?
         }
         Ok(volumes) if volumes.is_empty() => Vec::new(),
-        _ => vec![RESTORE_VOLUMES.to_owned()],
+        _ => vec![restore_volumes_note(location)],
     };
     let download = single.settings().node.data_dir.join("backup-download");
     let outcome = async {
@@ -166,6 +163,17 @@ async fn recover(
     let mut setup = outcome?;
     setup.notes.extend(notes);
     Ok(setup)
+}
+
+/// The commands name the backup's location, because the restored schedule may point elsewhere.
+fn restore_volumes_note(location: &str) -> String {
+    let from = std::fs::canonicalize(location);
+    let from = from.map_or_else(|_| location.to_owned(), |path| path.display().to_string());
+    let quote = if from.contains(' ') { "'" } else { "" };
+    format!(
+        "No volume was restored. For those that `hearth volume list --all` shows as away, run `hearth volume password --set FILE`, \
+         and then `hearth volume restore --all --node-is-off NODE --from {quote}{from}{quote}`."
+    )
 }
 
 /// Reads each volume backup in full, and returns a note for each.

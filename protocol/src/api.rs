@@ -48,8 +48,8 @@ pub use scaling::{
     FunctionScaling, NodeScaling, ScalingDecision, ScalingForecast, ScalingInstance,
 };
 pub use volumes::{
-    VolumeBackup, VolumeBackups, VolumeList, VolumeMove, VolumeOperation, VolumePassword,
-    VolumeRestore, VolumeState, VolumeView,
+    BackupIntegrity, VolumeBackup, VolumeBackups, VolumeList, VolumeMove, VolumeOperation,
+    VolumePassword, VolumeRestore, VolumeState, VolumeView,
 };
 
 /// The file in a node's data directory with the token of `POST /api/v1/admin/recover`.

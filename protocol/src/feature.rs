@@ -40,6 +40,10 @@ pub enum Feature {
     NodeDrain,
     /// The cluster takes backups on a schedule.
     ScheduledBackups,
+    /// The backup schedule keeps daily or weekly backups.
+    BackupRetention,
+    /// A volume's backups are read from a location other than the scheduled destination.
+    RestoreSource,
     /// A subscription, a schedule or a destination calls an alias.
     AliasTargets,
     /// A host name is routed to a function.
@@ -98,7 +102,7 @@ pub enum Feature {
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 45] = [
+    pub const ALL: [Self; 47] = [
         Self::DiskLimit,
         Self::StoredImages,
         Self::LoopLimit,
@@ -117,6 +121,8 @@ impl Feature {
         Self::Placement,
         Self::NodeDrain,
         Self::ScheduledBackups,
+        Self::BackupRetention,
+        Self::RestoreSource,
         Self::AliasTargets,
         Self::Domains,
         Self::Certificates,
@@ -167,6 +173,8 @@ impl Feature {
             Self::Placement => "placement",
             Self::NodeDrain => "node.drain",
             Self::ScheduledBackups => "backups.schedule",
+            Self::BackupRetention => "backups.retention",
+            Self::RestoreSource => "backups.from",
             Self::AliasTargets => "targets.alias",
             Self::Domains => "domains",
             Self::Certificates => "certificates",

@@ -22,7 +22,7 @@ pub struct DiskReport {
     pub node_id: NodeId,
     pub node_name: String,
     pub labels: BTreeMap<String, String>,
-    /// The disk space available for new volumes, or why the node accepts none, for example because it is drained.
+    /// The disk space available for new volumes and for restores, or why the node accepts none, for example because it is drained.
     pub available_bytes: Result<u64, String>,
     pub disks: Vec<DiskStatus>,
 }

@@ -98,7 +98,8 @@ pub(crate) fn explain(error: &Error, destination: &str) -> String {
         ("Under systemd, the node's sandbox hides /home and /root (ProtectHome), so choose another directory".to_owned(), "/var/backups/hearth")
     } else if *is_read_only {
         (
-            "Under systemd, the node's sandbox makes the directory read-only (ProtectSystem)"
+            "A destination must be writable; to restore from a read-only copy, use `hearth volume restore --from`. If the \
+             file system is writable, systemd's sandbox makes the directory read-only (ProtectSystem)"
                 .to_owned(),
             destination,
         )

@@ -83,6 +83,13 @@ impl Manifest {
         Ok(manifest.and_then(|(_, size)| size))
     }
 
+    /// Whether the directory of a backup has a snapshot of the expected size.
+    pub(crate) async fn has_snapshot_in(&self, backup: &Location) -> Result<bool, Error> {
+        let name = snapshot_name(self.is_single_node).to_owned();
+        let files = backup.list().await?;
+        Ok(files.contains(&(name, Some(self.snapshot.size))))
+    }
+
     pub(crate) async fn write(&self, backup: &Location) -> Result<(), Error> {
         let json = serde_json::to_vec_pretty(self).expect("a manifest has string keys only");
         backup.join(MANIFEST).write(stream_of(json)).await

@@ -22,7 +22,7 @@ use crate::location::{Location, stream_of};
 use crate::manifest::{
     FORMAT, Lineage, MANIFEST, Manifest, NODE_SNAPSHOT, SNAPSHOT, STATE, snapshot_name,
 };
-use crate::{ChunkStream, Error, Source};
+use crate::{ChunkStream, Error, Retention, Source};
 
 const CODE: &str = "code";
 /// The directory for code that belongs to no space. Space names are longer, so they cannot collide with it.
@@ -102,6 +102,18 @@ impl Series {
         Ok(None)
     }
 
+    /// Returns whether `location` names a backup of this series that is no longer complete.
+    pub(crate) async fn has_lost(&self, location: &str) -> Result<bool, Error> {
+        let Some(name) = location.strip_prefix(&format!("{}/", self.0)) else {
+            return Ok(false);
+        };
+        let backup = self.0.join(name);
+        match Manifest::read(&backup).await? {
+            Some(manifest) => Ok(!manifest.has_snapshot_in(&backup).await?),
+            None => Ok(true),
+        }
+    }
+
     /// Removes what interrupted backups left, and writes the files of a new one.
     pub(crate) async fn draft(
         &self,
@@ -148,16 +160,14 @@ impl Series {
         })
     }
 
-    /// Removes all but the newest `keep` backups, then removes unreferenced code. If a manifest is unreadable, all code
+    /// Removes the backups that `retention` does not keep, then removes unreferenced code. If a manifest is unreadable, all code
     /// is kept, because that backup could refer to any of it.
-    pub(crate) async fn prune(&self, keep: u32) -> Result<(), Error> {
-        let mut kept = 0;
+    pub(crate) async fn prune(&self, mut retention: Retention) -> Result<(), Error> {
         let mut used = HashSet::new();
         let mut unreadable = None;
         for (_, backup) in self.backups().await? {
             match Manifest::read(&backup).await {
-                Ok(Some(manifest)) if kept < keep => {
-                    kept += 1;
+                Ok(Some(manifest)) if retention.keeps(manifest.taken_at_ms) => {
                     used.extend(manifest.code.iter().map(code_path));
                 }
                 Ok(_) => remove_backup(&backup).await?,
@@ -183,20 +193,21 @@ impl Series {
 
     /// Applies a lowered `keep` after a failed backup, but keeps the newest backup whose snapshot is in place. Does
     /// nothing if no backup is surplus, so that the next attempt can reuse the code that was already copied.
-    pub(crate) async fn prune_after_failure(&self, keep: u32) -> Result<(), Error> {
-        let mut kept = 0;
+    pub(crate) async fn prune_after_failure(&self, retention: Retention) -> Result<(), Error> {
+        let mut remaining = retention.clone();
+        let mut required = 0;
         let mut has_snapshot = false;
         for (_, backup) in self.backups().await? {
             let Some(manifest) = Manifest::read(&backup).await? else {
                 continue;
             };
-            if has_snapshot && kept >= keep {
-                return self.prune(kept).await;
+            let is_kept = remaining.keeps(manifest.taken_at_ms);
+            if !has_snapshot {
+                required += 1;
+                has_snapshot = manifest.has_snapshot_in(&backup).await?;
+            } else if !is_kept {
+                return self.prune(retention.with_recent_min(required)).await;
             }
-            kept += 1;
-            let name = snapshot_name(manifest.is_single_node).to_owned();
-            let files = backup.list().await?;
-            has_snapshot |= files.contains(&(name, Some(manifest.snapshot.size)));
         }
         Ok(())
     }

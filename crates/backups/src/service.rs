@@ -21,7 +21,7 @@ use crate::directory::{explain, is_private_tmp};
 use crate::location::Location;
 use crate::manifest::Lineage;
 use crate::series::Series;
-use crate::{Error, Source, Storage};
+use crate::{Error, Source, Storage, directories_of};
 
 const STATUS_KEY: &str = "backups/status";
 /// The name of the cluster's directory in destinations. It outlives the schedule.
@@ -128,11 +128,23 @@ impl Backups {
             let why = format!("keep is {keep}, expected 1 to {}", KEEP.end());
             return Err(Error::Invalid(why));
         }
+        for (field, count) in [
+            ("keepDaily", schedule.keep_daily),
+            ("keepWeekly", schedule.keep_weekly),
+        ] {
+            if let Some(count) = count.filter(|count| count > KEEP.end()) {
+                let why = format!("{field} is {count}, expected 0 to {}", KEEP.end());
+                return Err(Error::Invalid(why));
+            }
+        }
         let location = Location::parse("destination", &schedule.destination, &self.0.s3)?;
         Box::pin(self.probe(&location)).await?;
         let destination = location.to_string();
         let change = |known: Option<Record>| {
             let mut record = known.unwrap_or_default();
+            // A client that does not know these fields must not cause backups to be deleted.
+            let keep_daily = schedule.keep_daily.unwrap_or(record.status.keep_daily);
+            let keep_weekly = schedule.keep_weekly.unwrap_or(record.status.keep_weekly);
             if record.status.destination != destination {
                 record.status = BackupStatus {
                     destination: destination.clone(),
@@ -147,6 +159,7 @@ impl Backups {
                 record.preferred = Some(self.0.node_id.clone());
             }
             (record.status.every_ms, record.status.keep) = (every_ms, keep);
+            (record.status.keep_daily, record.status.keep_weekly) = (keep_daily, keep_weekly);
             Ok(record)
         };
         Ok(self.update(change).await?.status)
@@ -186,6 +199,23 @@ impl Backups {
         let destination = Location::parse("destination", &status.destination, &self.0.s3)?;
         let (series, lineage) = self.series(&destination).await?;
         Ok(series.with_ancestors(&lineage))
+    }
+
+    /// Like [`Backups::directories`], for a copy of the backups. `from` is anything that [`crate::fetch`] accepts. It is
+    /// only read, and needs no schedule.
+    ///
+    /// # Errors
+    /// Fails if `from` is invalid, unreadable or has no backups, or the store is unavailable.
+    pub async fn directories_in(&self, from: &str) -> Result<Vec<Location>, Error> {
+        let copy = Location::parse("from", from, &self.0.s3)?;
+        let (series, lineage) = self.series(&copy).await?;
+        let own = series.with_ancestors(&lineage);
+        for directory in &own {
+            if !directory.directories().await?.is_empty() {
+                return Ok(own);
+            }
+        }
+        Box::pin(directories_of(from, &self.0.s3)).await
     }
 
     async fn probe(&self, destination: &Location) -> Result<(), Error> {

@@ -18,7 +18,7 @@ pub struct VolumeNode {
     pub name: String,
     /// The node's labels.
     pub labels: BTreeMap<String, String>,
-    /// The disk space available for new volumes, or the reason why the node accepts none.
+    /// The disk space available for new volumes and for restores, or the reason why the node accepts none.
     pub available_bytes: Result<u64, String>,
     /// The node's disks, each with its used bytes.
     pub disks: Vec<(Volume, u64)>,

@@ -94,4 +94,4 @@ pub use snapshot::Reader;
 pub use stored_images::{Images, ListedImage};
 pub use versioned::{Versioned, WrittenRecord};
 pub use versions::VersionError;
-pub use volumes::VolumeRecords;
+pub use volumes::{VolumeRecords, restore_reserve_mb};

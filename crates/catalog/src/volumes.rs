@@ -9,6 +9,7 @@ use protocol::application::{Application, Release};
 use protocol::{ErrorCode, Function, FunctionId, Record, Space, Volume};
 
 pub(crate) use self::claim::Resize;
+pub use self::room::restore_reserve_mb;
 use crate::error::refused;
 use crate::registry::{Indexed, Registry};
 use crate::{Catalog, Change, Error, Guarded, Index, Previous, Rules, Versioned, guards};

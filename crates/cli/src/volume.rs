@@ -38,6 +38,9 @@ pub enum VolumeCommand {
     Backups {
         /// Name of the volume
         name: VolumeName,
+        /// Read a copy of the backups instead of the scheduled destination: a directory on the nodes, or s3://BUCKET/PREFIX
+        #[arg(long, value_name = "LOCATION")]
+        from: Option<String>,
     },
     /// Restore a volume and its function's other volumes; the replaced data is kept under another name
     Restore(RestoreArgs),
@@ -90,6 +93,9 @@ pub struct RestoreArgs {
     /// Confirm that the volume's node is powered off, and remove it from the cluster
     #[arg(long, value_name = "NODE")]
     node_is_off: Option<String>,
+    /// Read a copy of the backups instead of the scheduled destination: a directory on the nodes, or s3://BUCKET/PREFIX
+    #[arg(long, value_name = "LOCATION")]
+    from: Option<String>,
 }
 
 pub(crate) async fn run(
@@ -100,7 +106,9 @@ pub(crate) async fn run(
     let space = &options.space;
     match command {
         VolumeCommand::List { all } => list::volumes(options, *all, console).await,
-        VolumeCommand::Backups { name } => list::backups(options, name, console).await,
+        VolumeCommand::Backups { name, from } => {
+            list::backups(options, name, from.as_deref(), console).await
+        }
         VolumeCommand::Backup { name } => {
             let call = paths::back_up_volume(space, name).post();
             operation::run(options, space, call, console).await
@@ -145,13 +153,15 @@ async fn restore(
         new_name,
         node,
         node_is_off,
+        from,
         ..
     } = args.clone();
     let body = json!(VolumeRestore {
         backup,
         new_name,
         node,
-        node_is_off
+        node_is_off,
+        from
     });
     if let Some(name) = &name {
         let space = &options.space;

@@ -33,6 +33,16 @@ pub struct DiskStatus {
     pub used_bytes: u64,
     /// Whether a container is using the disk.
     pub is_in_use: bool,
+    /// `None` unless the disk has a file system of its own.
+    #[serde(default)]
+    pub inodes: Option<InodeUsage>,
+}
+
+/// The inodes of a disk's file system. Each file and directory needs one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InodeUsage {
+    pub used: u64,
+    pub total: u64,
 }
 
 /// A point-in-time snapshot of disks. Dropping it frees its disk space.
@@ -78,13 +88,14 @@ pub trait Disks: Send + Sync + fmt::Debug + 'static {
     /// When a container has it.
     async fn delete(&self, disk: &DiskId) -> Result<(), Error>;
 
-    /// Lists the complete disks. Usage may be cached and a few seconds old.
+    /// Lists the complete disks, except those whose data was deleted by another program. Usage may be cached and a few seconds old.
     ///
     /// # Errors
     /// Fails if the disks cannot be read.
     async fn list(&self) -> Result<Vec<DiskStatus>, Error>;
 
-    /// Returns the maximum size of a new disk, assuming that all existing disks fill up.
+    /// Returns the maximum size of a new disk, assuming that all existing disks fill up. Callers decide how much of it
+    /// to leave free for backups and restores.
     ///
     /// # Errors
     /// Fails if this node does not support volumes, and names the missing requirement.

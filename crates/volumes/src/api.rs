@@ -59,7 +59,7 @@ impl Volumes {
     /// Starts a restore. An admin's restore may exceed the space's quota.
     ///
     /// # Errors
-    /// Fails if no backups are scheduled.
+    /// Fails if no backups are scheduled, and the request names no copy of them.
     pub async fn begin_restore(
         &self,
         space: Space,
@@ -67,11 +67,12 @@ impl Volumes {
         wanted: VolumeRestore,
         is_admin: bool,
     ) -> Result<VolumeOperation, Error> {
-        self.backups()?
-            .status()
-            .await?
-            .ok_or(backups::Error::NotScheduled)?;
-        let node = self.reader_of(&space, &name).await?;
+        if self.backups()?.status().await?.is_none() && wanted.from.is_none() {
+            return Err(backups::Error::NotScheduled.into());
+        }
+        let node = self
+            .reader_of(&space, &name, wanted.from.as_deref())
+            .await?;
         self.ask(
             &node,
             &Request::Start {
@@ -98,7 +99,7 @@ impl Volumes {
         found.ok_or(unknown)
     }
 
-    /// Lists the backups of an existing or deleted volume, newest first.
+    /// Lists the backups of an existing or deleted volume, newest first. `from` names a copy of the destination.
     ///
     /// # Errors
     /// Fails if no backups are scheduled or the destination cannot be read.
@@ -106,9 +107,11 @@ impl Volumes {
         &self,
         space: Space,
         name: VolumeName,
+        from: Option<String>,
     ) -> Result<Vec<VolumeBackup>, Error> {
-        let node = self.reader_of(&space, &name).await?;
-        self.ask(&node, &Request::Backups { space, name }).await
+        let node = self.reader_of(&space, &name, from.as_deref()).await?;
+        self.ask(&node, &Request::Backups { space, name, from })
+            .await
     }
 
     /// Lists the volumes on a node as `SPACE/NAME`.
@@ -155,9 +158,16 @@ impl Volumes {
 
     /// Chooses the node that reads a volume's backups. The volume's own node is preferred, because the destination
     /// directory may not be shared.
-    async fn reader_of(&self, space: &Space, name: &VolumeName) -> Result<NodeId, Error> {
+    async fn reader_of(
+        &self,
+        space: &Space,
+        name: &VolumeName,
+        from: Option<&str>,
+    ) -> Result<NodeId, Error> {
         match self.require_owner(space, name).await {
-            Err(unknown @ Error::NotFound(_)) if self.markers(space, name, 1).await?.is_empty() => {
+            Err(unknown @ Error::NotFound(_))
+                if self.markers(space, name, from, 1).await?.is_empty() =>
+            {
                 Err(unknown)
             }
             Err(Error::NotFound(_) | Error::Conflict(_)) => Ok(self.args.node_id.clone()),

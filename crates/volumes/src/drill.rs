@@ -7,10 +7,11 @@ use backups::Location;
 use bytesize::ByteSize;
 use config::settings::Secret;
 use futures_util::TryStreamExt;
+use protocol::Space;
 
 use crate::Error;
 use crate::problems::format_time;
-use crate::repository::{Marker, ROOT, Repository, find_markers};
+use crate::repository::{Marker, ROOT, Repository, find_markers, list_repositories};
 
 /// The newest complete backup of a volume.
 #[derive(Debug)]
@@ -23,10 +24,12 @@ pub struct LastBackup(Repository, Marker);
 pub async fn last_backups(series: &[Location]) -> Result<Vec<LastBackup>, Error> {
     let mut volumes = BTreeSet::new();
     for series in series {
-        let root = series.join(ROOT);
-        for space in root.directories().await? {
-            for name in root.join(&space).directories().await? {
-                volumes.extend(space.parse().ok().zip(name.parse().ok()));
+        for directory in series.join(ROOT).directories().await? {
+            let Ok(space) = directory.parse::<Space>() else {
+                continue;
+            };
+            for (name, _) in list_repositories(series, &space).await? {
+                volumes.insert((space.clone(), name));
             }
         }
     }

@@ -16,12 +16,15 @@ pub enum Error {
     /// The state of a volume or a node does not allow the operation.
     #[error("{0}")]
     Conflict(String),
-    /// A peer did not respond.
+    /// A peer or the backup destination did not respond.
     #[error("{0}")]
     Unreachable(String),
     /// A restic command or a file operation failed.
     #[error("{0}")]
     Storage(String),
+    /// A repository has missing or corrupt files.
+    #[error("{0}")]
+    Damaged(String),
     /// The store, the catalog, a disk or the destination failed.
     #[error(transparent)]
     Other(#[from] Failure),
@@ -34,7 +37,7 @@ impl Error {
             Self::NotFound(_) => ErrorCode::NotFound,
             Self::Conflict(_) => ErrorCode::Conflict,
             Self::Unreachable(_) => ErrorCode::Unreachable,
-            Self::Storage(_) => ErrorCode::StoreUnavailable,
+            Self::Storage(_) | Self::Damaged(_) => ErrorCode::StoreUnavailable,
             Self::Other(failure) => failure.code,
         }
     }

@@ -32,8 +32,10 @@ impl Volumes {
             Request::Report => encode(&self.report().await?),
             Request::Start { space, name, task } => encode(&self.start(&space, &name, task)?),
             Request::Operation { space, id } => encode(&self.operations.find(&space, &id)),
-            Request::Backups { space, name } => {
-                let markers = self.markers(&space, &name, usize::MAX).await?;
+            Request::Backups { space, name, from } => {
+                let markers = self
+                    .markers(&space, &name, from.as_deref(), usize::MAX)
+                    .await?;
                 encode(
                     &markers
                         .iter()
@@ -47,7 +49,10 @@ impl Volumes {
                 snapshot,
             } => {
                 self.password().await?;
-                let newest = self.markers(&space, &name, 1).await.unwrap_or_default();
+                let newest = self
+                    .markers(&space, &name, None, 1)
+                    .await
+                    .unwrap_or_default();
                 encode(
                     &newest
                         .iter()
@@ -67,13 +72,20 @@ impl Volumes {
     }
 
     async fn report(&self) -> Result<NodeReport, Error> {
+        let available_bytes = async { Ok(self.disks()?.available_bytes().await?) }.await;
+        let operations = self.operations.pending();
+        if operations.is_empty() {
+            *self.idle_available_bytes.lock() = available_bytes.as_ref().ok().copied();
+        }
+        let idle_available_bytes = *self.idle_available_bytes.lock();
         Ok(NodeReport {
             id: self.args.node_id.clone(),
             name: self.node_name().to_owned(),
             labels: self.args.settings.node.labels.clone(),
             disks: self.local_disks().await?,
-            available_bytes: async { Ok(self.disks()?.available_bytes().await?) }.await,
-            operations: self.operations.pending(),
+            available_bytes,
+            idle_available_bytes,
+            operations,
             fetches_images: true,
         })
     }
@@ -84,7 +96,16 @@ impl Volumes {
         name: &VolumeName,
         task: Task,
     ) -> Result<VolumeOperation, Error> {
+        // Repeating a command must not fill the queue.
+        let request = encode(&task);
+        if let Some(queued) = self.operations.find_queued(space, name, &request) {
+            return Ok(queued);
+        }
+        if !matches!(task, Task::Backup) {
+            self.operations.mark_awaited(space);
+        }
         let operation = self.operations.begin(&self.args.node_id, space, name)?;
+        operation.set_request(request);
         let this = Arc::clone(self);
         let begun = operation.view();
         let run = async move {

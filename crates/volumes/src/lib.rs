@@ -4,6 +4,7 @@
 //! nothing about HTTP, or about how [`providers::Disks`] stores a disk. Start with [`Volumes`] in `service.rs`.
 //!
 //! - `backup.rs` streams a snapshot to restic when `schedule.rs` says that a backup is due.
+//! - `target.rs` checks a repository after each backup and retires it if it is damaged, and `prune.rs` removes old backups.
 //! - `restore.rs` and `relocate.rs` import a new disk, and `switch.rs` points the record at it.
 //! - `reconcile.rs` registers disks that are missing from the store, and deletes those with a tombstone.
 //!
@@ -15,7 +16,9 @@
 //! - Only a tombstone in the store deletes a disk. A missing record is not enough, because the store may have been
 //!   wiped or restored.
 //! - A backup exists only once its marker is written, so an interrupted backup is never restored.
-//! - Pruning always keeps the newest restorable backup, because it also runs after failed attempts.
+//! - Pruning always keeps the newest restorable backup and the newest verified one, because it also runs after failed
+//!   attempts and failed checks.
+//! - A damaged repository is never written to, pruned or deleted, because its older backups may still restore.
 //! - The backup password is not in the store, because the store is backed up to the same destination.
 
 mod api;
@@ -26,21 +29,28 @@ mod error;
 mod group;
 mod handler;
 mod image;
+mod inventory;
 mod maintenance;
 mod meters;
 mod operations;
 mod password;
 mod peers;
 mod problems;
+mod prune;
+mod reachability;
 mod reconcile;
 mod records;
 mod relocate;
 mod repository;
 mod restic;
 mod restore;
+mod scan;
 mod schedule;
 mod service;
 mod switch;
+#[cfg(test)]
+mod system;
+mod target;
 #[cfg(test)]
 mod tests;
 mod transfer;

@@ -1,13 +1,18 @@
 //! Periodic tasks on each node. They do not query the store while the cluster has no volumes.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
+use protocol::Volume;
 use support::clock::now_ms;
 use support::failure_log::FailureSummary;
 use support::{Pace, periodic};
+use tokio::time::{Instant, timeout};
 
 use crate::meters::Meters;
+use crate::reachability::PROBE_TIMEOUT;
 use crate::reconcile::is_reconciled;
 use crate::records::BackupState;
 use crate::schedule::is_due;
@@ -16,16 +21,21 @@ use crate::{Error, Volumes};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 const METERS_INTERVAL: Duration = Duration::from_secs(30);
+/// How often a node looks whether the backups of its volumes are still in the destination.
+const AUDIT_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Volumes {
     /// Registers unknown disks, takes due backups and updates the gauges until the future is dropped.
     pub async fn run(self: Arc<Self>) {
         let meters = Meters::default();
+        let audited_at = Mutex::new(Instant::now());
         tokio::join!(
             repeat("reconcile", INTERVAL, || Box::pin(
                 self.reconcile_if_needed()
             )),
-            repeat("backup", INTERVAL, || Box::pin(self.take_due_backups())),
+            repeat("backup", INTERVAL, || Box::pin(
+                self.take_due_backups(&audited_at)
+            )),
             repeat("metrics", METERS_INTERVAL, || Box::pin(
                 self.refresh(&meters)
             )),
@@ -41,7 +51,7 @@ impl Volumes {
         self.reconcile().await
     }
 
-    async fn take_due_backups(&self) -> Result<(), Error> {
+    async fn take_due_backups(&self, audited_at: &Mutex<Instant>) -> Result<(), Error> {
         let mut own = self.registered();
         own.retain(|volume| volume.node_id == self.args.node_id);
         if own.is_empty() {
@@ -52,11 +62,19 @@ impl Volumes {
         };
         let disks = self.local_disks().await?;
         let mut statuses = BackupState::read_all(&*self.args.store).await?;
+        let mut incomplete = Vec::new();
+        if audited_at.lock().elapsed() >= AUDIT_INTERVAL {
+            *audited_at.lock() = Instant::now();
+            // If the destination is unavailable, the next backup reports that.
+            let audit = self.find_incomplete(&own, &statuses, &mut incomplete);
+            let _ = timeout(PROBE_TIMEOUT, Box::pin(audit)).await;
+        }
         own.sort_by_key(|volume| self.function_of(volume).is_none());
         for volume in own {
-            let status = statuses
-                .remove(&BackupState::key(&volume))
-                .unwrap_or_default();
+            let key = BackupState::key(&volume);
+            let status = statuses.remove(&key).unwrap_or_default();
+            // The backup reports the loss, and replaces the lost ones. After a group's backup, its inventories have changed.
+            let has_lost_backups = incomplete.contains(&(key, status.inventory.newest()));
             // The backups of other spaces must not wait for a long move.
             let is_busy = self
                 .operations
@@ -65,7 +83,7 @@ impl Volumes {
                 .any(|(space, ..)| *space == volume.space);
             if !is_busy
                 && disk_of(&disks, &volume).is_some()
-                && is_due(&status, volume.created_at_ms, &schedule, now_ms())
+                && (has_lost_backups || is_due(&status, volume.created_at_ms, &schedule, now_ms()))
             {
                 let operation =
                     self.operations
@@ -74,6 +92,30 @@ impl Volumes {
                     .run(Box::pin(self.run_backup(&operation, false)))
                     .await;
                 statuses = BackupState::read_all(&*self.args.store).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the key and the newest backup number of each volume that has lost backups to `found`.
+    async fn find_incomplete(
+        &self,
+        volumes: &[Volume],
+        statuses: &BTreeMap<String, BackupState>,
+        found: &mut Vec<(String, u64)>,
+    ) -> Result<(), Error> {
+        let series = self.backup_directories(None).await?.remove(0);
+        for volume in volumes {
+            let key = BackupState::key(volume);
+            // A failing backup is retried with its own backoff.
+            if let Some(BackupState {
+                inventory,
+                error: None,
+                ..
+            }) = statuses.get(&key)
+                && !inventory.find_missing(&series, volume).await?.is_empty()
+            {
+                found.push((key, inventory.newest()));
             }
         }
         Ok(())

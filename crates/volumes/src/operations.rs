@@ -10,6 +10,7 @@ use protocol::{NodeId, Space, VolumeName};
 use providers::DiskArchive;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use crate::Error;
 
@@ -30,6 +31,10 @@ pub(crate) struct Operation {
     state: Mutex<VolumeOperation>,
     /// Shared by the operations of a space.
     exclusive: Arc<Semaphore>,
+    /// The encoded request, until the operation starts to run.
+    request: Mutex<Option<Vec<u8>>>,
+    /// Cancelled when a restore or move is queued behind this operation.
+    awaited: CancellationToken,
 }
 
 impl Operations {
@@ -71,9 +76,35 @@ impl Operations {
                 || Arc::new(Semaphore::new(1)),
                 |operation| Arc::clone(&operation.exclusive),
             ),
+            request: Mutex::default(),
+            awaited: CancellationToken::new(),
         });
         all.push(Arc::clone(&operation));
         Ok(operation)
+    }
+
+    /// Finds an operation that was queued for the same request, and has not started yet.
+    pub(crate) fn find_queued(
+        &self,
+        space: &Space,
+        name: &VolumeName,
+        request: &[u8],
+    ) -> Option<VolumeOperation> {
+        let all = self.0.lock();
+        let same = all.iter().find(|operation| {
+            (&operation.space, &operation.name) == (space, name)
+                && operation.request.lock().as_deref() == Some(request)
+        });
+        same.map(|operation| operation.view())
+    }
+
+    /// Tells the space's pending operations to skip the work that can wait.
+    pub(crate) fn mark_awaited(&self, space: &Space) {
+        for operation in self.0.lock().iter() {
+            if operation.space == *space {
+                operation.awaited.cancel();
+            }
+        }
     }
 
     pub(crate) fn find(&self, space: &Space, id: &str) -> Option<VolumeOperation> {
@@ -106,9 +137,23 @@ impl Operation {
         self.state.lock().clone()
     }
 
+    pub(crate) fn set_request(&self, request: Vec<u8>) {
+        *self.request.lock() = Some(request);
+    }
+
+    pub(crate) fn is_awaited(&self) -> bool {
+        self.awaited.is_cancelled()
+    }
+
+    /// Runs `work`, but abandons it as soon as a restore or move is waiting for this operation.
+    pub(crate) async fn unless_awaited<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        self.awaited.run_until_cancelled(work).await
+    }
+
     /// Waits for the space's earlier operations, runs `work`, and records the result.
     pub(crate) async fn run(&self, work: impl Future<Output = Result<(), Error>> + Unpin) {
         let _permit = self.exclusive.acquire().await;
+        *self.request.lock() = None;
         let outcome = timeout(TIME_MAX, work).await;
         let outcome = outcome.unwrap_or_else(|_| {
             Err(Error::Storage(

@@ -39,6 +39,8 @@ pub(crate) enum Request {
     Backups {
         space: Space,
         name: VolumeName,
+        #[serde(default)]
+        from: Option<String>,
     },
     /// Whether the node could restore this snapshot.
     FindsBackup {
@@ -86,6 +88,9 @@ pub(crate) struct NodeReport {
     pub(crate) name: String,
     pub(crate) labels: BTreeMap<String, String>,
     pub(crate) available_bytes: Result<u64, Error>,
+    /// The available disk space when the node last had no operation, whose temporary copies would reduce it.
+    #[serde(default)]
+    pub(crate) idle_available_bytes: Option<u64>,
     pub(crate) disks: Vec<DiskStatus>,
     pub(crate) operations: Vec<(Space, VolumeName, VolumeOperation)>,
     /// Whether the node supports [`Request::FetchImage`].

@@ -10,6 +10,8 @@ use protocol::{DiskId, NodeId, Record, Space, Volume, VolumeName};
 use serde::{Deserialize, Serialize};
 
 use crate::Error;
+use crate::inventory::{Inventory, Loss};
+use crate::repository::Damage;
 
 const DISKS_PREFIX: &str = "volume-disks/";
 const TOMBSTONES_PREFIX: &str = "volume-disks/notes/";
@@ -50,6 +52,15 @@ pub(crate) struct BackupState {
     /// Whether peers looked for the last backup, and none found it.
     pub(crate) is_unshared: bool,
     pub(crate) prune_error: Option<String>,
+    /// Why the last check failed, unless it proved damage.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) check_error: Option<String>,
+    /// The most recently retired repository.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) damage: Option<Damage>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) loss: Option<Loss>,
+    pub(crate) inventory: Inventory,
 }
 
 /// The backups that have failed since the last successful one.
@@ -185,6 +196,13 @@ impl Records {
 impl BackupState {
     pub(crate) fn key(volume: &Volume) -> String {
         format!("{STATUS_PREFIX}{}/{}", volume.space, volume.name)
+    }
+
+    pub(crate) async fn read(store: &dyn Store, volume: &Volume) -> Result<Self, Error> {
+        let entry = store.get(&Self::key(volume)).await?;
+        Ok(entry
+            .and_then(|entry| entry.decode().ok())
+            .unwrap_or_default())
     }
 
     /// Returns the backup state of all volumes, by store key.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::operations::Operation;
 use crate::service::{disk_of, sized_for_content};
-use crate::switch::{Disposal, Switch, with_new_disk};
+use crate::switch::{Disposal, Purpose, Switch, with_new_disk};
 use crate::{Error, Volumes};
 
 impl Volumes {
@@ -27,7 +27,7 @@ impl Volumes {
             )));
         }
         let group = records.group(volume);
-        let target = self.choose_node(Some(node), &group).await?;
+        let target = self.choose_node(Some(node), &group, Purpose::Move).await?;
         let mut switch = Switch {
             after: group
                 .iter()

@@ -1,8 +1,10 @@
 //! The backups of one volume: a restic repository, and a marker for each complete snapshot.
 //!
 //! ```text
-//! CLUSTER-RANDOM/volumes/SPACE/NAME/                      the repository
-//! CLUSTER-RANDOM/volumes/SPACE/NAME/hearth/NUMBER.json    written last, and removed first
+//! CLUSTER-RANDOM/volumes/SPACE/NAME/                       the first repository
+//! CLUSTER-RANDOM/volumes/SPACE/NAME/hearth/NUMBER.json     written last, and removed first
+//! CLUSTER-RANDOM/volumes/SPACE/NAME/hearth/damaged.json    retires the repository
+//! CLUSTER-RANDOM/volumes/SPACE/NAME.2/                     its successor
 //! ```
 
 use std::cmp::Reverse;
@@ -10,22 +12,46 @@ use std::cmp::Reverse;
 use backups::Location;
 use config::settings::Secret;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use protocol::api::VolumeBackup;
+use protocol::api::{BackupIntegrity, VolumeBackup};
 use protocol::stored::encode;
 use protocol::{Space, Volume, VolumeName};
 use providers::DiskArchive;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
 use crate::Error;
-use crate::restic::{Repack, Restic};
+use crate::inventory::BackupId;
+use crate::restic::Restic;
 
 /// The subdirectory of a cluster's backups that contains the repositories.
 pub(crate) const ROOT: &str = "volumes";
 const MARKERS: &str = "hearth";
-const MARKER_BYTES_MAX: u64 = 1 << 20;
+const DAMAGE_FILE: &str = "damaged.json";
+const FILE_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Debug, Clone)]
-pub(crate) struct Repository(pub(crate) Location);
+pub(crate) struct Repository {
+    pub(crate) location: Location,
+    /// 1 for a volume's first repository. Each successor of a damaged one has the next number.
+    pub(crate) generation: u32,
+    /// Set if the repository is retired.
+    pub(crate) damage: Option<Damage>,
+}
+
+/// Why a repository was retired.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Damage {
+    pub(crate) repository: String,
+    pub(crate) at_ms: u64,
+    pub(crate) error: String,
+}
+
+/// The names of a repository's markers and snapshots.
+pub(crate) struct Listing {
+    numbers: Vec<(u64, u64)>,
+    snapshots: Vec<(String, Option<u64>)>,
+}
 
 /// The file that marks a snapshot as complete.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -38,31 +64,58 @@ pub(crate) struct Marker {
 }
 
 impl Repository {
-    pub(crate) fn new(series: &Location, space: &Space, name: &VolumeName) -> Self {
-        Self(series.join(&format!("{ROOT}/{space}/{name}")))
+    pub(crate) fn new(
+        series: &Location,
+        space: &Space,
+        name: &VolumeName,
+        generation: u32,
+    ) -> Self {
+        let directory = match generation {
+            1 => format!("{ROOT}/{space}/{name}"),
+            _ => format!("{ROOT}/{space}/{name}.{generation}"),
+        };
+        Self {
+            location: series.join(&directory),
+            generation,
+            damage: None,
+        }
+    }
+
+    /// Returns a volume's repositories in one cluster's directory, newest first.
+    pub(crate) async fn find_all(
+        series: &Location,
+        space: &Space,
+        name: &VolumeName,
+    ) -> Result<Vec<Self>, Error> {
+        let mut found = Vec::new();
+        for (other, generation) in list_repositories(series, space).await? {
+            if other == *name {
+                let mut repository = Self::new(series, space, name, generation);
+                repository.damage = repository.read_damage().await?;
+                found.push(repository);
+            }
+        }
+        found.sort_by_key(|repository| Reverse(repository.generation));
+        Ok(found)
     }
 
     /// Prepares a backup: creates the repository, or removes the locks of dead processes.
     pub(crate) async fn open(&self, password: &Secret) -> Result<Restic, Error> {
-        let restic = Restic::new(&self.0, password).await?;
-        if !self
-            .0
-            .list()
-            .await?
-            .iter()
-            .any(|(name, _)| name == "config")
-        {
-            // A key left by an interrupted `restic init` would make the next one fail.
-            if self.0.join("snapshots").list().await?.is_empty() {
-                let keys = self.0.join("keys");
-                for (name, _) in keys.list().await? {
-                    keys.join(&name).remove().await?;
-                }
-            }
-            restic.run(&["init"]).await?;
-        } else if !self.0.join("locks").list().await?.is_empty() {
-            restic.run(&["unlock"]).await?;
+        let restic = Restic::new(&self.location, password).await?;
+        let files = self.location.list().await?;
+        if files.iter().any(|(name, _)| name == "config") {
+            self.unlock(&restic).await?;
+            return Ok(restic);
         }
+        if !self.location.join("snapshots").list().await?.is_empty() {
+            return Err(Error::Damaged("its file `config` is missing".to_owned()));
+        }
+        // A key left by an interrupted `restic init` would make the next one fail.
+        let keys = self.location.join("keys");
+        for (name, _) in keys.list().await? {
+            keys.join(&name).remove().await?;
+        }
+        restic.run(&["init"]).await?;
         Ok(restic)
     }
 
@@ -71,73 +124,34 @@ impl Repository {
         marker: &Marker,
         password: &Secret,
     ) -> Result<DiskArchive, Error> {
-        Ok(Restic::new(&self.0, password)
+        Ok(Restic::new(&self.location, password)
             .await?
             .read(&marker.backup.snapshot, marker.backup.bytes)?)
     }
 
     pub(crate) async fn write_marker(&self, marker: &Marker) -> Result<(), Error> {
-        let content = stream::iter([Ok(encode(marker).into())]).boxed();
-        Ok(self
-            .marker_file(marker.backup.number)
-            .write(content)
-            .await?)
+        write_json(&self.marker_file(marker.backup.number), marker).await
     }
 
-    /// Applies the retention limit after a successful backup.
-    pub(crate) async fn prune(&self, restic: &Restic, keep: u32) -> Result<(), Error> {
-        if let Some(kept) = self.remove_old_markers(keep, |_| true).await? {
-            restic.retain(&kept, Repack::Allowed).await?;
-        }
-        Ok(())
+    pub(crate) async fn remove_marker(&self, number: u64) -> Result<(), Error> {
+        Ok(self.marker_file(number).remove().await?)
     }
 
-    /// Keeps the newest `keep` scheduled backups, and as many manual ones. Only restorable backups count towards the limit.
-    /// Returns the snapshots to keep, or `None` if restic has nothing to remove.
-    ///
-    /// A damaged marker aborts pruning, because it could refer to any snapshot.
-    async fn remove_old_markers(
-        &self,
-        keep: u32,
-        is_restorable: impl Fn(&Marker) -> bool,
-    ) -> Result<Option<Vec<String>>, Error> {
-        let mut counts = [0; 2];
-        let mut kept = Vec::new();
-        for (number, size) in self.numbers().await? {
-            let marker = self.read_marker(number, size).await?;
-            let count = &mut counts[usize::from(marker.backup.is_manual)];
-            if *count < keep.max(1) {
-                *count += u32::from(is_restorable(&marker));
-                kept.push(marker.backup.snapshot);
-            } else {
-                self.marker_file(number).remove().await?;
-            }
-        }
-        // A faulty destination may list no markers, which must not remove every snapshot.
-        let has_others =
-            counts != [0; 2] && self.0.join("snapshots").list().await?.len() > kept.len();
-        Ok(has_others.then_some(kept))
+    /// Marks the repository as damaged, so that the next backup starts another.
+    pub(crate) async fn retire(&self, damage: &Damage) -> Result<(), Error> {
+        write_json(&self.location.join(MARKERS).join(DAMAGE_FILE), damage).await
     }
 
-    /// Returns the number and time of each backup that has both its marker and its snapshot.
-    async fn intact_backups(&self) -> Result<Vec<(u64, u64)>, Error> {
-        let snapshots = self.0.join("snapshots").list().await?;
-        let mut intact = Vec::new();
-        for (number, size) in self.numbers().await? {
-            let backup = self.read_marker(number, size).await?.backup;
-            if snapshots
-                .iter()
-                .any(|(id, _)| id.starts_with(&backup.snapshot))
-            {
-                intact.push((backup.number, backup.taken_at));
-            }
-        }
-        Ok(intact)
+    pub(crate) async fn list(&self) -> Result<Listing, Error> {
+        Ok(Listing {
+            numbers: self.numbers().await?,
+            snapshots: self.location.join("snapshots").list().await?,
+        })
     }
 
     /// The number and the size of each marker, newest first.
     pub(crate) async fn numbers(&self) -> Result<Vec<(u64, u64)>, Error> {
-        let files = self.0.join(MARKERS).list().await?;
+        let files = self.location.join(MARKERS).list().await?;
         let mut numbers: Vec<(u64, u64)> = files
             .iter()
             .filter_map(|(name, size)| Some((name.strip_suffix(".json")?.parse().ok()?, (*size)?)))
@@ -146,62 +160,107 @@ impl Repository {
         Ok(numbers)
     }
 
+    /// Reads up to `max` markers with a number below `end`, newest first. A damaged marker is an error, because it could be
+    /// the one that the caller needs, unless the repository has already been retired.
+    pub(crate) async fn markers(&self, end: u64, max: usize) -> Result<Vec<Marker>, Error> {
+        let mut markers = Vec::new();
+        for (number, size) in self.numbers().await? {
+            if number < end && markers.len() < max {
+                match self.read_marker(number, size).await {
+                    Err(Error::Damaged(_)) if self.damage.is_some() => {}
+                    marker => markers.push(marker?),
+                }
+            }
+        }
+        Ok(markers)
+    }
+
     async fn read_marker(&self, number: u64, size: u64) -> Result<Marker, Error> {
         let file = self.marker_file(number);
-        let chunks: Result<Vec<_>, _> = file.read(size.min(MARKER_BYTES_MAX)).try_collect().await;
-        let json = chunks
-            .map_err(|error| Error::Storage(format!("reading {file}: {error}")))?
-            .concat();
+        let json = read_file(&file, size).await?;
         let mut marker: Marker = serde_json::from_slice(&json).map_err(|error| {
-            Error::Storage(format!(
+            Error::Damaged(format!(
                 "{file} is damaged ({error}): remove it to use the other backups"
             ))
         })?;
         // The destination may have been copied.
-        marker.backup.repository = self.0.to_string();
+        marker.backup.repository = self.location.to_string();
+        if self.damage.is_some() {
+            marker.backup.integrity = BackupIntegrity::Suspect;
+        }
         Ok(marker)
     }
 
+    async fn read_damage(&self) -> Result<Option<Damage>, Error> {
+        let directory = self.location.join(MARKERS);
+        let files = directory.list().await?;
+        let Some((_, Some(size))) = files.iter().find(|(name, _)| name == DAMAGE_FILE) else {
+            return Ok(None);
+        };
+        let json = read_file(&directory.join(DAMAGE_FILE), *size).await?;
+        Ok(Some(serde_json::from_slice(&json).unwrap_or_default()))
+    }
+
+    /// Removes stale and unreadable locks. A live lock stays, because an operator may be running restic.
+    async fn unlock(&self, restic: &Restic) -> Result<(), Error> {
+        let directory = self.location.join("locks");
+        let locks = directory.list().await?;
+        for (name, size) in &locks {
+            // `restic unlock` skips a lock that it cannot read, and restic 0.18 then waits for it. restic names each file
+            // after its hash, and gives it a longer name while writing it.
+            let lock = directory.join(name);
+            if name.len() == 64
+                && let Ok(content) = read_file(&lock, size.unwrap_or(0)).await
+                && hex::encode(Sha256::digest(content)) != *name
+            {
+                lock.remove().await?;
+            }
+        }
+        if !locks.is_empty() {
+            restic.run(&["unlock"]).await?;
+        }
+        Ok(())
+    }
+
     fn marker_file(&self, number: u64) -> Location {
-        self.0.join(&format!("{MARKERS}/{number:06}.json"))
+        self.location.join(&format!("{MARKERS}/{number:06}.json"))
     }
 }
 
-/// Applies the retention limit after a failed backup, so that lowering `keep` frees space in a full destination.
-///
-/// A failed attempt may have written markers for only some volumes of the group. Such a backup cannot be restored, so it must
-/// not displace an older, complete one.
-pub(crate) async fn prune_after_failure(
-    series: &Location,
-    group: &[Volume],
-    password: &Secret,
-    keep: u32,
-) -> Result<(), Error> {
-    let mut members = Vec::new();
-    for volume in group {
-        let repository = Repository::new(series, &volume.space, &volume.name);
-        members.push((&volume.name, repository.intact_backups().await?, repository));
-    }
-    let is_restorable = |marker: &Marker| {
-        let backup = (marker.backup.number, marker.backup.taken_at);
-        marker.group.iter().all(|wanted| {
-            members
+impl Listing {
+    /// Whether a backup has both its marker and its snapshot.
+    pub(crate) fn contains(&self, BackupId(number, snapshot): &BackupId) -> bool {
+        self.numbers.iter().any(|(listed, _)| listed == number)
+            && self
+                .snapshots
                 .iter()
-                .any(|(name, intact, _)| *name == wanted && intact.contains(&backup))
-        })
-    };
-    let mut outcome = Ok(());
-    for (.., repository) in &members {
-        let prune = async {
-            if let Some(kept) = repository.remove_old_markers(keep, is_restorable).await? {
-                let restic = repository.open(password).await?;
-                restic.retain(&kept, Repack::Never).await?;
-            }
-            Ok(())
-        };
-        outcome = outcome.and(prune.await);
+                .any(|(id, _)| id.starts_with(snapshot))
     }
-    outcome
+
+    /// Returns the highest backup number, or 0.
+    pub(crate) fn newest(&self) -> u64 {
+        self.numbers.first().map_or(0, |(number, _)| *number)
+    }
+
+    pub(crate) fn snapshot_count(&self) -> usize {
+        self.snapshots.len()
+    }
+}
+
+/// Returns the volume and the generation of each repository of a space.
+pub(crate) async fn list_repositories(
+    series: &Location,
+    space: &Space,
+) -> Result<Vec<(VolumeName, u32)>, Error> {
+    let directories = series
+        .join(&format!("{ROOT}/{space}"))
+        .directories()
+        .await?;
+    let parse = |directory: &String| {
+        let (name, generation) = directory.split_once('.').unwrap_or((directory, "1"));
+        name.parse().ok().zip(generation.parse().ok())
+    };
+    Ok(directories.iter().filter_map(parse).collect())
 }
 
 /// Returns up to `max` backups of a volume, newest first. `series` lists the directories of the cluster and of the
@@ -214,22 +273,29 @@ pub(crate) async fn find_markers(
 ) -> Result<Vec<(Repository, Marker)>, Error> {
     let mut found: Vec<(Repository, Marker)> = Vec::new();
     for series in series {
-        let repository = Repository::new(series, space, name);
-        for (number, size) in repository.numbers().await? {
+        for repository in Repository::find_all(series, space, name).await? {
+            // The original cluster may have kept taking backups after the recovery.
+            let end = found
+                .last()
+                .map_or(u64::MAX, |(_, later)| later.backup.number);
+            for marker in repository.markers(end, max - found.len()).await? {
+                found.push((repository.clone(), marker));
+            }
             if found.len() == max {
                 return Ok(found);
-            }
-            // The original cluster may have kept taking backups after the recovery.
-            if found
-                .last()
-                .is_none_or(|(_, later)| number < later.backup.number)
-            {
-                found.push((
-                    repository.clone(),
-                    repository.read_marker(number, size).await?,
-                ));
             }
         }
     }
     Ok(found)
+}
+
+async fn read_file(file: &Location, size: u64) -> Result<Vec<u8>, Error> {
+    let chunks: Result<Vec<_>, _> = file.read(size.min(FILE_BYTES_MAX)).try_collect().await;
+    let chunks = chunks.map_err(|error| Error::Storage(format!("reading {file}: {error}")))?;
+    Ok(chunks.concat())
+}
+
+async fn write_json(file: &Location, value: &(impl Serialize + Sync)) -> Result<(), Error> {
+    let content = stream::iter([Ok(encode(value).into())]).boxed();
+    Ok(file.write(content).await?)
 }

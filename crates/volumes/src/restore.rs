@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use backups::Location;
 use protocol::api::VolumeRestore;
 use protocol::{Failure, Volume};
 use support::clock::now_ms;
@@ -10,10 +11,11 @@ use tokio::time::{Instant, sleep};
 
 use crate::operations::Operation;
 use crate::problems::format_time;
+use crate::reachability::while_reachable;
 use crate::records::set_aside;
-use crate::repository::{Marker, Repository};
+use crate::repository::{Marker, Repository, find_markers};
 use crate::service::disk_of;
-use crate::switch::{Disposal, Switch, with_new_disk};
+use crate::switch::{Disposal, Purpose, Switch, with_new_disk};
 use crate::{Error, Volumes};
 
 /// How long the cluster may take to replace its credentials, before and after the removal of a machine.
@@ -49,8 +51,12 @@ impl Volumes {
         let is_node_down = self
             .check_owner(group.first(), options.node_is_off.as_deref())
             .await?;
-        let (mut switch, sources) =
-            Box::pin(self.plan_restore(operation, options, group, is_node_down)).await?;
+        let series = self.backup_directories(options.from.as_deref()).await?;
+        let choose = self.choose_backups(operation, &series, options.backup, &group);
+        let found = while_reachable(&series[0], Box::pin(choose)).await?;
+        let purpose = Purpose::Restore { is_admin };
+        let plan = self.plan_restore(operation, options, group, found, is_node_down, purpose);
+        let (mut switch, sources) = Box::pin(plan).await?;
         switch.checks_quota = !is_admin;
         // A member's copy belongs to members, even if the backup is from a time when the volume was privileged.
         for volume in &mut switch.after {
@@ -74,8 +80,9 @@ impl Volumes {
                     format!("restoring {} on node {}", volume.name, volume.node_name),
                     marker.backup.bytes,
                 );
-                self.transfer(operation, repository.read(marker, &password).await?, volume)
-                    .await?;
+                let archive = repository.read(marker, &password).await?;
+                let transfer = Box::pin(self.transfer(operation, archive, volume));
+                while_reachable(&series[0], transfer).await?;
             }
             if is_node_down {
                 // The node may have come back during the copy.
@@ -140,14 +147,13 @@ impl Volumes {
         operation: &Operation,
         options: &VolumeRestore,
         group: Vec<Volume>,
+        found: Vec<Option<Source>>,
         is_node_down: bool,
+        purpose: Purpose,
     ) -> Result<(Switch, Vec<Option<Source>>), Error> {
         let own_node = (!is_node_down && !group.is_empty()).then(|| self.node_name());
         let node = options.node.as_deref().or(own_node);
         let stays = own_node.is_some() && node == own_node;
-        let found = self
-            .choose_backups(operation, options.backup, &group)
-            .await?;
         let disks = self.local_disks().await?;
         let mut volumes = Vec::new();
         let mut sources = Vec::new();
@@ -198,10 +204,14 @@ impl Volumes {
         let beside = original.as_ref().unwrap_or(&volumes[0]).node_name.as_str();
         let prefers_beside = node.is_none() && group.is_empty();
         let target = match self
-            .choose_node(if prefers_beside { Some(beside) } else { node }, &volumes)
+            .choose_node(
+                if prefers_beside { Some(beside) } else { node },
+                &volumes,
+                purpose,
+            )
             .await
         {
-            Err(_) if prefers_beside => self.choose_node(None, &volumes).await?,
+            Err(_) if prefers_beside => self.choose_node(None, &volumes, purpose).await?,
             chosen => chosen?,
         };
         if let Some(function) = self
@@ -232,6 +242,7 @@ impl Volumes {
     async fn choose_backups(
         &self,
         operation: &Operation,
+        series: &[Location],
         number: Option<u64>,
         group: &[Volume],
     ) -> Result<Vec<Option<Source>>, Error> {
@@ -241,10 +252,10 @@ impl Volumes {
         for other in group.iter().skip(1) {
             others.push((
                 &other.name,
-                self.markers(space, &other.name, usize::MAX).await?,
+                find_markers(series, space, &other.name, usize::MAX).await?,
             ));
         }
-        for source in self.markers(space, name, usize::MAX).await? {
+        for source in find_markers(series, space, name, usize::MAX).await? {
             let Marker { backup, group, .. } = &source.1;
             let mut sources = vec![Some(source.clone())];
             let mut is_complete = true;
@@ -265,8 +276,9 @@ impl Volumes {
             .map(|number| format!(" {number}"))
             .unwrap_or_default();
         Err(Error::NotFound(format!(
-            "node {} found no complete backup{number} of volume {name} in the backup destination",
-            self.node_name()
+            "node {} found no complete backup{number} of volume {name} in {}; an admin can restore from a copy of the backups with --from",
+            self.node_name(),
+            series[0]
         )))
     }
 

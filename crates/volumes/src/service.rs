@@ -7,6 +7,7 @@ use actors::Control;
 use backups::Backups;
 use cluster::Members;
 use config::{Settings, Store};
+use parking_lot::Mutex;
 use protocol::{Function, NodeId, Volume};
 use providers::{DiskStatus, Disks};
 use tokio::sync::{Semaphore, watch};
@@ -29,6 +30,8 @@ pub struct Volumes {
     /// copy.
     pub(crate) manual_backups: Semaphore,
     pub(crate) reconciling: Semaphore,
+    /// See [`crate::peers::NodeReport::idle_available_bytes`].
+    pub(crate) idle_available_bytes: Mutex<Option<u64>>,
 }
 
 /// The dependencies of [`Volumes`].
@@ -62,6 +65,7 @@ impl Volumes {
             transfers: Transfers::default(),
             manual_backups: Semaphore::new(1),
             reconciling: Semaphore::new(1),
+            idle_available_bytes: Mutex::default(),
         });
         let handler = Arc::downgrade(&volumes);
         volumes.args.control.queries.add_handler(handler);

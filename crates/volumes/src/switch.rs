@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use actors::volumes::VolumeHold;
 use bytesize::ByteSize;
+use catalog::restore_reserve_mb;
 use config::retry_on_conflict;
 use protocol::{DiskId, ErrorCode, Volume};
 use tokio::time::{Instant, sleep, timeout};
@@ -40,6 +41,27 @@ pub(crate) enum Disposal {
     Keep,
     /// Like `Keep`, for a disk that is missing now but may reappear.
     KeepIfFound,
+}
+
+/// Why a node gets new disks, which decides whether they may use the disk space that it reserves for restores.
+#[derive(Clone, Copy)]
+pub(crate) enum Purpose {
+    Move,
+    Restore { is_admin: bool },
+}
+
+impl Purpose {
+    /// Returns the disk space that a node with the `stored` volumes must have available to create the `new` ones.
+    fn required_mb<'a>(self, new: &[Volume], stored: impl Iterator<Item = &'a Volume>) -> u64 {
+        let new_mb = total_mb(new);
+        let reserve_mb = restore_reserve_mb(stored).max(new_mb);
+        match self {
+            Self::Move => new_mb + reserve_mb,
+            Self::Restore { is_admin: true } => new_mb,
+            // Repeated restores by a member must not use up what the backups of other spaces need.
+            Self::Restore { is_admin: false } => reserve_mb,
+        }
+    }
 }
 
 impl Switch {
@@ -89,6 +111,7 @@ impl Volumes {
         &self,
         name: Option<&str>,
         volumes: &[Volume],
+        purpose: Purpose,
     ) -> Result<NodeReport, Error> {
         let mut reports: Vec<NodeReport> =
             self.ask_each(&self.live_nodes(), &Request::Report).await;
@@ -113,14 +136,18 @@ impl Volumes {
             .sort_by_key(|report| std::cmp::Reverse(report.available_bytes.as_ref().ok().copied()));
         let drained = self.args.control.catalog.drains().marks().await?.names;
         let function = self.function_of(&volumes[0]);
-        let needed = total_mb(volumes) << 20;
+        let registered = self.registered();
         let mut rejections = Vec::new();
         for report in reports {
             let is_other = report.id != volumes[0].node_id;
+            let stored = registered
+                .iter()
+                .filter(|volume| volume.node_id == report.id);
+            let needed = purpose.required_mb(volumes, stored) << 20;
             let why = match (&report.available_bytes, &function) {
                 (Err(error), _) => format!("cannot store volumes: {error}"),
                 (Ok(bytes), _) if *bytes < needed => format!(
-                    "has room for {}, but the data needs {}",
+                    "has {} of disk space available, expected at least {}",
                     ByteSize(*bytes),
                     ByteSize(needed)
                 ),

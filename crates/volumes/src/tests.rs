@@ -2,8 +2,10 @@
 
 mod backup;
 mod destination;
-mod fixture;
+pub(crate) mod fixture;
 mod privileges;
+mod restore;
 mod runtime;
 mod store;
 mod switch;
+mod verify;

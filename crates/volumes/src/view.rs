@@ -5,7 +5,7 @@ use protocol::{Space, Volume};
 use support::clock::now_ms;
 
 use crate::peers::{NodeReport, Request};
-use crate::problems::{self, CHECKS};
+use crate::problems::{self, CHECKS, Facts};
 use crate::records::{BackupState, Records};
 use crate::service::disk_of;
 use crate::{Error, Volumes};
@@ -42,7 +42,7 @@ impl Volumes {
         report.findings.sort();
     }
 
-    pub(crate) async fn views(&self, volumes: Vec<Volume>) -> Result<Vec<VolumeView>, Error> {
+    pub(crate) async fn views(&self, mut volumes: Vec<Volume>) -> Result<Vec<VolumeView>, Error> {
         if volumes.is_empty() {
             return Ok(Vec::new());
         }
@@ -54,30 +54,43 @@ impl Volumes {
         let mut nodes = self.live_nodes();
         nodes.retain(|node| volumes.iter().any(|volume| volume.node_id == *node));
         let reports: Vec<NodeReport> = self.ask_each(&nodes, &Request::Report).await;
-        let describe = |mut volume: Volume| {
+        for volume in &mut volumes {
             volume.function_id = self
-                .function_of(&volume)
+                .function_of(volume)
                 .map(|function| function.function_id.clone());
-            let created_at_ms = volume.created_at_ms;
+        }
+        let describe = |volume: &Volume| {
             let status = statuses
-                .remove(&BackupState::key(&volume))
+                .remove(&BackupState::key(volume))
                 .unwrap_or_default();
-            let mut view = view(volume, &status, &reports);
+            let mut view = view(volume.clone(), &status, &reports);
             view.problems = if self.args.backups.is_some() {
-                problems::find(
-                    &view,
-                    &status,
-                    schedule.as_ref().map(|schedule| schedule.every_ms),
-                    created_at_ms,
-                    now_ms(),
-                )
+                let report = reports.iter().find(|report| report.id == volume.node_id);
+                let facts = Facts {
+                    every_ms: schedule.as_ref().map(|schedule| schedule.every_ms),
+                    created_at_ms: volume.created_at_ms,
+                    inodes: report.and_then(|report| disk_of(&report.disks, volume)?.inodes),
+                    restore_mb: restore_mb(volume, &volumes),
+                    available_bytes: report.and_then(|report| report.idle_available_bytes),
+                    now_ms: now_ms(),
+                };
+                problems::find(&view, &status, &facts)
             } else {
                 problems::find_in_drill(&view)
             };
             view
         };
-        Ok(volumes.into_iter().map(describe).collect())
+        Ok(volumes.iter().map(describe).collect())
     }
+}
+
+/// Returns the size of a volume and of those that are restored with it.
+fn restore_mb(volume: &Volume, all: &[Volume]) -> u64 {
+    let group = all.iter().filter(|other| {
+        (&other.space, &other.function_id) == (&volume.space, &volume.function_id)
+            && (other.function_id.is_some() || other.name == volume.name)
+    });
+    group.map(|volume| u64::from(volume.size_mb)).sum()
 }
 
 fn view(volume: Volume, status: &BackupState, reports: &[NodeReport]) -> VolumeView {

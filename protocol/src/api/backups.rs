@@ -15,6 +15,12 @@ pub struct BackupSchedule {
     /// The number of backups to keep, from 1 to 1,000. Defaults to 7.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep: Option<u32>,
+    /// Also keeps the last backup of this many days (UTC), from 0 to 1,000. Defaults to the current number, or 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_daily: Option<u32>,
+    /// Also keeps the last backup of this many weeks, from 0 to 1,000. Defaults to the current number, or 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_weekly: Option<u32>,
 }
 
 /// The response of the routes under `/v1/cluster/backups`.
@@ -34,6 +40,10 @@ pub struct BackupStatus {
     pub every_ms: u64,
     /// How many backups are kept.
     pub keep: u32,
+    /// For how many days the last backup is also kept.
+    pub keep_daily: u32,
+    /// For how many weeks the last backup is also kept.
+    pub keep_weekly: u32,
     /// When this destination was set.
     pub scheduled_at: u64,
     /// When the most recently finished attempt began.
@@ -50,7 +60,7 @@ pub struct BackupStatus {
     pub bytes: u64,
     /// The number of archives and blobs in the newest backup.
     pub code_count: usize,
-    /// Warnings about code missing from the backup, and about old backups that could not be removed.
+    /// Warnings about code missing from the backup, and about old backups that have disappeared or could not be removed.
     pub warnings: Vec<String>,
     /// The name of the node that is taking a backup.
     pub running_on: Option<String>,

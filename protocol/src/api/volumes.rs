@@ -99,6 +99,34 @@ pub struct VolumeBackup {
     pub repository: String,
     /// The restic snapshot ID.
     pub snapshot: String,
+    /// The result of checking the repository.
+    #[serde(default)]
+    pub integrity: BackupIntegrity,
+}
+
+/// What `restic check` has found out about a backup.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum BackupIntegrity {
+    /// The check after this backup passed.
+    Verified,
+    /// The backup's repository is damaged, so a restore may fail.
+    Suspect,
+    /// The check after this backup did not finish.
+    #[default]
+    #[serde(other)]
+    Unchecked,
+}
+
+impl BackupIntegrity {
+    /// The value as the API names it.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Verified => "verified",
+            Self::Suspect => "suspect",
+            Self::Unchecked => "unchecked",
+        }
+    }
 }
 
 /// A request to restore a volume.
@@ -115,6 +143,10 @@ pub struct VolumeRestore {
     /// The name of the volume's node, as confirmation that its machine is off. That node is removed from the cluster.
     /// Admins only.
     pub node_is_off: Option<String>,
+    /// A copy of the backups to read instead of the scheduled destination: an absolute directory on the nodes, or
+    /// `s3://BUCKET/PREFIX`. It may be read-only. Admins only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from: Option<String>,
 }
 
 /// A request to move a volume.

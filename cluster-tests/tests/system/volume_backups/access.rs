@@ -94,6 +94,8 @@ async fn member_restores_from_s3_within_its_space_and_quota() {
         ("volume restore data", 1, "expected at most 48"),
         ("volume restore data --node-is-off n1", 77, "admin"),
         ("volume restore data --node n1", 77, "admin"),
+        ("volume restore data --from /mnt", 77, "admin"),
+        ("volume backups data --from /mnt", 77, "admin"),
         ("volume move data n1", 77, "admin"),
         ("volume delete copy --yes --force", 77, "admin"),
         ("volume password", 77, "admin"),

@@ -35,6 +35,7 @@ export function BackupsPage() {
 /** @param {Api['BackupStatus']} status */
 function renderStatus(status) {
   const { lastError, lastAttemptAt, lastSuccessAt, runningOn, warnings = [] } = status;
+  const tiers = [status.keepDaily && `${status.keepDaily} daily`, status.keepWeekly && `${status.keepWeekly} weekly`];
   const facts = {
     'Last backup': lastSuccessAt
       ? html`<${Time} at=${lastSuccessAt} />, by node ${plain(status.node ?? '')}`
@@ -43,7 +44,7 @@ function renderStatus(status) {
     Size: lastSuccessAt ? formatBytes(status.bytes ?? 0) : undefined,
     'Running on': runningOn,
     Destination: status.destination,
-    Schedule: `every ${formatDuration(status.everyMs)}, keeping ${status.keep}`,
+    Schedule: `every ${formatDuration(status.everyMs)}, keeping ${[status.keep, ...tiers].filter(Boolean).join(' + ')}`,
   };
   return html`
     ${lastError && html`<p class="notice bad">The backup at <${Time} at=${lastAttemptAt} /> failed: ${plain(lastError, TEXT_LENGTH_MAX)}</p>`}

@@ -38,7 +38,7 @@ impl Cluster {
     async fn take(&self, snapshot: &'static str, code: &[&'static str]) -> PendingBackup {
         let draft = self.draft(snapshot, code).await;
         draft.manifest.write(&draft.location).await.unwrap();
-        self.series.prune(2).await.unwrap();
+        self.series.prune(Retention::new(2, 0, 0)).await.unwrap();
         draft
     }
 
@@ -238,7 +238,7 @@ async fn backup_of_a_later_format_is_refused_and_keeps_its_code() {
 
     let draft = cluster.draft("2", &[]).await;
     draft.manifest.write(&draft.location).await.unwrap();
-    let pruned = cluster.series.prune(1).await;
+    let pruned = cluster.series.prune(Retention::new(1, 0, 0)).await;
     assert!(matches!(pruned, Err(Error::NewerFormat { .. })));
     assert!(later.join(SNAPSHOT).exists() && cluster.code_file("a").exists());
 }

@@ -12,11 +12,11 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{Backups, Machines, Record, STATUS_KEY};
-use crate::Error;
 use crate::directory::explain;
 use crate::location::Location;
 use crate::manifest::Lineage;
 use crate::series::{PendingBackup, Series};
+use crate::{Error, Retention};
 
 /// A node gives up a backup whose claim it has not renewed for this long. Less than [`TAKEOVER_AFTER`].
 const CLAIM_VALID: Duration = Duration::from_secs(24);
@@ -154,7 +154,14 @@ impl Backups {
     async fn take(&self, claimed: &BackupStatus, began_at: u64) -> Result<PendingBackup, Error> {
         let destination = Location::parse("destination", &claimed.destination, &self.0.s3)?;
         let (series, lineage) = self.series(&destination).await?;
-        let outcome = Box::pin(self.write_backup(&series, lineage, began_at)).await;
+        let previous = claimed.location.as_deref().unwrap_or_default();
+        // Errors are left to the backup itself, and to pruning.
+        let is_lost = Box::pin(series.has_lost(previous)).await.unwrap_or(false);
+        let mut outcome = Box::pin(self.write_backup(&series, lineage, began_at)).await;
+        if is_lost && let Ok(taken) = &mut outcome {
+            let warning = format!("the previous backup {previous} has disappeared or is truncated");
+            taken.warnings.push(warning);
+        }
         if outcome
             .as_ref()
             .is_err_and(|error| !matches!(error, Error::ClaimLost))
@@ -168,11 +175,9 @@ impl Backups {
     async fn free_space(&self, series: &Series) -> Result<(), Error> {
         let record = self.renew_claim().await?;
         // Backups that lack code must not displace the newest one that has all of it.
-        let keep = record
-            .status
-            .keep
-            .max(record.lacking_code.saturating_add(1));
-        series.prune_after_failure(keep).await
+        let retention =
+            Retention::of(&record.status).with_recent_min(record.lacking_code.saturating_add(1));
+        series.prune_after_failure(retention).await
     }
 
     async fn write_backup(
@@ -185,9 +190,9 @@ impl Backups {
         let mut draft = Box::pin(draft).await?;
         // Confirm the claim. A node that took over may have removed files of this draft, and `prune` would remove that
         // node's files.
-        let keep = self.renew_claim().await?.status.keep;
+        let retention = Retention::of(&self.renew_claim().await?.status);
         draft.manifest.write(&draft.location).await?;
-        if let Err(error) = Box::pin(series.prune(keep.max(1))).await {
+        if let Err(error) = Box::pin(series.prune(retention)).await {
             let warning = format!("old backups or unused code were not removed: {error}");
             draft.warnings.push(warning);
         }

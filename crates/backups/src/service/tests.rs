@@ -69,6 +69,8 @@ fn schedule(dir: &TempDir) -> BackupSchedule {
         destination: dir.path().join("backups").display().to_string(),
         every_ms: None,
         keep: None,
+        keep_daily: None,
+        keep_weekly: None,
     }
 }
 
@@ -220,6 +222,64 @@ async fn failed_backup_applies_a_lower_keep_and_spares_the_newest_good_backup() 
         assert!(node.back_up().await.last_error.is_some());
         assert_eq!(paths.map(|path| path.exists()), expected, "{code}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn daily_backup_outlives_keep_until_the_tier_is_set_to_zero() {
+    let dir = TempDir::new().unwrap();
+    let node = Node::start("n1", &Arc::new(MemoryStore::new()));
+    let with_daily = |keep_daily| BackupSchedule {
+        keep: Some(1),
+        keep_daily,
+        ..schedule(&dir)
+    };
+    let error = node.backups.schedule(&with_daily(Some(1001))).await;
+    assert!(error.unwrap_err().to_string().contains("keepDaily is 1001"));
+    node.backups.schedule(&with_daily(Some(3))).await.unwrap();
+    let first = node.until(|status| status.node.is_some()).await;
+    let file = format!("{}/manifest.json", first.location.unwrap());
+    let mut manifest: Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
+    manifest["takenAtMs"] = 0.into();
+    std::fs::write(&file, manifest.to_string()).unwrap();
+    for (keep_daily, is_kept) in [(None, true), (Some(0), false)] {
+        node.backups
+            .schedule(&with_daily(keep_daily))
+            .await
+            .unwrap();
+        node.back_up().await;
+        assert_eq!(std::fs::exists(&file).unwrap(), is_kept);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn backup_warns_if_the_previous_one_has_disappeared() {
+    let dir = TempDir::new().unwrap();
+    let node = Node::start("n1", &Arc::new(MemoryStore::new()));
+    node.backups.schedule(&schedule(&dir)).await.unwrap();
+    node.until(|status| status.node.is_some()).await;
+    std::fs::remove_dir_all(dir.path().join("backups")).unwrap();
+    let warnings = node.back_up().await.warnings;
+    assert!(warnings[0].contains("has disappeared"), "{warnings:?}");
+    assert!(node.back_up().await.warnings.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn copy_is_found_by_destination_cluster_directory_or_backup() {
+    let dir = TempDir::new().unwrap();
+    let node = Node::start("n1", &Arc::new(MemoryStore::new()));
+    let schedule = schedule(&dir);
+    node.backups.schedule(&schedule).await.unwrap();
+    let taken = node.until(|status| status.node.is_some()).await;
+    node.backups.unschedule().await.unwrap();
+    let backup = taken.location.unwrap();
+    let (series, _) = backup.rsplit_once('/').unwrap();
+    for from in [schedule.destination.as_str(), series, backup.as_str()] {
+        let found = node.backups.directories_in(from).await.unwrap();
+        assert_eq!(found[0].to_string(), series);
+    }
+    let empty = dir.path().join("empty").display().to_string();
+    let found = node.backups.directories_in(&empty).await;
+    assert!(matches!(found, Err(Error::NoBackup(_))), "{found:?}");
 }
 
 #[tokio::test(start_paused = true)]

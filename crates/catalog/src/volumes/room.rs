@@ -8,6 +8,20 @@ use super::sum_mb;
 use crate::{Registry, VolumeNode};
 
 const MIB: u64 = 1 << 20;
+/// Covers the fixed overhead of two disks: a volume's own, and the one that a restore creates.
+const OVERHEAD_MB: u64 = 16;
+
+/// Returns the disk space that a node with these volumes must keep free. A backup copies all volumes of one function,
+/// and a restore creates them beside the existing ones, so the largest such group decides.
+pub fn restore_reserve_mb<'a>(volumes: impl IntoIterator<Item = &'a Volume>) -> u64 {
+    let mut groups = BTreeMap::new();
+    for volume in volumes {
+        // An unattached volume is restored alone.
+        let group = volume.function_id.as_ref().ok_or(&volume.name);
+        *groups.entry((&volume.space, group)).or_default() += u64::from(volume.size_mb);
+    }
+    groups.into_values().max().unwrap_or(0)
+}
 
 /// The disks of the reachable nodes, and the records that name disks.
 pub(super) struct DiskInventory {
@@ -38,17 +52,20 @@ impl DiskInventory {
         size_mb: impl Fn(&Volume) -> u32,
     ) -> Result<(NodeId, String), String> {
         let mut needed_mb = 0;
+        let mut restore_mb = 0;
         for (name, spec) in &function.volumes {
-            needed_mb += u64::from(match existing.iter().find(|volume| volume.name == *name) {
+            let (old_mb, new_mb) = match existing.iter().find(|volume| volume.name == *name) {
                 Some(volume) => {
                     self.check_content(volume, size_mb(volume))?;
-                    size_mb(volume).saturating_sub(volume.size_mb)
+                    (volume.size_mb, size_mb(volume))
                 }
                 None => {
                     self.require_no_data(function, name.as_str())?;
-                    spec.size_mb
+                    (0, spec.size_mb)
                 }
-            });
+            };
+            needed_mb += u64::from(new_mb.saturating_sub(old_mb));
+            restore_mb += u64::from(new_mb);
         }
         let mut fitting = Vec::new();
         let mut reasons = Vec::new();
@@ -57,7 +74,7 @@ impl DiskInventory {
             .iter()
             .filter(|node| existing.iter().all(|volume| volume.node_id == node.id))
         {
-            match self.available_mb(node, function, needed_mb) {
+            match self.available_mb(node, function, needed_mb, restore_mb) {
                 Ok(available_mb) => fitting.push((available_mb, node)),
                 Err(why) => reasons.push(format!("node {}: {why}", node.name)),
             }
@@ -84,6 +101,7 @@ impl DiskInventory {
         node: &VolumeNode,
         function: &Function,
         needed_mb: u64,
+        restore_mb: u64,
     ) -> Result<u64, String> {
         if !function.may_run_on(&node.labels) {
             return Err("its labels do not match the function's placement".to_owned());
@@ -91,15 +109,15 @@ impl DiskInventory {
         if needed_mb == 0 {
             return Ok(0);
         }
-        let promised_mb = sum_mb(
-            self.records
-                .values()
-                .filter(|volume| volume.node_id == node.id && !volume.is_initialized),
-        );
+        let volumes = self.records.values();
+        let volumes = volumes.filter(|volume| volume.node_id == node.id);
+        let promised_mb = sum_mb(volumes.clone().filter(|volume| !volume.is_initialized));
+        let reserve_mb = restore_reserve_mb(volumes).max(restore_mb)
+            + OVERHEAD_MB * function.volumes.len() as u64;
         let available_mb = (node.available_bytes.clone()? / MIB).saturating_sub(promised_mb);
-        if available_mb < needed_mb {
+        if available_mb < needed_mb + reserve_mb {
             return Err(format!(
-                "only {available_mb} MiB of disk space is available"
+                "only {available_mb} MiB of disk space is available, and {reserve_mb} MiB must stay free for backups and restores"
             ));
         }
         Ok(available_mb)
@@ -185,20 +203,20 @@ mod tests {
 
     #[test]
     fn new_volume_goes_to_the_node_with_the_most_room() {
-        let nodes = [node("a", 250, &[]), node("b", 200, &[])];
+        let nodes = [node("a", 290, &[]), node("b", 200, &[])];
         assert_eq!(place(&nodes, &[], 64).unwrap(), "a");
         assert_eq!(place(&nodes, &volume("pending", false), 64).unwrap(), "b");
         assert!(
             place(&nodes, &[], 300)
                 .unwrap_err()
-                .contains("node a: only 250 MiB of disk space")
+                .contains("node a: only 290 MiB of disk space")
         );
     }
 
     #[test]
     fn existing_volume_stays_on_its_node_and_keeps_its_content() {
         let data = volume("data", true);
-        let nodes = [node("a", 10, &data), node("b", 900, &[])];
+        let nodes = [node("a", 136, &data), node("b", 900, &[])];
         assert_eq!(place(&nodes, &data, 110).unwrap(), "a");
         assert_eq!(place(&nodes, &data, 60).unwrap(), "a");
         assert!(
@@ -216,6 +234,20 @@ mod tests {
                 .unwrap_err()
                 .contains("node a, which is unreachable")
         );
+    }
+
+    #[test]
+    fn accepted_volume_leaves_disk_space_to_restore_the_largest_function() {
+        let [mut first] = volume("first", true);
+        let [mut second] = volume("second", true);
+        let fits =
+            |stored: &[Volume], size_mb| place(&[node("a", 250, &[])], stored, size_mb).is_ok();
+        assert!(fits(&[], 117) && !fits(&[], 118));
+        assert!(fits(&[first.clone(), second.clone()], 117));
+        first.function_id = "other".parse().ok();
+        second.function_id = "other".parse().ok();
+        let group = [first, second];
+        assert!(fits(&group, 34) && !fits(&group, 35));
     }
 
     #[test]

@@ -39,6 +39,14 @@ enum BackupCommand {
         /// Number of backups to keep [default: 7, or the current number if that is higher]
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
         keep: Option<u32>,
+
+        /// Also keep the last backup of this many days [default: the current number, or 0]
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=1000))]
+        keep_daily: Option<u32>,
+
+        /// Also keep the last backup of this many weeks [default: the current number, or 0]
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=1000))]
+        keep_weekly: Option<u32>,
     },
     /// Stop scheduled backups; existing backups are kept
     Unschedule,
@@ -66,6 +74,8 @@ pub(super) async fn run(
             destination,
             every,
             keep,
+            keep_daily,
+            keep_weekly,
         }) => {
             let previous = api.fetch(paths::backups().get()).await?.status;
             // A lower default would delete backups that nobody asked to delete.
@@ -76,6 +86,8 @@ pub(super) async fn run(
                 destination: destination.clone(),
                 every_ms: Some(duration_ms(*every)),
                 keep: Some(keep.unwrap_or(keep_default)),
+                keep_daily: *keep_daily,
+                keep_weekly: *keep_weekly,
             };
             let call = paths::backup_schedule().put().json(&schedule);
             let response = api.request(call).await?;
@@ -151,7 +163,13 @@ fn describe_schedule(status: &BackupStatus) -> String {
     let every = humantime::format_duration(Duration::from_millis(status.every_ms));
     let destination = &status.destination;
     let keep = status.keep;
-    format!("every {every} to {destination}, keeping {keep}")
+    let mut parts = vec![format!("every {every} to {destination}, keeping {keep}")];
+    for (count, tier) in [(status.keep_daily, "daily"), (status.keep_weekly, "weekly")] {
+        if count > 0 {
+            parts.push(format!("{count} {tier}"));
+        }
+    }
+    parts.join(" + ")
 }
 
 fn describe(status: &BackupStatus) -> String {
@@ -214,6 +232,19 @@ mod tests {
         );
         assert!(parse("cluster backup schedule /b --every 10s").is_err());
         assert!(parse("cluster backup schedule /b --keep 0").is_err());
+    }
+
+    #[test]
+    fn schedule_sends_and_prints_daily_and_weekly_retention() {
+        let body = r#"{"status":{"destination":"/b","keep":7,"keepDaily":14,"keepWeekly":8}}"#;
+        let server = Server::new(&[("200 OK", &[], body)]);
+        let outcome = server.run("cluster backup schedule /b --keep-daily 14 --keep-weekly 8");
+        assert!(
+            outcome.out.contains("keeping 7 + 14 daily + 8 weekly"),
+            "{outcome:?}"
+        );
+        let sent = server.requests().pop().unwrap().body;
+        assert!(sent.contains(r#""keepDaily":14,"keepWeekly":8"#), "{sent}");
     }
 
     #[test]

@@ -6,6 +6,7 @@ use bytesize::ByteSize;
 use protocol::VolumeName;
 use protocol::api::{VolumeBackups, VolumeList, VolumeView};
 use reqwest::StatusCode;
+use url::form_urlencoded;
 
 use crate::api::{Api, paths};
 use crate::console::Console;
@@ -106,9 +107,15 @@ pub(super) async fn volumes(
 pub(super) async fn backups(
     options: &Options,
     name: &VolumeName,
+    from: Option<&str>,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let call = paths::volume_backups(&options.space, name).get();
+    let query = form_urlencoded::Serializer::new(String::new())
+        .extend_pairs(from.map(|from| ("from", from)))
+        .finish();
+    let call = paths::volume_backups(&options.space, name)
+        .get()
+        .query(&query);
     let Some(VolumeBackups { backups }) = fetch_or_print(options, call, console).await? else {
         return Ok(());
     };
@@ -130,6 +137,7 @@ pub(super) async fn backups(
                 "scheduled"
             }
             .to_owned(),
+            backup.integrity.as_str().to_owned(),
             ByteSize(backup.bytes).to_string(),
             format!("{} ms", backup.pause_ms),
             format!("{:.8}", backup.snapshot),
@@ -141,6 +149,7 @@ pub(super) async fn backups(
             "BACKUP",
             "TIME",
             "KIND",
+            "CHECK",
             "SIZE",
             "PAUSE",
             "SNAPSHOT",

@@ -67,19 +67,21 @@ async fn request_backup(
     responses(
         (status = 200, description = "The backups are scheduled", body = BackupReport),
         (status = 400, description = "A field is invalid, the destination cannot be used, or the node is part of a recovery drill", body = Errors),
-        (status = 409, description = "A node is too old to take backups", body = Errors),
+        (status = 409, description = "A node is too old for this schedule", body = Errors),
     ),
 )]
 async fn schedule(
     State(shared): State<Arc<GatewayState>>,
     request: Request,
 ) -> Result<JsonLine<BackupReport>, Error> {
-    let expected =
-        r#"{"destination": "/DIRECTORY" or "s3://BUCKET/PREFIX", "everyMs": N, "keep": N}"#;
+    let expected = r#"{"destination": "/DIRECTORY" or "s3://BUCKET/PREFIX", "everyMs": N, "keep": N, "keepDaily": N, "keepWeekly": N}"#;
     let wanted: BackupSchedule = read_json(&shared, request, expected).await?;
     let backups = shared.backups()?;
     let catalog = shared.catalog();
     catalog.require_features([Feature::ScheduledBackups])?;
+    if wanted.keep_daily.max(wanted.keep_weekly) > Some(0) {
+        catalog.require_features([Feature::BackupRetention])?;
+    }
     let status = backups.schedule(&wanted).await?;
     tracing::info!(destination = %status.destination, "backups scheduled");
     let status = Some(status);

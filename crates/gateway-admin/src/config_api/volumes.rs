@@ -12,7 +12,7 @@ use http::StatusCode;
 use protocol::api::{
     Errors, VolumeBackups, VolumeList, VolumeMove, VolumeOperation, VolumeRestore,
 };
-use protocol::{Space, VolumeName};
+use protocol::{Feature, Space, VolumeName};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
@@ -28,6 +28,13 @@ type Accepted = (StatusCode, JsonLine<VolumeOperation>);
 struct DeleteQuery {
     /// Delete the volume even if its node is down. Requires an admin.
     force: Option<bool>,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct BackupsQuery {
+    /// A copy of the backups to list instead of the scheduled destination. Requires an admin.
+    from: Option<String>,
 }
 
 pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
@@ -114,7 +121,7 @@ async fn delete(
     path = "/v1/spaces/{space}/volumes/{name}/backups",
     operation_id = "list_volume_backups",
     tag = "config",
-    params(("space" = Space, Path, description = "The space"), ("name" = VolumeName, Path, description = "The volume's name")),
+    params(("space" = Space, Path, description = "The space"), ("name" = VolumeName, Path, description = "The volume's name"), BackupsQuery),
     responses(
         (status = 200, description = "The backups", body = VolumeBackups),
         (status = 404, description = "There is neither such a volume nor a backup of one", body = Errors),
@@ -124,8 +131,11 @@ async fn delete(
 async fn list_backups(
     State(shared): State<Arc<GatewayState>>,
     PathParams((space, name)): PathParams<(Space, VolumeName)>,
+    Extension(caller): Extension<Caller>,
+    Query(BackupsQuery { from }): Query<BackupsQuery>,
 ) -> Result<JsonLine<VolumeBackups>, Error> {
-    let backups = shared.volumes()?.list_backups(space, name).await?;
+    authorize_source(&shared, &caller, from.as_deref())?;
+    let backups = shared.volumes()?.list_backups(space, name, from).await?;
     Ok(JsonLine(VolumeBackups { backups }))
 }
 
@@ -179,12 +189,14 @@ async fn restore(
     note: AuditNote,
     request: Request,
 ) -> Result<Accepted, Error> {
-    let expected = r#"{"backup"?: NUMBER, "newName"?: NAME, "node"?: NODE, "nodeIsOff"?: NODE}"#;
+    let expected = r#"{"backup"?: NUMBER, "newName"?: NAME, "node"?: NODE, "nodeIsOff"?: NODE, "from"?: LOCATION}"#;
     let wanted: VolumeRestore = read_json(&shared, request, expected).await?;
     note.detail("backup", wanted.backup);
     note.detail("newName", &wanted.new_name);
     note.detail("node", &wanted.node);
     note.detail("nodeIsOff", &wanted.node_is_off);
+    note.detail("from", &wanted.from);
+    authorize_source(&shared, &caller, wanted.from.as_deref())?;
     if wanted.node.is_some() || wanted.node_is_off.is_some() {
         require_admin(&caller)?;
     }
@@ -268,6 +280,21 @@ fn accepted(
         .tasks
         .spawn(shared.closing.clone().run_until_cancelled_owned(record));
     (StatusCode::ACCEPTED, JsonLine(operation))
+}
+
+/// Only admins may make a node read a path or bucket. An older node would ignore it, and use the scheduled destination.
+fn authorize_source(
+    shared: &GatewayState,
+    caller: &Caller,
+    from: Option<&str>,
+) -> Result<(), Error> {
+    if from.is_some() {
+        require_admin(caller)?;
+        shared
+            .catalog()
+            .require_features([Feature::RestoreSource])?;
+    }
+    Ok(())
 }
 
 fn require_admin(caller: &Caller) -> Result<(), Error> {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use boxed_async::boxed_async;
 use protocol::{DiskId, Function, Volume};
-use providers::{DiskArchive, DiskSnapshot, DiskStatus, Disks, VolumeMount};
+use providers::{DiskArchive, DiskSnapshot, DiskStatus, Disks, InodeUsage, VolumeMount};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -36,7 +36,13 @@ pub(crate) trait Storage: Clone + std::fmt::Debug + Send + Sync + 'static {
     /// Whether a container is using the disk. No container can acquire the disk without its lock.
     async fn is_in_use(&self, state: &DiskState) -> io::Result<bool>;
 
+    /// Whether the disk's content is known to be gone, as after `docker volume prune`.
+    async fn is_lost(&self, disk: &DiskId) -> bool;
+
     async fn used_bytes(&self, state: &DiskState) -> u64;
+
+    /// Returns `None` unless the disk has a mounted file system of its own.
+    fn inodes(&self, disk: &DiskId) -> Option<InodeUsage>;
 
     async fn available_bytes(&self) -> io::Result<u64>;
 
@@ -270,14 +276,20 @@ impl<S: Storage> Disks for NodeDisks<S> {
         let mut listed = Vec::new();
         for state in self.0.store().states().map_err(volume_error)? {
             let is_own = self.0.store().is_own(&state);
+            let disk = &state.volume.disk;
+            // If the engine does not respond, assume that its containers are still running.
+            let is_in_use = is_own && self.0.is_in_use(&state).await.unwrap_or(true);
+            if is_own && !is_in_use && self.0.is_lost(disk).await {
+                continue;
+            }
             listed.push(DiskStatus {
                 used_bytes: if is_own {
                     self.0.used_bytes(&state).await
                 } else {
                     0
                 },
-                // If the engine does not respond, assume that its containers are still running.
-                is_in_use: is_own && self.0.is_in_use(&state).await.unwrap_or(true),
+                inodes: self.0.inodes(disk),
+                is_in_use,
                 volume: Volume {
                     size_mb: state.size_mb,
                     ..state.volume
@@ -288,14 +300,7 @@ impl<S: Storage> Disks for NodeDisks<S> {
     }
 
     async fn available_bytes(&self) -> Result<u64, Error> {
-        let room = self.0.available_bytes().await.map_err(volume_error)?;
-        let states = self.0.store().states().map_err(volume_error)?;
-        let largest = states
-            .iter()
-            .map(|state| u64::from(state.size_mb) << 20)
-            .max();
-        // A backup needs space for a copy of the largest disk, which may be the new one.
-        Ok(room.saturating_sub(largest.unwrap_or(0)).min(room / 2))
+        self.0.available_bytes().await.map_err(volume_error)
     }
 }
 

@@ -13,7 +13,7 @@ use std::path::Path;
 use boxed_async::boxed_async;
 use protocol::function::Contract;
 use protocol::{DiskId, Function, InstanceId};
-use providers::DiskSnapshot;
+use providers::{DiskSnapshot, InodeUsage};
 use support::Disk;
 use tokio_util::sync::CancellationToken;
 
@@ -147,6 +147,14 @@ impl Storage for Docker {
         Ok(!named::writers(self, &state.volume.disk).await?.is_empty())
     }
 
+    async fn is_lost(&self, disk: &DiskId) -> bool {
+        matches!(named::inspect(self, disk).await, Ok(None))
+    }
+
+    fn inodes(&self, _: &DiskId) -> Option<InodeUsage> {
+        None
+    }
+
     async fn used_bytes(&self, state: &DiskState) -> u64 {
         self.shared
             .disk_usage
@@ -164,6 +172,9 @@ impl Storage for Docker {
             None => store.room_bytes()?,
         };
         for state in store.states()?.iter().filter(|state| store.is_own(state)) {
+            if self.is_lost(&state.volume.disk).await {
+                continue;
+            }
             let unused =
                 (u64::from(state.size_mb) << 20).saturating_sub(self.used_bytes(state).await);
             room = room.saturating_sub(unused);

@@ -12,7 +12,7 @@ use container::init::resolve_owner;
 use container::volume::{FileSystem, Owners, Tree, unpack};
 use container::{Cgroup, Sandbox};
 use protocol::{DiskId, Function};
-use providers::DiskSnapshot;
+use providers::{DiskSnapshot, InodeUsage};
 use tokio_util::sync::CancellationToken;
 
 pub(super) use self::mounts::Mounts;
@@ -105,6 +105,16 @@ impl Storage for Native {
 
     async fn is_in_use(&self, state: &DiskState) -> io::Result<bool> {
         Ok(state.holder.as_ref().is_some_and(Cgroup::is_populated))
+    }
+
+    async fn is_lost(&self, disk: &DiskId) -> bool {
+        let image = self.store().dir_of(disk).join(IMAGE_FILE);
+        matches!(image.try_exists(), Ok(false))
+    }
+
+    fn inodes(&self, disk: &DiskId) -> Option<InodeUsage> {
+        let (used, total) = self.0.volumes.find(disk)?.file_system.inodes().ok()?;
+        Some(InodeUsage { used, total })
     }
 
     async fn used_bytes(&self, state: &DiskState) -> u64 {

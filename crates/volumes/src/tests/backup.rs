@@ -1,10 +1,12 @@
-//! Retries and pruning after failed backups.
+//! Retries, queueing and pruning of backups.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use protocol::Space;
 use serde_json::json;
 use support::clock::now_ms;
+use tokio::time::Instant;
 
 use super::destination::SNAPSHOTS_MAX;
 use super::fixture::{Cluster, GROUP};
@@ -58,9 +60,9 @@ async fn scheduled_backup_waits_until_the_store_accepts_writes() {
         outage: Duration::ZERO,
     });
     cluster.back_up("data").await.unwrap_err();
-    assert_eq!(backup_numbers(&cluster, "data").await, [1]);
+    assert_eq!(cluster.backup_numbers("data").await, [1]);
     cluster.back_up("data").await.unwrap();
-    assert_eq!(backup_numbers(&cluster, "data").await, [2, 1]);
+    assert_eq!(cluster.backup_numbers("data").await, [2, 1]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -74,7 +76,7 @@ async fn lower_keep_frees_a_full_destination() {
         let error = cluster.back_up("data").await.unwrap_err();
         assert!(error.contains("no space left"), "{error}");
         for name in GROUP {
-            assert_eq!(backup_numbers(&cluster, name).await, expected);
+            assert_eq!(cluster.backup_numbers(name).await, expected);
         }
     }
     cluster.restore("data", json!({}), true).await.unwrap();
@@ -86,8 +88,8 @@ async fn partial_backup_does_not_displace_the_newest_complete_one() {
     let cluster = cluster_with_two_backups().await;
     *cluster.destination.unwritable.lock() = Some("/wal/");
     cluster.back_up("data").await.unwrap_err();
-    assert_eq!(backup_numbers(&cluster, "data").await, [3, 2]);
-    assert_eq!(backup_numbers(&cluster, "wal").await, [2]);
+    assert_eq!(cluster.backup_numbers("data").await, [3, 2]);
+    assert_eq!(cluster.backup_numbers("wal").await, [2]);
     cluster
         .restore("data", json!({"backup": 2}), true)
         .await
@@ -99,12 +101,12 @@ async fn backup_with_missing_snapshot_does_not_displace_an_intact_one() {
     let cluster = cluster_with_two_backups().await;
     let volume = cluster.volume("wal").await;
     let (repository, marker) = cluster.nodes[0]
-        .markers(&volume.space, &volume.name, 1)
+        .markers(&volume.space, &volume.name, None, 1)
         .await
         .unwrap()
         .remove(0);
     repository
-        .0
+        .location
         .join("snapshots")
         .join(&marker.backup.snapshot)
         .remove()
@@ -118,6 +120,74 @@ async fn backup_with_missing_snapshot_does_not_displace_an_intact_one() {
         .unwrap();
 }
 
+#[tokio::test(start_paused = true)]
+async fn outage_of_the_destination_fails_the_backup_and_frees_the_queue() {
+    let cluster = Cluster::start().await;
+    cluster.back_up("data").await.unwrap();
+    cluster.destination.is_down.store(true, Ordering::SeqCst);
+    let began = Instant::now();
+    let error = cluster.back_up("data").await.unwrap_err();
+    assert!(
+        error.contains("destination has been unavailable"),
+        "{error}"
+    );
+    assert!(began.elapsed() < Duration::from_secs(65));
+    assert_eq!(cluster.problems("data").await, ["failed"]);
+
+    cluster.destination.is_down.store(false, Ordering::SeqCst);
+    cluster.back_up("data").await.unwrap();
+    assert!(cluster.problems("data").await.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn repeated_request_joins_the_queued_operation() {
+    let cluster = Cluster::start().await;
+    let node = &cluster.nodes[0];
+    let volume = cluster.volume("data").await;
+    let earlier = node
+        .operations
+        .begin(&volume.node_id, &volume.space, &volume.name)
+        .unwrap();
+    let mut queued = Vec::new();
+    let work = async {
+        for _ in 0..10 {
+            queued.push(
+                node.begin_backup(volume.space.clone(), volume.name.clone())
+                    .await?,
+            );
+        }
+        Ok(())
+    };
+    earlier.run(Box::pin(work)).await;
+    assert_eq!(queued.len(), 10);
+    cluster.wait_for(queued.remove(9)).await.unwrap();
+    assert_eq!(cluster.backup_numbers("data").await, [1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn daily_backup_outlives_keep() {
+    let cluster = Cluster::start().await;
+    cluster
+        .set_schedule(json!({"destination": "s3://bucket", "keep": 1, "keepDaily": 3}))
+        .await;
+    cluster.back_up("data").await.unwrap();
+    for name in GROUP {
+        let volume = cluster.volume(name).await;
+        let markers = cluster.nodes[0]
+            .markers(&volume.space, &volume.name, None, 1)
+            .await;
+        let (repository, mut marker) = markers.unwrap().remove(0);
+        marker.backup.taken_at = 0;
+        repository.write_marker(&marker).await.unwrap();
+    }
+    cluster.back_up("data").await.unwrap();
+    assert_eq!(cluster.backup_numbers("wal").await, [2, 1]);
+    cluster
+        .restore("data", json!({"backup": 1}), true)
+        .await
+        .unwrap();
+}
+
 /// Takes two backups, and then lowers `keep` to 1.
 async fn cluster_with_two_backups() -> Cluster {
     let cluster = Cluster::start().await;
@@ -125,14 +195,6 @@ async fn cluster_with_two_backups() -> Cluster {
     cluster.back_up("data").await.unwrap();
     cluster.schedule(360, 1).await;
     cluster
-}
-
-async fn backup_numbers(cluster: &Cluster, name: &str) -> Vec<u64> {
-    let backups = cluster.nodes[0]
-        .list_backups(Space::default_space(), name.parse().unwrap())
-        .await
-        .unwrap();
-    backups.iter().map(|backup| backup.number).collect()
 }
 
 async fn assert_retry_after(cluster: &Cluster, minutes: u64) {

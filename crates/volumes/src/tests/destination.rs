@@ -1,13 +1,14 @@
 //! A backup destination in a temporary directory, which puts the fake restic on the `PATH`.
 
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, io};
 
 use backups::{ChunkStream, Error, Source, Storage};
 use blob_store::Code;
 use boxed_async::boxed_async;
 use bytes::Bytes;
-use futures_util::TryStreamExt;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 
 /// A repository with this many snapshots is full.
@@ -18,11 +19,16 @@ pub(super) struct FakeDestination {
     pub(super) root: PathBuf,
     /// Writes fail for paths that contain this text.
     pub(super) unwritable: Mutex<Option<&'static str>>,
+    /// Whether listings hang.
+    pub(super) is_down: AtomicBool,
 }
 
 #[boxed_async]
 impl Storage for FakeDestination {
     async fn list(&self, path: &str) -> io::Result<Vec<(String, Option<u64>)>> {
+        if self.is_down.load(Ordering::SeqCst) {
+            std::future::pending::<()>().await;
+        }
         let mut files = Vec::new();
         for entry in fs::read_dir(self.root.join(path)).into_iter().flatten() {
             let entry = entry?;
@@ -74,29 +80,29 @@ impl Storage for FakeDestination {
     }
 }
 
-/// Volume backups need only the store's ID from the source of cluster backups.
+/// The content of a cluster that has no code, and was set up manually.
 #[derive(Debug)]
-pub(super) struct StubSource;
+pub(super) struct EmptyCluster;
 
 #[boxed_async]
-impl Source for StubSource {
+impl Source for EmptyCluster {
     async fn store_id(&self) -> Result<u64, Error> {
         Ok(1)
     }
 
     async fn snapshot(&self) -> Result<ChunkStream, Error> {
-        unimplemented!()
+        Ok(stream::empty().boxed())
     }
 
     async fn state(&self) -> Result<Option<Vec<u8>>, Error> {
-        unimplemented!()
+        Ok(None)
     }
 
     async fn list_code(&self) -> Result<Vec<Code>, Error> {
-        unimplemented!()
+        Ok(Vec::new())
     }
 
     async fn read_code(&self, _: &Code) -> io::Result<ChunkStream> {
-        unimplemented!()
+        Err(io::ErrorKind::NotFound.into())
     }
 }

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -19,7 +21,7 @@ use config::settings::AuthMode;
 use config::{Settings, Store};
 use futures_util::stream::BoxStream;
 use parking_lot::Mutex;
-use protocol::api::{BackupSchedule, NodeScaling, VolumeOperation, VolumeRestore};
+use protocol::api::{BackupSchedule, NodeScaling, VolumeBackup, VolumeOperation, VolumeRestore};
 use protocol::invocation::Body;
 use protocol::peer::{InvokeHead, ReplyHead};
 use protocol::stored::encode;
@@ -35,7 +37,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::destination::{FakeDestination, StubSource};
+use super::destination::{EmptyCluster, FakeDestination};
 use super::runtime::{DiskTable, FakeDisks, FakeRuntime};
 use super::store::ScriptedStore;
 use crate::records::Records;
@@ -43,9 +45,10 @@ use crate::{Args, Volumes};
 
 /// The volumes that the function `db` mounts.
 pub(super) const GROUP: [&str; 2] = ["data", "wal"];
+const TICK: Duration = Duration::from_millis(100);
 
 /// The nodes `n1` and `n2`. The function `db` starts on `n1`, which also holds `dropped`, a volume that `db` no longer mounts.
-pub(super) struct Cluster {
+pub(crate) struct Cluster {
     pub(super) nodes: Vec<Arc<Volumes>>,
     pub(super) store: Arc<ScriptedStore>,
     pub(super) table: Arc<Mutex<DiskTable>>,
@@ -56,7 +59,7 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    pub(super) async fn start() -> Self {
+    pub(crate) async fn start() -> Self {
         let dir = TempDir::new().unwrap();
         let mut cluster = Self {
             nodes: Vec::new(),
@@ -65,6 +68,7 @@ impl Cluster {
             destination: Arc::new(FakeDestination {
                 root: dir.path().to_owned(),
                 unwritable: Mutex::default(),
+                is_down: false.into(),
             }),
             network: Arc::default(),
             gossip: Vec::new(),
@@ -115,17 +119,48 @@ impl Cluster {
     }
 
     pub(super) async fn schedule(&self, every_minutes: u64, keep: u32) {
-        let schedule = BackupSchedule {
-            destination: "s3://bucket".into(),
-            every_ms: Some(every_minutes * 60_000),
-            keep: Some(keep),
-        };
+        self.set_schedule(
+            json!({"destination": "s3://bucket", "everyMs": every_minutes * 60_000, "keep": keep}),
+        )
+        .await;
+    }
+
+    pub(crate) async fn set_schedule(&self, schedule: Value) {
+        let schedule: BackupSchedule = serde_json::from_value(schedule).unwrap();
         self.nodes[0]
             .backups()
             .unwrap()
             .schedule(&schedule)
             .await
             .unwrap();
+    }
+
+    pub(crate) async fn backups(&self, name: &str) -> Vec<VolumeBackup> {
+        self.nodes[0]
+            .list_backups(Space::default_space(), name.parse().unwrap(), None)
+            .await
+            .unwrap()
+    }
+
+    pub(super) async fn backup_numbers(&self, name: &str) -> Vec<u64> {
+        let backups = self.backups(name).await;
+        backups.iter().map(|backup| backup.number).collect()
+    }
+
+    /// Returns the directory of the repository with a volume's newest backup.
+    pub(crate) async fn repository(&self, name: &str) -> PathBuf {
+        let location = self.backups(name).await.remove(0).repository;
+        self.dir.path().join(location.trim_start_matches("s3://"))
+    }
+
+    /// Returns the last part of the subject of each finding about a volume.
+    pub(crate) async fn problems(&self, name: &str) -> Vec<String> {
+        let views = self.nodes[0].list(None).await.unwrap();
+        let findings = views.into_iter().flat_map(|view| view.problems);
+        let prefix = format!("volume/{name}/");
+        findings
+            .filter_map(|finding| Some(finding.subject?.strip_prefix(&prefix)?.to_owned()))
+            .collect()
     }
 
     pub(super) async fn records(&self) -> Records {
@@ -140,13 +175,13 @@ impl Cluster {
             .clone()
     }
 
-    pub(super) async fn content(&self, name: &str) -> String {
+    pub(crate) async fn content(&self, name: &str) -> String {
         let volume = self.volume(name).await;
         self.table.lock().disks[&volume.disk].content.clone()
     }
 
     /// Runs a scheduled backup, whether or not it is due.
-    pub(super) async fn back_up(&self, name: &str) -> Result<(), String> {
+    pub(crate) async fn back_up(&self, name: &str) -> Result<(), String> {
         let node = &self.nodes[0];
         let operation = node
             .operations
@@ -178,7 +213,7 @@ impl Cluster {
             .unwrap()
     }
 
-    pub(super) async fn restore(
+    pub(crate) async fn restore(
         &self,
         name: &str,
         options: Value,
@@ -192,13 +227,11 @@ impl Cluster {
         let deadline = Instant::now() + Duration::from_secs(600);
         while !operation.has_ended {
             assert!(Instant::now() < deadline, "{operation:?}");
-            if !self.store.is_down() {
-                // The paused clock does not wait for child processes, so slow it down to keep restic from timing out.
-                spawn_blocking(|| std::thread::sleep(Duration::from_millis(5)))
-                    .await
-                    .unwrap();
+            if self.store.is_down() || self.destination.is_down.load(Ordering::SeqCst) {
+                sleep(TICK).await;
+            } else {
+                tick().await;
             }
-            sleep(Duration::from_millis(100)).await;
             operation = self.nodes[0]
                 .operation(Space::default_space(), operation.id)
                 .await
@@ -272,7 +305,7 @@ impl Cluster {
         });
         let backups = Backups::new(backups::Args {
             store: Arc::clone(&store),
-            source: Arc::new(StubSource),
+            source: Arc::new(EmptyCluster),
             s3: Arc::clone(&self.destination) as _,
             cluster: "test".into(),
             node_id: node_id.clone(),
@@ -298,6 +331,14 @@ impl Cluster {
         self.nodes.push(node);
         self.gossip.push(gossip);
     }
+}
+
+/// Advances the paused clock slowly. It does not wait for child processes, so restic would otherwise time out.
+pub(super) async fn tick() {
+    spawn_blocking(|| std::thread::sleep(Duration::from_millis(5)))
+        .await
+        .unwrap();
+    sleep(TICK).await;
 }
 
 /// Delivers volume requests directly to the other node.
@@ -360,12 +401,12 @@ impl PeerClient for Network {
 
     async fn logs(
         &self,
-        _: &Peer,
-        _: &Space,
-        _: &FunctionId,
-        _: bool,
+        peer: &Peer,
+        space: &Space,
+        id: &FunctionId,
+        follow: bool,
     ) -> Result<BoxStream<'static, io::Result<Bytes>>, peer::Error> {
-        unimplemented!()
+        self.scripted.logs(peer, space, id, follow).await
     }
 }
 

@@ -26,6 +26,8 @@ pub(super) struct DiskTable {
     /// Imports fail for the volume with this name.
     pub(super) failing_import: Option<&'static str>,
     pub(super) fails_snapshots: bool,
+    /// The disk space of each node, if it is scarce.
+    pub(super) available_mb: Option<u64>,
     pub(super) snapshot_failed_at_ms: u64,
 }
 
@@ -137,6 +139,7 @@ impl Disks for FakeDisks {
             volume: disk.label.clone(),
             used_bytes: disk.content.len() as u64,
             is_in_use: disk.writer.is_some(),
+            inodes: None,
         };
         let table = self.table.lock();
         Ok(table
@@ -148,7 +151,7 @@ impl Disks for FakeDisks {
     }
 
     async fn available_bytes(&self) -> Result<u64, Error> {
-        Ok(1 << 40)
+        Ok(self.table.lock().available_mb.unwrap_or(1 << 20) << 20)
     }
 }
 

@@ -382,6 +382,7 @@ impl Disks for FakeRuntime {
         let status = |volume: &Volume| DiskStatus {
             volume: volume.clone(),
             used_bytes: 0,
+            inodes: None,
             is_in_use: self.instances.0.lock().is_mounted(&volume.disk),
         };
         Ok(self.host.lock().volumes.iter().map(status).collect())

@@ -65,8 +65,8 @@ pub(super) async fn create(docker: &Docker, volume: &Volume) -> io::Result<()> {
     Ok(())
 }
 
-/// Checks that the engine has a disk, and opens its files if this node can.
-pub(super) async fn locate(docker: &Docker, disk: &DiskId) -> io::Result<Option<Tree>> {
+/// Returns the directory of a disk on the engine's machine, or `None` if the engine does not have the disk.
+pub(super) async fn inspect(docker: &Docker, disk: &DiskId) -> io::Result<Option<String>> {
     let engine = &docker.shared.engine;
     let name = name(disk);
     match engine
@@ -74,17 +74,22 @@ pub(super) async fn locate(docker: &Docker, disk: &DiskId) -> io::Result<Option<
         .await
     {
         // A volume that the engine created implicitly has no labels.
-        Ok(found) if found.labels.contains_key(labels::NODE) => {
-            let is_usable = engine.has_plain_volumes() && Tree::has_access_to_all();
-            Ok(is_usable
-                .then(|| Tree::open(found.mountpoint.as_ref()).ok())
-                .flatten())
-        }
-        Ok(_) | Err(CallError::Answered { status: 404, .. }) => Err(io::Error::other(format!(
-            "the engine's volume {name} is missing; restore a backup with `hearth volume restore`"
-        ))),
+        Ok(found) if found.labels.contains_key(labels::NODE) => Ok(Some(found.mountpoint)),
+        Ok(_) | Err(CallError::Answered { status: 404, .. }) => Ok(None),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Checks that the engine has a disk, and opens its files if this node can.
+pub(super) async fn locate(docker: &Docker, disk: &DiskId) -> io::Result<Option<Tree>> {
+    let Some(dir) = inspect(docker, disk).await? else {
+        return Err(io::Error::other(format!(
+            "the engine's volume {} is missing; restore a backup with `hearth volume restore`",
+            name(disk)
+        )));
+    };
+    let is_usable = docker.shared.engine.has_plain_volumes() && Tree::has_access_to_all();
+    Ok(is_usable.then(|| Tree::open(dir.as_ref()).ok()).flatten())
 }
 
 /// Removes a volume with the node's containers that still name it. Succeeds if it is missing.

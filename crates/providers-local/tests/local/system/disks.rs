@@ -44,6 +44,8 @@ async fn conform(kind: Kind) {
     one_writer_is_copied_at_one_instant(&node).await;
     size_holds_and_follows_the_record(&node).await;
     missing_or_replaced_disk_is_refused(&node).await;
+    disk_survives_an_empty_state_file(&node).await;
+    native_disk_counts_its_inodes(&node).await;
     node.finish().await;
 }
 
@@ -260,4 +262,29 @@ async fn missing_or_replaced_disk_is_refused(node: &Fixture) {
         .await;
     }
     assert_refused(node.run(&[&data], "true").await, "is missing");
+    eventually("the disk is no longer listed", || async {
+        node.status(&data.volume).await.is_none().then_some(())
+    })
+    .await;
+    node.disks.delete(&data.volume.disk).await.unwrap();
+}
+
+async fn disk_survives_an_empty_state_file(node: &Fixture) {
+    let data = node.create("/data").await;
+    let file = node.dir(data.volume.disk.as_str()).join("disk.json");
+    std::fs::write(&file, "").unwrap();
+    assert!(node.status(&data.volume).await.is_some());
+    assert_eq!(node.run(&[&data], "cat /data/seed").await.unwrap(), "seed");
+    assert_ne!(file.metadata().unwrap().len(), 0);
+}
+
+async fn native_disk_counts_its_inodes(node: &Fixture) {
+    let data = node.create("/data").await;
+    let before = node.status(&data.volume).await.unwrap().inodes;
+    assert_eq!(before.is_some(), node.kind == Kind::Native);
+    if let Some(before) = before {
+        node.run(&[&data], "cd /data; touch a b c").await.unwrap();
+        let after = node.status(&data.volume).await.unwrap().inodes.unwrap();
+        assert_eq!((after.used, after.total), (before.used + 3, before.total));
+    }
 }

@@ -15,9 +15,13 @@ use crate::roster::Machine;
 const INSTALL: &str = "install it with `apt install etcd-server etcd-client`, `dnf install etcd` or from https://etcd.io; \
                        the service of that package is not needed";
 const INSTALL_LATER: &str = "this distribution's package is too old: install etcd from https://etcd.io, and pass --set machine.etcd_program=PATH";
-/// Earlier versions may have stored voters as learners, which keeps 3.6 from starting
-/// (`https://etcd.io/docs/latest/upgrades/upgrade_3_6`).
-const LAST_BEFORE_3_6: Version = (3, 5, 26);
+/// Minor versions of etcd, each with the oldest release from which a cluster can upgrade to it.
+const UPGRADE_MINIMUMS: [((u32, u32), Version); 2] = [
+    // Earlier releases may have stored voters as learners (https://etcd.io/docs/latest/upgrades/upgrade_3_6).
+    ((3, 6), (3, 5, 26)),
+    // See https://etcd.io/docs/v3.7/upgrades/upgrade_3_7/.
+    ((3, 7), (3, 6, 11)),
+];
 const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
@@ -66,15 +70,21 @@ impl Program {
 
     /// Checks that upgrading from the given version is safe in a cluster whose members joined as learners.
     pub(crate) fn check_can_follow(&self, (major, minor, patch): Version) -> Result<(), Error> {
-        if self.version < (3, 6) || (major, minor, patch) >= LAST_BEFORE_3_6 {
+        let unmet = UPGRADE_MINIMUMS
+            .into_iter()
+            .find(|(target, minimum)| self.version >= *target && (major, minor, patch) < *minimum);
+        let Some((_, (first_major, first_minor, first_patch))) = unmet else {
             return Ok(());
-        }
+        };
+        let series = format!("{first_major}.{first_minor}");
         Err(Error::invalid(
             format!(
                 "this machine has etcd {}.{}, which may not start with the data of {major}.{minor}.{patch}",
                 self.version.0, self.version.1
             ),
-            "first run etcd 3.5.26 or a later 3.5 on every voter, from https://etcd.io",
+            format!(
+                "first run etcd {series}.{first_patch} or a later {series} on every voter, from https://etcd.io"
+            ),
         ))
     }
 
@@ -196,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn version_3_6_follows_only_a_late_3_5_among_several_machines() {
+    fn upgrade_of_several_machines_needs_a_late_patch_of_the_previous_version() {
         let directory = tempfile::tempdir().unwrap();
         let layout = Layout::new(directory.path());
         layout::create_directory(&layout.directory).unwrap();
@@ -208,6 +218,10 @@ mod tests {
             (6, 1, true, true),
             (5, 16, true, true),
             (6, 1, false, true),
+            (7, 1, true, false),
+            (6, 11, true, true),
+            (7, 1, true, true),
+            (7, 2, true, true),
         ] {
             let program = Program {
                 path: PathBuf::new(),

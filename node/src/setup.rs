@@ -130,7 +130,11 @@ async fn recover(
             state: None,
             code_count: None,
         });
-        let recovery = Box::pin(Recovery::begin(target, options)).await?;
+        let mut recovery = Box::pin(Recovery::begin(target, options)).await?;
+        if let Some(location) = recovery.backup_location() {
+            let newest = Box::pin(backups::newest(recovery.settings(), &location)).await;
+            recovery.set_newest_backup(newest.map_err(|error| format!("{error:#}")));
+        }
         return Box::pin(recovery.finish(snapshot)).await;
     };
     let single = NodeRestore::open(target, options.is_drill)?;

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use cluster_tests::api::send;
 use cluster_tests::machines::{
-    Machine, PRINT_SECRET, Site, WAIT_MAX, assert_answers, deploy, wait_healthy,
+    Machine, PRINT_SECRET, Site, WAIT_MAX, assert_answers, deploy, wait_healthy, wait_survived,
 };
 use cluster_tests::{Record, Webhook, until};
 use reqwest::Method;
@@ -211,6 +211,39 @@ async fn back_up(site: &Site, machine: &Machine) -> String {
         .assert_ok();
     machine.cluster(&["backup", "now"]).await.assert_ok();
     backups
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_recovery_on_a_stale_voter_names_the_newer_backup_which_then_restores() {
+    let site = Site::loopback();
+    let [first, second, stale] = site.machines();
+    set_up(&site, &[&first, &second, &stale]).await;
+    back_up(&site, &first).await;
+    until("the voter knows of the backups", WAIT_MAX, || async {
+        let record = fs::read_to_string(stale.file("data/etcd/last-quorum.json"));
+        record.is_ok_and(|record| record.contains("/backups"))
+    })
+    .await;
+    stale.kill9();
+    wait_survived(&[&first, &second]).await;
+    first.cluster(&["backup", "now"]).await.assert_ok();
+    first.kill9();
+    second.kill9();
+
+    let printed = stale.set_up("recover", &[]).await.assert_ok();
+    assert!(printed.contains(" ago). Later changes"), "{printed}");
+    let (_, advice) = printed.split_once("A backup is newer").expect(&printed);
+    let (_, rest) = advice.split_once("--from ").unwrap();
+    let (backup, _) = rest.split_once('`').unwrap();
+    stale.start().await;
+    wait_healthy(&[&stale]).await;
+    stale.kill9();
+    stale
+        .set_up("recover", &["--from", backup])
+        .await
+        .assert_ok();
+    stale.start().await;
+    assert_answers(&[&stale]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

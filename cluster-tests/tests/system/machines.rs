@@ -134,6 +134,7 @@ async fn long_cluster_outlasts_the_loss_of_one_two_and_all_machines() {
     third.kill9();
     let printed = third.set_up("recover", &[]).await.assert_ok();
     assert!(printed.contains("with a new token: n2, n4."), "{printed}");
+    assert!(printed.contains("last known to be current"), "{printed}");
     third.start().await;
     assert_works(&[&third], &hook).await;
     println!("two machines lost: recovered after {:.1?}", begun.elapsed());

@@ -102,6 +102,15 @@ pub async fn directories_of(location: &str, s3: &Arc<dyn Storage>) -> Result<Vec
     Ok(series.with_ancestors(&manifest.lineage))
 }
 
+/// Returns the location of the backup that [`fetch`] would read, and when it began in milliseconds since 1970.
+///
+/// # Errors
+/// See [`is_single_node_backup`].
+pub async fn newest_backup(location: &str, s3: &Arc<dyn Storage>) -> Result<(String, u64), Error> {
+    let (_, backup, manifest) = open(location, s3).await?;
+    Ok((backup.to_string(), manifest.taken_at_ms))
+}
+
 async fn open(
     location: &str,
     s3: &Arc<dyn Storage>,

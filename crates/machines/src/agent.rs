@@ -178,6 +178,7 @@ impl RunningAgent {
         if let Some(launcher) = launcher {
             self.spawn(sync::watch_other_voters(agent()));
             self.spawn(health::run(agent()));
+            self.spawn(health::record_quorums(agent()));
             self.spawn(health::watch_cold_start(agent()));
             self.spawn(maintenance::run(agent()));
             self.spawn(raft_log::run(agent()));
@@ -215,6 +216,11 @@ impl RunningAgent {
 
     /// Stops the tasks and etcd.
     pub async fn stop(self) {
+        if self.agent.etcd.is_some()
+            && let Err(error) = health::record_quorum(&self.agent).await
+        {
+            tracing::warn!(%error, "time of etcd's last quorum not recorded");
+        }
         self.stop.cancel();
         self.tasks.close();
         self.tasks.wait().await;

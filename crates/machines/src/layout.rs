@@ -32,6 +32,8 @@ pub(crate) struct Layout {
     /// Copies of the files that the first machine's settings refer to.
     pub(crate) shared_files: PathBuf,
     pub(crate) etcd: PathBuf,
+    /// When the data in `etcd` was last known to be current. It is in that directory, so that it moves with the data.
+    pub(crate) last_quorum: PathBuf,
     pub(crate) snapshots: PathBuf,
     pub(crate) embedded_store: PathBuf,
     /// Tells the node to move the embedded store and queue to etcd.
@@ -53,6 +55,7 @@ impl Layout {
             etcd_version: directory.join("etcd-version"),
             shared_files: directory.join("files"),
             etcd: data_dir.join("etcd"),
+            last_quorum: data_dir.join("etcd/last-quorum.json"),
             snapshots: data_dir.join("etcd-snapshots"),
             embedded_store: data_dir.join("store.redb"),
             move_marker: data_dir.join("move-to-etcd"),

@@ -17,6 +17,7 @@ mod authority;
 mod credentials;
 mod error;
 mod etcd;
+mod last_quorum;
 mod layout;
 mod link;
 mod messages;

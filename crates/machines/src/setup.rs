@@ -16,6 +16,7 @@ mod service;
 mod settings_file;
 mod single_node;
 
+pub use crate::last_quorum::NewestBackup;
 pub use init::{InitOptions, init};
 pub use join::join;
 pub use recover::{RecoverOptions, Recovery, RestoreSource, undo_recovery};

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context;
 use backups::FetchedBackup;
@@ -9,11 +10,15 @@ use backups::{Backups, ClusterSource, Machines};
 use blob_store::Packages;
 use config::{Settings, Store};
 use machines::Agent;
+use machines::setup::NewestBackup;
 use protocol::NodeId;
 use tokio::sync::watch;
 
 use super::archives::PACKAGES_DIR;
 use super::aws::{AwsClient, aws_client, backup_storage};
+
+/// How long a recovery that needs no backup waits to learn whether there is a newer one.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Creates the backup service. A single node's backups include `settings_file`.
 pub(crate) fn open(
@@ -65,6 +70,22 @@ pub(crate) async fn fetch(
     let s3 = backup_storage(&aws_client(settings)?);
     let packages_dir = settings.node.data_dir.join(PACKAGES_DIR);
     Ok(Box::pin(backups::fetch(&location, &s3, into, &packages_dir)).await?)
+}
+
+/// Finds the backup that [`fetch`] would read.
+///
+/// # Errors
+/// Fails if `location` holds no backup or backups of several clusters, or does not respond in time.
+pub(crate) async fn newest(settings: &Settings, location: &str) -> anyhow::Result<NewestBackup> {
+    let s3 = backup_storage(&aws_client(settings)?);
+    let lookup = Box::pin(backups::newest_backup(location, &s3));
+    let found = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await;
+    let (location, taken_at_ms) =
+        found.with_context(|| format!("{location} does not respond"))??;
+    Ok(NewestBackup {
+        location,
+        taken_at_ms,
+    })
 }
 
 /// Whether the backup that [`fetch`] would read comes from a node with the embedded store.

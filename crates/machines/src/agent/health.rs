@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use protocol::ErrorCode;
 use protocol::api::EtcdRole;
+use support::clock::now_ms;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Agent, Progress, READ_VALIDITY, TICK};
+use super::{Agent, Progress, READ_VALIDITY, TICK, TaskLog, blocking};
 use crate::Error;
 use crate::etcd::members;
+use crate::last_quorum::{self, LastQuorum};
 
 pub(super) async fn run(agent: Arc<Agent>) {
     loop {
@@ -20,6 +22,34 @@ pub(super) async fn run(agent: Arc<Agent>) {
         }
         sleep(TICK).await;
     }
+}
+
+/// Keeps the record of the member's last quorum current.
+pub(super) async fn record_quorums(agent: Arc<Agent>) {
+    let mut failures = TaskLog::new("time of etcd's last quorum not recorded");
+    loop {
+        while !agent.status().is_healthy {
+            sleep(TICK).await;
+        }
+        failures.record(record_quorum(&agent).await);
+        sleep(last_quorum::INTERVAL).await;
+    }
+}
+
+/// Records that the member has all of the cluster's data. Does nothing unless a quorum confirms that quickly.
+pub(super) async fn record_quorum(agent: &Agent) -> Result<(), Error> {
+    let confirm = async {
+        let own = agent.own_member().filter(|_| agent.status().is_healthy)?;
+        let at_ms = now_ms();
+        members::read_through_quorum(&own).await.ok()?;
+        let backups = agent.store.backup_location().await.ok()?;
+        Some(LastQuorum { at_ms, backups })
+    };
+    let Ok(Some(last)) = timeout(TICK, Box::pin(confirm)).await else {
+        return Ok(());
+    };
+    let layout = agent.layout.clone();
+    blocking(move || last.save(&layout)).await
 }
 
 /// Counts the running voters until this machine becomes healthy for the first time.

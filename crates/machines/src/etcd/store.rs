@@ -6,9 +6,13 @@ use config::Settings;
 use config::etcd::{Member, Members};
 use etcd_client::{Compare, CompareOp, GetOptions, Txn, TxnOp};
 use protocol::ErrorCode;
+use protocol::api::BackupStatus;
 
 use crate::Error;
 use crate::roster::Roster;
+
+/// The record in which the `backups` crate keeps the schedule and its status.
+const BACKUP_STATUS_KEY: &str = "backups/status";
 
 /// Reads and writes the roster.
 #[derive(Debug)]
@@ -96,6 +100,22 @@ impl RosterStore {
         Ok(record["wraps"]
             .get(protocol::secret_id(&self.cluster_id, secret.as_bytes()))
             .is_some())
+    }
+
+    /// The directory of this cluster's scheduled backups or, before the first one, their destination.
+    pub(crate) async fn backup_location(&self) -> Result<Option<String>, Error> {
+        let key = format!("{}{BACKUP_STATUS_KEY}", self.records);
+        let found = self.get(&key, GetOptions::new()).await?;
+        let status =
+            found.and_then(|(value, _)| serde_json::from_slice::<BackupStatus>(&value).ok());
+        Ok(status.map(|status| {
+            // A destination can hold the backups of several clusters.
+            let newest = status.location.unwrap_or_default();
+            let directory = newest
+                .rsplit_once('/')
+                .map(|(directory, _)| directory.to_owned());
+            directory.unwrap_or(status.destination)
+        }))
     }
 
     async fn get(&self, key: &str, options: GetOptions) -> Result<Option<(Vec<u8>, i64)>, Error> {

@@ -18,6 +18,7 @@ use super::{SetupOptions, drill};
 use crate::authority::key_hash;
 use crate::etcd::program::Program;
 use crate::etcd::store::RosterStore;
+use crate::last_quorum::{self, LastQuorum, NewestBackup};
 use crate::messages::{Request, Response, Status};
 use crate::notice::{Notice, PendingNotice};
 use crate::ports::BoundPorts;
@@ -33,6 +34,8 @@ pub struct Recovery {
     key: KeyPair,
     state: Option<State>,
     options: RecoverOptions,
+    /// The newest backup, or why it is unknown. `None` until it was looked up.
+    newest_backup: Option<Result<NewestBackup, String>>,
 }
 
 /// The options specific to `recover`.
@@ -98,6 +101,7 @@ impl Recovery {
             key,
             state,
             options,
+            newest_backup: None,
         };
         if let Some(state) = recovery
             .state
@@ -112,6 +116,17 @@ impl Recovery {
     /// The settings with which a backup is read.
     pub fn settings(&self) -> &Settings {
         &self.settings
+    }
+
+    /// The location of the backups that may be newer than this machine's own data, if the recovery uses that.
+    pub fn backup_location(&self) -> Option<String> {
+        let last = LastQuorum::load(&self.draft.layout)?;
+        last.backups.filter(|_| !self.options.has_source)
+    }
+
+    /// Sets the newest backup in [`Self::backup_location`], or why it could not be read.
+    pub fn set_newest_backup(&mut self, newest: Result<NewestBackup, String>) {
+        self.newest_backup = Some(newest);
     }
 
     /// Writes the new state and starts the service.
@@ -188,10 +203,13 @@ impl Recovery {
         let mut lost = old.roster.machines.clone();
         lost.retain(|machine| roster.machine(&machine.key).is_none());
         let names: Vec<_> = lost.iter().map(|machine| machine.name.as_str()).collect();
-        let notes = match &restored {
+        let mut notes = match &restored {
             Some(restored) if self.options.is_drill => drill::notes(restored),
             _ => notes(&names, roster.is_etcd_shared, restored.as_ref()),
         };
+        if bootstrap == Bootstrap::ForceNew {
+            notes.insert(0, self.describe_own_data());
+        }
         // Machines poll the voters that they know, so a recovery on one of those needs no notice.
         let is_known = old
             .roster
@@ -230,6 +248,16 @@ impl Recovery {
             notes,
         };
         Box::pin(prepared.finish()).await
+    }
+
+    /// Says how old the data of this machine's member is.
+    fn describe_own_data(&self) -> String {
+        let layout = &self.draft.layout;
+        let now_ms = support::clock::now_ms();
+        match LastQuorum::load(layout) {
+            Some(last) => last.describe(self.newest_backup.as_ref(), now_ms),
+            None => last_quorum::describe_unrecorded(layout, now_ms),
+        }
     }
 
     /// Whether the cluster knows this machine at another address.

@@ -1,5 +1,7 @@
 //! One-off instances, which run outside a function's pool, and the line protocol of `POST …/run`. See docs/adr/0077.
 
+use std::time::Duration;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
@@ -9,6 +11,9 @@ use utoipa::ToSchema;
 
 /// The longest line of a command's request or response.
 pub const LINE_BYTES_MAX: usize = 128 * 1024;
+
+/// How long a command may run.
+pub const DURATION_MAX: Duration = Duration::from_secs(86_400);
 
 /// What a one-off instance is for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

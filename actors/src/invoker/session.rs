@@ -6,16 +6,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use protocol::invocation::{BodyStream, RequestChunks, RequestStream};
-use protocol::one_off::{JsonLines, RunInput, RunOutput, json_line};
+use protocol::one_off::{DURATION_MAX, JsonLines, RunInput, RunOutput, json_line};
 use protocol::{Deadline, Invocation};
 use providers::Session;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::one_off::OneOffLaunch;
-
-/// How long a command may run.
-const DURATION_MAX: Duration = Duration::from_secs(86_400);
 
 /// An empty line is sent after this much silence, to keep proxies from closing the connection and to detect dead
 /// clients.

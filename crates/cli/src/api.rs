@@ -227,6 +227,10 @@ impl Api {
                 .connect_timeout(connect_timeout)
                 // An invocation may run for hours. Only keepalive detects that the node's machine has gone.
                 .tcp_keepalive(Duration::from_secs(15))
+                .tcp_keepalive_interval(Duration::from_secs(5))
+                // This timeout would also end a healthy connection whose receiver is busy, such as a database that
+                // works on one statement of a dump.
+                .tcp_user_timeout(None)
                 .build()
         });
         let http = http.map_err(|error| {

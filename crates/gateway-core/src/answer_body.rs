@@ -10,6 +10,10 @@ use http_body::{Body, Frame, SizeHint};
 use protocol::invocation::{Body as ReplyBody, BodyStream};
 use tokio::time::Instant;
 
+/// A response extension that lets an HTTP/1 client pause reading until this time, regardless of `limits.write_timeout`.
+#[derive(Debug, Clone, Copy)]
+pub struct ReadDeadline(pub Instant);
+
 /// The body of a response.
 #[derive(Debug)]
 pub enum AnswerBody {

@@ -83,5 +83,14 @@ where
     Box::pin(connection.close()).await
 }
 
+/// Discards input until the client closes a connection that [`serve`] has finished with.
+///
+/// The end of a response waits in the kernel until a slow client reads it. Once the socket is closed, the kernel drops
+/// it after a few minutes, or as soon as more input arrives.
+pub async fn wait_for_close(stream: &mut (impl AsyncRead + Unpin)) {
+    // A broken connection is closed too.
+    let _ = tokio::io::copy(stream, &mut tokio::io::sink()).await;
+}
+
 #[cfg(test)]
 mod tests;

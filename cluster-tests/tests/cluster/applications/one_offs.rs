@@ -1,6 +1,6 @@
 //! Instances outside a function's pool: the commands of `hearth run`, and the trial of a new secret.
 
-use std::process::{Output, Stdio};
+use std::process::{Command, Output, Stdio};
 
 use cluster_tests::commands::{self, run_with_input};
 use cluster_tests::node::hearth;
@@ -71,6 +71,78 @@ async fn command_runs_here_or_on_a_peer_and_ends_with_its_client() {
             "{answer:?}"
         );
     }
+}
+
+/// Starts two nodes with a write timeout of one second. The function `web` runs only on the second.
+async fn start_impatient_nodes() -> Sandbox {
+    let node = |disk: &str| NodeOptions {
+        env: vec![
+            ("HEARTH_NODE__LABELS__DISK".into(), disk.into()),
+            ("HEARTH_LIMITS__WRITE_TIMEOUT".into(), "1s".into()),
+        ],
+        ..NodeOptions::default()
+    };
+    let builder = Sandbox::builder().node(node("hdd")).node(node("ssd"));
+    let sandbox = Box::pin(builder.start()).await;
+    let record = sandbox.record(&Record::command("web", ["false"]).on_nodes_with("disk", "ssd"));
+    let functions = "/v1/spaces/default/functions";
+    let made = sandbox
+        .node(1)
+        .config(Method::POST, functions, Some(&record))
+        .await;
+    assert_eq!(made.status, 201, "{made:?}");
+    sandbox.wait_known("web").await;
+    sandbox
+}
+
+/// Runs a pipeline against both nodes at once, and checks the byte count that it prints. `run` stands for
+/// `hearth run web --`.
+fn check_pipeline(sandbox: &Sandbox, pipeline: &str, bytes: u32) {
+    let script = format!(r#"run() {{ "$program" --api "$api" run web -- "$@"; }}; {pipeline}"#);
+    let running = [0, 1].map(|index| {
+        let mut shell = Command::new("bash");
+        shell.args(["-o", "pipefail", "-c", &script]);
+        shell
+            .env_clear()
+            .env("PATH", std::env::var_os("PATH").unwrap());
+        shell.env("HOME", sandbox.dir());
+        shell.env("program", hearth().get_program());
+        shell.env("api", sandbox.node(index).config_url(""));
+        shell.env("bytes", bytes.to_string());
+        shell
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        shell.spawn().unwrap()
+    });
+    for output in running.map(|shell| shell.wait_with_output().unwrap()) {
+        let counted = String::from_utf8_lossy(&output.stdout).trim().parse();
+        assert!(
+            output.status.success() && counted == Ok(bytes),
+            "{output:?}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn export_waits_for_a_reader_that_pauses_beyond_the_write_timeout() {
+    let sandbox = start_impatient_nodes().await;
+    check_pipeline(
+        &sandbox,
+        "run head -c $bytes /dev/zero | (sleep 4; wc -c)",
+        16 << 20,
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_slow_statement_and_late_reader_lose_no_bytes() {
+    let sandbox = start_impatient_nodes().await;
+    let import = "head -c $bytes /dev/zero | run sh -c 'sleep 45; wc -c'";
+    check_pipeline(&sandbox, import, 64 << 20);
+    // The command exits at once. Its output waits in the sockets, while input keeps arriving.
+    let export =
+        "run head -c $bytes /dev/zero < <(while echo; do sleep 1; done) | (sleep 25; wc -c)";
+    check_pipeline(&sandbox, export, 1 << 20);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -14,14 +14,15 @@ use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use gateway_core::access::may;
 use gateway_core::revocation::Interactive;
-use gateway_core::{AuditNote, Error, GatewayState, PathParams};
+use gateway_core::{AuditNote, Error, GatewayState, PathParams, ReadDeadline};
 use http::header;
 use http1::server::FullDuplex;
 use protocol::api::Errors;
 use protocol::id::InvalidId;
 use protocol::invocation::{self, Call, RequestStream, StreamKind, TraceContext};
-use protocol::one_off::{JsonLines, OneOff, RunCommand, RunOutput, json_line};
+use protocol::one_off::{DURATION_MAX, JsonLines, OneOff, RunCommand, RunOutput, json_line};
 use protocol::{Failure, Function, FunctionId, InvocationId, Space};
+use tokio::time::Instant;
 
 const FIRST_LINE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -95,6 +96,7 @@ pub(super) async fn run(
     Ok((
         headers,
         Extension(FullDuplex),
+        Extension(ReadDeadline(Instant::now() + DURATION_MAX)),
         Extension(interactive),
         Body::from_stream(lines),
     )

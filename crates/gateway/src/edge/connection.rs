@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use gateway_core::{AnswerBody, Error};
+use gateway_core::{Error, ReadDeadline};
+use http::{HeaderValue, header};
 use http1::WhenWoken;
-use http1::server::{Activity, Options};
+use http1::server::{Activity, Incoming, Options};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
@@ -103,7 +104,7 @@ pub(super) async fn serve_secure(
 
 /// Serves one connection until it ends. When the client disconnects, its current request is dropped, and with it the invocation.
 async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
-    stream: S,
+    mut stream: S,
     streaming: StreamingState,
     client: AcceptedConnection,
     surface: Arc<Surface>,
@@ -124,29 +125,28 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
         allows_half_close: true,
         sends_date: true,
     };
-    let serving = pin!(http1::server::serve(
-        stream,
-        options,
-        &activity,
-        |request| {
-            let surface = &*surface;
-            let client = &client;
-            let streaming = &streaming;
-            async move {
-                let version = request.version();
-                let mut response = match client.policy {
-                    RequestPolicy::Served => surface.answer(request, &client.sender).await,
-                    RequestPolicy::Refused(error) => {
-                        Box::pin(surface.refuse(request, error())).await
-                    }
-                };
-                if let AnswerBody::Stream(_) | AnswerBody::Counted(..) = response.body() {
-                    response = response.map(|body| streaming.watch(body, version));
+    let handler = |request: http::Request<Incoming>| {
+        let surface = &*surface;
+        let client = &client;
+        let streaming = &streaming;
+        async move {
+            let version = request.version();
+            let mut response = match client.policy {
+                RequestPolicy::Served => surface.answer(request, &client.sender).await,
+                RequestPolicy::Refused(error) => Box::pin(surface.refuse(request, error())).await,
+            };
+            if response.body().is_streamed() {
+                response = response.map(|body| streaming.watch(body, version));
+                if let Some(ReadDeadline(deadline)) = response.extensions_mut().remove() {
+                    streaming.set_read_deadline(deadline);
+                    // The deadline must not apply to later responses.
+                    let close = HeaderValue::from_static("close");
+                    response.headers_mut().insert(header::CONNECTION, close);
                 }
-                response
             }
+            response
         }
-    ));
+    };
     let closed = pin!(async {
         close.cancelled().await;
         if surface.closing.is_cancelled() {
@@ -157,10 +157,27 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
         }
     });
     let late = pin!(activity.head_timeout(limits.head_timeout, limits.idle_timeout));
-    if let Either::Left((Err(error), _)) =
-        select(serving, WhenWoken::new(select(closed, late))).await
-    {
-        tracing::debug!(listener = surface.listener.key(), %error, "client connection failed");
+    let served = {
+        let serving = pin!(http1::server::serve(
+            &mut stream,
+            options,
+            &activity,
+            handler
+        ));
+        match select(serving, WhenWoken::new(select(closed, late))).await {
+            Either::Left((served, _)) => Some(served),
+            Either::Right(_) => None,
+        }
+    };
+    match (served, streaming.read_deadline()) {
+        (Some(Err(error)), _) => {
+            tracing::debug!(listener = surface.listener.key(), %error, "client connection failed");
+        }
+        (Some(Ok(())), Some(deadline)) => {
+            let closed = time::timeout_at(deadline, http1::server::wait_for_close(&mut stream));
+            Box::pin(cut.run_until_cancelled(closed)).await;
+        }
+        _ => {}
     }
     surface.meters.connections.decrement(1.0);
 }

@@ -24,6 +24,8 @@ struct State {
     deadline: Option<Instant>,
     /// Whether closing the connection now would make a truncated response look complete.
     is_open: bool,
+    /// Replaces the write timeout for the connection's last response.
+    read_deadline: Option<Instant>,
 }
 
 /// Clears the invocation's deadline on drop.
@@ -44,6 +46,7 @@ impl StreamingState {
         *self.0.lock() = State {
             deadline: Some(Instant::from_std(stream.deadline().instant())),
             is_open: version == Version::HTTP_10 && stream.length().is_none(),
+            read_deadline: None,
         };
         let run = DeadlineGuard(self.clone());
         AnswerBody::Stream(stream.on_end(move |ended| {
@@ -51,6 +54,15 @@ impl StreamingState {
                 run.0.0.lock().is_open = false;
             }
         }))
+    }
+
+    /// Lets the client pause for as long as it likes until `deadline`.
+    pub(super) fn set_read_deadline(&self, deadline: Instant) {
+        self.0.lock().read_deadline = Some(deadline);
+    }
+
+    pub(super) fn read_deadline(&self) -> Option<Instant> {
+        self.0.lock().read_deadline
     }
 }
 
@@ -95,6 +107,7 @@ impl WriteTimeoutStream {
         let write_deadline = *self.stalled_at.get_or_insert_with(Instant::now) + self.timeout;
         let run_deadline = self.streaming.0.lock().deadline;
         let deadline = run_deadline.map_or(write_deadline, |run| run.min(write_deadline));
+        let deadline = self.streaming.read_deadline().unwrap_or(deadline);
         let timer = (self.write_timer).get_or_insert_with(|| Box::pin(sleep_until(deadline)));
         if timer.deadline() != deadline {
             timer.as_mut().reset(deadline);

@@ -97,10 +97,20 @@ fn fingerprint(stream: &TlsStream<TcpStream>) -> Option<Fingerprint> {
     ))
 }
 
-async fn serve_member(stream: TlsStream<TcpStream>, shared: Arc<Shared>, gone: CancellationToken) {
+async fn serve_member(
+    mut stream: TlsStream<TcpStream>,
+    shared: Arc<Shared>,
+    gone: CancellationToken,
+) {
     let activity = Activity::default();
     let handler = |request| answer(&shared, request);
-    let serving = pin!(http1::server::serve(stream, OPTIONS, &activity, handler));
+    let serving = pin!(async {
+        http1::server::serve(&mut stream, OPTIONS, &activity, handler).await?;
+        // The caller reads only as fast as its own client. Keepalive ends this wait if the caller vanishes.
+        let closed = http1::server::wait_for_close(&mut stream);
+        Box::pin(shared.finishing.run_until_cancelled(closed)).await;
+        Ok(())
+    });
     let closed = pin!(gone.run_until_cancelled(async {
         shared.finishing.cancelled().await;
         if activity.close_after_request() {

@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 use blob_store::Packages;
 use boxed_async::boxed_async;
 use bytes::Bytes;
-use catalog::{Capabilities, Reader, Registry};
+use catalog::{Capabilities, NodeCapacity, Reader, Registry};
 use cluster::PeerClient;
 use futures_util::stream::{BoxStream, FuturesUnordered, StreamExt};
 use protocol::{Component, Deadline, Effect, ErrorCode, Failure};
@@ -41,6 +41,7 @@ pub struct Images {
     base_digests: Arc<BaseDigests>,
     /// Keeps the runtime alive, since the blob store holds only a weak reference.
     runtime: Option<Arc<Runtime>>,
+    own_capacity: Option<NodeCapacity>,
 }
 
 impl Images {
@@ -64,7 +65,15 @@ impl Images {
             has_durable_queue,
             base_digests: Arc::default(),
             runtime: None,
+            own_capacity: None,
         }
+    }
+
+    /// Sets this node's capacity. That of its peers comes from gossip.
+    #[must_use]
+    pub(crate) fn with_capacity(mut self, capacity: NodeCapacity) -> Self {
+        self.own_capacity = Some(capacity);
+        self
     }
 
     /// Connects the blob store to this node's runtime for as long as this resolver or a clone exists.
@@ -246,6 +255,18 @@ impl Capabilities for Images {
             .into_iter()
             .map(Into::into)
             .collect()
+    }
+
+    fn node_capacities(&self) -> Vec<NodeCapacity> {
+        let routes = self.routes.load();
+        let peers = routes.peers.iter().map(|(id, route)| NodeCapacity {
+            id: id.clone(),
+            memory_mb: route.state.load.memory_max_mb,
+            instances: route.state.load.instances_max,
+        });
+        // A starting peer has not announced its limits yet.
+        let announced = peers.filter(|peer| peer.memory_mb > 0);
+        announced.chain(self.own_capacity.clone()).collect()
     }
 
     fn nodes_without(&self, feature: protocol::Feature) -> Vec<String> {

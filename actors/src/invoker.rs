@@ -39,6 +39,7 @@ mod request_stream;
 mod run;
 mod serve;
 mod session;
+mod shortage;
 mod volumes;
 mod wait;
 mod workflow;

@@ -150,7 +150,7 @@ pub enum ReleaseStatus {
 }
 
 /// What a deploy or rollback changes.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ReleasePlan {
     /// The differences from the live release.
@@ -158,6 +158,9 @@ pub struct ReleasePlan {
     /// For a dry run: the functions that the release would invoke, or send a request to, to check their new versions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub invokes: Vec<FunctionId>,
+    /// One sentence for each volume whose data the release takes out of service.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// The new release; absent for a dry run, if nothing differs, and if a deploy was only cancelled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<ReleaseView>,

@@ -48,6 +48,11 @@ pub struct SpaceLimits {
     /// Maximum total size of volumes, in MiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volumes_mb: Option<u32>,
+    /// Maximum memory, in MiB, that members can give to instances that are never evicted: those with volumes, and one
+    /// for each function of an application that has a `scaling.min`. Defaults to half of the smallest node's memory for
+    /// instances.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub protected_mb: Option<u32>,
 }
 
 impl RateSpec {

@@ -128,6 +128,15 @@ impl Workload {
         }
     }
 
+    /// Whether a full node keeps its last instance instead of evicting it. `has_released_min` says whether an
+    /// application's release gives it a `scaling.min`.
+    pub fn is_protected(self, has_released_min: bool) -> bool {
+        match self.placement {
+            Placement::AnyNode => has_released_min,
+            Placement::VolumeNode => true,
+        }
+    }
+
     /// Whether a release gives it the defaults of a long-running program. A health check alone is not enough.
     ///
     /// Requires [`Self::with_domain`].
@@ -180,6 +189,7 @@ mod tests {
             ("stop-first", workload.stops_first()),
             ("exclusive", workload.is_exclusive_worker()),
             ("resident", workload.is_resident()),
+            ("protected", workload.is_protected(false)),
             ("defaults", workload.gets_server_defaults()),
             ("trial", workload.needs_secret_trial()),
             ("gradual", workload.rotates_secrets_gradually()),
@@ -194,10 +204,10 @@ mod tests {
     fn record_and_domain_determine_policies() {
         let volumes = json!({"data": {"path": "/data", "sizeMb": 64}});
         let server = "calls defaults trial gradual";
-        let stateful = "calls pinned stop-first resident defaults";
+        let stateful = "calls pinned stop-first resident protected defaults";
         let worker = "resident defaults gradual";
         let single = "stop-first exclusive resident defaults";
-        let database = "pinned stop-first exclusive resident defaults";
+        let database = "pinned stop-first exclusive resident protected defaults";
         for (contract, fields, without_domain, with_domain) in [
             ("stdio", json!({}), "calls", "calls gradual"),
             ("lambda", json!({}), "calls", "calls gradual"),

@@ -235,7 +235,7 @@ impl State {
         }
         // The stops that began above may already free enough for a waiting command.
         let evictions = self.capacity.evictions_for_one_off(self.inventory(), now);
-        actions.extend(self.evict(evictions, now));
+        actions.extend(self.evict(evictions, None, now));
         // Evictions shorten stops, which can make a kill due immediately.
         actions.extend(self.stops.kill_overdue(now));
         // Peers come after the local pools, which thus have the first pick of start permits and memory.
@@ -768,10 +768,16 @@ impl State {
     fn free_capacity(&mut self, key: InstanceKey, now: Instant) -> Vec<Action> {
         self.capacity.note_shortage(key);
         let evictions = self.capacity.evictions_for(self.inventory(), key, now);
-        self.evict(evictions, now)
+        self.evict(evictions, Some(key), now)
     }
 
-    fn evict(&mut self, evictions: Vec<Eviction>, now: Instant) -> Vec<Action> {
+    /// Frees capacity for the pool `for_key`, or else for a one-off instance.
+    fn evict(
+        &mut self,
+        evictions: Vec<Eviction>,
+        for_key: Option<InstanceKey>,
+        now: Instant,
+    ) -> Vec<Action> {
         let mut actions = Vec::new();
         for eviction in evictions {
             match eviction {
@@ -780,24 +786,67 @@ impl State {
                     actions.push(Action::Freezer { kind, task });
                 }
                 Eviction::DrainIfIdle(key, id, reason) => {
-                    if let Some(pool) = self.pools.pool(key) {
-                        pool.drain_if_idle(&id, reason);
+                    if self
+                        .pools
+                        .pool(key)
+                        .is_some_and(|pool| pool.drain_if_idle(&id, reason))
+                    {
+                        self.log_eviction(key, Some(&id), for_key, reason);
                     }
                     actions.extend(self.stop_drained(key, now));
                     self.stops.shorten(&id, now);
                 }
                 Eviction::Drain(key, id, reason) => {
-                    if let Some(pool) = self.pools.pool(key) {
-                        pool.drain(&id, reason);
+                    if self
+                        .pools
+                        .pool(key)
+                        .is_some_and(|pool| pool.drain(&id, reason))
+                    {
+                        self.log_eviction(key, Some(&id), for_key, reason);
                     }
                     actions.extend(self.stop_drained(key, now));
                     self.stops.shorten(&id, now);
                 }
                 Eviction::ShortenStop(id) => self.stops.shorten(&id, now),
-                Eviction::CancelStart(id) => self.starts.cancel(id),
+                Eviction::CancelStart(id, reason) => {
+                    if self.starts.cancel(id) {
+                        self.log_eviction(id.key(), None, for_key, reason);
+                    }
+                }
             }
         }
         actions
+    }
+
+    /// Logs the eviction of an instance of the pool `key`. One that is still starting has no ID.
+    fn log_eviction(
+        &self,
+        key: InstanceKey,
+        id: Option<&InstanceId>,
+        for_key: Option<InstanceKey>,
+        reason: &str,
+    ) {
+        let Some(function) = self.pools.get(key).map(PoolEntry::function) else {
+            return;
+        };
+        let needed_by = for_key.and_then(|key| self.pools.get(key)).map_or_else(
+            || "a command or secret check".to_owned(),
+            |entry| {
+                format!(
+                    "{}/{}",
+                    entry.function().space,
+                    entry.function().function_id
+                )
+            },
+        );
+        tracing::info!(
+            space = %function.space,
+            function = %function.function_id,
+            instance = id.map(tracing::field::display),
+            needed_by,
+            reason,
+            "instance evicted"
+        );
     }
 
     fn retire(&mut self, key: InstanceKey, now: Instant) -> Vec<Action> {

@@ -48,7 +48,10 @@ impl Invoker {
                         drop(span);
                         self.run(checkout, registered, invocation, attempt).await
                     }
-                    Err(error) => attempt.on_wait_error(error, registered, waited_us),
+                    Err(error) => {
+                        let error = self.explain_timeout(error, registered);
+                        attempt.on_wait_error(error, registered, waited_us)
+                    }
                 }
             }
             PoolKind::Runs(runs) => {
@@ -211,7 +214,10 @@ impl Invoker {
         let begun = Instant::now();
         let permit = match runs.permit(until).await {
             Ok(permit) => permit,
-            Err(error) => return attempt.on_wait_error(error, registered, micros(begun.elapsed())),
+            Err(error) => {
+                let error = self.explain_timeout(error, registered);
+                return attempt.on_wait_error(error, registered, micros(begun.elapsed()));
+            }
         };
         attempt.phases.queue = Some(micros(begun.elapsed()));
         if let Err(failure) = self.jobs.start(invocation, attempt).await {

@@ -225,7 +225,7 @@ impl Invoker {
                 Some(why) if error == WaitError::NotStarted => {
                     AttemptOutcome::Failed(stopped(function, why))
                 }
-                _ => attempt.on_wait_error(error, target, waited_us),
+                _ => attempt.on_wait_error(self.explain_timeout(error, target), target, waited_us),
             },
         })
     }

@@ -326,6 +326,11 @@ impl Startup {
             settings.process.allow,
             settings.queue.backend != Some(QueueBackend::Memory),
         )
+        .with_capacity(catalog::NodeCapacity {
+            id: parts.node_id.clone(),
+            memory_mb: self.budget.memory_max_mb(),
+            instances: self.budget.instances_max(),
+        })
         .with_blobs(parts.packages.as_ref(), self.registry.reader());
         let output = ClusterOutput::new(parts.outputs.clone(), routes.reader(), Arc::clone(client));
         let functions = RegisteredFunctions(self.registry.reader());

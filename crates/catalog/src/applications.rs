@@ -18,6 +18,7 @@ mod plan;
 mod retained;
 #[cfg(test)]
 mod tests;
+mod unmounted;
 mod verify;
 
 use std::collections::BTreeMap;

@@ -24,6 +24,17 @@ pub struct VolumeNode {
     pub disks: Vec<(Volume, u64)>,
 }
 
+/// The limits of a live node for all its instances together.
+#[derive(Debug, Clone)]
+pub struct NodeCapacity {
+    /// The node's ID.
+    pub id: NodeId,
+    /// `executor.memory_max`, in MiB.
+    pub memory_mb: u64,
+    /// `executor.instances_max`.
+    pub instances: u32,
+}
+
 /// What the nodes of the cluster can run.
 #[boxed_async]
 pub trait Capabilities: std::fmt::Debug + Send + Sync + 'static {
@@ -90,6 +101,11 @@ pub trait Capabilities: std::fmt::Debug + Send + Sync + 'static {
 
     /// Asks the nodes for their disks.
     async fn volume_nodes(&self) -> Vec<VolumeNode> {
+        Vec::new()
+    }
+
+    /// The capacity of each live node.
+    fn node_capacities(&self) -> Vec<NodeCapacity> {
         Vec::new()
     }
 

@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use vault::Vault;
 
 use crate::access::{AccessRules, ImageChecks};
+use crate::protected_memory::ProtectedMemory;
 use crate::quotas::Quotas;
 use crate::registry::Registry;
 use crate::snapshot::Reader;
@@ -120,6 +121,11 @@ impl Catalog {
     /// Assigns volumes to functions, and enforces their quotas and access rules.
     pub fn volumes(&self) -> VolumeRecords<'_> {
         VolumeRecords { catalog: self }
+    }
+
+    /// Limits the memory of the instances that are never evicted.
+    pub(crate) fn protected_memory(&self) -> ProtectedMemory<'_> {
+        ProtectedMemory { catalog: self }
     }
 
     /// Publishes, reads and deletes the versions of Lambda layers.

@@ -15,7 +15,7 @@
 //! | `numbers/<space>/<function>` | the versions and aliases of a function, and each write of a record that names one of its aliases; it has the number of the newest version |
 //! | `counts/<space>/<kind>` | the number of records of a kind, where it is limited and the store cannot check it |
 //! | `counts/<space>/volumes` | the sum of the sizes of the volumes |
-//! | `counts/<space>/applications` | the applications, and the records that they take |
+//! | `counts/<space>/applications` | the applications, the records that they take, and increases of the space's protected memory |
 
 use protocol::Record;
 use protocol::subscription::Method;

@@ -330,6 +330,14 @@ impl Quotas {
         Ok(own.or_else(|| default.map(|max| (max, "quotas.space_volumes_mb"))))
     }
 
+    /// Reads the limit that an admin has set on a space's protected memory, in MiB.
+    pub(crate) async fn protected_mb_max(
+        &self,
+        space: &Space,
+    ) -> Result<Option<u32>, store::Error> {
+        Ok(self.stored_limits(space).await?.protected_mb)
+    }
+
     async fn stored_limits(&self, space: &Space) -> Result<protocol::SpaceLimits, store::Error> {
         match self.0.accounts.space(space).await {
             Ok(settings) => Ok(settings.limits),

@@ -44,6 +44,11 @@ pub struct SetArgs {
     #[arg(long, value_name = "N")]
     volumes_mb: Option<u32>,
 
+    /// Maximum memory that members can give to instances that are never evicted, in MiB [default: half of the smallest
+    /// node]
+    #[arg(long, value_name = "N")]
+    protected_mb: Option<u32>,
+
     /// Host names that members may use as domains, such as `shop.org,*.example.com`; replaces the list, and '' clears
     /// it
     #[arg(long, value_name = "HOSTS", value_delimiter = ',')]
@@ -134,6 +139,7 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
         ("functions", args.functions),
         ("queued", args.queued),
         ("volumesMb", args.volumes_mb),
+        ("protectedMb", args.protected_mb),
     ];
     let mut body = Map::new();
     let events = args.events.clone().map(Value::from);

@@ -17,12 +17,15 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use self::Operation::{
-    Deploy, Drain, FailedDeploy, MemoryPressure, Restart, Rollback, SecretChange,
+    Deploy, Drain, FailedDeploy, MemoryPressure, Restart, Rollback, SecretChange, SmallerSpace,
 };
 use self::Outcome::{Kept, Overlap, Replaced, StopFirst, Stopped};
 use self::application::Application;
-use self::cluster::Cluster;
+use self::cluster::{Cluster, NODE_MEMORY_MB};
 use self::runtime::{BROKEN_BUILD, Instance, Lifetimes};
+
+/// More than a fair share of a node.
+const LARGE_MB: u32 = 768;
 
 /// Defines one test for each row of the table.
 macro_rules! table {
@@ -35,15 +38,35 @@ macro_rules! table {
 }
 
 table! {
-                                          [Deploy,    FailedDeploy, Rollback,  SecretChange, Drain,     Restart,   MemoryPressure]
-    function_lifecycle:      Function     [Overlap,   Kept,         Overlap,   Replaced,     Overlap,   Overlap,   Stopped]
-    server_lifecycle:        Server       [Overlap,   Kept,         Overlap,   Overlap,      Overlap,   Overlap,   Kept]
-    worker_lifecycle:        Worker       [Overlap,   Kept,         Overlap,   Overlap,      Overlap,   Overlap,   Kept]
-    single_worker_lifecycle: SingleWorker [StopFirst, StopFirst,    StopFirst, StopFirst,    StopFirst, StopFirst, Kept]
-    volume_server_lifecycle: VolumeServer [StopFirst, StopFirst,    StopFirst, StopFirst,    Stopped,   Kept,      Kept]
-    database_lifecycle:      Database     [StopFirst, StopFirst,    StopFirst, StopFirst,    Stopped,   Kept,      Kept]
-    lambda_rest_lifecycle:   LambdaRest   [Overlap,   Kept,         Overlap,   Overlap,      Overlap,   Overlap,   Stopped]
-    lambda_alb_lifecycle:    LambdaAlb    [Overlap,   Kept,         Overlap,   Overlap,      Overlap,   Overlap,   Stopped]
+                                          [Deploy,    FailedDeploy, Rollback,  SecretChange, Drain,     Restart,   MemoryPressure, SmallerSpace]
+    function_lifecycle:      Function     [Overlap,   Kept,         Overlap,   Replaced,     Overlap,   Overlap,   Stopped,        Stopped]
+    server_lifecycle:        Server       [Overlap,   Kept,         Overlap,   Overlap,      Overlap,   Overlap,   Kept,           Kept]
+    worker_lifecycle:        Worker       [Overlap,   Kept,         Overlap,   Overlap,      Overlap,   Overlap,   Kept,           Kept]
+    single_worker_lifecycle: SingleWorker [StopFirst, StopFirst,    StopFirst, StopFirst,    StopFirst, StopFirst, Kept,           Kept]
+    volume_server_lifecycle: VolumeServer [StopFirst, StopFirst,    StopFirst, StopFirst,    Stopped,   Kept,      Kept,           Kept]
+    database_lifecycle:      Database     [StopFirst, StopFirst,    StopFirst, StopFirst,    Stopped,   Kept,      Kept,           Kept]
+    lambda_rest_lifecycle:   LambdaRest   [Overlap,   Kept,         Overlap,   Overlap,      Overlap,   Overlap,   Stopped,        Stopped]
+    lambda_alb_lifecycle:    LambdaAlb    [Overlap,   Kept,         Overlap,   Overlap,      Overlap,   Overlap,   Stopped,        Stopped]
+}
+
+#[tokio::test(start_paused = true)]
+async fn deploy_that_does_not_fit_beside_a_database_fails_and_says_what_is_missing() {
+    let mut cluster = Cluster::start().await;
+    let application = |name: &str, kind: Kind, memory_mb: u32| {
+        let mut spec = kind.spec(name);
+        spec["function"]["placement"] = json!({"name": "n0"});
+        Application::new(name, spec, memory_mb, cluster.client(1))
+    };
+    let production = application("production", Kind::Database, LARGE_MB);
+    let staging = application("staging", Kind::Database, 512);
+    cluster.instances.track("production");
+    production.set_secret("old").await.unwrap();
+    staging.set_secret("old").await.unwrap();
+    production.deploy("v1", "live").await.unwrap();
+    let error = staging.deploy("v1", "live").await.unwrap_err().to_string();
+    assert!(error.contains("256 MiB of memory is missing"), "{error}");
+    assert_eq!(cluster.instances.running().len(), 1);
+    cluster.stop().await;
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -71,6 +94,8 @@ enum Operation {
     Restart,
     /// Calls another function that needs all the memory of the node, while the workload is idle.
     MemoryPressure,
+    /// Calls a function of another space that needs half of the node, while the workload has more than that.
+    SmallerSpace,
 }
 
 /// What happens to the instance that was running before the operation.
@@ -167,7 +192,12 @@ async fn check_cell(
 ) -> Result<()> {
     let instances = cluster.instances.clone();
     let name = format!("{kind:?}-{operation:?}").to_lowercase();
-    let mut app = Application::new(&name, kind.spec(&name), cluster.client(0));
+    let memory_mb = if operation == SmallerSpace {
+        LARGE_MB
+    } else {
+        128
+    };
+    let mut app = Application::new(&name, kind.spec(&name), memory_mb, cluster.client(0));
     instances.track(&name);
     app.set_secret("old").await?;
     app.deploy("v1", "live").await.context("first deploy")?;
@@ -190,14 +220,22 @@ async fn check_cell(
             SecretChange => app.set_secret("new").await?,
             Drain => app.client.set_drained(old.node, true).await?,
             Restart => cluster.restart(old.node).await?,
-            MemoryPressure => {
-                let fits = app.client.try_fill_memory(old.node).await?;
+            MemoryPressure | SmallerSpace => {
+                let (space, memory_mb) = if operation == SmallerSpace {
+                    ("other", NODE_MEMORY_MB / 2)
+                } else {
+                    ("default", NODE_MEMORY_MB)
+                };
+                let fits = app
+                    .client
+                    .try_take_memory(old.node, space, memory_mb)
+                    .await?;
                 ensure!(fits == (expected == Stopped), "large function ran: {fits}");
             }
         }
         instances.settle().await
     });
-    if expected == Stopped || operation == MemoryPressure {
+    if expected == Stopped || matches!(operation, MemoryPressure | SmallerSpace) {
         perform.await?;
     } else {
         app.call_during(perform).await?;

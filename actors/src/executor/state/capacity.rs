@@ -1,12 +1,11 @@
 //! Tracks the pools that cannot start an instance yet, and chooses what to evict for them.
 //!
 //! Memory is first reclaimed from frozen instances. Then the least valuable idle instances stop, and finally those of spaces
-//! that exceed their fair share.
+//! that exceed their fair share. Protected instances never do.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
-use catalog::registry::Role;
 use protocol::{InstanceId, InstanceKey};
 use tokio::time::Instant;
 
@@ -211,9 +210,7 @@ impl Capacity {
         for (key, entry) in inventory.pools.active() {
             let Some(pool) = entry
                 .pool()
-                .filter(|_| entry.workload().takes_calls())
-                // The instance that a release has started has no `min` yet.
-                .filter(|_| !(entry.is_pinned() && inventory.role(key) == Role::Candidate))
+                .filter(|_| entry.workload().takes_calls() && !entry.is_pinned())
             else {
                 continue;
             };

@@ -1,17 +1,21 @@
 //! Shares a full node fairly between spaces. A space may evict from spaces that use more than it would with one more
-//! instance.
+//! instance. Protected instances are never evicted, and a missing one may evict from any space. See docs/adr/0095.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
-use protocol::{InstanceId, InstanceKey, Space};
+use protocol::{InstanceId, InstanceKey, Space, Workload};
 use tokio::time::Instant;
 
+use super::stops::HeldCapacity;
 use super::{Inventory, PoolEntry, StartId};
 use crate::instances::pool::Transition;
 use crate::instances::{Budget, Kind, PoolKind};
 
 const DISPLACED: &str = "the node is short of capacity, and this space has more than its share";
+const DISPLACED_BY_PROTECTED: &str =
+    "the node is short of capacity, and a function with volumes or scaling.min has no instance";
 
 /// How long a start is protected from eviction.
 const START_PATIENCE: Duration = Duration::from_secs(10);
@@ -25,7 +29,7 @@ pub(super) struct Resources {
 
 /// An instance, stop, start or run that occupies capacity.
 struct Holder {
-    /// `None` for a recent start or a run, which is allowed to finish.
+    /// `None` for a protected holder, and for a recent start or a run, which is allowed to finish.
     eviction: Option<Eviction>,
     size: Resources,
     disruption: Disruption,
@@ -40,7 +44,8 @@ pub(super) enum Eviction {
     /// Stop an instance for the given reason, once its calls have finished.
     Drain(InstanceKey, InstanceId, &'static str),
     ShortenStop(InstanceId),
-    CancelStart(StartId),
+    /// Cancel a slow start for the given reason.
+    CancelStart(StartId, &'static str),
 }
 
 /// The cost of evicting a holder, lowest first.
@@ -51,8 +56,18 @@ enum Disruption {
     Idle,
     EndsAnyway,
     Busy,
-    /// No other node can run the instance.
-    HasVolumes,
+    /// The holder counts towards its space's share, but is never evicted.
+    Protected,
+}
+
+impl Holder {
+    fn protected(size: Resources) -> Self {
+        Self {
+            eviction: None,
+            size,
+            disruption: Disruption::Protected,
+        }
+    }
 }
 
 impl Resources {
@@ -92,11 +107,11 @@ impl<'a> FairShare<'a> {
     /// Whether no call waits for a pool, and one more instance would put its space above an equal share. Such a pool must
     /// not evict idle instances of other spaces, or its `scaling.min` would take back the capacity that it just gave up.
     pub(super) fn is_exceeded_without_calls(&self, entry: &PoolEntry, now: Instant) -> bool {
-        if entry.has_waiters() {
+        if entry.has_waiters() || self.lacks_protected_instance(entry) {
             return false;
         }
         let space = &entry.function().space;
-        let mut spaces = self.holders(&HashSet::new(), now);
+        let mut spaces = self.holders(&HashSet::new(), DISPLACED, now);
         let wanted = total(&spaces.remove(space).unwrap_or_default()).plus(instance_size(entry));
         let whole = Resources {
             memory_mb: self.budget.memory_max_mb(),
@@ -106,7 +121,7 @@ impl<'a> FairShare<'a> {
         self.weight(wanted) > equal_share
     }
 
-    /// Chooses the evictions that free what is `lacking`; `None` if larger spaces cannot provide enough.
+    /// Chooses the evictions that free what is `lacking`; `None` if the holders that may be evicted cannot provide enough.
     pub(super) fn evictions(
         &self,
         entry: &PoolEntry,
@@ -114,19 +129,22 @@ impl<'a> FairShare<'a> {
         idle: &HashSet<&InstanceId>,
         now: Instant,
     ) -> Option<Vec<Eviction>> {
-        let mut spaces = self.holders(idle, now);
-        let own = spaces.remove(&entry.function().space);
-        let wanted = self.weight(total(&own.unwrap_or_default()).plus(instance_size(entry)));
+        let (mut spaces, weight_min) = if self.lacks_protected_instance(entry) {
+            (self.holders(idle, DISPLACED_BY_PROTECTED, now), 0)
+        } else {
+            let mut spaces = self.holders(idle, DISPLACED, now);
+            let own = spaces.remove(&entry.function().space).unwrap_or_default();
+            (spaces, self.weight(total(&own).plus(instance_size(entry))))
+        };
         let mut evictions = Vec::new();
         while lacking != Resources::default() {
-            let weighed = spaces
-                .values_mut()
-                .map(|holders| (self.weight(total(holders)), holders));
-            let larger = weighed.filter(|(weight, _)| *weight > wanted);
-            let (_, holders) = larger.max_by_key(|(weight, holders)| {
-                let least = holders.last().map(|holder| holder.disruption);
-                (std::cmp::Reverse(least), *weight)
-            })?;
+            let larger = spaces.values_mut().filter_map(|holders| {
+                let least = holders.last()?.disruption;
+                let weight = self.weight(total(holders));
+                let may_evict = least != Disruption::Protected && weight > weight_min;
+                may_evict.then_some(((Reverse(least), weight), holders))
+            });
+            let (_, holders) = larger.max_by_key(|(rank, _)| *rank)?;
             let holder = holders.pop()?;
             lacking = lacking.minus(holder.size);
             evictions.extend(holder.eviction);
@@ -134,56 +152,113 @@ impl<'a> FairShare<'a> {
         Some(evictions)
     }
 
+    /// Whether a protected pool has no instance. Others may have taken its memory while it restarted.
+    fn lacks_protected_instance(&self, entry: &PoolEntry) -> bool {
+        self.inventory.registry.is_protected(entry.function())
+            && self.inventory.present(entry.registered().key) == 0
+    }
+
     /// Groups all holders except the `idle` instances by space. The last in each list is evicted first.
-    fn holders(&self, idle: &HashSet<&InstanceId>, now: Instant) -> BTreeMap<&Space, Vec<Holder>> {
+    fn holders(
+        &self,
+        idle: &HashSet<&InstanceId>,
+        reason: &'static str,
+        now: Instant,
+    ) -> BTreeMap<&Space, Vec<Holder>> {
         let mut spaces: BTreeMap<&Space, Vec<Holder>> = BTreeMap::new();
-        for (key, entry) in self.inventory.pools.active() {
-            let (instances, runs) = match entry.pool_kind() {
-                PoolKind::Pool(pool) => (pool.instances(), 0),
-                PoolKind::Runs(runs) => (Vec::new(), runs.running()),
-            };
-            let instances = instances
-                .into_iter()
-                .filter(|instance| !idle.contains(&instance.id));
-            let instances = instances.map(|instance| Holder {
-                size: Resources::of_instance(instance.memory_mb),
-                disruption: match (instance.is_open, instance.busy) {
-                    (false, _) => Disruption::EndsAnyway,
-                    _ if entry.is_pinned() => Disruption::HasVolumes,
-                    (true, 0) => Disruption::Idle,
-                    (true, _) => Disruption::Busy,
-                },
-                eviction: Some(Eviction::Drain(key, instance.id, DISPLACED)),
-            });
-            let transient = |eviction, disruption| Holder {
-                eviction,
-                size: instance_size(entry),
-                disruption,
-            };
-            let starts = self.inventory.starts.of_pool(key).map(|(id, since)| {
-                if now >= since + START_PATIENCE {
-                    transient(Some(Eviction::CancelStart(id)), Disruption::SlowStart)
-                } else {
-                    transient(None, Disruption::EndsAnyway)
-                }
-            });
-            let runs = (0..runs).map(|_| transient(None, Disruption::EndsAnyway));
-            for holder in instances.chain(starts).chain(runs) {
+        for (_, entry) in self.inventory.pools.active() {
+            for holder in self.holders_in(entry, idle, reason, now) {
                 let space = &entry.function().space;
                 spaces.entry(space).or_default().push(holder);
             }
         }
-        for (id, space, size) in self.inventory.stops.holders() {
-            spaces.entry(space).or_default().push(Holder {
-                eviction: Some(Eviction::ShortenStop(id.clone())),
-                size,
-                disruption: Disruption::Stopping,
-            });
+        for (id, held) in self.inventory.stops.holders() {
+            let holder = if self.is_stop_protected(held) {
+                Holder::protected(held.size)
+            } else {
+                Holder {
+                    eviction: Some(Eviction::ShortenStop(id.clone())),
+                    size: held.size,
+                    disruption: Disruption::Stopping,
+                }
+            };
+            spaces.entry(&held.space).or_default().push(holder);
         }
         for holders in spaces.values_mut() {
-            holders.sort_by_key(|holder| std::cmp::Reverse(holder.disruption));
+            holders.sort_by_key(|holder| Reverse(holder.disruption));
         }
         spaces
+    }
+
+    /// The instances, starts and runs of one pool, except the `idle` instances.
+    fn holders_in(
+        &self,
+        entry: &PoolEntry,
+        idle: &HashSet<&InstanceId>,
+        reason: &'static str,
+        now: Instant,
+    ) -> Vec<Holder> {
+        let key = entry.registered().key;
+        let (mut instances, runs) = match entry.pool_kind() {
+            PoolKind::Pool(pool) => (pool.instances(), 0),
+            PoolKind::Runs(runs) => (Vec::new(), runs.running()),
+        };
+        instances.retain(|instance| !idle.contains(&instance.id));
+        let mut starts: Vec<_> = self.inventory.starts.of_pool(key).collect();
+        let mut holders = Vec::new();
+        if self.inventory.registry.is_protected(entry.function()) {
+            // A draining instance still writes to its volumes, but no longer counts for `scaling.min`.
+            let best = instances
+                .iter()
+                .enumerate()
+                .filter(|(_, instance)| instance.is_open || entry.is_pinned())
+                .max_by_key(|(_, instance)| (!instance.is_failing, instance.busy));
+            if let Some((index, _)) = best {
+                let size = Resources::of_instance(instances.remove(index).memory_mb);
+                holders.push(Holder::protected(size));
+            } else if !starts.is_empty() {
+                starts.remove(0);
+                holders.push(Holder::protected(instance_size(entry)));
+            }
+        }
+        holders.extend(instances.into_iter().map(|instance| Holder {
+            size: Resources::of_instance(instance.memory_mb),
+            disruption: match (instance.is_open, instance.busy) {
+                (false, _) => Disruption::EndsAnyway,
+                (true, 0) => Disruption::Idle,
+                (true, _) => Disruption::Busy,
+            },
+            eviction: Some(Eviction::Drain(key, instance.id, reason)),
+        }));
+        let transient = |eviction, disruption| Holder {
+            eviction,
+            size: instance_size(entry),
+            disruption,
+        };
+        holders.extend(starts.into_iter().map(|(id, since)| {
+            if now >= since + START_PATIENCE {
+                transient(
+                    Some(Eviction::CancelStart(id, reason)),
+                    Disruption::SlowStart,
+                )
+            } else {
+                transient(None, Disruption::EndsAnyway)
+            }
+        }));
+        holders.extend((0..runs).map(|_| transient(None, Disruption::EndsAnyway)));
+        holders
+    }
+
+    /// Whether a stopping instance keeps its whole stop timeout, because it is flushing its volumes. Its function must
+    /// still claim that much memory, or slow stops could fill the node without counting towards any limit.
+    fn is_stop_protected(&self, held: &HeldCapacity) -> bool {
+        let registry = self.inventory.registry;
+        let successor = registry.active_record(&held.space, &held.function_id);
+        successor.is_some_and(|successor| {
+            let function = &successor.function;
+            Workload::of(function).is_pinned()
+                && u64::from(function.limits().memory_mb) >= held.size.memory_mb
+        })
     }
 
     /// The dominant share: the larger of the memory and instance fractions, multiplied by both limits to avoid

@@ -85,11 +85,12 @@ impl Starts {
         }
     }
 
-    /// Asks the task of a start to give up. The start counts until the task reports back.
-    pub(super) fn cancel(&self, id: StartId) {
-        if let Some(start) = self.pending.get(&id) {
-            start.cancel.cancel();
-        }
+    /// Asks the task of a start to give up. The start counts until the task reports back. Returns whether this is the
+    /// first request.
+    pub(super) fn cancel(&self, id: StartId) -> bool {
+        let start = self.pending.get(&id);
+        let running = start.filter(|start| !start.cancel.is_cancelled());
+        running.inspect(|start| start.cancel.cancel()).is_some()
     }
 
     pub(super) fn finish(&mut self, id: StartId) {

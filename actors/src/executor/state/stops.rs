@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use config::settings::ExecutorSettings;
-use protocol::{Function, InstanceId, Space};
+use protocol::{Function, FunctionId, InstanceId, Space};
 use tokio::time::Instant;
 
 use super::Action;
@@ -33,10 +33,18 @@ struct PendingStop {
     /// The configured time between the stop signal and the kill.
     grace: Duration,
     /// The resources that the instance still holds; `None` once they are promised to another pool.
-    held: Option<(Space, Resources)>,
+    held: Option<HeldCapacity>,
     /// Further evictions wait until this time.
     awaited_until: Instant,
     kill_at: Option<Instant>,
+}
+
+/// The capacity that a stopping instance occupies, and its function.
+#[derive(Debug)]
+pub(super) struct HeldCapacity {
+    pub(super) space: Space,
+    pub(super) function_id: FunctionId,
+    pub(super) size: Resources,
 }
 
 /// The longest grace period for an instance whose capacity is needed.
@@ -62,11 +70,9 @@ impl Stops {
     }
 
     /// The stopping instances whose capacity is not yet promised to another pool.
-    pub(super) fn holders(&self) -> impl Iterator<Item = (&InstanceId, &Space, Resources)> {
-        self.pending.iter().filter_map(|(id, stop)| {
-            let (space, held) = stop.held.as_ref()?;
-            Some((id, space, *held))
-        })
+    pub(super) fn holders(&self) -> impl Iterator<Item = (&InstanceId, &HeldCapacity)> {
+        let stops = self.pending.iter();
+        stops.filter_map(|(id, stop)| Some((id, stop.held.as_ref()?)))
     }
 
     pub(super) fn begin(
@@ -84,11 +90,10 @@ impl Stops {
             kind,
             since: now,
             grace,
-            held: held.map(|(function, reservation)| {
-                (
-                    function.space.clone(),
-                    Resources::of_instance(reservation.memory_mb()),
-                )
+            held: held.map(|(function, reservation)| HeldCapacity {
+                space: function.space.clone(),
+                function_id: function.function_id.clone(),
+                size: Resources::of_instance(reservation.memory_mb()),
             }),
             // Do not wait for slow stops, since a series of them would block all eviction.
             awaited_until: if grace > self.short_grace {

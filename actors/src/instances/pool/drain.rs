@@ -25,17 +25,17 @@ impl Pool {
         }
     }
 
-    /// Drains an instance, which accepts no more calls and stops when the running ones have finished.
-    pub(crate) fn drain(&self, id: &InstanceId, reason: &'static str) {
-        if let Some(instance) = self
-            .slots
-            .lock()
-            .instances
-            .iter_mut()
-            .find(|instance| instance.id == *id)
-        {
-            instance.drain(reason);
-        }
+    /// Drains an instance, which accepts no more calls and stops when the running ones have finished. Returns whether
+    /// it was not draining already.
+    pub(crate) fn drain(&self, id: &InstanceId, reason: &'static str) -> bool {
+        let mut slots = self.slots.lock();
+        let mut instances = slots.instances.iter_mut();
+        let Some(instance) = instances.find(|instance| instance.id == *id) else {
+            return false;
+        };
+        let was_draining = instance.state == PooledInstanceState::Draining;
+        instance.drain(reason);
+        !was_draining
     }
 
     /// Removes an instance, even a busy one, and returns its share of the budget.

@@ -16,6 +16,7 @@ const LABELS = Object.entries({
   functions: 'Functions',
   queued: 'Queued deliveries',
   volumesMb: 'Volume storage (MiB)',
+  protectedMb: 'Protected memory (MiB)',
 });
 
 /** @param {{ space: string }} props */
@@ -43,7 +44,7 @@ export function SpaceSettings({ space }) {
     <${DialogButton} label="Edit" title="Edit ${space}" submit="Save" onSubmit=${save}>
       <${Field} label="Events" name="events" options=${['authenticated', 'open']} defaultValue=${events}
         hint="In an open space, anyone may emit events without a credential." />
-      ${LABELS.map(([name, label]) => html`<${Field} label=${label} name=${name} type="number" min=${name === 'volumesMb' ? 0 : 1} defaultValue=${limits[name]} />`)}
+      ${LABELS.map(([name, label]) => html`<${Field} label=${label} name=${name} type="number" min=${name.endsWith('Mb') ? 0 : 1} defaultValue=${limits[name]} />`)}
     <//>
   `;
   const facts = Object.fromEntries(LABELS.map(([name, label]) => [label, limits[name] ?? 'not set']));

@@ -95,7 +95,7 @@ const DECISIONS: &[(&str, Decision, &str)] = &[
     ("package::LayerVersion", Harmless, "space name version content published_at_ms description license runtimes architectures policy"),
     ("package::Package", Harmless, "runtime code layers"),
     ("quota::RateSpec", Harmless, "per_second burst"),
-    ("quota::SpaceLimits", ACCOUNT, "rate concurrent functions queued volumes_mb"),
+    ("quota::SpaceLimits", ACCOUNT, "rate concurrent functions queued volumes_mb protected_mb"),
     ("quota::UserLimits", ACCOUNT, "rate concurrent"),
     ("release::Application", Harmless, "space name last_release live functions versions domains subscriptions schedules claim"),
     ("release::Application", Harmless, "releases retained"),

@@ -21,7 +21,7 @@ use super::deploy::Deploy;
 use super::lease::Lease;
 use super::plan::{Ownership, Planner, dropped_functions, has_new_check, has_new_command};
 use super::verify::{drop_default_job_check, invoked_functions};
-use super::{Releases, in_field};
+use super::{Releases, in_field, unmounted};
 use crate::diff::record_change;
 use crate::error::refused;
 use crate::records::describe;
@@ -83,6 +83,7 @@ struct PreparedRelease {
     claim: ApplicationClaim,
     commands: BTreeMap<FunctionId, Version>,
     rechecked: BTreeSet<FunctionId>,
+    warnings: Vec<String>,
 }
 
 impl Releases {
@@ -111,8 +112,7 @@ impl Releases {
             let cancelled = record_change("cancel", "release", &number.to_string(), Vec::new());
             let plan = ReleasePlan {
                 changes: vec![cancelled],
-                invokes: Vec::new(),
-                release: None,
+                ..ReleasePlan::default()
             };
             return Ok((plan, None));
         }
@@ -147,8 +147,8 @@ impl Releases {
             let prepared = prepared?;
             let mut plan = ReleasePlan {
                 changes: release.changes.clone(),
-                invokes: Vec::new(),
-                release: None,
+                warnings: prepared.warnings,
+                ..ReleasePlan::default()
             };
             if request.mode != ReleaseMode::Apply {
                 plan.invokes =
@@ -444,6 +444,11 @@ impl Releases {
         let mut changes: Vec<RecordChange> = planner.stage_volumes(release).boxed().await?;
         let mut commands = BTreeMap::new();
         let live = self.live_functions(&owners.application).await?;
+        if release.restores.is_none() {
+            let protected = planner.catalog.protected_memory();
+            let checked = protected.check_release(&owners.application, &live, release);
+            checked.boxed().await?;
+        }
         for (id, wanted) in &mut release.functions {
             let change = planner
                 .stage_function(owners, live.get(id), wanted, &mut claim)
@@ -514,6 +519,7 @@ impl Releases {
             claim,
             commands,
             rechecked,
+            warnings: unmounted::warnings(&self.catalog, &live, release).await?,
         })
     }
 }

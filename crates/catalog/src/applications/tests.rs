@@ -15,6 +15,7 @@ use crate::testing::TestCatalog;
 use crate::{AliasPrecondition, Backup, Capabilities, Rules};
 
 mod privileges;
+mod protected_memory;
 mod retention;
 mod rollback;
 mod scheduled_jobs;
@@ -62,6 +63,7 @@ impl Verifier for Runs {
 struct Images {
     is_closed: AtomicBool,
     lacks_user_namespaces: AtomicBool,
+    capacities: Vec<crate::NodeCapacity>,
 }
 
 #[boxed_async::boxed_async]
@@ -87,6 +89,10 @@ impl Capabilities for Images {
             available_bytes: Ok(1 << 30),
             disks: Vec::new(),
         }]
+    }
+
+    fn node_capacities(&self) -> Vec<crate::NodeCapacity> {
+        self.capacities.clone()
     }
 
     fn nodes_without(&self, feature: Feature) -> Vec<String> {

@@ -127,6 +127,21 @@ impl Registry {
         }
     }
 
+    /// Whether a full node must keep the last instance of this record. Provisioned concurrency does not protect an
+    /// instance, because a space's limit on protected memory does not count it.
+    pub fn is_protected(&self, function: &Function) -> bool {
+        let space = &function.space;
+        let id = &function.function_id;
+        let live = self
+            .application_of(space, id)
+            .and_then(|application| application.functions.get(id))
+            .filter(|live| function.version == Some(**live));
+        let has_released_min = live
+            .zip(self.versions_of(space, id))
+            .is_some_and(|(live, versions)| versions.published_with_min.contains(live));
+        function.is_pooled() && Workload::of(function).is_protected(has_released_min)
+    }
+
     /// Whether a worker must stop because a release is starting another version that must run exclusively.
     pub fn is_displaced(&self, worker: &Function) -> bool {
         let space = &worker.space;

@@ -30,6 +30,8 @@ pub struct Versions {
     pub aliases: BTreeMap<AliasName, Versioned<Alias>>,
     /// The version in service, unless the current record was changed by hand since its release.
     pub(super) same_as_current: Option<Version>,
+    /// The versions that were published with a `scaling.min`, whatever aliases and provisioned concurrency make of it.
+    pub(super) published_with_min: BTreeSet<Version>,
 }
 
 /// The versions and aliases of all functions. Entries may briefly outlive a deleted function.
@@ -323,7 +325,11 @@ impl Replica {
             Some((version, with_references(&scaled, &registry.tables, before)))
         });
         let versions = versions.collect();
+        let with_min = stored
+            .iter()
+            .filter(|(_, registered)| registered.function.scaling().min > 0);
         Versions {
+            published_with_min: with_min.map(|(version, _)| *version).collect(),
             same_as_current: current
                 .and_then(|current| same_as_current(current, &versions, &aliases)),
             versions,

@@ -63,14 +63,19 @@ impl VolumeRecords<'_> {
                 (first.node_id.clone(), first.node_name.clone())
             }
             _ => {
-                let inventory = DiskInventory::new(
-                    self.catalog.cluster.volume_nodes().await,
-                    &self.catalog.registry.load(),
-                    &of_space,
-                );
+                let nodes = self.catalog.cluster.volume_nodes().await;
+                let inventory = DiskInventory::new(nodes, &self.catalog.registry.load(), &of_space)
+                    .avoiding(self.catalog.protected_memory().nodes_too_full_for(function));
                 inventory.place(function, &own, size_mb).map_err(conflict)?
             }
         };
+        // A release checks all its functions together.
+        if !self.catalog.is_staged {
+            let protected = self.catalog.protected_memory();
+            protected
+                .check_function(function, before, &node_id, change)
+                .await?;
+        }
         let mut written = Vec::new();
         let mut changes = Vec::new();
         for (name, spec) in &function.volumes {
@@ -114,14 +119,16 @@ impl VolumeRecords<'_> {
 
     /// Requires that existing volumes are on one node, and that no other function names them.
     async fn require_unshared(self, function: &Function, volumes: &[Volume]) -> Result<(), Error> {
+        let id = &function.function_id;
         for volume in volumes {
             let name = &volume.name;
             let first = &volumes[0];
-            if volume.function_id.as_ref() != Some(&function.function_id)
+            if volume.function_id.as_ref() != Some(id)
                 && let Some(other) = self.user_of(volume).await?
             {
                 return Err(conflict(format!(
-                    "volumes.{name} belongs to function {other}, expected a name that no other function of the space uses"
+                    "volumes.{name} belongs to function {other}. To keep its data, first deploy without the volume in {other}, and \
+                     then add it to {id} under the same name. A volume with another name starts empty"
                 )));
             }
             if volume.node_id != first.node_id {

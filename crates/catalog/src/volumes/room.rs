@@ -13,6 +13,7 @@ const MIB: u64 = 1 << 20;
 pub(super) struct DiskInventory {
     nodes: Vec<VolumeNode>,
     records: BTreeMap<DiskId, Volume>,
+    avoided: Vec<NodeId>,
 }
 
 impl DiskInventory {
@@ -26,7 +27,16 @@ impl DiskInventory {
             .chain(stored)
             .map(|volume| (volume.disk.clone(), volume.clone()))
             .collect();
-        Self { nodes, records }
+        Self {
+            nodes,
+            records,
+            avoided: Vec::new(),
+        }
+    }
+
+    /// Places new volumes on these nodes only if no other has enough disk space.
+    pub(super) fn avoiding(self, avoided: Vec<NodeId>) -> Self {
+        Self { avoided, ..self }
     }
 
     /// Returns the ID and name of the node for a function's volumes. This is the node of the `existing` volumes, which
@@ -62,7 +72,10 @@ impl DiskInventory {
                 Err(why) => reasons.push(format!("node {}: {why}", node.name)),
             }
         }
-        if let Some((_, node)) = fitting.iter().max_by_key(|(available_mb, _)| *available_mb) {
+        let best = fitting
+            .iter()
+            .max_by_key(|(available_mb, node)| (!self.avoided.contains(&node.id), *available_mb));
+        if let Some((_, node)) = best {
             return Ok((node.id.clone(), node.name.clone()));
         }
         let reasons = reasons.join("; ");
@@ -168,10 +181,12 @@ mod tests {
         serde_json::from_value(record).unwrap()
     }
 
-    fn place(nodes: &[VolumeNode], stored: &[Volume], size_mb: u32) -> Result<String, String> {
+    fn function(size_mb: u32) -> Function {
         let record = json!({"type": "container", "provider": {"image": "db"}, "volumes": {"data": {"path": "/data", "sizeMb": size_mb}}});
-        let function =
-            Function::parse("default", Some("db"), record.to_string().as_bytes()).unwrap();
+        Function::parse("default", Some("db"), record.to_string().as_bytes()).unwrap()
+    }
+
+    fn place(nodes: &[VolumeNode], stored: &[Volume], size_mb: u32) -> Result<String, String> {
         let own: Vec<_> = stored
             .iter()
             .filter(|volume| volume.name.as_str() == "data")
@@ -179,7 +194,7 @@ mod tests {
             .collect();
         let inventory = DiskInventory::new(nodes.to_vec(), &Registry::default(), stored);
         inventory
-            .place(&function, &own, |_| size_mb)
+            .place(&function(size_mb), &own, |_| size_mb)
             .map(|(_, name)| name)
     }
 
@@ -193,6 +208,19 @@ mod tests {
                 .unwrap_err()
                 .contains("node a: only 250 MiB of disk space")
         );
+    }
+
+    #[test]
+    fn node_without_enough_memory_is_the_last_choice() {
+        let nodes = vec![node("a", 250, &[]), node("b", 200, &[])];
+        let inventory = DiskInventory::new(nodes, &Registry::default(), &[])
+            .avoiding(vec!["a".parse().unwrap()]);
+        for (size_mb, expected) in [(64, "b"), (220, "a")] {
+            let (_, name) = inventory
+                .place(&function(size_mb), &[], |_| size_mb)
+                .unwrap();
+            assert_eq!(name, expected);
+        }
     }
 
     #[test]

@@ -67,6 +67,7 @@ pub(crate) async fn finish(
             )?;
         }
     }
+    print_warnings(options, &plan, console);
     if !plan.invokes.is_empty() && !options.json {
         let ids: Vec<_> = plan.invokes.iter().map(FunctionId::as_str).collect();
         writeln!(
@@ -107,6 +108,14 @@ pub(crate) async fn finish(
         console.text(&result)?;
     }
     Ok(())
+}
+
+/// Prints the warnings of a plan that the command has not printed yet.
+pub(crate) fn print_warnings(options: &Options, plan: &ReleasePlan, console: &mut Console<'_>) {
+    for warning in &plan.warnings {
+        options.warnings.add(warning);
+    }
+    options.warnings.print(console);
 }
 
 fn describe(change: &RecordChange) -> String {

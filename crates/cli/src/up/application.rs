@@ -92,6 +92,8 @@ pub(super) async fn run(
     let checked = deploy.post(&deploy.spec(&unbuilt)?, DRY_RUN, console).await;
     let explain = |failure: Failure| hint_at_secret(options, application.locate(failure));
     let checked = checked.map_err(explain)?;
+    // Warn before the build, while the user can still interrupt the deploy.
+    release::print_warnings(options, &checked, console);
     let (builds, images) = if args.process {
         (deploy.build_programs(console).await?, Images::new())
     } else {

@@ -73,7 +73,7 @@ pub(super) async fn change(
     PathParams(space): PathParams<Space>,
     request: Request,
 ) -> Result<JsonLine<SpaceView>, Error> {
-    let expected = r#"{"events"?: "open" or "authenticated", "limits"?: {"rate"?: {"perSecond", "burst"?}, "concurrent"?, "functions"?, "queued"?, "volumesMb"?}, "domains"?: [HOST], "memberGroups"?: [GROUP], "viewerGroups"?: [GROUP]}"#;
+    let expected = r#"{"events"?: "open" or "authenticated", "limits"?: {"rate"?: {"perSecond", "burst"?}, "concurrent"?, "functions"?, "queued"?, "volumesMb"?, "protectedMb"?}, "domains"?: [HOST], "memberGroups"?: [GROUP], "viewerGroups"?: [GROUP]}"#;
     let change: SpaceChange = read_json(&shared, request, expected).await?;
     if change.events.is_none()
         && change.limits.is_none()

@@ -21,12 +21,12 @@ pub(super) struct Application {
 }
 
 impl Application {
-    pub(super) fn new(name: &str, mut spec: Value, client: Client) -> Self {
+    pub(super) fn new(name: &str, mut spec: Value, memory_mb: u32, client: Client) -> Self {
         let function = &mut spec["function"];
         function["type"] = json!("container");
         function["provider"]["image"] = json!("app");
         function["provider"]["secrets"] = json!([{"name": name, "env": "SECRET"}]);
-        function["limits"]["memoryMb"] = json!(128);
+        function["limits"]["memoryMb"] = json!(memory_mb);
         if function.get("worker").is_none() {
             // An idle timeout must not be mistaken for the effect of an operation.
             function["scaling"]["idleSeconds"] = json!(3600);
@@ -67,7 +67,11 @@ impl Application {
         }
         let response = match self.spec["domains"][0].as_str() {
             Some(host) => self.client.get(host).await?,
-            None => self.client.invoke(&format!("{}:live", self.name)).await?,
+            None => {
+                self.client
+                    .invoke("default", &format!("{}:live", self.name))
+                    .await?
+            }
         };
         let status = response.status();
         let body = response.text().await?;

@@ -19,7 +19,7 @@ use crate::{Node, NodeHandle};
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(90);
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
-const NODE_MEMORY_MB: u32 = 1024;
+pub(super) const NODE_MEMORY_MB: u32 = 1024;
 
 /// Tokio advances a paused clock to the next timer whenever it polls for I/O, even if a socket is ready. A timer with this
 /// period bounds each jump, so it acts as the network latency, however busy the machine is.
@@ -180,9 +180,9 @@ impl Client {
         self.http.get(url).header("host", host).send().await
     }
 
-    pub(super) async fn invoke(&self, function: &str) -> reqwest::Result<Response> {
+    pub(super) async fn invoke(&self, space: &str, function: &str) -> reqwest::Result<Response> {
         let url = format!("http://{}/invoke", self.addresses.functions);
-        let body = json!({"function_name": function, "payload": {}});
+        let body = json!({"space": space, "function_name": function, "payload": {}});
         self.http.post(url).json(&body).send().await
     }
 
@@ -196,27 +196,32 @@ impl Client {
         self.admin(method, &path, None).await.map(drop)
     }
 
-    /// Calls a temporary function that needs all the memory of a node. Returns whether it ran.
-    pub(super) async fn try_fill_memory(&self, node: usize) -> Result<bool> {
+    /// Calls a temporary function that needs this much of a node's memory. Returns whether it ran. If it did not, the
+    /// error must say what is missing.
+    pub(super) async fn try_take_memory(
+        &self,
+        node: usize,
+        space: &str,
+        memory_mb: u32,
+    ) -> Result<bool> {
         let function = json!({
             "functionId": "large",
             "type": "container",
             "provider": {"image": "app"},
             "placement": {"name": format!("n{node}")},
-            "limits": {"memoryMb": NODE_MEMORY_MB, "timeoutMs": 1000, "startTimeoutSeconds": 10},
+            "limits": {"memoryMb": memory_mb, "timeoutMs": 1000, "startTimeoutSeconds": 10},
         });
-        let path = "spaces/default/functions";
-        self.admin(Method::POST, path, Some(function)).await?;
-        let response = self.invoke("large").await?;
+        let path = format!("spaces/{space}/functions");
+        self.admin(Method::POST, &path, Some(function)).await?;
+        let response = self.invoke(space, "large").await?;
         self.admin(Method::DELETE, &format!("{path}/large"), None)
             .await?;
-        match response.status().as_u16() {
+        let status = response.status().as_u16();
+        let body = response.text().await?;
+        match status {
             200 => Ok(true),
-            429 | 503 => Ok(false),
-            status => bail!(
-                "large function returned {status}: {}",
-                response.text().await?
-            ),
+            503 if body.contains("MiB of memory is missing") => Ok(false),
+            _ => bail!("large function returned {status}: {body}"),
         }
     }
 }

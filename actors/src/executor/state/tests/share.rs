@@ -172,3 +172,71 @@ async fn start_that_does_not_become_ready_gives_way_to_a_smaller_space() {
     let next = only(fixture.started(warming.pop().unwrap(), Err(failure())));
     assert!(matches!(next, Action::Start { id, .. } if id.key() == other.key));
 }
+
+fn database(image: &str, memory_mb: u32) -> Arc<RegisteredFunction> {
+    let fields = json!({
+        "space": "production",
+        "type": "container",
+        "provider": {"image": image},
+        "worker": true,
+        "volumes": {"data": {"path": "/data", "sizeMb": 64}},
+        "limits": {"memoryMb": memory_mb, "stopTimeoutSeconds": 300},
+    });
+    registered("db", &fields)
+}
+
+#[tokio::test(start_paused = true)]
+async fn largest_space_loses_its_other_instances_but_not_its_database() {
+    let db = database("db", 512);
+    let web = in_space("production", 1);
+    let staging = in_space("staging", 2);
+    let mut fixture = StateFixture::with_budget(&[&db, &web], 512 + 128);
+    fixture.sweep_and_complete();
+    fixture.set_registry(&[&db, &web, &staging]);
+    let stops: usize = (0..4).map(|_| fixture.sweep_and_complete()).sum();
+    assert_eq!(stops, 1);
+    assert_eq!(
+        [&db, &web, &staging].map(|record| fixture.open(record)),
+        [1, 0, 1]
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn database_gets_back_the_memory_that_smaller_spaces_took_while_it_was_down() {
+    let db = database("db", 512);
+    let others = ["production", "one", "two", "three"].map(|space| in_space(space, 1));
+    let mut all: Vec<_> = others.iter().collect();
+    let mut fixture = StateFixture::with_budget(&all, 512);
+    fixture.sweep_and_complete();
+    all.push(&db);
+    fixture.set_registry(&all);
+    let stops: usize = (0..4).map(|_| fixture.sweep_and_complete()).sum();
+    assert_eq!((stops, fixture.open(&db)), (4, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_start_of_a_database_is_not_cancelled() {
+    let db = database("db", 512);
+    let other = in_space("other", 0);
+    let mut fixture = StateFixture::with_budget(&[&db, &other], 512);
+    let start = only(fixture.check_pool(&db, &HOME));
+    fixture.wait(&other, 1).await;
+    fixture.now += Duration::from_secs(60);
+    assert!(fixture.check_pool(&other, &HOME).is_empty());
+    assert!(matches!(start, Action::Start { cancel, .. } if !cancel.is_cancelled()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn database_keeps_its_stop_timeout_while_its_function_claims_the_memory() {
+    for (new_memory_mb, kills) in [(512, 0), (64, 1)] {
+        let other = in_space("other", 0);
+        let mut fixture = StateFixture::with_budget(&[&database("old", 512), &other], 512);
+        fixture.sweep_and_complete();
+        let _stopping = fixture.set_registry(&[&database("new", new_memory_mb), &other]);
+        fixture.wait(&other, 1).await;
+        fixture.check_pool(&other, &HOME);
+        let later = fixture.now + Duration::from_secs(20);
+        let actions = fixture.state.on_sweep(later, &HOME);
+        assert_eq!(killed(&actions).len(), kills, "{new_memory_mb} MiB");
+    }
+}

@@ -103,7 +103,7 @@ async fn volume_outlives_releases_and_its_application() {
     assert!(
         shop.refusal(renamed())
             .await
-            .contains("belongs to function db")
+            .contains("belongs to function db. To keep its data")
     );
     let space = Space::default_space();
     let name = "shop".parse().unwrap();
@@ -112,6 +112,61 @@ async fn volume_outlives_releases_and_its_application() {
         .unwrap();
     shop.apply(renamed()).await;
     assert_eq!(shop.volume().await.disk, disk);
+}
+
+#[tokio::test(start_paused = true)]
+async fn release_warns_of_each_volume_whose_data_leaves_its_path() {
+    let shop = Shop::with_images(Arc::default());
+    let mounting = |name: &str, path: &str| {
+        let mut spec = worker("one", &[]);
+        spec["function"]["volumes"] = json!({name: {"path": path, "sizeMb": 64}});
+        spec
+    };
+    let warnings = async |request: ReleaseRequest| {
+        let mode = ReleaseMode::DryRun;
+        let (plan, _) = shop
+            .begin(ReleaseRequest { mode, ..request })
+            .await
+            .unwrap();
+        plan.warnings.join("\n")
+    };
+    let record = mounting("data", "/data")["function"].to_string();
+    let function = Function::parse("default", Some("db"), record.as_bytes()).unwrap();
+    Box::pin(shop.node.catalog.create(function)).await.unwrap();
+    let adopt = |db: Value| spec(json!({"functions": {"db": db}, "replace": true}));
+    let unmounted = "volume data goes out of service at /data in function db;";
+    assert!(
+        warnings(adopt(worker("one", &[])))
+            .await
+            .contains(unmounted)
+    );
+    shop.apply(adopt(mounting("data", "/data"))).await;
+    for (functions, expected) in [
+        (json!({"db": database("two", 128)}), ""),
+        (json!({"db": worker("one", &[])}), unmounted),
+        (json!({"web": container("web")}), unmounted),
+        (
+            json!({"db": mounting("data", "/new")}),
+            "from /data to /new",
+        ),
+        (
+            json!({"db": mounting("books", "/data")}),
+            "empty volume books",
+        ),
+    ] {
+        let warned = warnings(deploy(functions)).await;
+        assert_eq!(warned.is_empty(), expected.is_empty(), "{warned}");
+        assert!(warned.contains(expected), "{warned}");
+    }
+    shop.apply(deploy(json!({"db": mounting("books", "/data")})))
+        .await;
+    let (plan, _) = shop
+        .begin(request(ReleaseSource::Rollback(None)))
+        .await
+        .unwrap();
+    let expected = "the data of volume books goes out of service at /data in function db, and the data of volume data \
+                    takes its place; nothing is copied or deleted";
+    assert_eq!(plan.warnings, [expected]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -69,6 +69,16 @@ fn failed_worker_is_reported_once_with_its_field() {
 }
 
 #[test]
+fn warning_of_the_plan_is_printed_once_in_its_own_line() {
+    let plan = r#"{"changes":[],"warnings":["volume data goes out of service"]}"#;
+    for flags in ["--process", "--process --dry-run"] {
+        let server = Server::new(&[("200 OK", &[], plan)]);
+        let outcome = Work::new(SHOP).run(&server, "up", flags);
+        assert_eq!(outcome.err, "warning: volume data goes out of service\n");
+    }
+}
+
+#[test]
 fn refused_application_is_not_built() {
     let work = Work::new(SHOP);
     let text = SHOP.replace('\n', "\r\n");

@@ -98,6 +98,7 @@ nav:
       - operate/volumes.md
       - operate/console.md
       - operate/logs.md
+      - operate/alerts.md
       - operate/monitoring.md
       - operate/troubleshooting.md
   - Reference:

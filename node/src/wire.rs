@@ -35,6 +35,7 @@ use crate::node::StartError;
 use crate::processors::KernelMeter;
 use crate::telemetry::Metrics;
 
+pub(crate) mod alerts;
 mod archives;
 #[cfg_attr(not(feature = "aws"), path = "wire/without_aws.rs")]
 mod aws;

@@ -94,11 +94,13 @@ pub enum Feature {
     Volumes,
     /// Nodes relay connections to `NAME.internal`, and a function names the workers that it needs.
     PrivateNames,
+    /// The cluster posts its findings to alert targets.
+    Alerts,
 }
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 45] = [
+    pub const ALL: [Self; 46] = [
         Self::DiskLimit,
         Self::StoredImages,
         Self::LoopLimit,
@@ -144,6 +146,7 @@ impl Feature {
         Self::UserNamespace,
         Self::Volumes,
         Self::PrivateNames,
+        Self::Alerts,
     ];
 
     /// The name used in gossip and messages. A released name must never change.
@@ -194,6 +197,7 @@ impl Feature {
             Self::UserNamespace => "sandbox.userNamespace",
             Self::Volumes => "volumes",
             Self::PrivateNames => "needs",
+            Self::Alerts => "alerts",
         }
     }
 

@@ -185,6 +185,18 @@ text_id!(
 );
 
 text_id!(
+    /// An alert target's name: 1 to 64 letters, digits, '-' and '_', not beginning with '-'.
+    AlertTargetName,
+    |value| match value {
+        "" => Err(("required", "an alert target's name is required")),
+        _ if !is_name(value) || value.contains('.') || value.starts_with('-') || value.len() > 64 => {
+            Err(("alerttargetname", "an alert target's name must consist of at most 64 letters, digits, '-' and '_', and cannot begin with '-'"))
+        }
+        _ => Ok(()),
+    }
+);
+
+text_id!(
     /// Names one copy of a volume's data on one node: 32 hexadecimal digits.
     DiskId,
     |value| {

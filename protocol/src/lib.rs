@@ -14,6 +14,7 @@
 //! - Only this crate computes instance keys ([`Function::instance_key`]), because all nodes must agree on which
 //!   instances are interchangeable.
 
+pub mod alert;
 pub mod api;
 pub mod application;
 pub mod certificate;
@@ -71,8 +72,8 @@ pub use feature::Feature;
 pub use function::Function;
 pub use function_url::FunctionUrl;
 pub use id::{
-    AliasName, ApplicationName, DiskId, FunctionId, Generation, InstanceId, InstanceKey,
-    InvocationId, NodeId, SecretName, Space, VolumeName,
+    AlertTargetName, AliasName, ApplicationName, DiskId, FunctionId, Generation, InstanceId,
+    InstanceKey, InvocationId, NodeId, SecretName, Space, VolumeName,
 };
 pub use invocation::{Deadline, Hop, Invocation, Phases, Reply};
 pub use jwt::JwtRequirement;

@@ -26,6 +26,7 @@ const GROUPS: &[&[&str]] = &[
         "queue",
         "plugins",
         "accounts",
+        "alerts",
         "backups",
         "certificates",
         "limits",

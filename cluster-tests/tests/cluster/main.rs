@@ -3,6 +3,7 @@
 //! Run them with nextest: some change limits of their process, so each needs a process of its own.
 
 mod actors;
+mod alerts;
 mod applications;
 mod architecture;
 mod auth_matrix;

@@ -29,7 +29,7 @@ pub(crate) fn table_kinds() -> Vec<Box<dyn TableKind>> {
 }
 
 /// The exported kinds, in import order: each record comes after the records that it refers to.
-pub(crate) const BACKUP_KINDS: [Kind; 25] = [
+pub(crate) const BACKUP_KINDS: [Kind; 26] = [
     Kind::account(user::PREFIX, check_user),
     // An import rebuilds the email index from the users.
     Kind::account(user::EMAILS_PREFIX, |_, _| Ok(())),
@@ -39,6 +39,7 @@ pub(crate) const BACKUP_KINDS: [Kind; 25] = [
     Kind::record::<SecretRecord>(),
     Kind::record::<UploadedCertificate>(),
     Kind::ACME,
+    Kind::ALERT_TARGET,
     Kind::plain(crate::layers::NUMBERS_PREFIX, check_numbers),
     Kind::record::<LayerVersion>(),
     Kind::record::<Volume>(),

@@ -8,6 +8,7 @@ use clap::Subcommand;
 
 use self::identity::{hint_at_login, hint_at_spaces, log_in, uses_login};
 use crate::admin::{self, AdminCommand};
+use crate::alert::{self, AlertCommand};
 use crate::alias::{self, AliasCommand};
 use crate::api::{self, Endpoint, Nodes};
 use crate::app::{self, AppCommand, ReleasesArgs, RollbackArgs};
@@ -225,6 +226,10 @@ pub enum Command {
     /// Diagnose problems in the cluster and suggest fixes
     #[command(after_help = doctor::AFTER_HELP)]
     Doctor,
+
+    /// Send the findings of `hearth doctor` to Slack or a webhook (admins only)
+    #[command(subcommand, after_help = EXIT_CODES)]
+    Alert(AlertCommand),
 
     /// Check whether a node is ready; exits with 0 if it is, and 1 if it is not
     #[command(after_help = EXIT_CODES)]
@@ -483,6 +488,7 @@ async fn perform(
         Command::Export(args) => backup::export(options, args, console).await,
         Command::Import(args) => backup::import(options, args, console).await,
         Command::Cluster(args) => cluster::run(options, args, console).await,
+        Command::Alert(command) => Box::pin(alert::run(options, command, console)).await,
         Command::Doctor => doctor::run(options, console).await,
         Command::Ready(args) => ready::run(options, args, console).await,
     }

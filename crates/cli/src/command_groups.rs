@@ -50,7 +50,8 @@ const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Operate a cluster",
         &[
-            "node", "settings", "ready", "doctor", "cluster", "export", "import", "simulate",
+            "node", "settings", "ready", "doctor", "alert", "cluster", "export", "import",
+            "simulate",
         ],
     ),
     (

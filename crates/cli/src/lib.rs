@@ -15,6 +15,7 @@
 //! - An error about `hearth.toml` starts with the field's path, because `manifest::document` uses it to find the line.
 
 mod admin;
+mod alert;
 mod alias;
 mod api;
 mod app;

@@ -52,7 +52,7 @@ const COMMANDS: [(SpaceUse, &[&str]); 4] = [
         "cluster token", "cluster token list", "cluster token revoke", "cluster rotate-admin-token", "cluster rotate-keys",
         "doctor", "image import", "image share", "image unshare", "image shared",
         "admin init", "admin recover", "admin create-user", "admin set-role", "admin set-password", "admin set-limits",
-        "admin delete-user",
+        "admin delete-user", "alert add", "alert list", "alert remove", "alert test",
         "cluster backup", "cluster backup schedule", "cluster backup unschedule", "cluster backup now", "volume password",
         "certificate acme enable", "certificate acme show", "certificate acme disable",
     ]),

@@ -22,6 +22,7 @@ use crate::ignored_input::{self, OnIgnoredSelector, RouteInputs};
 mod access;
 mod activity;
 mod addresses;
+mod alert_targets;
 mod aliases;
 mod applications;
 mod archives;
@@ -73,6 +74,8 @@ mod volume_password;
 mod volumes;
 mod workflows;
 
+pub use findings::send_alerts;
+
 /// Builds the routes and their OpenAPI description. `debug_kill` adds the route that kills actors.
 pub fn routes(debug_kill: bool) -> OpenApiRouter<Arc<GatewayState>> {
     let routes = OpenApiRouter::new()
@@ -105,6 +108,7 @@ pub fn routes(debug_kill: bool) -> OpenApiRouter<Arc<GatewayState>> {
         .merge(certificates::routes())
         .routes(routes!(attention::list))
         .routes(routes!(findings::list))
+        .merge(alert_targets::routes())
         .routes(routes!(archives::download, archives::upload))
         .merge(accounts())
         .merge(audit::routes())

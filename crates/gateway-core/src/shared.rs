@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use accounts::Accounts;
 use actors::invoker::CompletedInvocation;
+use alerts::Alerts;
 use background::Emitter;
 use backups::Backups;
 use catalog::{Catalog, Releases};
@@ -83,6 +84,8 @@ pub struct GatewayState {
     pub backups: OnceLock<Backups>,
     /// Backs up, restores, moves and deletes volumes.
     pub volumes: OnceLock<Arc<Volumes>>,
+    /// Posts findings to alert targets.
+    pub alerts: OnceLock<Arc<Alerts>>,
     /// The certificates of domains.
     pub certificates: certificates::Certificates,
     /// How long work may wait in the queue, unless its function says otherwise.
@@ -114,6 +117,11 @@ impl GatewayState {
     /// The volume service, unless the gateway was built without one.
     pub fn volumes(&self) -> Result<&Arc<Volumes>, Error> {
         self.volumes.get().ok_or_else(Error::plain_not_found)
+    }
+
+    /// The alert service, unless the gateway was built without one.
+    pub fn alerts(&self) -> Result<&Arc<Alerts>, Error> {
+        self.alerts.get().ok_or_else(Error::plain_not_found)
     }
 
     /// Reads and changes records.

@@ -11,6 +11,7 @@ use axum::Router;
 use background::Emitter;
 use config::Settings;
 use config::settings::{AuthMode, CertificateFiles};
+use gateway_admin::config_api::send_alerts;
 use gateway_admin::{deletion, join_tokens, releases};
 use gateway_core::body::EdgeLimits;
 use gateway_core::meters::{EventMeters, InvocationMeters};
@@ -285,6 +286,7 @@ impl Edge {
             sqs: OnceLock::new(),
             backups: OnceLock::new(),
             volumes: OnceLock::new(),
+            alerts: OnceLock::new(),
             certificates: certificates::Certificates::default(),
             queued_age_max: settings.queue.max_age,
             start_timeout: settings.node.start_timeout,
@@ -376,6 +378,13 @@ impl Edge {
         self
     }
 
+    /// Adds the alerts, which are sent for as long as the edge serves clients.
+    #[must_use]
+    pub fn with_alerts(self, alerts: Arc<alerts::Alerts>) -> Self {
+        self.shared.alerts.get_or_init(|| alerts);
+        self
+    }
+
     /// Adds the certificates of domains.
     #[must_use]
     pub fn with_certificates(self, service: certificates::Service) -> Self {
@@ -424,6 +433,8 @@ impl Edge {
             let sweep = async move { deletion::sweep(&shared, &accounts, interval).await };
             tracker.spawn(shutdown.clone().run_until_cancelled_owned(sweep));
         }
+        let alerts = send_alerts(Arc::clone(&self.shared));
+        tracker.spawn(shutdown.clone().run_until_cancelled_owned(alerts));
         let sweep = join_tokens::sweep(Arc::clone(&self.shared));
         tracker.spawn(shutdown.clone().run_until_cancelled_owned(sweep));
         let sweep = releases::sweep(Arc::clone(&self.shared));

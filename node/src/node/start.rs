@@ -207,6 +207,12 @@ impl Startup<'_> {
             drainer.restore();
             self.spawn(Box::pin(drainer.run()));
         }
+        let alerts = wire::alerts::open(
+            self.settings,
+            (self.identity.node_id(), self.is_drill),
+            (&self.store, &vault),
+            (&control.queries, membership.members()),
+        );
         let monitor =
             self.start_monitor(control, &membership, &events, certificates.clone(), vault);
         self.spawn(self.metrics.clone().run_upkeep());
@@ -231,6 +237,7 @@ impl Startup<'_> {
         let edge = self
             .edge(ports.clients, control, &events, access)
             .with_monitor(monitor)
+            .with_alerts(alerts)
             .with_machines(
                 self.agent
                     .clone()

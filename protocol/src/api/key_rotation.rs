@@ -15,4 +15,6 @@ pub struct KeyRotation {
     pub secrets: Vec<String>,
     /// The uploaded certificates, as `SPACE/HOST`. The rotation keeps them, so replace them yourself.
     pub uploaded_certificates: Vec<String>,
+    /// The names of the alert targets. The rotation keeps their URLs, so replace them yourself.
+    pub alert_targets: Vec<String>,
 }

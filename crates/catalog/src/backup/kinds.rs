@@ -1,5 +1,6 @@
 //! The kinds of exported record, with their validation and guards.
 
+use protocol::alert::AlertTarget;
 use protocol::certificate::AcmeSettings;
 use protocol::json::read_exported;
 use protocol::{Feature, Record, SecretRecord};
@@ -34,6 +35,18 @@ impl Kind {
         check: |_, value| read_exported::<AcmeSettings>(value).map(drop),
         guards: |_| Vec::new(),
         features: |_| vec![Feature::Certificates],
+    };
+
+    /// Alert targets, which belong to no space.
+    pub(crate) const ALERT_TARGET: Self = Self {
+        prefix: AlertTarget::PREFIX,
+        is_account: false,
+        check: |key, value| {
+            let target: AlertTarget = read_exported(value)?;
+            check_key(key, &AlertTarget::key_of(&target.name))
+        },
+        guards: |_| Vec::new(),
+        features: |_| vec![Feature::Alerts],
     };
 
     pub(crate) const fn record<R: Guarded>() -> Self {
@@ -138,9 +151,14 @@ fn check_record<R: Record>(key: &str, value: &mut Value) -> Result<(), String> {
         let (field, _) = why.split_once(": ").unwrap_or(("a field", ""));
         format!("{field} does not match the format of GET /v1/export")
     })?;
-    match record.key() {
-        expected if expected == key => Ok(()),
-        expected => Err(format!("its fields belong to the key {expected:?}")),
+    check_key(key, &record.key())
+}
+
+fn check_key(key: &str, expected: &str) -> Result<(), String> {
+    if key == expected {
+        Ok(())
+    } else {
+        Err(format!("its fields belong to the key {expected:?}"))
     }
 }
 

@@ -1,7 +1,8 @@
-//! Re-encrypts the secrets and uploaded private keys of an export with this cluster's data key.
+//! Re-encrypts the secrets, uploaded private keys and alert URLs of an export with this cluster's data key.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use protocol::alert::AlertTarget;
 use protocol::certificate::UploadedCertificate;
 use protocol::{Record, SecretRecord};
 use serde_json::Value;
@@ -11,7 +12,9 @@ use super::{Backup, Error, Records};
 
 /// Whether the record of a key has the fields `sealed` and `version`.
 pub(super) fn is_sealed(key: &str) -> bool {
-    key.starts_with(SecretRecord::PREFIX) || key.starts_with(UploadedCertificate::PREFIX)
+    key.starts_with(SecretRecord::PREFIX)
+        || key.starts_with(UploadedCertificate::PREFIX)
+        || key.starts_with(AlertTarget::PREFIX)
 }
 
 impl Backup {

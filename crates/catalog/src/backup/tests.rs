@@ -145,6 +145,27 @@ async fn import_reseals_uploaded_keys_and_leaves_out_issued_ones() {
     assert_eq!(opened.expose(), b"key");
 }
 
+#[tokio::test]
+async fn import_reseals_alert_urls() {
+    use base64::Engine;
+    use base64::engine::general_purpose::STANDARD;
+
+    const KEY: &str = "alerts/ops";
+    let from = backup();
+    let into = backup();
+    let sealed = STANDARD.encode(from.vault.key().await.unwrap().seal(KEY, b"url"));
+    let target = json!({"name": "ops", "format": "slack", "version": "1", "sealed": sealed, "createdAtMs": 1});
+    let value = target.to_string().into();
+    from.store.put(KEY, value, None).await.unwrap();
+    let exported = from.export().await.unwrap();
+    into.import(&exported, "test", None).await.unwrap();
+    let imported = into.export().await.unwrap();
+    let sealed = imported[KEY]["sealed"].as_str().unwrap();
+    let sealed = STANDARD.decode(sealed).unwrap();
+    let opened = into.vault.open_record(KEY, &sealed).await.unwrap();
+    assert_eq!(opened.expose(), b"url");
+}
+
 #[test]
 fn import_transactions_stay_within_etcd_limits() {
     let keys: Vec<String> = (0..120).map(|number| format!("{number:03}")).collect();

@@ -4,11 +4,15 @@
 //! A path without a type returns a `serde_json::Value`. Records such as functions and schedules stay untyped,
 //! so that a kind or field added by a newer node does not break a whole listing.
 
+use protocol::alert::{AlertTargetList, AlertTargetStatus};
 use protocol::api;
 use protocol::application::{ApplicationView, ReleasePlan, ReleaseView};
 use protocol::package::Digest;
 use protocol::workflow::Timeline;
-use protocol::{AliasName, ApplicationName, Execution, ExecutionId, FunctionId, Space, VolumeName};
+use protocol::{
+    AlertTargetName, AliasName, ApplicationName, Execution, ExecutionId, FunctionId, Space,
+    VolumeName,
+};
 
 use super::{ApiPath, types};
 use crate::credentials::IssuedTokens;
@@ -65,6 +69,10 @@ paths! {
     authority() -> types::ClusterCa = cluster() / "authority";
     acme() = cluster() / "acme";
     findings() -> api::Findings = cluster() / "findings";
+    alert_targets() -> AlertTargetList = cluster() / "alerts";
+    new_alert_target() -> AlertTargetStatus = alert_targets();
+    alert_target(name: &AlertTargetName) = alert_targets() / name;
+    test_alert_target(name: &AlertTargetName) -> AlertTargetStatus = alert_target(name) / "test";
     drain(node: &str) -> api::DrainRequested = cluster() / "nodes" / node / "drain";
     machines() -> api::Machines = cluster() / "machines";
     machine(node: &str) = machines() / node;

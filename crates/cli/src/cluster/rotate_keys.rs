@@ -60,6 +60,10 @@ fn describe(affected: &KeyRotation, is_done: bool) -> String {
             "Uploaded certificates to revoke and replace",
             &affected.uploaded_certificates,
         ),
+        (
+            "Alert URLs to revoke at their source, and to replace with `hearth alert`",
+            &affected.alert_targets,
+        ),
     ] {
         if !names.is_empty() {
             parts.push(format!("{heading}:\n  {}", names.join("\n  ")));

@@ -1,8 +1,9 @@
-//! The findings of `hearth doctor`.
+//! The findings of `hearth doctor`, for the API and for alerts.
 
 use std::sync::Arc;
 
 use axum::extract::State;
+use boxed_async::boxed_async;
 use gateway_core::{Error, GatewayState};
 use protocol::api::Findings;
 
@@ -19,10 +20,41 @@ use super::{JsonLine, issuers};
 pub(super) async fn list(
     State(shared): State<Arc<GatewayState>>,
 ) -> Result<JsonLine<Findings>, Error> {
+    collect(&shared).await.map(JsonLine)
+}
+
+/// Posts the findings to the cluster's alert targets, until the future is dropped.
+#[boxed_async]
+pub async fn send_alerts(shared: Arc<GatewayState>) {
+    if let Some(alerts) = shared.alerts.get() {
+        alerts.run(&ClusterChecks(&shared)).await;
+    }
+}
+
+struct ClusterChecks<'a>(&'a GatewayState);
+
+#[boxed_async]
+impl alerts::Checks for ClusterChecks<'_> {
+    async fn run(&self) -> Findings {
+        let mut report = collect(self.0).await.unwrap_or_default();
+        // These findings name whichever node ran the check, but an alert must keep its identity when the sender changes.
+        for finding in &mut report.findings {
+            if finding.check == issuers::CHECK {
+                finding.node = None;
+            }
+        }
+        report
+    }
+}
+
+async fn collect(shared: &GatewayState) -> Result<Findings, Error> {
     let mut report = shared.monitor()?.findings().await;
-    issuers::add_findings(&shared, &mut report).await;
+    issuers::add_findings(shared, &mut report).await;
     if let Some(volumes) = shared.volumes.get() {
         volumes.add_findings(&mut report).await;
     }
-    Ok(JsonLine(report))
+    if let Some(alerts) = shared.alerts.get() {
+        alerts.add_findings(&mut report);
+    }
+    Ok(report)
 }

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use gateway_core::{GatewayState, warnings};
 use protocol::api::{Finding, Findings, Severity};
 
-const CHECK: &str = "identity_providers";
+pub(super) const CHECK: &str = "identity_providers";
 const PROBES_MAX: usize = 64;
 
 /// Adds a warning for each of these issuers that fails.

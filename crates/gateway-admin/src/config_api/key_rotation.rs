@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use gateway_core::{Error, GatewayState};
+use protocol::Failure;
 use protocol::api::{Errors, KeyRotation};
 
 use super::JsonLine;
@@ -64,6 +65,11 @@ async fn affected(shared: &GatewayState) -> Result<KeyRotation, Error> {
     if let Some(certificates) = shared.certificates.service() {
         (affected.issued_certificates, affected.uploaded_certificates) =
             certificates.stored_names().await?;
+    }
+    if let Some(alerts) = shared.alerts.get() {
+        let targets = alerts.list().await.map_err(Failure::from)?;
+        let names = targets.iter().map(|target| target.name.to_string());
+        affected.alert_targets = names.collect();
     }
     Ok(affected)
 }

@@ -304,6 +304,7 @@ mod tests {
             "/metrics",
             "/debug/actors",
             "/v1/cluster",
+            "/v1/cluster/alerts",
             "/v1/dead-letters",
             "/v1/users",
             "/v1/audit",

@@ -1,0 +1,169 @@
+//! One node's copy of the targets and the tracker. It is kept on disk, for a start without the store or any peer.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use config::Store;
+use config::store::{Change, Entry, Follower, WatchEvent};
+use parking_lot::Mutex;
+use protocol::alert::AlertTarget;
+use serde::{Deserialize, Serialize};
+use support::failure_log::FailureLog;
+use tokio::sync::Notify;
+
+use crate::message::Notification;
+use crate::peers::encode;
+use crate::targets::decode;
+use crate::tracker::{Attempt, Tracker};
+
+const FILE: &str = "alerts.snapshot";
+
+/// What this node knows about alerts.
+#[derive(Debug)]
+pub(crate) struct Replica {
+    path: PathBuf,
+    state: Mutex<Snapshot>,
+    targets_changed: Notify,
+    state_changed: Notify,
+}
+
+/// The content of the file.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Snapshot {
+    targets: Vec<AlertTarget>,
+    tracker: Tracker,
+}
+
+impl Replica {
+    /// Reads the copy on disk. If it is missing or damaged, the replica is empty.
+    pub(crate) fn open(data_dir: &Path) -> Self {
+        let path = data_dir.join(FILE);
+        let snapshot = std::fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+        let snapshot = snapshot.unwrap_or_else(|error| {
+            if error.kind() != ErrorKind::NotFound {
+                tracing::warn!(%error, file = FILE, "alert state not read; alerts may be repeated");
+            }
+            Snapshot::default()
+        });
+        Self {
+            path,
+            state: Mutex::new(snapshot),
+            targets_changed: Notify::new(),
+            state_changed: Notify::new(),
+        }
+    }
+
+    pub(crate) fn targets(&self) -> Vec<AlertTarget> {
+        self.state.lock().targets.clone()
+    }
+
+    pub(crate) async fn wait_for_targets(&self) {
+        while self.targets().is_empty() {
+            self.targets_changed.notified().await;
+        }
+    }
+
+    pub(crate) fn tracker(&self) -> Tracker {
+        self.state.lock().tracker.clone()
+    }
+
+    pub(crate) fn pending(&self, target: &AlertTarget) -> Vec<Notification> {
+        self.state.lock().tracker.pending(target)
+    }
+
+    pub(crate) fn last_attempt(&self, target: &AlertTarget) -> Option<Attempt> {
+        self.state.lock().tracker.last_attempt(target).cloned()
+    }
+
+    pub(crate) fn update(&self, change: impl FnOnce(&mut Tracker)) {
+        let Snapshot { targets, tracker } = &mut *self.state.lock();
+        change(tracker);
+        tracker.prune(targets);
+        self.state_changed.notify_one();
+    }
+
+    /// Keeps the targets current until the future is dropped.
+    pub(crate) async fn follow_targets(&self, store: &Arc<dyn Store>) {
+        let (listing, mut follower) = Follower::start(store, AlertTarget::PREFIX).await;
+        let mut entries = BTreeMap::new();
+        let mut events = vec![WatchEvent::Reset(listing)];
+        loop {
+            for event in events {
+                apply(&mut entries, event);
+            }
+            self.set_targets(entries.values().filter_map(decode).collect());
+            events = follower.next().await;
+        }
+    }
+
+    /// Keeps the file current until the future is dropped.
+    pub(crate) async fn save_changes(&self) {
+        let mut saved = self.state.lock().fingerprint();
+        let mut failures = FailureLog::default();
+        loop {
+            self.state_changed.notified().await;
+            if self.state.lock().fingerprint() == saved {
+                continue;
+            }
+            let snapshot = self.state.lock().clone();
+            let fingerprint = snapshot.fingerprint();
+            let result = snapshot.write(self.path.clone()).await;
+            if result.is_ok() {
+                saved = fingerprint;
+            }
+            if let Some((error, _)) = failures.observe(result) {
+                tracing::warn!(%error, "alert state not saved; a restart may repeat alerts");
+            }
+        }
+    }
+
+    fn set_targets(&self, targets: Vec<AlertTarget>) {
+        let mut state = self.state.lock();
+        if targets.is_empty() {
+            state.tracker = Tracker::default();
+        }
+        state.targets = targets;
+        self.targets_changed.notify_one();
+        self.state_changed.notify_one();
+    }
+}
+
+impl Snapshot {
+    /// Replaces the file, or removes it if there are no targets.
+    async fn write(self, path: PathBuf) -> io::Result<()> {
+        let write = move || {
+            if !self.targets.is_empty() {
+                support::files::replace(&path, encode(&self))
+            } else if path.exists() {
+                std::fs::remove_file(path)
+            } else {
+                Ok(())
+            }
+        };
+        tokio::task::spawn_blocking(write).await?
+    }
+
+    /// Changes whenever the snapshot is worth writing again.
+    fn fingerprint(&self) -> (Vec<AlertTarget>, u64) {
+        (self.targets.clone(), self.tracker.fingerprint())
+    }
+}
+
+fn apply(entries: &mut BTreeMap<String, Entry>, event: WatchEvent) {
+    let changes = match event {
+        WatchEvent::Changes { changes, .. } => changes,
+        WatchEvent::Reset(listing) => {
+            entries.clear();
+            listing.entries.into_iter().map(Change::Put).collect()
+        }
+    };
+    for change in changes {
+        match change {
+            Change::Put(entry) => entries.insert(entry.key.clone(), entry),
+            Change::Deleted(key) => entries.remove(&key),
+        };
+    }
+}

@@ -1,0 +1,354 @@
+//! The alerts of one node: the operations of the API, and the rounds of checks and deliveries.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use boxed_async::boxed_async;
+use bytes::Bytes;
+use config::Store;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use protocol::alert::{AlertTarget, AlertTargetStatus, NewAlertTarget};
+use protocol::api::{Finding, Findings, Severity};
+use protocol::{AlertTargetName, NodeId};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until, timeout};
+use vault::Vault;
+
+use crate::dispatcher::Dispatcher;
+use crate::election::{Election, Role};
+use crate::message::Notification;
+use crate::peers::{Peer, Peers, Query, SyncResponse, encode};
+use crate::replica::Replica;
+use crate::targets::TargetStore;
+use crate::tracker::Observation;
+use crate::{CHECK, Error, Transport};
+
+#[cfg(test)]
+mod tests;
+
+/// A check takes up to 60 s to notice a problem, and two rounds confirm it. That leaves 20 s of two minutes for delivery.
+const ROUND_INTERVAL: Duration = Duration::from_secs(20);
+const CHECKS_TIMEOUT: Duration = Duration::from_secs(30);
+const STORE_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// For this long after a node's start, its checks may not yet have noticed a problem that outlasted the restart.
+const WARM_UP: Duration = Duration::from_secs(70);
+
+/// Runs the checks of `hearth doctor` on the whole cluster.
+#[boxed_async]
+pub trait Checks: Send + Sync {
+    /// Returns all findings, including those of [`Alerts::add_findings`].
+    async fn run(&self) -> Findings;
+}
+
+/// The dependencies of [`Alerts`].
+#[derive(Debug)]
+pub struct Args {
+    pub cluster_id: String,
+    pub node_id: NodeId,
+    pub node_name: String,
+    pub data_dir: PathBuf,
+    /// Whether the node was started for a restore drill, and so must send nothing.
+    pub is_drill: bool,
+    pub store: Arc<dyn Store>,
+    pub vault: Vault,
+    pub peers: Arc<dyn Peers>,
+    pub transport: Arc<dyn Transport>,
+    /// Returns the cluster time in milliseconds since 1970.
+    pub clock: fn() -> u64,
+}
+
+/// The alerts of one node.
+#[derive(Debug)]
+pub struct Alerts {
+    args: Arc<Args>,
+    stored: TargetStore,
+    replica: Arc<Replica>,
+    dispatcher: Dispatcher,
+    election: Mutex<Election>,
+    started: Instant,
+    round_finished: Notify,
+}
+
+impl Alerts {
+    /// Creates the service from the copy in the data directory. Nothing is sent until [`Alerts::run`].
+    pub fn new(args: Args) -> Self {
+        let args = Arc::new(args);
+        let replica = Arc::new(Replica::open(&args.data_dir));
+        Self {
+            stored: TargetStore {
+                store: Arc::clone(&args.store),
+                vault: args.vault.clone(),
+            },
+            dispatcher: Dispatcher {
+                args: Arc::clone(&args),
+                replica: Arc::clone(&replica),
+            },
+            args,
+            replica,
+            election: Mutex::default(),
+            started: Instant::now(),
+            round_finished: Notify::new(),
+        }
+    }
+
+    /// Adds a target.
+    ///
+    /// # Errors
+    /// Fails if the URL is invalid, the URL or name is taken, there are too many targets, or the store is unavailable.
+    pub async fn add(&self, new: NewAlertTarget) -> Result<AlertTargetStatus, Error> {
+        let target = self.stored.add(new, self.now_ms()).await?;
+        Ok(self.status_of(&target))
+    }
+
+    /// Removes a target.
+    ///
+    /// # Errors
+    /// Fails if it does not exist, or the store is unavailable.
+    pub async fn remove(&self, name: &AlertTargetName) -> Result<(), Error> {
+        self.stored.remove(name).await
+    }
+
+    /// Lists the targets by name.
+    ///
+    /// # Errors
+    /// Fails if the store is unavailable and this node knows no targets.
+    pub async fn list(&self) -> Result<Vec<AlertTargetStatus>, Error> {
+        let targets = self.latest_targets().await?;
+        Ok(targets
+            .iter()
+            .map(|target| self.status_of(target))
+            .collect())
+    }
+
+    /// Sends a sample alert or a heartbeat to a target. The returned status has the result.
+    ///
+    /// # Errors
+    /// Fails if the target does not exist, or the node is part of a restore drill.
+    pub async fn test(&self, name: &AlertTargetName) -> Result<AlertTargetStatus, Error> {
+        if self.args.is_drill {
+            return Err(Error::Drill);
+        }
+        let targets = self.latest_targets().await?;
+        let target = targets.iter().find(|target| target.name == *name);
+        let target = target.ok_or_else(|| Error::NotFound(name.clone()))?;
+        let sample = [Notification::sample(self.now_ms())];
+        let error = self.dispatcher.deliver(target, &sample).await.err();
+        Ok(AlertTargetStatus {
+            last_attempt_at_ms: Some(self.now_ms()),
+            error,
+            ..self.status_of(target)
+        })
+    }
+
+    /// Adds a finding for each target whose last request failed.
+    pub fn add_findings(&self, report: &mut Findings) {
+        let targets = self.replica.targets();
+        if targets.is_empty() || self.args.is_drill {
+            return;
+        }
+        report.checks.push(CHECK.to_owned());
+        for target in &targets {
+            let AlertTargetStatus { name, error, .. } = self.status_of(target);
+            report.findings.extend(error.map(|error| own_finding(
+                format!("target/{name}"),
+                format!("the last request to alert target {name} failed: {error}"),
+                format!("check the receiving service and the outgoing proxy, then run `hearth alert test {name}`; if the URL has changed, run `hearth alert remove {name}` and add the new one"),
+            )));
+        }
+        report.findings.sort();
+    }
+
+    /// Responds to a peer's query. Returns `None` if the query is not about alerts.
+    pub async fn answer(&self, query: &[u8]) -> Option<Bytes> {
+        match serde_json::from_slice(query).ok()? {
+            Query::Sync(other) => {
+                self.replica.update(|tracker| tracker.merge(other));
+                let role = self.election.lock().role();
+                let tracker = self.replica.tracker();
+                Some(encode(&SyncResponse {
+                    role,
+                    is_starting: self.is_starting(),
+                    tracker,
+                }))
+            }
+            Query::Relay { version, body } => {
+                let targets = self.replica.targets();
+                let target = targets.iter().find(|target| target.version == version)?;
+                Some(encode(&self.dispatcher.send_directly(target, body).await))
+            }
+        }
+    }
+
+    /// Sends alerts and heartbeats until the future is dropped. In a drill, it returns at once.
+    pub async fn run(&self, checks: &dyn Checks) {
+        if self.args.is_drill {
+            return;
+        }
+        // The loops are separate, so that a slow store, disk or target delays none of the others.
+        tokio::join!(
+            Box::pin(self.replica.follow_targets(&self.args.store)),
+            Box::pin(self.run_rounds(checks)),
+            Box::pin(self.run_deliveries()),
+            Box::pin(self.replica.save_changes()),
+        );
+    }
+
+    async fn run_rounds(&self, checks: &dyn Checks) {
+        // The first round waits until the node has heard from its peers.
+        let mut next = self.started + ROUND_INTERVAL;
+        loop {
+            sleep_until(next).await;
+            if self.replica.targets().is_empty() {
+                *self.election.lock() = Election::default();
+                self.replica.wait_for_targets().await;
+            }
+            next = Instant::now() + ROUND_INTERVAL;
+            if let Some(starting) = self.elect().await {
+                let observation = self.evaluate(checks, starting).await;
+                self.replica.update(|tracker| tracker.observe(&observation));
+                self.round_finished.notify_one();
+            }
+        }
+    }
+
+    /// If this node is or becomes the sender, returns the names of the nodes that are starting. A follower asks only its
+    /// sender, so that the traffic grows linearly with the cluster.
+    async fn elect(&self) -> Option<BTreeSet<String>> {
+        let sender = self.election.lock().sender().cloned();
+        let mut peers = self.args.peers.live();
+        peers.retain(|peer| Some(&peer.id) == sender.as_ref());
+        let responses = self.sync(peers).await;
+        if responses
+            .iter()
+            .any(|(_, response)| response.role == Role::Sender)
+        {
+            return None;
+        }
+        self.election.lock().stand();
+        let responses = self.sync(self.args.peers.live()).await;
+        let roles = responses
+            .iter()
+            .map(|(peer, response)| (&peer.id, response.role));
+        let mut election = self.election.lock();
+        election.decide(&self.args.node_id, roles);
+        let starting = responses
+            .into_iter()
+            .filter(|(_, response)| response.is_starting);
+        let own = self.is_starting().then(|| self.args.node_name.clone());
+        let starting = starting.map(|(peer, _)| peer.name).chain(own);
+        (election.role() == Role::Sender).then(|| starting.collect())
+    }
+
+    /// Exchanges trackers with these peers, and returns those that responded.
+    async fn sync(&self, peers: Vec<Peer>) -> Vec<(Peer, SyncResponse)> {
+        let query = &Query::Sync(self.replica.tracker());
+        let exchanges = peers.into_iter().map(|peer| async move {
+            let mut response: SyncResponse = query.ask(&*self.args.peers, &peer).await?;
+            self.replica
+                .update(|tracker| tracker.merge(std::mem::take(&mut response.tracker)));
+            Some((peer, response))
+        });
+        join_all(exchanges).await.into_iter().flatten().collect()
+    }
+
+    async fn evaluate(&self, checks: &dyn Checks, starting: BTreeSet<String>) -> Observation {
+        let dead = self.args.peers.dead_names(&self.args.node_name);
+        let (report, probe) = tokio::join!(
+            timeout(CHECKS_TIMEOUT, checks.run()),
+            timeout(
+                STORE_PROBE_TIMEOUT,
+                self.args.store.count(AlertTarget::PREFIX)
+            ),
+        );
+        Observation {
+            is_incomplete: report.is_err() || !matches!(probe, Ok(Ok(_))),
+            report: report.unwrap_or_else(|_| timeout_report()),
+            dead,
+            starting,
+            now_ms: self.now_ms(),
+        }
+    }
+
+    async fn run_deliveries(&self) {
+        loop {
+            self.round_finished.notified().await;
+            let targets = self.replica.targets();
+            let mut deliveries = Vec::new();
+            for target in &targets {
+                deliveries.push(async move {
+                    let Some(notifications) = self.dispatcher.due(target) else {
+                        return;
+                    };
+                    // The peers must know of a delivery at once, or the next sender would repeat it.
+                    let is_delivered = self
+                        .dispatcher
+                        .deliver(target, &notifications)
+                        .await
+                        .is_ok();
+                    if !is_delivered || !notifications.is_empty() {
+                        self.sync(self.args.peers.live()).await;
+                    }
+                });
+            }
+            join_all(deliveries).await;
+        }
+    }
+
+    /// Reads the targets from the store, or uses this node's copy during an outage.
+    async fn latest_targets(&self) -> Result<Vec<AlertTarget>, Error> {
+        self.stored.list().await.or_else(|error| {
+            let known = self.replica.targets();
+            if known.is_empty() {
+                Err(error)
+            } else {
+                Ok(known)
+            }
+        })
+    }
+
+    fn status_of(&self, target: &AlertTarget) -> AlertTargetStatus {
+        let attempt = self.replica.last_attempt(target);
+        AlertTargetStatus {
+            name: target.name.clone(),
+            format: target.format,
+            created_at_ms: target.created_at_ms,
+            last_attempt_at_ms: attempt.as_ref().map(|attempt| attempt.at_ms),
+            error: attempt.and_then(|attempt| attempt.error),
+        }
+    }
+
+    fn is_starting(&self) -> bool {
+        self.started.elapsed() < WARM_UP
+    }
+
+    fn now_ms(&self) -> u64 {
+        (self.args.clock)()
+    }
+}
+
+fn timeout_report() -> Findings {
+    let seconds = CHECKS_TIMEOUT.as_secs();
+    Findings {
+        checks: Vec::new(),
+        findings: vec![own_finding(
+            "checks".to_owned(),
+            format!("the checks did not finish within {seconds} s, so other alerts may be missing"),
+            "run `hearth doctor` and `hearth cluster`, and check the load on the store".to_owned(),
+        )],
+    }
+}
+
+fn own_finding(subject: String, problem: String, remedy: String) -> Finding {
+    Finding {
+        severity: Severity::Error,
+        check: CHECK.to_owned(),
+        node: None,
+        space: None,
+        subject: Some(subject),
+        problem,
+        remedy,
+    }
+}

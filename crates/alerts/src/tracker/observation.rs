@@ -1,0 +1,51 @@
+//! What one round of checks has found, and what it could have missed.
+
+use std::collections::BTreeSet;
+
+use protocol::api::Findings;
+
+use super::alert::{Alert, CONFIRM_ROUNDS};
+
+/// The check that reports a node as dead, or as not checked.
+const NODES_CHECK: &str = "nodes";
+/// A check is missing from a report if it no longer applies, but also if one of its probes timed out.
+pub(super) const SKIPPED_CHECK_ROUNDS: u32 = 2 * CONFIRM_ROUNDS;
+
+/// The input of one round.
+#[derive(Debug, Default)]
+pub(crate) struct Observation {
+    pub(crate) report: Findings,
+    /// The names of the nodes that gossip reports as dead.
+    pub(crate) dead: BTreeSet<String>,
+    /// The names of the nodes that started too recently to have noticed all their problems.
+    pub(crate) starting: BTreeSet<String>,
+    /// Whether checks may be missing because the store is unreachable or the round timed out.
+    pub(crate) is_incomplete: bool,
+    pub(crate) now_ms: u64,
+}
+
+impl Observation {
+    /// The names of the nodes that did not run their checks.
+    pub(super) fn silent_nodes(&self) -> BTreeSet<&str> {
+        let findings = self.report.findings.iter();
+        let about_nodes = findings.filter(|finding| finding.check == NODES_CHECK);
+        let unchecked = about_nodes.filter_map(|finding| finding.node.as_ref());
+        unchecked.chain(&self.dead).map(String::as_str).collect()
+    }
+
+    /// For how many rounds like this one an improvement must last. Returns `None` if this round proves nothing.
+    pub(super) fn improvement_rounds(&self, alert: &Alert, silent: &BTreeSet<&str>) -> Option<u32> {
+        let is_unknown = match alert.finding.node.as_deref() {
+            Some(_) if alert.is_reported_by_peers => false,
+            Some(node) => silent.contains(node) || self.starting.contains(node),
+            None => !self.starting.is_empty(),
+        };
+        if is_unknown {
+            None
+        } else if self.report.checks.contains(&alert.finding.check) {
+            Some(CONFIRM_ROUNDS)
+        } else {
+            (!self.is_incomplete && silent.is_empty()).then_some(SKIPPED_CHECK_ROUNDS)
+        }
+    }
+}

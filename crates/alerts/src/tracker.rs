@@ -74,8 +74,7 @@ impl Tracker {
         for (id, alert) in &mut self.alerts {
             let findings = groups.remove(id).unwrap_or_default();
             if let Some(finding) = combine(&findings) {
-                let node = finding.node.as_deref();
-                alert.is_reported_by_peers = node.is_some_and(|node| silent.contains(node));
+                alert.seen_without.clone_from(&silent);
                 alert.finding = finding;
                 alert.seen_at = clock;
             }

@@ -2,7 +2,7 @@
 //! problem has persisted or disappeared.
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::alert::AlertTarget;
 use protocol::api::Finding;
@@ -44,8 +44,8 @@ pub(super) struct Alert {
     /// The finding as it was last seen.
     pub(super) finding: Finding,
     pub(super) seen_at: u64,
-    /// Whether the finding was last seen while its node did not respond, which shows that other nodes report it.
-    pub(super) is_reported_by_peers: bool,
+    /// The nodes that did not respond when the finding was last seen, and so are not needed to see it.
+    pub(super) seen_without: BTreeSet<String>,
     /// The announced level.
     level: Level,
     /// When the level was announced; 0 before the first announcement.
@@ -70,7 +70,7 @@ impl Alert {
         Self {
             finding,
             seen_at: 0,
-            is_reported_by_peers: false,
+            seen_without: BTreeSet::new(),
             level: Level::default(),
             changed_at: 0,
             delivered: BTreeMap::new(),

@@ -26,19 +26,24 @@ pub(crate) struct Observation {
 
 impl Observation {
     /// The names of the nodes that did not run their checks.
-    pub(super) fn silent_nodes(&self) -> BTreeSet<&str> {
+    pub(super) fn silent_nodes(&self) -> BTreeSet<String> {
         let findings = self.report.findings.iter();
         let about_nodes = findings.filter(|finding| finding.check == NODES_CHECK);
         let unchecked = about_nodes.filter_map(|finding| finding.node.as_ref());
-        unchecked.chain(&self.dead).map(String::as_str).collect()
+        unchecked.chain(&self.dead).cloned().collect()
     }
 
     /// For how many rounds like this one an improvement must last. Returns `None` if this round proves nothing.
-    pub(super) fn improvement_rounds(&self, alert: &Alert, silent: &BTreeSet<&str>) -> Option<u32> {
-        let is_unknown = match alert.finding.node.as_deref() {
-            Some(_) if alert.is_reported_by_peers => false,
+    pub(super) fn improvement_rounds(
+        &self,
+        alert: &Alert,
+        silent: &BTreeSet<String>,
+    ) -> Option<u32> {
+        let is_unknown = match alert.finding.node.as_ref() {
+            Some(node) if alert.seen_without.contains(node) => false,
             Some(node) => silent.contains(node) || self.starting.contains(node),
-            None => !self.starting.is_empty(),
+            // Any node may have reported it.
+            None => !self.starting.is_empty() || !silent.is_subset(&alert.seen_without),
         };
         if is_unknown {
             None

@@ -204,6 +204,14 @@ fn finding_of_a_silent_or_starting_node_is_unknown() {
 }
 
 #[test]
+fn cluster_finding_that_disappears_with_a_node_is_unknown() {
+    let mut sender = Sender::firing([error("a"), error("b")]);
+    assert_eq!(sender.run(9, with_dead("n2", [error("b")])), NOTHING);
+    assert_eq!(sender.run(9, with_dead("n2", [])), ["Resolved b"]);
+    assert_eq!(sender.run(9, seeing([])), ["Resolved a"]);
+}
+
+#[test]
 fn finding_about_a_dead_node_resolves_while_it_is_dead() {
     let mut sender = Sender::new();
     let volume = error_on("n2", "volume");

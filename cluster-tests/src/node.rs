@@ -78,6 +78,8 @@ pub(crate) struct NodePorts {
     pub(crate) events: u16,
     pub(crate) config: u16,
     pub(crate) peer: u16,
+    /// Reserved like the others, or a node of another test could choose it while this node is down.
+    pub(crate) inner: u16,
 }
 
 impl NodePorts {
@@ -87,6 +89,7 @@ impl NodePorts {
             events: ports.take(),
             config: ports.take(),
             peer: ports.take(),
+            inner: ports.take(),
         }
     }
 }
@@ -392,6 +395,7 @@ impl Launch {
         } else {
             self.add_flags(&mut command);
         }
+        command.env("HEARTH_LISTEN__INNER_PORT", self.ports.inner.to_string());
         // Each spare of an engine costs the suite a start of a container.
         if !self
             .env

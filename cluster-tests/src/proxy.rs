@@ -133,6 +133,7 @@ mod tests {
             events: first + 1,
             config: first + 2,
             peer: first + 3,
+            inner: first + 4,
         }
     }
 

@@ -22,6 +22,7 @@ const DEFAULT_PORTS: NodePorts = NodePorts {
     events: 4000,
     config: 4001,
     peer: 7400,
+    inner: 0,
 };
 
 /// `machine.port`, `machine.etcd_client_port` and `machine.etcd_peer_port`.

@@ -143,7 +143,8 @@ impl Node {
 impl Ports {
     fn bind(settings: &Settings, identity: &Identity) -> Result<Self, StartError> {
         let clients = Listeners::bind(settings)?.with_files_max(open_files::limit());
-        let inner = InnerListener::bind(settings.listen.inner_port, identity.node_id())
+        let data_dir = &settings.node.data_dir;
+        let inner = InnerListener::bind(settings.listen.inner_port, identity.node_id(), data_dir)
             .map_err(gateway::ListenError::from)?;
         let address = settings.listen.peer;
         let peer = PeerSockets::bind(address)

@@ -1,5 +1,8 @@
 //! The inner listener, through which functions call their own node. Serves the functions and events APIs under one URL.
 
+use std::path::Path;
+
+use protocol::NodeId;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
@@ -21,15 +24,15 @@ pub struct InnerListener {
 }
 
 impl InnerListener {
-    /// Binds the listener to `port` on 127.0.0.1. If `port` is 0, derives one from the node ID, so that it is stable
-    /// across restarts.
+    /// Binds the listener to `port` on 127.0.0.1. If `port` is 0, chooses one and remembers it in `data_dir`, so that it
+    /// is stable across restarts.
     ///
     /// # Errors
     /// Fails if the port cannot be bound.
     ///
     /// # Panics
     /// Panics outside a tokio runtime.
-    pub fn bind(port: u16, node_id: &protocol::NodeId) -> Result<Self, BindError> {
+    pub fn bind(port: u16, node_id: &NodeId, data_dir: &Path) -> Result<Self, BindError> {
         let (sender, more) = mpsc::channel(WAITING_MAX);
         let bind = |port| {
             listen(
@@ -38,7 +41,7 @@ impl InnerListener {
             )
         };
         let (local, address) = match port {
-            0 => port::bind_first_of(port::of_node(node_id), bind),
+            0 => port::bind_remembered(node_id, data_dir, bind),
             port => bind(port),
         }?;
         Ok(Self {

@@ -123,7 +123,8 @@ impl Sandbox {
             Some(service) => edge.with_certificates(service),
             None => edge,
         };
-        let inner = InnerListener::bind(0, &NodeId::random()).unwrap();
+        let data_dir = tempfile::tempdir().unwrap();
+        let inner = InnerListener::bind(0, &NodeId::random(), data_dir.path()).unwrap();
         let inner_address = inner.address();
         let edge = edge.with_inner(inner, Arc::new(ScriptedCallers));
         let addresses = edge.addresses();

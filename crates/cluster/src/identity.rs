@@ -84,6 +84,15 @@ pub enum Error {
         /// The start of its content.
         found: String,
     },
+    /// The file with the node's ID is empty. A new ID would separate the node from its volumes and containers.
+    #[error(
+        "{path} is empty: write this node's ID into it, which the log line \"node started\" shows as id. \
+         Or delete the file to start as a new node, which cannot use the volumes of the old one"
+    )]
+    EmptyId {
+        /// The file.
+        path: PathBuf,
+    },
     /// The certificate could not be generated.
     #[error("could not generate this node's certificate")]
     Certificate(#[source] rcgen::Error),
@@ -193,6 +202,9 @@ fn lock(data_dir: &Path) -> Result<File, Error> {
 fn load_node_id(data_dir: &Path) -> Result<NodeId, Error> {
     let path = data_dir.join("node-id");
     if let Some(text) = read(&path)? {
+        if text.trim().is_empty() {
+            return Err(Error::EmptyId { path });
+        }
         return text
             .trim()
             .parse()
@@ -205,7 +217,8 @@ fn load_node_id(data_dir: &Path) -> Result<NodeId, Error> {
 
 fn next_generation(data_dir: &Path) -> Result<Generation, Error> {
     let path = data_dir.join("generation");
-    let stored: u64 = match read(&path)? {
+    // The stored number only guards against a clock that went back, so the node can start without it.
+    let stored: u64 = match read(&path)?.filter(|text| !text.trim().is_empty()) {
         Some(text) => text
             .trim()
             .parse()

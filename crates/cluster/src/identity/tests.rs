@@ -58,3 +58,24 @@ fn a_foreign_file_is_named_and_kept() {
     assert!(error.to_string().contains("node-id"), "{error}");
     assert_eq!(fs::read_to_string(&path).unwrap(), "not a / node id");
 }
+
+#[test]
+fn empty_generation_file_does_not_prevent_the_start() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("generation");
+    fs::write(&path, "").unwrap();
+    let before = support::clock::local_ms();
+    let Generation(generation) = Identity::load(directory.path()).unwrap().generation();
+    assert!(generation >= before);
+    assert_eq!(fs::read_to_string(path).unwrap(), format!("{generation}\n"));
+}
+
+#[test]
+fn empty_id_file_is_not_replaced_by_a_new_id() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("node-id");
+    fs::write(&path, "").unwrap();
+    let error = Identity::load(directory.path()).unwrap_err();
+    assert!(matches!(error, Error::EmptyId { .. }), "{error}");
+    assert_eq!(fs::read_to_string(&path).unwrap(), "");
+}

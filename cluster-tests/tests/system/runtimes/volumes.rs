@@ -45,6 +45,7 @@ pub(crate) async fn instance_outlives_restarts_and_stops_at_ctrl_c(host: &Host) 
     let processes = || with_environment(&format!("MARK={}\0", host.sandbox.id()));
     let shell = |line: &String| line.split_once(" sh -c")?.0.parse::<u32>().ok();
     let pid = processes().iter().find_map(shell).expect("it runs");
+    let is_native = node.data_dir().join("containers").exists();
     for signal in ["TERM", "KILL"] {
         command("kill", &["-s", signal, &node.process_id().to_string()]);
         node.exited(WAIT_MAX).await;
@@ -53,6 +54,9 @@ pub(crate) async fn instance_outlives_restarts_and_stops_at_ctrl_c(host: &Host) 
             format!("after {signal}\n"),
         )
         .expect("it still runs");
+        let unattended = format!("written once, between {signal} and the next start");
+        std::fs::write(format!("/proc/{pid}/fd/1"), format!("{unattended}\n"))
+            .expect("its output is open");
         // As a snapshot that was killed with all its processes leaves it.
         Cgroup::of_process(pid)
             .and_then(|cgroup| cgroup.freeze())
@@ -62,6 +66,9 @@ pub(crate) async fn instance_outlives_restarts_and_stops_at_ctrl_c(host: &Host) 
         wait_for_instance().await;
         host.wait_for("db", "logs", &format!("after {signal}"))
             .await;
+        if is_native {
+            host.wait_for("db", "logs", &unattended).await;
+        }
     }
     command("kill", &["-s", "INT", &node.process_id().to_string()]);
     node.exited(WAIT_MAX).await;

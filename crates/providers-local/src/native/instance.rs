@@ -38,6 +38,8 @@ pub(super) struct Instance {
     pub(super) kill: CancellationToken,
     terminate: CancellationToken,
     removed: CancellationToken,
+    /// Cancelled once the output may be read. Until a recovered container is adopted, its output stays in the pipes.
+    reads_output: CancellationToken,
     address: Option<Ipv4Addr>,
     disk: Arc<DiskUse>,
     /// The function's `limits.stopTimeoutSeconds`.
@@ -70,6 +72,7 @@ impl Instance {
             kill: CancellationToken::new(),
             terminate: CancellationToken::new(),
             removed: CancellationToken::new(),
+            reads_output: CancellationToken::new(),
             address: container.address(),
             disk: DiskUse::track(native, container, None, labels.volume_devices.clone()),
             stop_timeout: labels.stop_timeout.map(OnceLock::from).unwrap_or_default(),
@@ -89,6 +92,7 @@ impl Instance {
         token: Option<InstanceToken>,
     ) {
         *self.writer.lock() = Some(writer(native, function, self.id.as_str(), &self.running));
+        self.reads_output.cancel();
         if let Some(token) = &token {
             token.set_running(&self.running);
         }
@@ -165,6 +169,8 @@ impl Instance {
         if self.end.stop_notice.is_required() && self.cgroup.thaw().is_ok() {
             self.end.stop_notice.give().await;
         }
+        // A full pipe must not keep the program from exiting.
+        self.reads_output.cancel();
         self.terminate.cancel();
         self.end.record_loss("the instance was stopped");
         let removed = timeout(
@@ -195,13 +201,20 @@ impl Instance {
                 let exit = instance.run_to_exit(&native, &container).await;
                 // Revoke the token now: the address is already free, while reading the output may take longer.
                 *instance.token.lock() = None;
+                instance.reads_output.cancel();
                 exit
             };
             let ended = async { tokio::join!(read, run).1 };
             let exit = tokio::select! {
                 biased;
                 exit = ended => exit,
-                () = native.0.setup.stop.cancelled(), if instance.has_volumes() => return,
+                () = native.0.setup.stop.cancelled(), if instance.has_volumes() => {
+                    // The next run reads only the rest of an incomplete line.
+                    if let Some(writer) = instance.writer.lock().as_mut() {
+                        writer.flush();
+                    }
+                    return;
+                }
             };
             drop(ManuallyDrop::into_inner(keep_alive));
             instance.report(&native, exit);
@@ -212,6 +225,7 @@ impl Instance {
     }
 
     async fn read_output(&self, mut pipes: Pipes<Receiver, Receiver>) {
+        self.reads_output.cancelled().await;
         while let Some((stream, piece)) = pipes.next().await {
             let at_us = Some(now_us());
             for slice in piece.chunks(Writer::SLICE_BYTES) {

@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use tokio::process::Command;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -10,23 +11,32 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 pub(crate) const DEV_VARIABLE: &str = "STARTED_BY_HEARTH_DEV";
 const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Receives every SIGTERM and SIGINT that arrives after its creation.
+/// Receives every SIGTERM and SIGINT that arrives after its creation, and the SIGHUP of a terminal that closes.
 #[derive(Debug)]
 pub struct Signals {
     terminate: Signal,
     interrupt: Signal,
+    /// `None` if the process was started with SIGHUP ignored, as by `nohup`.
+    hangup: Option<Signal>,
+    /// False once a signal has arrived, because a closing terminal sends several. Also false under systemd, where
+    /// there is no terminal, and the service would stay down after a clean exit.
+    stops_at_hangup: bool,
     was_interrupted: bool,
 }
 
 impl Signals {
-    /// Installs handlers for both signals, so that they no longer terminate the process.
+    /// Installs handlers for the signals, so that they no longer terminate the process.
     ///
     /// # Errors
     /// Fails if the handlers cannot be installed.
     pub fn take() -> io::Result<Self> {
+        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+        let hangup = (!ignores_hangup(&status)).then(|| signal(SignalKind::hangup()));
         Ok(Self {
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,
+            hangup: hangup.transpose()?,
+            stops_at_hangup: std::env::var_os("NOTIFY_SOCKET").is_none(),
             was_interrupted: false,
         })
     }
@@ -36,13 +46,23 @@ impl Signals {
     /// # Cancel safety
     /// No signal is lost.
     pub async fn next(&mut self) {
-        tokio::select! {
-            _ = self.terminate.recv() => {}
-            _ = self.interrupt.recv() => self.was_interrupted = true,
-        }
+        let is_interrupt = loop {
+            let hangup = OptionFuture::from(self.hangup.as_mut().map(Signal::recv));
+            tokio::select! {
+                _ = self.terminate.recv() => break false,
+                _ = self.interrupt.recv() => break true,
+                Some(_) = hangup => {}
+            }
+            if self.stops_at_hangup {
+                break true;
+            }
+            tracing::info!("SIGHUP ignored; the node reads its settings only when it starts");
+        };
+        self.was_interrupted |= is_interrupt;
+        self.stops_at_hangup = false;
     }
 
-    /// Whether the node is expected to start again. Returns false after Ctrl-C, under `hearth dev`, and when systemd
+    /// Whether the node is expected to start again. Returns false after Ctrl-C or SIGHUP, under `hearth dev`, and when systemd
     /// stops the service, for example at system shutdown.
     pub async fn expects_restart(&self) -> bool {
         !self.was_interrupted
@@ -51,7 +71,7 @@ impl Signals {
     }
 }
 
-/// Resolves at SIGTERM or SIGINT.
+/// Resolves at the first of the [`Signals`].
 ///
 /// # Errors
 /// Fails if the handlers cannot be installed.
@@ -80,6 +100,13 @@ async fn is_service_stopping() -> bool {
     }
 }
 
+/// Reads the mask of ignored signals in `/proc/self/status`, whose lowest bit is SIGHUP.
+fn ignores_hangup(status: &str) -> bool {
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+    mask.is_some_and(|mask| mask & 1 == 1)
+}
+
 fn service_name(cgroups: &str) -> Option<&str> {
     let mut names = cgroups.lines().filter_map(|line| line.rsplit('/').next());
     names.find(|name| name.ends_with(".service"))
@@ -92,6 +119,14 @@ fn has_stop_job(jobs: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn hangup_stays_ignored_under_nohup() {
+        let status = |mask| format!("SigBlk:\t0000000000000001\nSigIgn:\t{mask}\n");
+        assert!(ignores_hangup(&status("0000000000001001")));
+        assert!(!ignores_hangup(&status("0000000000001000")));
+        assert!(!ignores_hangup(""));
+    }
 
     #[test]
     fn only_a_stop_job_of_the_own_service_is_a_stop() {

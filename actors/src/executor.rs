@@ -26,6 +26,7 @@ use tokio_util::task::TaskTracker;
 
 mod adopt;
 mod health_checks;
+pub(crate) mod joining;
 mod placement;
 mod start;
 mod state;
@@ -43,6 +44,7 @@ use crate::router::site_reader::SiteReader;
 use crate::secrets::SecretResolver;
 use crate::tasks::{AckGuard, Mailbox, MailboxDepth};
 use crate::volumes::LocalVolumes;
+use joining::Joining;
 use placement::Routes;
 use pool_checks::PoolChecks;
 use state::{Action, Dependencies, FreezerTask, Shutdown, StartId, State};
@@ -56,6 +58,7 @@ pub(crate) struct Args {
     pub(crate) start_timeout: Duration,
     /// The time by which gossip should have reported all peers after this node's start.
     pub(crate) joined_by: Option<Instant>,
+    pub(crate) joining: Joining,
     pub(crate) launchers: Launchers,
     pub(crate) budget: Budget,
     pub(crate) pool_checks: PoolChecks,
@@ -251,11 +254,13 @@ impl Incarnation {
         }
         let now = Instant::now();
         let routes = self.args.routes.get();
+        let awaits_peers = self.args.joining.awaits_peers(routes.peers.keys(), now);
         let placement = Routes {
             routes: &routes,
             site_reader: &self.args.site_reader,
             volumes: &self.args.volumes,
             is_joining: self.args.joined_by.is_some_and(|time| now < time),
+            awaits_peers,
         };
         match message {
             Message::RegistryChanged(_) => {

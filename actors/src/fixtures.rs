@@ -1,5 +1,6 @@
 //! Functions, instances, peers and whole nodes for the tests of this crate.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -12,6 +13,7 @@ use cluster::membership::scripted::{local_state, members};
 use cluster::membership::{LocalState, Member};
 use cluster::peer::scripted::ScriptedPeer;
 use cluster::{Members, PeerClient};
+use config::clock::Heartbeat;
 use config::store::MemoryStore;
 use config::{Revision, Settings, Store};
 use parking_lot::Mutex;
@@ -108,6 +110,18 @@ pub(crate) fn node_id(name: &str) -> NodeId {
     name.parse().unwrap()
 }
 
+/// The heartbeats in the store of the nodes with these names, separated by spaces.
+pub(crate) fn heartbeats_of(names: &str) -> BTreeMap<String, Heartbeat> {
+    let entry = |name: &str| {
+        let heartbeat = Heartbeat {
+            name: name.to_owned(),
+            secret_ids: Vec::new(),
+        };
+        (format!("scheduler/clocks/{name}"), heartbeat)
+    };
+    names.split_whitespace().map(entry).collect()
+}
+
 #[derive(Debug, Default)]
 struct RecordedState(Mutex<Option<LocalState>>);
 
@@ -150,6 +164,7 @@ pub(crate) struct TestNode {
     pub(crate) provider: FakeProvider,
     pub(crate) peers: ScriptedPeer,
     pub(crate) members: watch::Sender<Arc<Members>>,
+    pub(crate) heartbeats: watch::Sender<Option<BTreeMap<String, Heartbeat>>>,
     pub(crate) store: Arc<MemoryStore>,
     pub(crate) meter: Arc<FakeMeter>,
     requests: AtomicU32,
@@ -178,6 +193,7 @@ impl TestNode {
         let store = Arc::new(MemoryStore::new());
         let peers = ScriptedPeer::new();
         let (members, members_receiver) = watch::channel(Arc::default());
+        let heartbeats = watch::Sender::default();
         let meter = Arc::new(FakeMeter::default());
         let parts = supervisor::SupervisorArgs {
             node_id: node_id("n1"),
@@ -193,6 +209,7 @@ impl TestNode {
             remotes: crate::RemoteProviders::default(),
             outputs: Outputs::new(&settings.logs, "n1"),
             members: members_receiver,
+            heartbeats: Some(heartbeats.subscribe()),
             announce: Arc::new(RecordedState::default()),
             client: Arc::new(peers.clone()) as Arc<dyn PeerClient>,
             journal: Journal::open_file(&dir.path().join("busy")).unwrap(),
@@ -211,6 +228,7 @@ impl TestNode {
             provider,
             peers,
             members,
+            heartbeats,
             store,
             meter,
             requests: AtomicU32::new(0),

@@ -76,6 +76,7 @@ pub(crate) struct Backends<'a> {
     pub(crate) vault: Vault,
     pub(crate) client: Arc<dyn PeerClient>,
     pub(crate) membership: &'a Arc<Membership>,
+    pub(crate) heartbeats: config::clock::Heartbeats,
     pub(crate) callers: Callers,
     /// The limits of callers, functions and spaces.
     pub(crate) quotas: Quotas,
@@ -387,6 +388,7 @@ impl Backends<'_> {
             remotes,
             outputs,
             members: self.membership.members(),
+            heartbeats: Some(self.heartbeats).filter(|_| settings.store.etcd.is_used()),
             announce: Arc::clone(self.membership)
                 as Arc<dyn actors::router::announce::StateAnnouncer>,
             client: self.client,

@@ -114,6 +114,7 @@ impl Node {
             node_id: peer.id.clone(),
             generation,
             peer_address: peer.address,
+            heartbeats: None,
             base,
             store: Arc::clone(&environment.store),
             vault: catalog::testing::vault(&environment.store),

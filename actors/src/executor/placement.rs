@@ -22,6 +22,8 @@ pub(super) struct Routes<'a> {
     pub(super) volumes: &'a LocalVolumes,
     /// Whether gossip may not have reported all peers yet.
     pub(super) is_joining: bool,
+    /// Whether the store lists a live peer that gossip has not reported yet.
+    pub(super) awaits_peers: bool,
 }
 
 impl InstancePlacement for Routes<'_> {
@@ -50,6 +52,10 @@ impl InstancePlacement for Routes<'_> {
         let mut plan = plan(&sites, &site_reader.needs(function));
         // The instances of a peer that this node cannot reach still count.
         plan.on_peers = self.instances(registered.key);
+        if self.awaits_peers {
+            plan.for_min = 0;
+            plan.below_min = None;
+        }
         plan
     }
 
@@ -83,7 +89,9 @@ impl InstancePlacement for Routes<'_> {
     fn may_have_copy(&self, worker: &Function) -> bool {
         let key = worker.copies_key();
         let peers = &self.routes.peers;
-        self.is_joining || peers.values().any(|route| route.slots(key).is_some())
+        // No other node can run a worker whose volumes are here.
+        let may_be_unseen = self.awaits_peers && !Workload::of(worker).is_pinned();
+        self.is_joining || may_be_unseen || peers.values().any(|route| route.slots(key).is_some())
     }
 
     fn keys_waiting_on_peers(&self) -> BTreeSet<InstanceKey> {

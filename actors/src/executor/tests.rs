@@ -6,7 +6,7 @@ use providers::fake::FakeProvider;
 use providers::{Error as ProviderError, FoundInstance};
 use serde_json::json;
 
-use crate::fixtures::{TestNode, function, instance_id, node_id, until};
+use crate::fixtures::{TestNode, function, heartbeats_of, instance_id, node_id, until};
 
 mod freeze;
 mod memory;
@@ -181,4 +181,20 @@ async fn a_drain_stops_every_instance() {
         depths.iter().all(|actor| actor.mailbox_depth < 100),
         "{depths:?}"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn starting_node_starts_no_worker_that_an_unheard_peer_may_run() {
+    for max in [1, 5] {
+        let node = TestNode::start().await;
+        node.heartbeats.send_replace(Some(heartbeats_of("n2")));
+        let worker = json!({"worker": true, "scaling": {"min": 1, "max": max}});
+        node.register("worker", worker).await;
+        tokio::time::sleep(Duration::from_secs(25)).await;
+        assert_eq!(node.provider.counts().starts, 0);
+        node.register("echo", json!({})).await;
+        assert!(call(&node).await, "calls do not wait");
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        until("the wait is over", || node.provider.counts().starts == 2).await;
+    }
 }

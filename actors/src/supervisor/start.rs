@@ -2,13 +2,13 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use catalog::access::AccessRules;
 use catalog::registry::follow::Source;
 use catalog::snapshot::Publisher;
 use catalog::{Backup, Catalog, Quotas, Registry};
 use cluster::{LocalState, Members, PeerClient};
+use config::clock::Heartbeats;
 use config::settings::QueueBackend;
 use config::{Settings, Store};
 use protocol::NodeId;
@@ -27,6 +27,7 @@ use crate::calls::{CallMeters, RegisteredFunctions};
 use crate::condition::Condition;
 use crate::control::Control;
 use crate::executor;
+use crate::executor::joining::{JOIN_TIMEOUT, Joining};
 use crate::images::Images;
 use crate::instances::pool_checks::PoolChecks;
 use crate::instances::{Budget, Journal, Launchers, Pools};
@@ -46,9 +47,6 @@ use crate::secrets::SecretResolver;
 use crate::serving::Serving;
 use crate::view::{self, NodeView};
 use crate::volumes::{self, LocalVolumes};
-
-/// How long after its start a node of a cluster may not know all its peers; gossip settles within 1.3 s.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The dependencies of a node's control plane; the caller chooses the backends.
 #[derive(Debug)]
@@ -71,6 +69,8 @@ pub struct SupervisorArgs {
     pub outputs: Outputs,
     /// The members that gossip reports.
     pub members: watch::Receiver<Arc<Members>>,
+    /// The peers that the store reports as running; `None` if the store is not shared.
+    pub heartbeats: Option<Heartbeats>,
     /// Publishes this node's state to gossip.
     pub announce: Arc<dyn StateAnnouncer>,
     /// Calls peers.
@@ -244,6 +244,7 @@ impl Startup {
                 settings: settings.executor.clone(),
                 start_timeout: settings.node.start_timeout,
                 joined_by: self.joined_by(),
+                joining: Joining::new(parts.heartbeats.clone()),
                 launchers: parts.launchers.clone(),
                 budget: self.budget.clone(),
                 pool_checks: PoolChecks::default(),

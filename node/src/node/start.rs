@@ -170,11 +170,11 @@ impl Startup<'_> {
         let addresses = ports.clients.addresses();
         let peer_address = ports.peer.address;
         let inner_address = ports.inner.address();
-        let (vault, secret_check) = self.follow_store(&keyring, heartbeats).await?;
+        let (vault, secret_check) = self.follow_store(&keyring, heartbeats.clone()).await?;
         let membership = self.join(ports.peer.gossip, peer_address, keyring).await?;
         let queues = Queues::open(self.settings, self.identity, &membership).await?;
         let callers = Callers::new(inner_address, ports.inner.more());
-        let actors = self.start_actors(vault.clone(), &membership, &queues, &callers);
+        let actors = self.start_actors(vault.clone(), &membership, heartbeats, &queues, &callers);
         let (running, accounts, destinations) = actors.await?;
         let peer_server = self.serve_peers(ports.peer.calls, &membership, &running)?;
         let control = &running.control;
@@ -355,6 +355,7 @@ impl Startup<'_> {
         &self,
         vault: Vault,
         membership: &Arc<Membership>,
+        heartbeats: Heartbeats,
         queues: &Queues,
         callers: &Callers,
     ) -> Result<(RunningControlPlane, Accounts, Destinations), StartError> {
@@ -397,6 +398,7 @@ impl Startup<'_> {
             vault,
             client,
             membership,
+            heartbeats,
             callers: callers.clone(),
             quotas,
             outbound,

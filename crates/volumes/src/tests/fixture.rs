@@ -248,6 +248,7 @@ impl Cluster {
             settings: Arc::clone(&settings),
             node_id: node_id.clone(),
             generation: Generation(1),
+            heartbeats: None,
             peer_address: ([127, 0, 0, 1], 1).into(),
             base: local_state(name),
             store: Arc::clone(&store),

@@ -10,6 +10,7 @@ use protocol::api::DrainProgress;
 use protocol::{Function, FunctionId, Space};
 use providers::Error;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use crate::processors::{CpuMeter, Pressure};
 
@@ -31,6 +32,7 @@ struct Shared {
     is_marked: AtomicBool,
     /// Whether `State::drain` is set, for the invoker.
     is_drained: AtomicBool,
+    streams_closing: CancellationToken,
     state: Mutex<State>,
 }
 
@@ -61,6 +63,7 @@ impl Condition {
             is_leaving: AtomicBool::new(false),
             is_marked: AtomicBool::new(false),
             is_drained: AtomicBool::new(false),
+            streams_closing: CancellationToken::new(),
             state: Mutex::default(),
         }));
         condition.measure(0.0);
@@ -122,6 +125,11 @@ impl Condition {
     /// Whether an admin's drain keeps instances off this node.
     pub(crate) fn is_drained(&self) -> bool {
         self.0.is_drained.load(Ordering::Relaxed)
+    }
+
+    /// Cancelled when WebSockets and event streams must close without a grace period.
+    pub(crate) fn streams_closing(&self) -> &CancellationToken {
+        &self.0.streams_closing
     }
 
     /// Records the outcome of an instance start.

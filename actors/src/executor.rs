@@ -106,8 +106,19 @@ pub(crate) enum Message {
         Result<Vec<FoundInstance>, ProviderError>,
     ),
     InstanceAdopted(Kind, Box<FoundInstance>, Result<Arc<dyn Invoke>, Failure>),
-    Drain,
-    Remaining(RpcReplyPort<usize>),
+    /// Begins or continues a step of the shutdown. The reply is 0 once the step is complete.
+    Drain(DrainStep, RpcReplyPort<usize>),
+}
+
+/// Which instances a shutdown stops next.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum DrainStep {
+    /// The workers without a port, while all other pools keep serving.
+    Workers,
+    /// All instances, each private name after its possible clients.
+    InOrder,
+    /// All instances at once.
+    Rest,
 }
 
 pub(crate) struct Executor;
@@ -326,19 +337,29 @@ impl Incarnation {
                 self.state
                     .on_adopted(kind, &found, result, (now, SystemTime::now()), &placement)
             }
-            Message::Drain => {
-                let shutdown = if self.args.volumes.is_kept_running() {
-                    Shutdown::KeepPinned
-                } else {
-                    Shutdown::StopAll
-                };
-                self.state.on_drain(shutdown, now)
-            }
-            Message::Remaining(reply) => {
+            Message::Drain(step, reply) => {
+                let (actions, remaining) = self.drain(step, now);
                 // When the port is closed, the caller no longer waits.
-                let _ = reply.send(self.state.remaining());
-                Vec::new()
+                let _ = reply.send(remaining);
+                actions
             }
+        }
+    }
+
+    fn drain(&mut self, step: DrainStep, now: Instant) -> (Vec<Action>, usize) {
+        let shutdown = if self.args.volumes.is_kept_running() {
+            Shutdown::KeepPinned
+        } else {
+            Shutdown::StopAll
+        };
+        let state = &mut self.state;
+        match step {
+            DrainStep::Workers => (
+                state.stop_workers(shutdown, now),
+                state.remaining_workers(shutdown),
+            ),
+            DrainStep::InOrder => (state.stop_in_order(shutdown, now), state.remaining()),
+            DrainStep::Rest => (state.on_drain(shutdown, now), state.remaining()),
         }
     }
 

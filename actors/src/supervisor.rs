@@ -20,7 +20,7 @@ pub mod start;
 pub use start::{RunningControlPlane, StartError, SupervisorArgs, start};
 
 use crate::actor_table::{ActorTable, Name};
-use crate::executor::{self, Executor};
+use crate::executor::{self, DrainStep, Executor};
 use crate::registry_cache::{self, RegistryCache};
 use crate::router::{self, Router};
 
@@ -167,28 +167,38 @@ pub(crate) async fn stop(
     deadline: Instant,
 ) {
     actor_table.stop();
-    if let Some(executor) = actor_table.executor() {
-        let _ = executor.cast(executor::Message::Drain);
-        let mut backoff = Backoff::capped(Duration::from_millis(10), Duration::from_millis(200));
-        while Instant::now() < deadline {
-            let timeout = duration_ms(CALL_TIMEOUT);
-            match ractor::call_t!(executor, executor::Message::Remaining, timeout) {
-                Ok(0) => break,
-                Ok(remaining) => tracing::debug!(remaining, "waiting for instances to stop"),
-                Err(error) => {
-                    tracing::warn!(%error, "executor unreachable, leaving instances to the next start");
-                    break;
-                }
-            }
-            backoff.sleep().await;
-        }
-    }
+    drain(actor_table, DrainStep::Rest, deadline).await;
     for name in Name::CHILDREN.into_iter().rev() {
         if let Some(cell) = actor_table.cell(name) {
             let _ = cell.stop_and_wait(None, Some(CALL_TIMEOUT)).await;
         }
     }
     let _ = supervisor.stop_and_wait(None, Some(CALL_TIMEOUT)).await;
+}
+
+/// Begins a step of the shutdown, even after the deadline, and repeats it until it is complete or the deadline passes.
+async fn drain(actor_table: &ActorTable, step: DrainStep, deadline: Instant) {
+    let Some(executor) = actor_table.executor() else {
+        return;
+    };
+    let mut backoff = Backoff::capped(Duration::from_millis(10), Duration::from_millis(200));
+    loop {
+        let timeout = duration_ms(CALL_TIMEOUT);
+        match ractor::call_t!(executor, executor::Message::Drain, timeout, step) {
+            Ok(0) => return,
+            Ok(remaining) => tracing::debug!(?step, remaining, "waiting for instances to stop"),
+            // Giving up on a busy executor would stop databases before their clients.
+            Err(ractor::RactorErr::Timeout) => {}
+            Err(error) => {
+                tracing::warn!(%error, "executor unreachable, leaving instances to the next start");
+                return;
+            }
+        }
+        if Instant::now() >= deadline {
+            return;
+        }
+        backoff.sleep().await;
+    }
 }
 
 impl std::fmt::Debug for Supervisor {
@@ -226,6 +236,18 @@ impl Handle {
     /// Stops admitting forwarded invocations and reports the node as draining; running invocations continue.
     pub fn begin_drain(&self) {
         begin_drain(&self.actor_table);
+    }
+
+    /// Stops the workers that have no port, and waits for them until the deadline. Calls are served as before.
+    pub async fn stop_workers(&self, deadline: Instant) {
+        drain(&self.actor_table, DrainStep::Workers, deadline).await;
+    }
+
+    /// Stops the instances, each private name after its possible clients. Leaves those that have not had their turn by
+    /// the deadline to [`Handle::stop`], which must follow.
+    pub async fn stop_instances_in_order(&self, deadline: Instant) {
+        self.actor_table.stop();
+        drain(&self.actor_table, DrainStep::InOrder, deadline).await;
     }
 
     /// Stops the node's instances and actors, at most until the deadline.

@@ -159,6 +159,11 @@ impl Events {
         self.system.pause();
     }
 
+    /// Starts no more durable deliveries, and delivers those that exist only in memory.
+    pub(crate) fn begin_drain(&self) {
+        self.custom.begin_drain();
+    }
+
     /// Stops delivering by `deadline`, letting running deliveries finish.
     ///
     /// Durable deliveries stay on disk, or in etcd for other nodes. In-memory deliveries continue until the deadline,

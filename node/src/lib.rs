@@ -30,6 +30,7 @@ pub mod open_files;
 mod processors;
 pub mod setup;
 pub mod shutdown;
+pub mod socket_store;
 #[cfg(test)]
 mod system;
 pub mod telemetry;

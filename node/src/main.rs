@@ -10,6 +10,7 @@ use futures_util::future::OptionFuture;
 use machines::RunningAgent;
 use node::args::{Arguments, Command, event_gateway};
 use node::shutdown::Signals;
+use node::socket_store::{self, StoredSockets};
 use node::telemetry::Telemetry;
 use node::{Node, dev, open_files};
 use protocol::ErrorCode;
@@ -50,6 +51,10 @@ fn main() -> ExitCode {
         Ok(arguments) => arguments,
         Err(error) => return cli::usage_error(&error),
     };
+    let sockets = match arguments.command {
+        Command::Node(_) => StoredSockets::take(),
+        _ => StoredSockets::default(),
+    };
     // The only TLS provider of this program, installed before the first connection. This fails only if called twice.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let runtime = match tokio::runtime::Builder::new_multi_thread()
@@ -64,10 +69,10 @@ fn main() -> ExitCode {
             );
         }
     };
-    runtime.block_on(run(arguments))
+    runtime.block_on(run(arguments, sockets))
 }
 
-async fn run(arguments: Arguments) -> ExitCode {
+async fn run(arguments: Arguments, sockets: StoredSockets) -> ExitCode {
     if !matches!(arguments.command, Command::Operator(_)) {
         warn_of_ignored_flags(&arguments.options);
     }
@@ -88,7 +93,7 @@ async fn run(arguments: Arguments) -> ExitCode {
             Err(error) => fail(&error.to_string(), EXIT_SETTINGS),
         },
         Command::Node(node) => match node.load() {
-            Ok(settings) => Box::pin(run_node(settings, node.settings.as_deref())).await,
+            Ok(settings) => Box::pin(run_node(settings, node.settings.as_deref(), sockets)).await,
             Err(error) => fail(&error.to_string(), EXIT_SETTINGS),
         },
         Command::Dev(mut dev) => {
@@ -110,7 +115,7 @@ const STOP_EXTENSION_MICROS: u32 = 60_000_000;
 /// The socket of a container engine that runs as a service.
 const DOCKER_SOCKET: &str = "/var/run/docker.sock";
 
-async fn run_node(settings: Settings, file: Option<&Path>) -> ExitCode {
+async fn run_node(settings: Settings, file: Option<&Path>, sockets: StoredSockets) -> ExitCode {
     let telemetry = match Telemetry::install(&settings) {
         Ok(telemetry) => telemetry,
         Err(error) => return fail(&format!("{error:#}"), EXIT_SETTINGS),
@@ -121,6 +126,7 @@ async fn run_node(settings: Settings, file: Option<&Path>) -> ExitCode {
         Ok(signals) => signals,
         Err(error) => return fail(&format!("cannot handle signals: {error}"), EXIT_UNAVAILABLE),
     };
+    let sockets = sockets.claim(&settings).await;
     let agent = if settings.machine.managed {
         match Box::pin(RunningAgent::start(&settings, file)).await {
             Ok(agent) => Some(agent),
@@ -132,7 +138,9 @@ async fn run_node(settings: Settings, file: Option<&Path>) -> ExitCode {
     } else {
         None
     };
-    let node = Node::new(settings).with_settings_file(file.map(Path::to_owned));
+    let node = Node::new(settings)
+        .with_settings_file(file.map(Path::to_owned))
+        .with_inherited_sockets(sockets);
     let code = Box::pin(serve(node, agent.as_ref(), &telemetry, &mut signals)).await;
     // Stop the agent last, because the drain needs its etcd.
     if let Some(agent) = agent {
@@ -160,7 +168,7 @@ async fn serve(
     let Some((started, is_requested)) = start(starting, signals).await else {
         return ExitCode::SUCCESS;
     };
-    let handle = match started {
+    let mut handle = match started {
         Ok(handle) => handle,
         Err(error) if error.is_settings_error() => return fail(&error.to_string(), EXIT_SETTINGS),
         Err(error) => return fail(&error.to_string(), EXIT_UNAVAILABLE),
@@ -192,11 +200,15 @@ async fn serve(
     }
     if is_member && signals.expects_restart().await {
         handle.keep_volumes_running();
+        socket_store::store(handle.sockets_to_keep());
     } else if let Some(timeout) = handle.volumes_stop_timeout() {
         let micros = u32::try_from(timeout.as_micros()).unwrap_or(u32::MAX);
         notify_systemd(NotifyState::ExtendTimeoutUsec(
             micros.saturating_add(STOP_EXTENSION_MICROS),
         ));
+    }
+    if has_failed || !is_member {
+        handle.mark_unfit_to_serve();
     }
     let start_error = handle.late_start_error();
     tokio::select! {

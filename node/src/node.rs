@@ -1,6 +1,7 @@
-//! The [`Node`] builder, and the [`NodeHandle`] that shuts a running node down in order.
+//! The [`Node`] builder, and the [`NodeHandle`] of a running node.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
+use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +12,6 @@ use cluster::identity::Identity;
 use cluster::peer::server::PeerServer;
 use config::{Settings, Store};
 use providers::Launch;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -23,13 +23,9 @@ mod drainer;
 mod jobs;
 mod secret_check;
 mod start;
+mod stop;
 #[cfg(test)]
 mod tests;
-
-/// Time reserved at the end of a drain for stopping instances. Event delivery stops this long before the deadline.
-const EVENTS_MARGIN: Duration = Duration::from_secs(5);
-/// How long to wait for peers to start replacements for this node's instances.
-const HANDOFF_MAX: Duration = Duration::from_secs(10);
 
 /// The reason a node failed to start. The message tells the operator what to change.
 #[derive(Debug, thiserror::Error)]
@@ -138,6 +134,7 @@ pub struct Node {
     default_engine: Option<String>,
     settings_file: Option<PathBuf>,
     agent: Option<Arc<machines::Agent>>,
+    inherited_sockets: Vec<TcpListener>,
 }
 
 /// A running node. Dropping this does not stop it: use [`NodeHandle::stop`].
@@ -153,6 +150,9 @@ pub struct NodeHandle {
     plugins: wire::Plugins,
     edge: gateway::RunningEdge,
     edge_shutdown: CancellationToken,
+    /// Duplicates of the client listeners' sockets.
+    sockets: Vec<OwnedFd>,
+    is_fit_to_serve: bool,
     peer_server: PeerServer,
     membership: Arc<Membership>,
     secret_check: SecretCheck,
@@ -172,6 +172,7 @@ impl Node {
             default_engine: None,
             settings_file: None,
             agent: None,
+            inherited_sockets: Vec::new(),
         }
     }
 
@@ -193,6 +194,13 @@ impl Node {
     #[must_use]
     pub fn with_agent(mut self, agent: Arc<machines::Agent>) -> Self {
         self.agent = Some(agent);
+        self
+    }
+
+    /// Reuses the listening sockets of the node's previous process, at which clients may be waiting.
+    #[must_use]
+    pub fn with_inherited_sockets(mut self, sockets: Vec<TcpListener>) -> Self {
+        self.inherited_sockets = sockets;
         self
     }
 
@@ -244,6 +252,22 @@ impl NodeHandle {
         self.running.control.volumes.keep_running();
     }
 
+    /// Makes [`NodeHandle::stop`] close the listeners early even if no peer can serve the clients, because the node has
+    /// failed or no longer belongs to its cluster.
+    pub fn mark_unfit_to_serve(&mut self) {
+        self.is_fit_to_serve = false;
+    }
+
+    /// The sockets at which clients should wait during a restart. Empty if the node has a peer, because a refused client
+    /// or load balancer can then try that one at once.
+    pub fn sockets_to_keep(&self) -> &[OwnedFd] {
+        if self.live_peers() == 0 {
+            &self.sockets
+        } else {
+            &[]
+        }
+    }
+
     /// The longest stop timeout among functions with volumes on this node. Shutdown may take this long in addition to
     /// `node.drain_timeout`.
     pub fn volumes_stop_timeout(&self) -> Option<Duration> {
@@ -264,55 +288,5 @@ impl NodeHandle {
         timeouts
             .max()
             .filter(|_| !control.volumes.is_kept_running())
-    }
-
-    /// Drains and stops the node. Work that is unfinished after `node.drain_timeout` is cancelled.
-    ///
-    /// 1. Gossip `leaving`, and wait for peers to start replacements for this node's instances.
-    /// 2. Report not ready and gossip `draining`. Other nodes take over schedules and SQS polling.
-    /// 3. After `node.drain_delay`, which lets load balancers notice, stop accepting connections.
-    /// 4. Finish running calls, and deliver events that are queued only in memory.
-    /// 5. Close the inner listener, stop the instances and actors, and leave the cluster.
-    pub async fn stop(self) {
-        let deadline = Instant::now() + self.settings.node.drain_timeout();
-        let volumes_timeout = self.volumes_stop_timeout().unwrap_or_default();
-        tracing::info!(node = %self.settings.node.name, "draining");
-        let handoff = HANDOFF_MAX.min(self.settings.node.drain_timeout() / 3);
-        self.running.handoff.run(Instant::now() + handoff).await;
-        self.running.handle.begin_drain();
-        // From now on the other nodes fire the schedules and poll the event sources.
-        self.event_sources.begin_drain();
-        let delayed = Instant::now() + self.settings.node.drain_delay;
-        tokio::join!(
-            self.scheduler.stop(deadline),
-            tokio::time::sleep_until(deadline.min(delayed)),
-        );
-        self.edge_shutdown.cancel();
-        // Delivery continues for now. The queues are drained only once no request can emit more events.
-        let events_until = deadline - EVENTS_MARGIN.min(self.settings.node.drain_timeout() / 4);
-        let invoker = &self.running.control.invoker;
-        let client_work = async {
-            let batches = self.event_sources.stop(events_until);
-            let (is_drained, ()) = tokio::join!(self.edge.finish(deadline), batches);
-            invoker.finish_detached(events_until).await;
-            self.events.drain(events_until).await;
-            self.plugins.drain(events_until).await;
-            is_drained
-        };
-        let (is_drained, ()) = tokio::join!(client_work, self.peer_server.drain(deadline));
-        if !is_drained {
-            tracing::warn!("drain deadline passed (node.drain_timeout), requests interrupted");
-        }
-        invoker.finish_detached(events_until).await;
-        // The inner listener closes last, because running functions use it to call other functions.
-        self.edge.end(deadline).await;
-        let deadline = deadline + volumes_timeout;
-        self.running.handle.stop(deadline).await;
-        self.membership.shutdown().await;
-        self.stop.cancel();
-        self.tracker.close();
-        let _ = tokio::time::timeout_at(deadline, self.tracker.wait()).await;
-        self.running.control.output.disk().close().await;
-        tracing::info!(node = %self.settings.node.name, "stopped");
     }
 }

@@ -3,7 +3,7 @@
 //! [`State`] only coordinates. Each of its parts owns its data: [`PoolTable`], [`Starts`], [`Stops`], [`Adoption`] and
 //! [`Capacity`]. The policies are pure functions in [`rollout`] and [`scale`].
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -40,6 +40,7 @@ mod rollout;
 mod scale;
 mod secrets;
 mod share;
+mod shutdown;
 mod spread;
 mod starts;
 mod stops;
@@ -56,6 +57,7 @@ use releases::SharedMax;
 use rollout::{PoolView, StartRule};
 use scale::ScaleUp;
 use share::Eviction;
+use shutdown::StopStage;
 pub(super) use starts::StartId;
 use starts::Starts;
 use stops::Stops;
@@ -126,6 +128,12 @@ pub(super) enum Shutdown {
     StopAll,
     /// Instances with volumes keep running, and the node adopts them after its restart.
     KeepPinned,
+}
+
+impl Shutdown {
+    fn stops(self, entry: &PoolEntry) -> bool {
+        !(self == Self::KeepPinned && entry.is_current() && entry.is_pinned())
+    }
 }
 
 impl State {
@@ -581,7 +589,62 @@ impl State {
         actions
     }
 
-    /// Closes the pools because the node shuts down.
+    /// Stops the workers that have no port, ahead of a shutdown. All other pools keep serving.
+    pub(super) fn stop_workers(&mut self, shutdown: Shutdown, now: Instant) -> Vec<Action> {
+        let keys: Vec<_> = self.workers(shutdown).map(|(key, _)| key).collect();
+        let mut actions = Vec::new();
+        for key in keys {
+            if let Some(pool) = self.pools.pool(key) {
+                for id in pool.instance_ids() {
+                    pool.drain(&id, "the node shuts down");
+                }
+            }
+            actions.extend(self.close(key, now));
+        }
+        actions
+    }
+
+    /// Counts what [`State::stop_workers`] has not finished yet.
+    pub(super) fn remaining_workers(&self, shutdown: Shutdown) -> usize {
+        let workers = self.workers(shutdown);
+        let running = workers.filter(|(key, entry)| self.has_instances(*key, entry));
+        let stages = self.stops.owners().map(|(_, stage)| *stage);
+        running.count() + stages.filter(|stage| *stage == StopStage::Worker).count()
+    }
+
+    /// Continues a shutdown. A pool with a private name closes only once its possible clients have stopped.
+    pub(super) fn stop_in_order(&mut self, shutdown: Shutdown, now: Instant) -> Vec<Action> {
+        self.shutdown = Some(shutdown);
+        let mut closing = Vec::new();
+        let mut services = HashMap::<_, Vec<_>>::new();
+        let mut busy_spaces: HashSet<_> = self.stops.owners().map(|(space, _)| space).collect();
+        for (key, entry) in self.pools.iter() {
+            let function = entry.function();
+            if !shutdown.stops(entry) {
+                continue;
+            }
+            if !self.has_instances(key, entry) {
+                closing.push(key);
+            } else if entry.is_current() && StopStage::of(function) >= StopStage::Service {
+                let of_space = services.entry(&function.space).or_default();
+                of_space.push((key, function));
+            } else {
+                closing.push(key);
+                busy_spaces.insert(&function.space);
+            }
+        }
+        for (space, running) in services {
+            if !busy_spaces.contains(space) {
+                closing.extend(shutdown::next_to_stop(&running));
+            }
+        }
+        closing
+            .into_iter()
+            .flat_map(|key| self.close(key, now))
+            .collect()
+    }
+
+    /// Closes all pools at once because the node shuts down.
     pub(super) fn on_drain(&mut self, shutdown: Shutdown, now: Instant) -> Vec<Action> {
         self.shutdown = Some(shutdown);
         let stopping = self
@@ -601,7 +664,18 @@ impl State {
     }
 
     fn stops_with_node(&self, entry: &PoolEntry) -> bool {
-        !(self.shutdown == Some(Shutdown::KeepPinned) && entry.is_current() && entry.is_pinned())
+        self.shutdown.is_none_or(|shutdown| shutdown.stops(entry))
+    }
+
+    /// The pools of the workers without a port that stop with the node.
+    fn workers(&self, shutdown: Shutdown) -> impl Iterator<Item = (InstanceKey, &PoolEntry)> {
+        self.pools.iter().filter(move |(_, entry)| {
+            shutdown.stops(entry) && StopStage::of(entry.function()) == StopStage::Worker
+        })
+    }
+
+    fn has_instances(&self, key: InstanceKey, entry: &PoolEntry) -> bool {
+        !entry.pool_kind().is_empty() || self.inventory().coming(key) > 0
     }
 
     fn inventory(&self) -> Inventory<'_> {

@@ -70,6 +70,11 @@ async fn wait_until_retired(grace: Duration, is_retired: impl Fn() -> bool) {
 }
 
 impl Invoker {
+    /// Closes all current and future WebSockets and event streams of this node's instances, without a grace period.
+    pub fn close_streams(&self) {
+        self.parts.site_reader.condition.streams_closing().cancel();
+    }
+
     /// Closes a WebSocket when its instance or this node drains.
     pub(super) fn close_with_instance(
         &self,
@@ -81,8 +86,7 @@ impl Invoker {
         let Some(StreamKind::WebSocket { grace_ms }) = kind else {
             return stream;
         };
-        let grace = Duration::from_millis(grace_ms);
-        close_when_retired(stream, grace, self.retirement_check(checkout))
+        self.close_after_grace(stream, Duration::from_millis(grace_ms), checkout)
     }
 
     /// Limits how long a streamed response keeps a draining instance alive. Event streams close cleanly, since their
@@ -94,11 +98,22 @@ impl Invoker {
         checkout: &Checkout,
     ) -> BodyStream {
         let media_type = content_type.and_then(|text| text.split(';').next());
-        let is_retired = self.retirement_check(checkout);
         if media_type.is_some_and(|name| name.trim().eq_ignore_ascii_case("text/event-stream")) {
-            return close_when_retired(stream, self.parts.stream_grace, is_retired);
+            return self.close_after_grace(stream, self.parts.stream_grace, checkout);
         }
-        cut_when_retired(stream, RESPONSE_GRACE, is_retired)
+        cut_when_retired(stream, RESPONSE_GRACE, self.retirement_check(checkout))
+    }
+
+    fn close_after_grace(
+        &self,
+        stream: BodyStream,
+        grace: Duration,
+        checkout: &Checkout,
+    ) -> BodyStream {
+        let closing = self.parts.site_reader.condition.streams_closing().clone();
+        let retired = wait_until_retired(grace, self.retirement_check(checkout));
+        let end = closing.run_until_cancelled_owned(retired);
+        BodyStream::new(stream.length(), stream.deadline(), stream.take_until(end))
     }
 
     fn retirement_check(&self, checkout: &Checkout) -> impl Fn() -> bool + Send + use<> {

@@ -39,6 +39,7 @@ mod outgoing_proxy;
 mod queue_etcd;
 mod queue_faults;
 mod queue_nats;
+mod restarts;
 mod routing;
 mod scheduled_backups;
 mod shared_etcd;

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use cluster_tests::record::example;
-use cluster_tests::{Answer, Node, Record, Sandbox, api, until};
+use cluster_tests::{Answer, Node, NodeOptions, Record, Sandbox, api, until};
 use futures_util::future::join_all;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -266,7 +266,11 @@ async fn function_waiting_for_itself_times_out() {
 async fn running_function_can_call_while_node_drains() {
     let sandbox = Sandbox::builder()
         .nodes(1)
-        .embedded()
+        // Without a peer, the node would accept clients until the calls have finished.
+        .node(NodeOptions {
+            is_process_denied: true,
+            ..NodeOptions::default()
+        })
         .env("HEARTH_NODE__DRAIN_DELAY", "100ms")
         // A queue on disk would keep events of the drain for the next start; this one delivers them.
         .env("HEARTH_QUEUE__BACKEND", "memory")

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use base64::Engine;
@@ -97,6 +98,7 @@ async fn replace(inner: &Inner, entries: Vec<Entry>) {
         insert(&mut records, parsed);
     }
     *inner.records.write() = records;
+    inner.is_loaded.store(true, Ordering::Release);
 }
 
 /// Applies the changes of one commit together.

@@ -3,6 +3,7 @@
 use std::fmt::{self, Debug};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use config::store::{self, Precondition};
@@ -71,6 +72,7 @@ pub(crate) struct Inner {
     pub(crate) records: RwLock<Records>,
     /// The revision of `records`.
     pub(crate) applied: watch::Sender<Revision>,
+    pub(crate) is_loaded: AtomicBool,
     challenges: Challenges,
 }
 
@@ -81,6 +83,7 @@ impl Service {
             args,
             records: RwLock::default(),
             applied: watch::Sender::default(),
+            is_loaded: AtomicBool::new(false),
             challenges: Challenges::default(),
         }))
     }
@@ -94,6 +97,11 @@ impl Service {
             Box::pin(renewals::run(inner)),
             Box::pin(sweep::run(inner)),
         );
+    }
+
+    /// Whether the certificates were read, from the store or from this node's copy.
+    pub fn is_loaded(&self) -> bool {
+        self.0.is_loaded.load(Ordering::Acquire)
     }
 
     /// The certificate status of each host in one space or all spaces, read from this node's replica.

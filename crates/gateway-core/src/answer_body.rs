@@ -10,6 +10,11 @@ use http_body::{Body, Frame, SizeHint};
 use protocol::invocation::{Body as ReplyBody, BodyStream};
 use tokio::time::Instant;
 
+/// A response extension that marks a body which never ends by itself, so that a stopping node does not wait for it.
+/// WebSockets and server-sent events need no mark.
+#[derive(Debug, Clone, Copy)]
+pub struct Endless;
+
 /// The body of a response.
 #[derive(Debug)]
 pub enum AnswerBody {

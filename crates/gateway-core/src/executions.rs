@@ -251,9 +251,6 @@ pub async fn submit(
     fields: &HeaderMap,
 ) -> Result<(ExecutionId, Option<Status>), Error> {
     let span = open_span(shared, &mut request, fields);
-    if shared.closing.is_cancelled() {
-        return Err(Error::draining());
-    }
     let jobs = shared.emitter.jobs();
     let age_max = shared.queued_age_max;
     let submitted = executions::submit(jobs, (request, qualifier), &async_options.options, age_max);

@@ -35,7 +35,7 @@ pub mod shares;
 pub mod spans;
 pub mod warnings;
 
-pub use answer_body::AnswerBody;
+pub use answer_body::{AnswerBody, Endless};
 pub use audit::AuditNote;
 pub use error::{AwsKind, Error, ErrorFormat, OtherService};
 pub use extract::{PathParams, Query};

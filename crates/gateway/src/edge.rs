@@ -4,6 +4,7 @@
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::auth::{Access, Callers, Guard};
 use crate::listener::Listener;
-use crate::open_files::OpenFiles;
+use crate::open_files::{OpenFiles, RunningRequests};
 use crate::routers;
 use crate::surface::Surface;
 use crate::tls::{Acceptor, Certificate, CertificateError, DomainCertificates};
@@ -40,6 +41,9 @@ pub use inner::InnerListener;
 
 /// Connections that the kernel queues while a listener does not accept.
 const BACKLOG: u32 = 1024;
+
+/// How often a stopping node checks whether requests have finished.
+const FINISH_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The bound client listeners. Clients can already connect, and wait until the edge starts serving.
 #[derive(Debug)]
@@ -84,6 +88,7 @@ pub struct Edge {
     inner: Option<(InnerListener, Surface)>,
     addresses: Addresses,
     shared: Arc<GatewayState>,
+    open_files: OpenFiles,
     reload_interval: Duration,
     deletion_interval: Duration,
 }
@@ -122,6 +127,10 @@ pub struct RunningEdge {
     clients: Connections,
     instances: Connections,
     instances_closing: CancellationToken,
+    /// The tokens of the same names in the client listeners' surfaces.
+    ends_keep_alive: Vec<CancellationToken>,
+    stops_accepting: Vec<CancellationToken>,
+    open_files: OpenFiles,
 }
 
 /// Connections that are drained together.
@@ -141,12 +150,28 @@ impl Listeners {
     /// # Panics
     /// Panics outside a tokio runtime.
     pub fn bind(settings: &Settings) -> Result<Self, ListenError> {
+        Self::bind_or_reuse(settings, Vec::new())
+    }
+
+    /// Like [`Listeners::bind`], but reuses the `inherited` sockets that listen at a configured address, with the
+    /// clients that wait there.
+    ///
+    /// # Errors
+    /// Fails like [`Listeners::bind`].
+    pub fn bind_or_reuse(
+        settings: &Settings,
+        mut inherited: Vec<std::net::TcpListener>,
+    ) -> Result<Self, ListenError> {
         let certificates = Certificates::load(settings)?;
+        let mut listen = |listener, address| match take_inherited(&mut inherited, address) {
+            Some(socket) => Ok((socket, address)),
+            None => listen(listener, address),
+        };
         let (functions, functions_address) =
             listen(Listener::Functions, settings.listen.functions)?;
         let (events, events_address) = listen(Listener::Events, settings.listen.events)?;
         let (config, config_address) = listen(Listener::Config, settings.listen.config)?;
-        let optional = |listener, address: Option<SocketAddr>| {
+        let mut optional = |listener, address: Option<SocketAddr>| {
             let bound = address.map(|address| listen(listener, address));
             match bound.transpose() {
                 // `hearth cluster` chose these ports when they were free. The APIs and the machine's etcd must not depend on them.
@@ -187,6 +212,17 @@ impl Listeners {
     /// The bound addresses.
     pub fn addresses(&self) -> Addresses {
         self.addresses
+    }
+
+    /// Duplicates the sockets. A port stays open, and its clients wait, for as long as a duplicate exists.
+    ///
+    /// # Errors
+    /// Fails if the process may open no more files.
+    pub fn duplicate(&self) -> io::Result<Vec<OwnedFd>> {
+        let apis = [&self.functions, &self.events, &self.config];
+        let all = apis.into_iter().chain(&self.http).chain(&self.https);
+        all.map(|socket| socket.as_fd().try_clone_to_owned())
+            .collect()
     }
 }
 
@@ -332,6 +368,7 @@ impl Edge {
             inner: None,
             addresses,
             shared,
+            open_files,
             reload_interval: settings.tls.reload_interval,
             deletion_interval: settings.auth.deletion_interval,
         }
@@ -405,6 +442,15 @@ impl Edge {
             ..Connections::default()
         };
         let instances = Connections::default();
+        let surfaces = self.listeners.iter().map(|(_, surface)| surface);
+        let (ends_keep_alive, stops_accepting) = surfaces
+            .map(|surface| {
+                (
+                    surface.ends_keep_alive.clone(),
+                    surface.stops_accepting.clone(),
+                )
+            })
+            .unzip();
         for (listener, surface) in self.listeners {
             // `listen.https` shares the certificate of the events listener.
             if let Some(Acceptor::Own(certificate)) = &surface.tls
@@ -443,6 +489,9 @@ impl Edge {
             clients,
             instances,
             instances_closing,
+            ends_keep_alive,
+            stops_accepting,
+            open_files: self.open_files,
         }
     }
 }
@@ -456,6 +505,28 @@ impl fmt::Debug for Edge {
 }
 
 impl RunningEdge {
+    /// Waits until the client requests that are running now have finished, or the deadline passes. New requests are still
+    /// served, but not awaited, and neither are WebSockets and other endless responses.
+    pub async fn finish_running_requests(&self, deadline: Instant) {
+        // Otherwise a connection that is in constant use would never be seen without a request.
+        self.ends_keep_alive
+            .iter()
+            .for_each(CancellationToken::cancel);
+        let mut requests = RunningRequests::now(&self.open_files);
+        while !requests.have_finished() && Instant::now() < deadline {
+            time::sleep_until(deadline.min(Instant::now() + FINISH_CHECK_INTERVAL)).await;
+        }
+    }
+
+    /// Stops accepting clients, ahead of `shutdown`. Those that were accepted are still served without restriction.
+    pub async fn stop_accepting(&self) {
+        self.stops_accepting
+            .iter()
+            .for_each(CancellationToken::cancel);
+        // The listeners first accept the clients that wait in the kernel's queue.
+        time::sleep(connection::CLOSE_DELAY).await;
+    }
+
     /// After `shutdown` is cancelled, waits for client connections to close, and aborts the rest at the deadline.
     /// Returns whether all closed in time. Instances are still served.
     pub async fn finish(&self, deadline: Instant) -> bool {
@@ -519,6 +590,18 @@ fn reserved_hosts(settings: &Settings) -> Vec<String> {
     let own = settings.node.advertise.iter();
     let own = own.filter(|host| host.parse::<IpAddr>().is_err());
     own.chain(&settings.domains.reserved).cloned().collect()
+}
+
+/// Takes the socket that listens at an address. One that cannot be used is closed.
+fn take_inherited(
+    inherited: &mut Vec<std::net::TcpListener>,
+    address: SocketAddr,
+) -> Option<TcpListener> {
+    let is_there = |socket: &std::net::TcpListener| socket.local_addr().ok() == Some(address);
+    let socket = inherited.swap_remove(inherited.iter().position(is_there)?);
+    // systemd passes sockets in blocking mode.
+    socket.set_nonblocking(true).ok()?;
+    TcpListener::from_std(socket).ok()
 }
 
 fn listen(listener: Listener, address: SocketAddr) -> Result<(TcpListener, SocketAddr), BindError> {

@@ -20,6 +20,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::listener::Listener;
 
+mod requests;
+
+pub(crate) use requests::{EndlessResponses, RunningRequests};
+
 /// The largest reserve: a call needs one or two files besides its client's, and `limits.in_flight_max` bounds the calls.
 const RESERVE_MAX: usize = 16_384;
 
@@ -72,12 +76,19 @@ struct Connection {
     from: IpAddr,
     idle: Arc<dyn Idle>,
     close: CancellationToken,
+    /// The number of its responses that never end by themselves.
+    endless: usize,
 }
 
 /// Reports how long a connection has been idle.
 pub(crate) trait Idle: Send + Sync {
     /// When the connection became idle, and whether it has served a request. `None` during a request.
     fn idle_since(&self) -> Option<(Instant, bool)>;
+
+    /// The number of requests in progress.
+    fn requests(&self) -> usize {
+        usize::from(self.idle_since().is_none())
+    }
 }
 
 /// The decision about a new connection.
@@ -184,6 +195,7 @@ impl OpenFiles {
                 from,
                 idle,
                 close,
+                endless: 0,
             },
         );
         drop(connections);

@@ -53,8 +53,12 @@ pub(crate) struct Surface {
     pub(crate) open_files: OpenFiles,
     /// Proxies whose headers are trusted to name the client.
     pub(crate) trusted_proxies: Arc<[Network]>,
-    /// Cancelled when the listener stops accepting.
+    /// Cancelled when the listener closes its connections.
     pub(crate) closing: CancellationToken,
+    /// Cancelled when responses begin to carry `connection: close`, at the latest with `closing`.
+    pub(crate) ends_keep_alive: CancellationToken,
+    /// Cancelled when the listener stops accepting, at the latest with `closing`.
+    pub(crate) stops_accepting: CancellationToken,
     /// Performs the handshakes, if connections use TLS.
     pub(crate) tls: Option<Acceptor>,
     /// The header that tells browsers how long to connect by TLS only.
@@ -82,6 +86,8 @@ impl Surface {
             open_files: open_files.clone(),
             trusted_proxies: settings.listen.trusted_networks().into(),
             closing: shared.closing.clone(),
+            ends_keep_alive: shared.closing.child_token(),
+            stops_accepting: shared.closing.child_token(),
             tls: None,
             hsts: None,
             callers: None,
@@ -102,10 +108,13 @@ impl Surface {
 
     /// Creates the inner listener's handler, which shares this one's router but closes after the client listeners.
     pub(crate) fn inner(&self, callers: Arc<dyn Callers>) -> Self {
+        let closing = CancellationToken::new();
         Self {
             listener: Listener::Inner,
             meters: ListenerMeters::new(Listener::Inner.label()),
-            closing: CancellationToken::new(),
+            ends_keep_alive: closing.clone(),
+            stops_accepting: closing.clone(),
+            closing,
             tls: None,
             hsts: None,
             callers: Some(callers),
@@ -364,7 +373,7 @@ impl Surface {
         }
         // A draining node still responds, but asks clients to reconnect elsewhere, so that no connection is in use
         // when it closes them.
-        let is_ending = self.closing.is_cancelled()
+        let is_ending = self.ends_keep_alive.is_cancelled()
             || matches!(
                 shared.node.readiness(),
                 Readiness::Draining | Readiness::Drained

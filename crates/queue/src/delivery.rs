@@ -196,6 +196,15 @@ impl DeliveryLoop {
         self.shared.args.queue.pause();
     }
 
+    /// Prepares [`DeliveryLoop::drain`] while callers still enqueue. Pauses a durable queue, which keeps its
+    /// deliveries, and resumes one that would lose them.
+    pub fn begin_drain(&self) {
+        match self.shared.args.queue.guarantee() {
+            DeliveryGuarantee::AtLeastOnce => self.pause(),
+            DeliveryGuarantee::AtMostOnce => self.shared.set_paused(false),
+        }
+    }
+
     /// Stops the loop, and returns what remains in the queue. Callers must have stopped enqueueing.
     ///
     /// Waits for running deliveries until the deadline, then cancels them. If the queue is not durable, waiting

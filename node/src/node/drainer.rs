@@ -18,7 +18,7 @@ use support::Backoff;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::HANDOFF_MAX;
+use super::stop::HANDOFF_MAX;
 
 /// A marker file in the data directory, which keeps a restarted node drained until it has read the store.
 const FILE: &str = "drained";

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use accounts::Accounts;
 use actors::Control;
@@ -22,6 +23,7 @@ use monitor::{DoctorArgs, Monitor};
 use providers::Launch;
 use providers_local::Callers;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use vault::Vault;
@@ -47,11 +49,17 @@ const HEAD_BYTES: usize = 128 * 1024;
 /// checker detects the bug.
 const NO_FENCING: &str = "WORKFLOW_FAULT_NO_FENCING";
 
+/// How long clients that wait at inherited sockets are left there while the node loads its records.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(10);
+const LOAD_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+
 /// The bound ports of a node.
 struct Ports {
     peer: PeerSockets,
     inner: InnerListener,
     clients: Listeners,
+    /// Whether clients may have been waiting since the previous process stopped.
+    are_inherited: bool,
 }
 
 /// State shared by the startup steps, once the ports are bound and the store is open.
@@ -90,7 +98,8 @@ impl Node {
         let plugins = wire::Plugins::start(&settings.plugins).await?;
         warn_about_settings(settings);
         // All ports are bound first, so that nothing has to be undone if one is taken.
-        let ports = Ports::bind(settings, &identity).map_err(StartError::classify_bind_failure)?;
+        let ports = Ports::bind(settings, &identity, self.inherited_sockets)
+            .map_err(StartError::classify_bind_failure)?;
         let store = match self.store {
             Some(store) => store,
             None => wire::store(settings).await?,
@@ -141,8 +150,14 @@ impl Node {
 }
 
 impl Ports {
-    fn bind(settings: &Settings, identity: &Identity) -> Result<Self, StartError> {
-        let clients = Listeners::bind(settings)?.with_files_max(open_files::limit());
+    fn bind(
+        settings: &Settings,
+        identity: &Identity,
+        inherited: Vec<TcpListener>,
+    ) -> Result<Self, StartError> {
+        let are_inherited = !inherited.is_empty();
+        let clients =
+            Listeners::bind_or_reuse(settings, inherited)?.with_files_max(open_files::limit());
         let data_dir = &settings.node.data_dir;
         let inner = InnerListener::bind(settings.listen.inner_port, identity.node_id(), data_dir)
             .map_err(gateway::ListenError::from)?;
@@ -153,6 +168,7 @@ impl Ports {
             peer,
             inner,
             clients,
+            are_inherited,
         })
     }
 }
@@ -228,6 +244,13 @@ impl Startup<'_> {
                 tracker.clone(),
             ),
         };
+        if ports.are_inherited && !self.is_drill {
+            wait_until_loaded(control, &certificates).await;
+        }
+        let sockets = ports.clients.duplicate().unwrap_or_else(|error| {
+            tracing::warn!(%error, "the listening sockets cannot be kept across a restart");
+            Vec::new()
+        });
         let backups = self.start_backups(control);
         let edge = self
             .edge(ports.clients, control, &events, access)
@@ -256,6 +279,8 @@ impl Startup<'_> {
             plugins,
             edge,
             edge_shutdown,
+            sockets,
+            is_fit_to_serve: true,
             peer_server,
             membership,
             secret_check,
@@ -665,5 +690,14 @@ impl Startup<'_> {
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let task = self.stop.clone().run_until_cancelled_owned(task);
         self.tracker.spawn(task);
+    }
+}
+
+/// Waits for the functions and certificates, without which the first requests would fail.
+async fn wait_until_loaded(control: &Control, certificates: &certificates::Service) {
+    let deadline = Instant::now() + LOAD_TIMEOUT;
+    let is_loaded = || control.registry.load().is_loaded && certificates.is_loaded();
+    while !is_loaded() && Instant::now() < deadline {
+        tokio::time::sleep(LOAD_CHECK_INTERVAL).await;
     }
 }

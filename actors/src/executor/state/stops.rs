@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::Action;
 use super::share::Resources;
+use super::shutdown::StopStage;
 use crate::instances::Kind;
 use crate::instances::budget::Reservation;
 
@@ -29,6 +30,8 @@ pub(super) struct Stops {
 #[derive(Debug)]
 struct PendingStop {
     kind: Kind,
+    /// `None` if the instance belongs to no known function.
+    owner: Option<(Space, StopStage)>,
     since: Instant,
     /// The configured time between the stop signal and the kill.
     grace: Duration,
@@ -61,6 +64,11 @@ impl Stops {
         self.pending.len()
     }
 
+    /// The space and the stage of each stopping instance.
+    pub(super) fn owners(&self) -> impl Iterator<Item = &(Space, StopStage)> {
+        self.pending.values().filter_map(|stop| stop.owner.as_ref())
+    }
+
     /// The stopping instances whose capacity is not yet promised to another pool.
     pub(super) fn holders(&self) -> impl Iterator<Item = (&InstanceId, &Space, Resources)> {
         self.pending.iter().filter_map(|(id, stop)| {
@@ -82,6 +90,7 @@ impl Stops {
         let held = function.zip(reservation.as_ref());
         let stop = PendingStop {
             kind,
+            owner: function.map(|function| (function.space.clone(), StopStage::of(function))),
             since: now,
             grace,
             held: held.map(|(function, reservation)| {

@@ -20,6 +20,7 @@ mod releases;
 mod replacement;
 mod secrets;
 mod share;
+mod shutdown;
 mod volumes;
 mod workers;
 

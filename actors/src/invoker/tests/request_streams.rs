@@ -125,3 +125,13 @@ async fn websocket_ends_a_grace_period_after_a_replacement_or_a_drain() {
         assert_eq!(node.running.control.invoker.parts.in_flight.count(), 0);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn websocket_can_be_closed_without_its_grace_period() {
+    let node = TestNode::start().await;
+    node.register("echo", json!({})).await;
+    let (mut body, _pieces) = open_websocket(&node).await;
+    node.running.control.invoker.close_streams();
+    let next = tokio::time::timeout(GRACE / 10, body.next()).await;
+    assert!(matches!(next, Ok(None)), "{next:?}");
+}

@@ -7,7 +7,7 @@ use axum::body::{Body, Bytes};
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt;
-use gateway_core::{Error, GatewayState, PathParams, Query, routes};
+use gateway_core::{Endless, Error, GatewayState, PathParams, Query, routes};
 use http::{HeaderValue, header};
 use monitor::api::CallList;
 use monitor::{Filter, StatusFilter};
@@ -153,7 +153,11 @@ pub(super) async fn read_function_logs(
     } else {
         lines.right_stream()
     };
-    Ok(respond(Body::from_stream(lines), &output.missing_nodes))
+    let mut response = respond(Body::from_stream(lines), &output.missing_nodes);
+    if follow {
+        response.extensions_mut().insert(Endless);
+    }
+    Ok(response)
 }
 
 /// Search the logs of all functions of a space; one JSON object per line, oldest first.

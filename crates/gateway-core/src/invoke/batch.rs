@@ -101,9 +101,6 @@ fn check(
         .map_err(|error| Error::invalid(format!("function_name: {error}")))?;
     let space = caller.select_space(space, fields, ignored)?;
     caller.check(shared, &space)?;
-    if shared.closing.is_cancelled() {
-        return Err(Error::draining());
-    }
     let mut trace = TraceContext::default();
     if let CallerIdentity::Function(_, chain) = caller {
         trace.chain.clone_from(chain);

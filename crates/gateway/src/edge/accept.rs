@@ -88,7 +88,7 @@ pub(super) async fn accept(
         };
         let accepted = tokio::select! {
             biased;
-            () = surface.closing.cancelled() => break,
+            () = surface.stops_accepting.cancelled() => break,
             next = next => next,
         };
         match accepted {

@@ -18,13 +18,16 @@ use tokio_util::task::TaskTracker;
 use super::http2;
 use super::progress::{StreamingState, WriteTimeoutStream};
 use crate::addresses::AddressPermit;
-use crate::open_files::Idle;
+use crate::open_files::{EndlessResponses, Idle};
 use crate::sender::Sender;
 use crate::surface::Surface;
 use crate::tls::{Acceptor, HTTP_2, HandshakeOutcome};
 
 /// How long an idle connection stays open after its listener closes, so that a request in transit is still served.
 pub(super) const CLOSE_DELAY: Duration = Duration::from_millis(100);
+
+/// How long a TLS handshake may continue after its listener closes.
+const HANDSHAKE_GRACE: Duration = Duration::from_secs(1);
 
 /// An accepted connection: its sender, whether its requests are served, and its permits.
 pub(super) struct AcceptedConnection {
@@ -75,9 +78,13 @@ pub(super) async fn serve_secure(
     let streaming = StreamingState::default();
     let write_timeout = surface.shared.limits.write_timeout;
     let wrap = |stream| WriteTimeoutStream::new(stream, write_timeout, streaming.clone());
+    let closed = async {
+        surface.closing.cancelled().await;
+        time::sleep(HANDSHAKE_GRACE).await;
+    };
     let handshake = tokio::select! {
         handshake = tls.accept(wrap, stream) => handshake,
-        () = surface.closing.cancelled() => return,
+        () = closed => return,
     };
     match handshake {
         Ok(HandshakeOutcome::Secure(stream)) => {
@@ -116,9 +123,10 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     let close = surface.closing.child_token();
     // Declared before the connection, so that it is dropped after it.
     let origin = (surface.listener, client.sender.address());
-    let _entry = surface
+    let entry = surface
         .open_files
         .enter(origin, activity.clone(), close.clone());
+    let endless = EndlessResponses::of(&entry);
     let options = Options {
         head_bytes_max: usize::try_from(limits.head_max.as_u64()).unwrap_or(usize::MAX),
         allows_half_close: true,
@@ -132,6 +140,7 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
             let surface = &*surface;
             let client = &client;
             let streaming = &streaming;
+            let endless = &endless;
             async move {
                 let version = request.version();
                 let mut response = match client.policy {
@@ -143,7 +152,7 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
                 if let AnswerBody::Stream(_) | AnswerBody::Counted(..) = response.body() {
                     response = response.map(|body| streaming.watch(body, version));
                 }
-                response
+                endless.watch(response)
             }
         }
     ));

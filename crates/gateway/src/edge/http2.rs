@@ -23,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::connection::{AcceptedConnection, CLOSE_DELAY, RequestPolicy};
+use crate::open_files::EndlessResponses;
 use crate::surface::Surface;
 
 mod pace;
@@ -60,7 +61,12 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     let streams = Arc::new(Streams::new(limits.head_timeout, limits.idle_timeout));
     // Cancelled with the listener, or alone: when the process runs short of files, and when the node drains.
     let close = surface.closing.child_token();
-    let state = Arc::new((Arc::clone(&surface), sender, close.clone()));
+    // Declared before the connection, so that it is dropped after it.
+    let entry = surface
+        .open_files
+        .enter(origin, streams.clone(), close.clone());
+    let endless = EndlessResponses::of(&entry);
+    let state = Arc::new((Arc::clone(&surface), sender, close.clone(), endless));
     let service = service_fn(|request: Request<hyper::body::Incoming>| {
         let mut request = request.map(|body| {
             if body.is_end_stream() {
@@ -72,7 +78,7 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
         let state = Arc::clone(&state);
         // Boxed, since hyper and the runtime move it several times.
         boxed(|| async move {
-            let (surface, sender, close) = &*state;
+            let (surface, sender, close, endless) = &*state;
             let is_head = request.method() == Method::HEAD;
             normalize_head(&mut request);
             let mut response = match policy {
@@ -86,6 +92,7 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
             if response.headers_mut().remove(header::CONNECTION).is_some() {
                 close.cancel();
             }
+            let response = endless.watch(response);
             Ok::<_, Infallible>(without_forbidden_body(response, is_head).map(PacedBody::new))
         })
     });
@@ -96,10 +103,6 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
         .max_header_list_size(u32::try_from(limits.head_max.as_u64()).unwrap_or(u32::MAX))
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-    // Declared before the connection, so that it is dropped after it.
-    let _entry = surface
-        .open_files
-        .enter(origin, streams.clone(), close.clone());
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
     let closing = async {
         tokio::select! {

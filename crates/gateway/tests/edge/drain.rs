@@ -1,13 +1,15 @@
 //! Shutdown: requests in progress succeed, and the shutdown ends in time.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::support::{Answer, Call, PATIENCE, Sandbox, eventually, replied};
 
@@ -23,15 +25,7 @@ async fn shutdown_answers_requests_and_closes_idle_connections() {
     idle.write_all(&call().bytes()).await.unwrap();
     assert_eq!(Answer::read_one(&mut idle).await.status, 200);
 
-    let go = Arc::new(Notify::new());
-    let waits = Arc::clone(&go);
-    sandbox.node.on_invoke(move |_| {
-        let waits = Arc::clone(&waits);
-        async move {
-            waits.notified().await;
-            Ok(replied(None, "done"))
-        }
-    });
+    let go = hold_calls(&sandbox);
     let mut busy = TcpStream::connect(address).await.unwrap();
     busy.write_all(&call().bytes()).await.unwrap();
     eventually("the call", || sandbox.node.calls() == 2).await;
@@ -177,4 +171,59 @@ async fn no_call_fails_when_clients_honor_connection_close() {
         sandbox.node.calls(),
         "every call that ran was answered"
     );
+}
+
+/// Makes the node's next invocations wait for the returned signal.
+fn hold_calls(sandbox: &Sandbox) -> Arc<Notify> {
+    let go = Arc::new(Notify::new());
+    let waits = Arc::clone(&go);
+    sandbox.node.on_invoke(move |_| {
+        let waits = Arc::clone(&waits);
+        async move {
+            waits.notified().await;
+            Ok(replied(None, "done"))
+        }
+    });
+    go
+}
+
+#[tokio::test]
+async fn only_requests_that_were_running_are_awaited() {
+    let sandbox = Sandbox::start();
+    let address = sandbox.addresses.functions;
+    let finish_earlier = hold_calls(&sandbox);
+    let mut earlier = TcpStream::connect(address).await.unwrap();
+    earlier.write_all(&call().bytes()).await.unwrap();
+    eventually("the earlier call", || sandbox.node.calls() == 1).await;
+
+    let edge = sandbox.serving.as_ref().unwrap();
+    let mut finished = pin!(edge.finish_running_requests(Instant::now() + PATIENCE * 2));
+    assert!(finished.as_mut().now_or_never().is_none());
+    let finish_later = hold_calls(&sandbox);
+    let mut later = TcpStream::connect(address).await.unwrap();
+    later.write_all(&call().bytes()).await.unwrap();
+    eventually("the later call", || sandbox.node.calls() == 2).await;
+    assert!(finished.as_mut().now_or_never().is_none());
+
+    finish_earlier.notify_one();
+    timeout(PATIENCE, finished).await.expect("the wait ends");
+    finish_later.notify_one();
+    for stream in [&mut earlier, &mut later] {
+        let answer = Answer::read_to_end(stream).await;
+        assert_eq!(
+            (answer.status, answer.header("connection")),
+            (200, Some("close"))
+        );
+    }
+}
+
+#[tokio::test]
+async fn client_that_connected_before_accepting_stopped_can_still_emit() {
+    let sandbox = Sandbox::start();
+    let mut stream = TcpStream::connect(sandbox.addresses.events).await.unwrap();
+    sandbox.serving.as_ref().unwrap().stop_accepting().await;
+    let call = Call::post("/", "1").header("event", "a");
+    stream.write_all(&call.bytes()).await.unwrap();
+    assert_eq!(Answer::read_one(&mut stream).await.status, 202);
+    assert!(TcpStream::connect(sandbox.addresses.events).await.is_err());
 }

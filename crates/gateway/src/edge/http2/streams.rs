@@ -133,6 +133,10 @@ impl Idle for Streams {
         let had_request = state.answered + state.reset > 0;
         (state.open == 0).then_some((state.changed_at, had_request))
     }
+
+    fn requests(&self) -> usize {
+        self.state.lock().open
+    }
 }
 
 impl Executor {

@@ -10,6 +10,8 @@ cd /opt/test || exit
 
 DROP_INS=/etc/systemd/system/hearth.service.d
 OTHER_MACHINE=192.0.2.2
+# Makes the function `shell` run `echo`.
+CALL='{"function_name":"shell","payload":"ZWNobwo="}'
 failures=0
 
 # check WHAT COMMAND...: reports whether the command succeeds, with its output if not.
@@ -25,9 +27,9 @@ check() {
   fi
 }
 
-# eventually COMMAND...: repeats the command until it succeeds, for at most 90 s.
+# eventually COMMAND...: repeats the command until it succeeds, for at most 90 s, or $WITHIN.
 eventually() {
-  local end=$((SECONDS + 90))
+  local end=$((SECONDS + ${WITHIN:-90}))
   until "$@"; do
     [ "$SECONDS" -lt "$end" ] || return 1
     sleep 2
@@ -195,6 +197,82 @@ check_volume() {
   check '  the volume is deleted' delete_notes "$1"
 }
 
+# send_requests CURL_ARGUMENT...: while /run/load exists, adds curl's exit code, the status and the seconds of each request to /run/requests.
+send_requests() {
+  while [ -e /run/load ]; do
+    curl --silent --max-time 300 --output /dev/null --write-out '%{exitcode} %{http_code} %{time_total}\n' "$@" >>/run/requests
+    sleep 0.1
+  done
+}
+
+has_requests() {
+  [ "$(wc -l </run/requests)" -ge "$1" ]
+}
+
+# restart_under_load STATUS CURL_ARGUMENT...: no connection is refused (exit code 7), and every response has this status.
+restart_under_load() {
+  local status=$1 WITHIN=300 client result
+  shift
+  : >/run/requests
+  touch /run/load
+  send_requests "$@" &
+  client=$!
+  eventually has_requests 5 && systemctl restart hearth && hearth ready --wait 5m \
+    && eventually has_requests "$(($(wc -l </run/requests) + 2))"
+  result=$?
+  rm /run/load
+  wait "$client"
+  cut -d ' ' -f 1,2 /run/requests | sort | uniq -c
+  [ "$result" -eq 0 ] && logged 'listening sockets taken over' && ! grep --quiet '^7 ' /run/requests \
+    && ! grep '^0 ' /run/requests | grep --invert-match "^0 $status " && tail -n 1 /run/requests | grep '^0 '
+}
+
+print_requests() {
+  local refused broken longest
+  refused=$(grep --count '^7 ' /run/requests)
+  broken=$(grep --count --invert-match '^[07] ' /run/requests)
+  longest=$(cut -d ' ' -f 3 /run/requests | sort --numeric-sort | tail -n 1)
+  printf '%18s%s\n' '' "$(wc -l </run/requests) requests, $refused refused, $broken interrupted, longest wait $longest s"
+}
+
+# refuses HOST:PORT
+refuses() {
+  curl --silent --max-time 60 --output /dev/null "http://$1/"
+  [ $? -eq 7 ]
+}
+
+only_the_node_has_its_sockets() {
+  local holders
+  holders=$(ss --no-header --listening --tcp --numeric --processes 'sport = :4001' | grep -o 'pid=[0-9]*' | sort -u)
+  echo "found '$holders'"
+  [ "$holders" = "pid=$(systemctl show --property MainPID --value hearth)" ]
+}
+
+# stop_closes HOST:PORT
+stop_closes() {
+  local result
+  systemctl stop hearth && refuses "$1"
+  result=$?
+  systemctl start hearth && hearth ready --wait 5m && return "$result"
+}
+
+changed_address_takes_effect() {
+  local result
+  echo 'listen.events = "127.0.0.1:4010"' >>/etc/hearth/node.toml
+  systemctl restart hearth && refuses 127.0.0.1:4000 && curl --silent --max-time 60 --output /dev/null http://127.0.0.1:4010/
+  result=$?
+  sed -i '/^listen.events = /d' /etc/hearth/node.toml
+  restart && refuses 127.0.0.1:4010 && return "$result"
+}
+
+# check_restart NAME HOST:PORT STATUS CURL_ARGUMENT...
+check_restart() {
+  check "$1: a restart under load refuses no connection" restart_under_load "${@:3}"
+  print_requests
+  check '  neither systemd nor an instance holds its sockets afterwards' eventually only_the_node_has_its_sockets
+  check '  a stop closes them' stop_closes "$2"
+}
+
 # root_is ID NAME [SANDBOX]: the machine sees the root of a new function's container as this user and group.
 root_is() {
   local ids
@@ -284,11 +362,14 @@ check '  which lets the function through' port_is open '$P'
 check '  that rule is deleted again' ufw --force delete 2
 check '  the node logs a command that gives it the right' run_logged_command 'could not be set'
 check_function engine
+check_restart engine 127.0.0.1:3000 200 127.0.0.1:3000/invoke --json "$CALL"
 check_volume engine
 check 'the native runtime runs in a privileged container' runs_in_privileged_container
 
 check 'native: the service starts with the drop-in' use_native_runtime
 check_function native
+check_restart native 127.0.0.1:3000 200 127.0.0.1:3000/invoke --json "$CALL"
+check '  a changed address takes effect' changed_address_takes_effect
 check_volume native
 check 'native: a process is killed beyond the memory limit' is_killed_over_its_memory
 check 'native: root in a container is user 1900000000 on the machine' root_is 1900000000 mapped
@@ -308,6 +389,7 @@ check '  its function answers with TLS, and only with a token' calls_through_tls
 check '  its etcd is healthy' eventually sh -c 'hearth cluster machines | grep "voter *healthy"'
 check '  init can be repeated' hearth cluster init --advertise 192.0.2.1
 check '  it recovers from a snapshot' recovers_from_snapshot
+check_restart cluster 192.0.2.1:4001 401 --cacert /etc/hearth/ca.pem https://192.0.2.1:4001/v1/cluster
 
 if [ "$failures" -eq 0 ]; then
   echo 'all checks passed'

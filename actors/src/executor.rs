@@ -26,6 +26,7 @@ use tokio_util::task::TaskTracker;
 
 mod adopt;
 mod health_checks;
+pub(crate) mod joining;
 mod placement;
 mod start;
 mod state;
@@ -43,6 +44,7 @@ use crate::router::site_reader::SiteReader;
 use crate::secrets::SecretResolver;
 use crate::tasks::{AckGuard, Mailbox, MailboxDepth};
 use crate::volumes::LocalVolumes;
+use joining::Joining;
 use placement::Routes;
 use pool_checks::PoolChecks;
 use state::{Action, Dependencies, FreezerTask, Shutdown, StartId, State};
@@ -56,6 +58,7 @@ pub(crate) struct Args {
     pub(crate) start_timeout: Duration,
     /// The time by which gossip should have reported all peers after this node's start.
     pub(crate) joined_by: Option<Instant>,
+    pub(crate) joining: Joining,
     pub(crate) launchers: Launchers,
     pub(crate) budget: Budget,
     pub(crate) pool_checks: PoolChecks,
@@ -103,8 +106,19 @@ pub(crate) enum Message {
         Result<Vec<FoundInstance>, ProviderError>,
     ),
     InstanceAdopted(Kind, Box<FoundInstance>, Result<Arc<dyn Invoke>, Failure>),
-    Drain,
-    Remaining(RpcReplyPort<usize>),
+    /// Begins or continues a step of the shutdown. The reply is 0 once the step is complete.
+    Drain(DrainStep, RpcReplyPort<usize>),
+}
+
+/// Which instances a shutdown stops next.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum DrainStep {
+    /// The workers without a port, while all other pools keep serving.
+    Workers,
+    /// All instances, each private name after its possible clients.
+    InOrder,
+    /// All instances at once.
+    Rest,
 }
 
 pub(crate) struct Executor;
@@ -251,11 +265,13 @@ impl Incarnation {
         }
         let now = Instant::now();
         let routes = self.args.routes.get();
+        let awaits_peers = self.args.joining.awaits_peers(routes.peers.keys(), now);
         let placement = Routes {
             routes: &routes,
             site_reader: &self.args.site_reader,
             volumes: &self.args.volumes,
             is_joining: self.args.joined_by.is_some_and(|time| now < time),
+            awaits_peers,
         };
         match message {
             Message::RegistryChanged(_) => {
@@ -321,19 +337,29 @@ impl Incarnation {
                 self.state
                     .on_adopted(kind, &found, result, (now, SystemTime::now()), &placement)
             }
-            Message::Drain => {
-                let shutdown = if self.args.volumes.is_kept_running() {
-                    Shutdown::KeepPinned
-                } else {
-                    Shutdown::StopAll
-                };
-                self.state.on_drain(shutdown, now)
-            }
-            Message::Remaining(reply) => {
+            Message::Drain(step, reply) => {
+                let (actions, remaining) = self.drain(step, now);
                 // When the port is closed, the caller no longer waits.
-                let _ = reply.send(self.state.remaining());
-                Vec::new()
+                let _ = reply.send(remaining);
+                actions
             }
+        }
+    }
+
+    fn drain(&mut self, step: DrainStep, now: Instant) -> (Vec<Action>, usize) {
+        let shutdown = if self.args.volumes.is_kept_running() {
+            Shutdown::KeepPinned
+        } else {
+            Shutdown::StopAll
+        };
+        let state = &mut self.state;
+        match step {
+            DrainStep::Workers => (
+                state.stop_workers(shutdown, now),
+                state.remaining_workers(shutdown),
+            ),
+            DrainStep::InOrder => (state.stop_in_order(shutdown, now), state.remaining()),
+            DrainStep::Rest => (state.on_drain(shutdown, now), state.remaining()),
         }
     }
 

@@ -19,13 +19,16 @@ use tokio_util::task::TaskTracker;
 use super::http2;
 use super::progress::{StreamingState, WriteTimeoutStream};
 use crate::addresses::AddressPermit;
-use crate::open_files::Idle;
+use crate::open_files::{EndlessResponses, Idle};
 use crate::sender::Sender;
 use crate::surface::Surface;
 use crate::tls::{Acceptor, HTTP_2, HandshakeOutcome};
 
 /// How long an idle connection stays open after its listener closes, so that a request in transit is still served.
 pub(super) const CLOSE_DELAY: Duration = Duration::from_millis(100);
+
+/// How long a TLS handshake may continue after its listener closes.
+const HANDSHAKE_GRACE: Duration = Duration::from_secs(1);
 
 /// An accepted connection: its sender, whether its requests are served, and its permits.
 pub(super) struct AcceptedConnection {
@@ -76,9 +79,13 @@ pub(super) async fn serve_secure(
     let streaming = StreamingState::default();
     let write_timeout = surface.shared.limits.write_timeout;
     let wrap = |stream| WriteTimeoutStream::new(stream, write_timeout, streaming.clone());
+    let closed = async {
+        surface.closing.cancelled().await;
+        time::sleep(HANDSHAKE_GRACE).await;
+    };
     let handshake = tokio::select! {
         handshake = tls.accept(wrap, stream) => handshake,
-        () = surface.closing.cancelled() => return,
+        () = closed => return,
     };
     match handshake {
         Ok(HandshakeOutcome::Secure(stream)) => {
@@ -117,9 +124,10 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     let close = surface.closing.child_token();
     // Declared before the connection, so that it is dropped after it.
     let origin = (surface.listener, client.sender.address());
-    let _entry = surface
+    let entry = surface
         .open_files
         .enter(origin, activity.clone(), close.clone());
+    let endless = EndlessResponses::of(&entry);
     let options = Options {
         head_bytes_max: usize::try_from(limits.head_max.as_u64()).unwrap_or(usize::MAX),
         allows_half_close: true,
@@ -129,6 +137,7 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
         let surface = &*surface;
         let client = &client;
         let streaming = &streaming;
+        let endless = &endless;
         async move {
             let version = request.version();
             let mut response = match client.policy {
@@ -144,7 +153,7 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
                     response.headers_mut().insert(header::CONNECTION, close);
                 }
             }
-            response
+            endless.watch(response)
         }
     };
     let closed = pin!(async {

@@ -98,11 +98,13 @@ pub enum Feature {
     Volumes,
     /// Nodes relay connections to `NAME.internal`, and a function names the workers that it needs.
     PrivateNames,
+    /// The cluster posts its findings to alert targets.
+    Alerts,
 }
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 47] = [
+    pub const ALL: [Self; 48] = [
         Self::DiskLimit,
         Self::StoredImages,
         Self::LoopLimit,
@@ -150,6 +152,7 @@ impl Feature {
         Self::UserNamespace,
         Self::Volumes,
         Self::PrivateNames,
+        Self::Alerts,
     ];
 
     /// The name used in gossip and messages. A released name must never change.
@@ -202,6 +205,7 @@ impl Feature {
             Self::UserNamespace => "sandbox.userNamespace",
             Self::Volumes => "volumes",
             Self::PrivateNames => "needs",
+            Self::Alerts => "alerts",
         }
     }
 

@@ -27,7 +27,7 @@ mod source;
 mod testing;
 
 pub use error::Error;
-pub use fetch::{FetchedBackup, directories_of, fetch, is_single_node_backup};
+pub use fetch::{FetchedBackup, directories_of, fetch, is_single_node_backup, newest_backup};
 pub use location::{ChunkStream, Location, Storage};
 pub use retention::Retention;
 pub use service::{Args, Backups, Machines};

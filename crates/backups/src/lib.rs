@@ -18,6 +18,7 @@ mod error;
 mod fetch;
 mod location;
 mod manifest;
+mod retention;
 mod series;
 mod service;
 mod single_node;
@@ -26,7 +27,8 @@ mod source;
 mod testing;
 
 pub use error::Error;
-pub use fetch::{FetchedBackup, directories_of, fetch, is_single_node_backup};
+pub use fetch::{FetchedBackup, directories_of, fetch, is_single_node_backup, newest_backup};
 pub use location::{ChunkStream, Location, Storage};
+pub use retention::Retention;
 pub use service::{Args, Backups, Machines};
 pub use source::{ClusterSource, Source};

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use gateway_core::{AnswerBody, Error};
+use gateway_core::{Error, ReadDeadline};
+use http::{HeaderValue, header};
 use http1::WhenWoken;
-use http1::server::{Activity, Options};
+use http1::server::{Activity, Incoming, Options};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
@@ -18,13 +19,16 @@ use tokio_util::task::TaskTracker;
 use super::http2;
 use super::progress::{StreamingState, WriteTimeoutStream};
 use crate::addresses::AddressPermit;
-use crate::open_files::Idle;
+use crate::open_files::{EndlessResponses, Idle};
 use crate::sender::Sender;
 use crate::surface::Surface;
 use crate::tls::{Acceptor, HTTP_2, HandshakeOutcome};
 
 /// How long an idle connection stays open after its listener closes, so that a request in transit is still served.
 pub(super) const CLOSE_DELAY: Duration = Duration::from_millis(100);
+
+/// How long a TLS handshake may continue after its listener closes.
+const HANDSHAKE_GRACE: Duration = Duration::from_secs(1);
 
 /// An accepted connection: its sender, whether its requests are served, and its permits.
 pub(super) struct AcceptedConnection {
@@ -75,9 +79,13 @@ pub(super) async fn serve_secure(
     let streaming = StreamingState::default();
     let write_timeout = surface.shared.limits.write_timeout;
     let wrap = |stream| WriteTimeoutStream::new(stream, write_timeout, streaming.clone());
+    let closed = async {
+        surface.closing.cancelled().await;
+        time::sleep(HANDSHAKE_GRACE).await;
+    };
     let handshake = tokio::select! {
         handshake = tls.accept(wrap, stream) => handshake,
-        () = surface.closing.cancelled() => return,
+        () = closed => return,
     };
     match handshake {
         Ok(HandshakeOutcome::Secure(stream)) => {
@@ -103,7 +111,7 @@ pub(super) async fn serve_secure(
 
 /// Serves one connection until it ends. When the client disconnects, its current request is dropped, and with it the invocation.
 async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
-    stream: S,
+    mut stream: S,
     streaming: StreamingState,
     client: AcceptedConnection,
     surface: Arc<Surface>,
@@ -116,37 +124,38 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     let close = surface.closing.child_token();
     // Declared before the connection, so that it is dropped after it.
     let origin = (surface.listener, client.sender.address());
-    let _entry = surface
+    let entry = surface
         .open_files
         .enter(origin, activity.clone(), close.clone());
+    let endless = EndlessResponses::of(&entry);
     let options = Options {
         head_bytes_max: usize::try_from(limits.head_max.as_u64()).unwrap_or(usize::MAX),
         allows_half_close: true,
         sends_date: true,
     };
-    let serving = pin!(http1::server::serve(
-        stream,
-        options,
-        &activity,
-        |request| {
-            let surface = &*surface;
-            let client = &client;
-            let streaming = &streaming;
-            async move {
-                let version = request.version();
-                let mut response = match client.policy {
-                    RequestPolicy::Served => surface.answer(request, &client.sender).await,
-                    RequestPolicy::Refused(error) => {
-                        Box::pin(surface.refuse(request, error())).await
-                    }
-                };
-                if let AnswerBody::Stream(_) | AnswerBody::Counted(..) = response.body() {
-                    response = response.map(|body| streaming.watch(body, version));
+    let handler = |request: http::Request<Incoming>| {
+        let surface = &*surface;
+        let client = &client;
+        let streaming = &streaming;
+        let endless = &endless;
+        async move {
+            let version = request.version();
+            let mut response = match client.policy {
+                RequestPolicy::Served => surface.answer(request, &client.sender).await,
+                RequestPolicy::Refused(error) => Box::pin(surface.refuse(request, error())).await,
+            };
+            if response.body().is_streamed() {
+                response = response.map(|body| streaming.watch(body, version));
+                if let Some(ReadDeadline(deadline)) = response.extensions_mut().remove() {
+                    streaming.set_read_deadline(deadline);
+                    // The deadline must not apply to later responses.
+                    let close = HeaderValue::from_static("close");
+                    response.headers_mut().insert(header::CONNECTION, close);
                 }
-                response
             }
+            endless.watch(response)
         }
-    ));
+    };
     let closed = pin!(async {
         close.cancelled().await;
         if surface.closing.is_cancelled() {
@@ -157,10 +166,27 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
         }
     });
     let late = pin!(activity.head_timeout(limits.head_timeout, limits.idle_timeout));
-    if let Either::Left((Err(error), _)) =
-        select(serving, WhenWoken::new(select(closed, late))).await
-    {
-        tracing::debug!(listener = surface.listener.key(), %error, "client connection failed");
+    let served = {
+        let serving = pin!(http1::server::serve(
+            &mut stream,
+            options,
+            &activity,
+            handler
+        ));
+        match select(serving, WhenWoken::new(select(closed, late))).await {
+            Either::Left((served, _)) => Some(served),
+            Either::Right(_) => None,
+        }
+    };
+    match (served, streaming.read_deadline()) {
+        (Some(Err(error)), _) => {
+            tracing::debug!(listener = surface.listener.key(), %error, "client connection failed");
+        }
+        (Some(Ok(())), Some(deadline)) => {
+            let closed = time::timeout_at(deadline, http1::server::wait_for_close(&mut stream));
+            Box::pin(cut.run_until_cancelled(closed)).await;
+        }
+        _ => {}
     }
     surface.meters.connections.decrement(1.0);
 }

@@ -10,6 +10,7 @@ use protocol::api::DrainProgress;
 use protocol::{Function, FunctionId, Space};
 use providers::Error;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use crate::failures::PoolFailures;
 use crate::processors::{CpuMeter, Pressure};
@@ -33,6 +34,7 @@ struct Shared {
     /// Whether `State::drain` is set, for the invoker.
     is_drained: AtomicBool,
     pool_failures: PoolFailures,
+    streams_closing: CancellationToken,
     state: Mutex<State>,
 }
 
@@ -64,6 +66,7 @@ impl Condition {
             is_marked: AtomicBool::new(false),
             is_drained: AtomicBool::new(false),
             pool_failures: PoolFailures::default(),
+            streams_closing: CancellationToken::new(),
             state: Mutex::default(),
         }));
         condition.measure(0.0);
@@ -125,6 +128,11 @@ impl Condition {
     /// Whether an admin's drain keeps instances off this node.
     pub(crate) fn is_drained(&self) -> bool {
         self.0.is_drained.load(Ordering::Relaxed)
+    }
+
+    /// Cancelled when WebSockets and event streams must close without a grace period.
+    pub(crate) fn streams_closing(&self) -> &CancellationToken {
+        &self.0.streams_closing
     }
 
     /// Records the outcome of an instance start.

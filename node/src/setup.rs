@@ -15,14 +15,17 @@ use protocol::api::MachineSetup;
 
 use crate::wire::backups;
 
-const RESTORE_VOLUMES: &str = "No volume was restored. For those that `hearth volume list --all` shows as away, run \
-    `hearth volume password --set FILE`, and then `hearth volume restore --all --node-is-off NODE`.";
+mod containers;
 
 /// Sets up this machine.
 pub fn run(
     command: SetupCommand,
 ) -> Pin<Box<dyn Future<Output = Result<MachineSetup, SetupError>>>> {
     Box::pin(async {
+        let is_new_machine = matches!(
+            command,
+            SetupCommand::Init { .. } | SetupCommand::Join { .. }
+        );
         let outcome = match command {
             SetupCommand::Init {
                 machine,
@@ -75,6 +78,9 @@ pub fn run(
                 .await
             }
         };
+        if let Some(setup) = outcome.as_ref().ok().filter(|_| is_new_machine) {
+            Box::pin(containers::warn_if_broken(setup)).await;
+        }
         outcome.map_err(|error| SetupError {
             code: error.code(),
             cause: error.cause().to_owned(),
@@ -130,7 +136,11 @@ async fn recover(
             state: None,
             code_count: None,
         });
-        let recovery = Box::pin(Recovery::begin(target, options)).await?;
+        let mut recovery = Box::pin(Recovery::begin(target, options)).await?;
+        if let Some(location) = recovery.backup_location() {
+            let newest = Box::pin(backups::newest(recovery.settings(), &location)).await;
+            recovery.set_newest_backup(newest.map_err(|error| format!("{error:#}")));
+        }
         return Box::pin(recovery.finish(snapshot)).await;
     };
     let single = NodeRestore::open(target, options.is_drill)?;
@@ -146,7 +156,7 @@ async fn recover(
             .await?
         }
         Ok(volumes) if volumes.is_empty() => Vec::new(),
-        _ => vec![RESTORE_VOLUMES.to_owned()],
+        _ => vec![restore_volumes_note(location)],
     };
     let download = single.settings().node.data_dir.join("backup-download");
     let outcome = async {
@@ -166,6 +176,17 @@ async fn recover(
     let mut setup = outcome?;
     setup.notes.extend(notes);
     Ok(setup)
+}
+
+/// The commands name the backup's location, because the restored schedule may point elsewhere.
+fn restore_volumes_note(location: &str) -> String {
+    let from = std::fs::canonicalize(location);
+    let from = from.map_or_else(|_| location.to_owned(), |path| path.display().to_string());
+    let quote = if from.contains(' ') { "'" } else { "" };
+    format!(
+        "No volume was restored. For those that `hearth volume list --all` shows as away, run `hearth volume password --set FILE`, \
+         and then `hearth volume restore --all --node-is-off NODE --from {quote}{from}{quote}`."
+    )
 }
 
 /// Reads each volume backup in full, and returns a note for each.

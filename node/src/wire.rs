@@ -35,6 +35,7 @@ use crate::node::StartError;
 use crate::processors::KernelMeter;
 use crate::telemetry::Metrics;
 
+pub(crate) mod alerts;
 mod archives;
 #[cfg_attr(not(feature = "aws"), path = "wire/without_aws.rs")]
 mod aws;
@@ -54,6 +55,7 @@ mod remotes;
 mod without_http;
 
 pub(crate) use aws::{AwsClient, Messages, Sqs, aws_client};
+pub(crate) use containers::check_container_runtime;
 #[cfg(feature = "http")]
 pub(crate) use destinations::destinations;
 pub(crate) use firewall::blocked_destinations;
@@ -76,6 +78,7 @@ pub(crate) struct Backends<'a> {
     pub(crate) vault: Vault,
     pub(crate) client: Arc<dyn PeerClient>,
     pub(crate) membership: &'a Arc<Membership>,
+    pub(crate) heartbeats: config::clock::Heartbeats,
     pub(crate) callers: Callers,
     /// The limits of callers, functions and spaces.
     pub(crate) quotas: Quotas,
@@ -88,6 +91,8 @@ pub(crate) struct Backends<'a> {
     pub(crate) firewall_failures: watch::Sender<BTreeMap<String, String>>,
     /// Receives whether the native runtime creates user namespaces, or why not.
     pub(crate) user_namespaces: &'a OnceLock<Result<(), String>>,
+    /// Receives the probe of the runtime that the settings select.
+    pub(crate) container_probe: &'a OnceLock<Arc<dyn monitor::ContainerProbe>>,
     /// Calls AWS with the node's credentials.
     pub(crate) aws: AwsClient,
     /// Replaces the runtime that the settings select.
@@ -363,8 +368,11 @@ impl Backends<'_> {
             container = match &self.container_runtime {
                 Some(runtime) => Some(Arc::clone(runtime)),
                 None => {
-                    containers::open(setup, self.default_engine.clone(), self.user_namespaces)
-                        .await?
+                    let engine = self.default_engine.clone();
+                    let runtime = containers::open(setup, engine, self.user_namespaces).await?;
+                    self.container_probe
+                        .get_or_init(|| Arc::new(runtime.clone()));
+                    runtime.into_launcher()
                 }
             };
             process = self.processes(&outputs, secrets, tracker, stop)?;
@@ -387,6 +395,7 @@ impl Backends<'_> {
             remotes,
             outputs,
             members: self.membership.members(),
+            heartbeats: Some(self.heartbeats).filter(|_| settings.store.etcd.is_used()),
             announce: Arc::clone(self.membership)
                 as Arc<dyn actors::router::announce::StateAnnouncer>,
             client: self.client,

@@ -40,6 +40,10 @@ pub enum Feature {
     NodeDrain,
     /// The cluster takes backups on a schedule.
     ScheduledBackups,
+    /// The backup schedule keeps daily or weekly backups.
+    BackupRetention,
+    /// A volume's backups are read from a location other than the scheduled destination.
+    RestoreSource,
     /// A subscription, a schedule or a destination calls an alias.
     AliasTargets,
     /// A host name is routed to a function.
@@ -94,11 +98,13 @@ pub enum Feature {
     Volumes,
     /// Nodes relay connections to `NAME.internal`, and a function names the workers that it needs.
     PrivateNames,
+    /// The cluster posts its findings to alert targets.
+    Alerts,
 }
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 45] = [
+    pub const ALL: [Self; 48] = [
         Self::DiskLimit,
         Self::StoredImages,
         Self::LoopLimit,
@@ -117,6 +123,8 @@ impl Feature {
         Self::Placement,
         Self::NodeDrain,
         Self::ScheduledBackups,
+        Self::BackupRetention,
+        Self::RestoreSource,
         Self::AliasTargets,
         Self::Domains,
         Self::Certificates,
@@ -144,6 +152,7 @@ impl Feature {
         Self::UserNamespace,
         Self::Volumes,
         Self::PrivateNames,
+        Self::Alerts,
     ];
 
     /// The name used in gossip and messages. A released name must never change.
@@ -167,6 +176,8 @@ impl Feature {
             Self::Placement => "placement",
             Self::NodeDrain => "node.drain",
             Self::ScheduledBackups => "backups.schedule",
+            Self::BackupRetention => "backups.retention",
+            Self::RestoreSource => "backups.from",
             Self::AliasTargets => "targets.alias",
             Self::Domains => "domains",
             Self::Certificates => "certificates",
@@ -194,6 +205,7 @@ impl Feature {
             Self::UserNamespace => "sandbox.userNamespace",
             Self::Volumes => "volumes",
             Self::PrivateNames => "needs",
+            Self::Alerts => "alerts",
         }
     }
 

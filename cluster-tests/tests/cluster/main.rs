@@ -3,6 +3,7 @@
 //! Run them with nextest: some change limits of their process, so each needs a process of its own.
 
 mod actors;
+mod alerts;
 mod applications;
 mod architecture;
 mod auth_matrix;
@@ -39,6 +40,7 @@ mod outgoing_proxy;
 mod queue_etcd;
 mod queue_faults;
 mod queue_nats;
+mod restarts;
 mod routing;
 mod scheduled_backups;
 mod shared_etcd;

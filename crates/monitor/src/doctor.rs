@@ -18,6 +18,7 @@ use crate::Monitor;
 use crate::cache::TickCache;
 use crate::query::{NodeResponses, Query};
 
+mod containers;
 mod facts;
 mod gather;
 mod log;
@@ -25,6 +26,7 @@ mod machine;
 mod rules;
 mod workloads;
 
+pub use containers::{ContainerProbe, ContainerProblem, ProbeStep};
 use log::FindingLog;
 pub use rules::CHECKS;
 use rules::WORKLOADS;
@@ -62,6 +64,8 @@ pub struct DoctorArgs {
     pub firewall_failures: watch::Receiver<BTreeMap<String, String>>,
     /// Whether containers can have user namespaces, or why not; `None` without the native runtime.
     pub user_namespaces: Option<Result<(), String>>,
+    /// Tests the container runtime; `None` if the node runs no functions.
+    pub container_probe: Option<Arc<dyn ContainerProbe>>,
     /// The certificates of domains.
     pub certificates: certificates::Service,
     /// Whether `hearth cluster recover --drill` created the node.
@@ -74,6 +78,7 @@ pub(crate) struct Doctor {
     args: DoctorArgs,
     /// When this node first saw each learner of etcd, by its ID.
     learners: Mutex<BTreeMap<u64, Instant>>,
+    probed: containers::ProbeCache,
     merged: TickCache<(), Findings>,
     workloads: TickCache<(), Arc<[Finding]>>,
     log: Mutex<FindingLog>,
@@ -85,6 +90,7 @@ impl Doctor {
         Self {
             args,
             learners: Mutex::default(),
+            probed: containers::ProbeCache::default(),
             merged: TickCache::new(),
             workloads: TickCache::new(),
             log: Mutex::default(),
@@ -140,7 +146,12 @@ impl Monitor {
     pub(crate) async fn findings_here(&self) -> Findings {
         let backlogs = self.sampled.lock().backlogs.clone();
         let facts = self.doctor.gather(&self.control, &self.emitter, backlogs);
-        let report = rules::apply(&Box::pin(facts).await);
+        let readiness = self.control.view.readiness();
+        let registry = self.control.registry.get();
+        let probed = self.doctor.probe_containers(readiness, &registry);
+        let (mut facts, probed) = tokio::join!(Box::pin(facts), probed);
+        facts.containers = probed;
+        let report = rules::apply(&facts);
         let checks = CHECKS.iter().copied().filter(|check| *check != WORKLOADS);
         export(checks, &report.findings);
         self.doctor.log.lock().update(&report.findings);

@@ -4,11 +4,12 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use config::settings::ExecutorSettings;
-use protocol::{Function, InstanceId, Space};
+use protocol::{Function, FunctionId, InstanceId, Space};
 use tokio::time::Instant;
 
 use super::Action;
 use super::share::Resources;
+use super::shutdown::StopStage;
 use crate::instances::Kind;
 use crate::instances::budget::Reservation;
 
@@ -29,14 +30,24 @@ pub(super) struct Stops {
 #[derive(Debug)]
 struct PendingStop {
     kind: Kind,
+    /// `None` if the instance belongs to no known function.
+    owner: Option<(Space, StopStage)>,
     since: Instant,
     /// The configured time between the stop signal and the kill.
     grace: Duration,
     /// The resources that the instance still holds; `None` once they are promised to another pool.
-    held: Option<(Space, Resources)>,
+    held: Option<HeldCapacity>,
     /// Further evictions wait until this time.
     awaited_until: Instant,
     kill_at: Option<Instant>,
+}
+
+/// The capacity that a stopping instance occupies, and its function.
+#[derive(Debug)]
+pub(super) struct HeldCapacity {
+    pub(super) space: Space,
+    pub(super) function_id: FunctionId,
+    pub(super) size: Resources,
 }
 
 /// The longest grace period for an instance whose capacity is needed.
@@ -61,12 +72,15 @@ impl Stops {
         self.pending.len()
     }
 
+    /// The space and the stage of each stopping instance.
+    pub(super) fn owners(&self) -> impl Iterator<Item = &(Space, StopStage)> {
+        self.pending.values().filter_map(|stop| stop.owner.as_ref())
+    }
+
     /// The stopping instances whose capacity is not yet promised to another pool.
-    pub(super) fn holders(&self) -> impl Iterator<Item = (&InstanceId, &Space, Resources)> {
-        self.pending.iter().filter_map(|(id, stop)| {
-            let (space, held) = stop.held.as_ref()?;
-            Some((id, space, *held))
-        })
+    pub(super) fn holders(&self) -> impl Iterator<Item = (&InstanceId, &HeldCapacity)> {
+        let stops = self.pending.iter();
+        stops.filter_map(|(id, stop)| Some((id, stop.held.as_ref()?)))
     }
 
     pub(super) fn begin(
@@ -82,13 +96,13 @@ impl Stops {
         let held = function.zip(reservation.as_ref());
         let stop = PendingStop {
             kind,
+            owner: function.map(|function| (function.space.clone(), StopStage::of(function))),
             since: now,
             grace,
-            held: held.map(|(function, reservation)| {
-                (
-                    function.space.clone(),
-                    Resources::of_instance(reservation.memory_mb()),
-                )
+            held: held.map(|(function, reservation)| HeldCapacity {
+                space: function.space.clone(),
+                function_id: function.function_id.clone(),
+                size: Resources::of_instance(reservation.memory_mb()),
             }),
             // Do not wait for slow stops, since a series of them would block all eviction.
             awaited_until: if grace > self.short_grace {

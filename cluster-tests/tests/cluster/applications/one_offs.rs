@@ -104,7 +104,7 @@ fn check_pipeline(sandbox: &Sandbox, pipeline: &str, bytes: u32) {
         shell.args(["-o", "pipefail", "-c", &script]);
         shell
             .env_clear()
-            .env("PATH", std::env::var_os("PATH").unwrap());
+            .env("PATH", std::env::var_os("PATH").expect("PATH is set"));
         shell.env("HOME", sandbox.dir());
         shell.env("program", hearth().get_program());
         shell.env("api", sandbox.node(index).config_url(""));
@@ -113,9 +113,9 @@ fn check_pipeline(sandbox: &Sandbox, pipeline: &str, bytes: u32) {
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
-        shell.spawn().unwrap()
+        shell.spawn().expect("bash starts")
     });
-    for output in running.map(|shell| shell.wait_with_output().unwrap()) {
+    for output in running.map(|shell| shell.wait_with_output().expect("bash ends")) {
         let counted = String::from_utf8_lossy(&output.stdout).trim().parse();
         assert!(
             output.status.success() && counted == Ok(bytes),

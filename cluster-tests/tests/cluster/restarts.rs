@@ -57,7 +57,7 @@ fn hang_up(node: &Node) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn single_node_serves_while_it_waits_for_a_call_but_not_for_a_log_stream() {
+async fn single_node_serves_while_it_waits_for_a_call_but_not_for_a_dashboard() {
     let (sandbox, node) = single_node(NodeOptions::default()).await;
     let dir = sandbox.dir();
     let script = "cd $DIR; touch started; until [ -e gate ]; do sleep 0.05; done";
@@ -67,6 +67,9 @@ async fn single_node_serves_while_it_waits_for_a_call_but_not_for_a_log_stream()
     let url = node.config_url("/v1/spaces/default/functions/hello/logs?follow=true");
     let logs = node.request(Method::GET, &url).send().await.unwrap();
     assert_eq!(logs.status(), 200);
+    let url = node.config_url("/v1/cluster/live");
+    let activity = node.request(Method::GET, &url).send().await.unwrap();
+    assert_eq!(activity.status(), 200);
 
     let restart = async {
         wait_for_file(&dir.join("started")).await;
@@ -85,7 +88,7 @@ async fn single_node_serves_while_it_waits_for_a_call_but_not_for_a_log_stream()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn single_node_closes_event_streams_without_waiting_for_them() {
+async fn single_node_serves_while_it_waits_for_an_event_stream() {
     let (sandbox, node) = single_node(NodeOptions::default()).await;
     let record = Record::command("events", [env!("CARGO_BIN_EXE_stream")])
         .env("SIGNS", sandbox.dir().to_str().unwrap())
@@ -99,8 +102,10 @@ async fn single_node_closes_event_streams_without_waiting_for_them() {
     let events = request.send().await.unwrap();
 
     node.term();
+    assert_keeps_serving(&node).await;
+    fs::write(sandbox.dir().join("go"), "").unwrap();
+    assert_eq!(events.text().await.unwrap(), "data: 1\n\ndata: 2\n\n");
     assert!(node.exited(WAIT_MAX).await.success());
-    assert_eq!(events.text().await.unwrap(), "data: 1\n\n");
 }
 
 /// Sends SIGTERM to a node with a worker. Once `meanwhile` has finished, the worker calls `hello` and submits a job.

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 pub struct ReadDeadline(pub Instant);
 
 /// A response extension that marks a body which never ends by itself, so that a stopping node does not wait for it.
-/// WebSockets and server-sent events need no mark.
+/// WebSockets need no mark.
 #[derive(Debug, Clone, Copy)]
 pub struct Endless;
 

@@ -10,7 +10,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, stream};
 use gateway_core::shares::ShareOwner;
-use gateway_core::{Error, GatewayState, PathParams, Query, headers, routes};
+use gateway_core::{Endless, Error, GatewayState, PathParams, Query, headers, routes};
 use http::header;
 use monitor::Scope;
 use monitor::api::{Activity, CallHistory, HistoryRange};
@@ -187,7 +187,9 @@ fn follow(
         ("content-type", "text/event-stream"),
         ("x-accel-buffering", "no"),
     ];
-    Ok((head, share.hold_routed(Body::from_stream(pieces))).into_response())
+    let mut response = (head, share.hold_routed(Body::from_stream(pieces))).into_response();
+    response.extensions_mut().insert(Endless);
+    Ok(response)
 }
 
 fn scope(space: Space, function: Option<FunctionId>) -> Scope {

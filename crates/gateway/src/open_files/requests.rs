@@ -4,7 +4,7 @@
 
 use axum::body::Body;
 use gateway_core::{AnswerBody, Endless};
-use http::{Response, StatusCode, header};
+use http::{Response, StatusCode};
 use http_body_util::BodyExt;
 
 use super::{Connection, Entry, FIRST_REQUEST_DELAY, OpenFiles};
@@ -102,9 +102,8 @@ fn is_busy(connection: &Connection) -> bool {
     }
 }
 
+/// A function's event stream does not count, because many end by themselves, such as the output of a language model.
 fn is_endless(response: &Response<AnswerBody>) -> bool {
-    let content_type = response.headers().get(header::CONTENT_TYPE);
     response.status() == StatusCode::SWITCHING_PROTOCOLS
-        || content_type.is_some_and(|value| value.as_bytes().starts_with(b"text/event-stream"))
         || response.extensions().get::<Endless>().is_some()
 }

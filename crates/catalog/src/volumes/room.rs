@@ -230,7 +230,7 @@ mod tests {
 
     #[test]
     fn node_without_enough_memory_is_the_last_choice() {
-        let nodes = vec![node("a", 250, &[]), node("b", 200, &[])];
+        let nodes = vec![node("a", 900, &[]), node("b", 200, &[])];
         let inventory = DiskInventory::new(nodes, &Registry::default(), &[])
             .avoiding(vec!["a".parse().unwrap()]);
         for (size_mb, expected) in [(64, "b"), (220, "a")] {

@@ -10,6 +10,7 @@ use protocol::one_off::{DURATION_MAX, JsonLines, RunInput, RunOutput, json_line}
 use protocol::{Deadline, Invocation};
 use providers::Session;
 use tokio::sync::mpsc;
+use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::one_off::OneOffLaunch;
@@ -36,6 +37,8 @@ pub(super) fn start(
         let _ = output.try_send(RunOutput::Stderr(format!("{notice}{end}").into()));
     }
     let lines = stream::unfold(printed, |mut printed| async move {
+        // Encoding a large dump must not keep this thread from the node's other work, such as its peers' probes.
+        yield_now().await;
         let line = match timeout(KEEP_ALIVE_INTERVAL, printed.recv()).await {
             Ok(next) => json_line(&next?),
             Err(_) => Bytes::from_static(b"\n"),
@@ -93,6 +96,8 @@ async fn read_input(
 ) -> Result<(), String> {
     let mut lines = JsonLines::default();
     loop {
+        // Decoding is as expensive as encoding, and input may always be ready.
+        yield_now().await;
         let piece = pieces
             .next()
             .await

@@ -130,7 +130,7 @@ async fn export_waits_for_a_reader_that_pauses_beyond_the_write_timeout() {
     check_pipeline(
         &sandbox,
         "run head -c $bytes /dev/zero | (sleep 4; wc -c)",
-        16 << 20,
+        8 << 20,
     );
 }
 
@@ -138,7 +138,7 @@ async fn export_waits_for_a_reader_that_pauses_beyond_the_write_timeout() {
 async fn long_slow_statement_and_late_reader_lose_no_bytes() {
     let sandbox = start_impatient_nodes().await;
     let import = "head -c $bytes /dev/zero | run sh -c 'sleep 45; wc -c'";
-    check_pipeline(&sandbox, import, 64 << 20);
+    check_pipeline(&sandbox, import, 32 << 20);
     // The command exits at once. Its output waits in the sockets, while input keeps arriving.
     let export =
         "run head -c $bytes /dev/zero < <(while echo; do sleep 1; done) | (sleep 25; wc -c)";

@@ -17,7 +17,10 @@ export function RollBack({ application, release, onDone }) {
     const plan = await request('POST', spacePath(space, 'applications', name, 'rollback'), { release: number });
     onDone();
     return plan.release
-      ? [`Started the rollback as release ${plan.release.number}.`, ...(plan.warnings ?? []).map((text) => `Warning: ${text}.`)].join(' ')
+      ? [
+          `Started the rollback as release ${plan.release.number}.`,
+          ...(plan.warnings ?? []).map((text) => `Warning: ${text}.`),
+        ].join(' ')
       : `Release ${number} is identical to the live release.`;
   }
 

@@ -36,6 +36,19 @@ pub struct DiskStatus {
     /// `None` unless the disk has a file system of its own.
     #[serde(default)]
     pub inodes: Option<InodeUsage>,
+    /// What has happened to the disk since its container started.
+    #[serde(default)]
+    pub damage: Option<DiskDamage>,
+}
+
+/// A problem of a disk that its container may not notice, or survives.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum DiskDamage {
+    /// The file that holds the disk was deleted or replaced. The data disappears when the container stops.
+    ImageDeleted,
+    /// The file system rejects writes.
+    ReadOnly,
 }
 
 /// The inodes of a disk's file system. Each file and directory needs one.

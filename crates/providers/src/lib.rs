@@ -23,7 +23,9 @@ mod private_names;
 mod secrets;
 
 pub use answer_limits::AnswerLimits;
-pub use disks::{DiskArchive, DiskSnapshot, DiskStatus, Disks, InodeUsage, VolumeMount};
+pub use disks::{
+    DiskArchive, DiskDamage, DiskSnapshot, DiskStatus, Disks, InodeUsage, VolumeMount,
+};
 pub use error::Error;
 pub use launch::{
     FINISH_GRACE, FoundInstance, InstanceUsage, Invoke, Launch, LaunchSpec, LaunchedInstance,

@@ -4,7 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use protocol::api::Severity::{self, Error, Warning};
 use protocol::api::{Finding, VolumeState, VolumeView};
-use providers::InodeUsage;
+use providers::{DiskDamage, InodeUsage};
 
 use crate::records::BackupState;
 use crate::scan::WEEK_MS;
@@ -16,6 +16,8 @@ const USE: &str = "volume_use";
 pub const CHECKS: &[&str] = &[BACKUPS, NODES, USE];
 
 const NEARLY_FULL_PERCENT: u64 = 80;
+/// Writes fail slightly below the size, because the file system needs blocks of its own.
+const FULL_PERCENT: u64 = 99;
 /// How long a new volume may wait for its first scheduled backup.
 const FIRST_BACKUP_MS: u64 = 6 * 60_000;
 /// The end of the year 9999, the latest time that can be formatted.
@@ -31,6 +33,7 @@ pub(crate) struct Facts {
     pub(crate) every_ms: Option<u64>,
     pub(crate) created_at_ms: u64,
     pub(crate) inodes: Option<InodeUsage>,
+    pub(crate) damage: Option<DiskDamage>,
     /// The disk space that a restore needs, and how much the node has.
     pub(crate) restore_mb: u64,
     pub(crate) available_bytes: Option<u64>,
@@ -47,6 +50,7 @@ pub(crate) fn find(view: &VolumeView, status: &BackupState, facts: &Facts) -> Ve
     let mut problems = Problems::of(view);
     if view.state != VolumeState::New {
         problems.check_node();
+        problems.check_disk(facts);
         problems.check_usage(facts);
         problems.check_last_backup(status, facts);
         problems.check_repository(status, facts.now_ms);
@@ -117,6 +121,32 @@ impl<'a> Problems<'a> {
         }
     }
 
+    fn check_disk(&mut self, facts: &Facts) {
+        let VolumeView {
+            space, name, node, ..
+        } = self.view;
+        match facts.damage {
+            Some(DiskDamage::ImageDeleted) => self.add(
+                (NODES, "deleted"),
+                Error,
+                &format!("will lose its data when its instance stops: its image file on node {node} was deleted or replaced"),
+                &format!(
+                    "do not deploy or restart yet; run `hearth volume backup {name} --space {space}`, then `hearth volume restore {name} --space {space}`"
+                ),
+            ),
+            Some(DiskDamage::ReadOnly) => self.add(
+                (NODES, "read-only"),
+                Error,
+                "has become read-only, probably after a disk error",
+                &format!(
+                    "check `dmesg` and the disk on node {node}, then stop the instance, for example with `hearth run FUNCTION --volumes -- true`; \
+                     its next start checks the file system"
+                ),
+            ),
+            None => {}
+        }
+    }
+
     fn check_usage(&mut self, facts: &Facts) {
         let VolumeView {
             size_mb,
@@ -128,10 +158,15 @@ impl<'a> Problems<'a> {
         let percent = |used: u64, total: u64| used.saturating_mul(100) / total.max(1);
         let full = percent(used_bytes.unwrap_or(0), u64::from(*size_mb) << 20);
         if full >= NEARLY_FULL_PERCENT {
+            let (severity, state) = if full >= FULL_PERCENT {
+                (Error, "full")
+            } else {
+                (Warning, "nearly full")
+            };
             self.add(
                 (USE, "bytes"),
-                Warning,
-                &format!("is nearly full: it uses {full} % of {size_mb} MiB"),
+                severity,
+                &format!("is {state}: it uses {full} % of {size_mb} MiB"),
                 "raise its sizeMb and deploy, or delete files",
             );
         }
@@ -313,23 +348,25 @@ mod tests {
                 used: 80,
                 total: 100,
             }),
+            damage: Some(DiskDamage::ReadOnly),
             restore_mb: 100,
             available_bytes: Some(99 << 20),
             ..Facts::default()
         };
         assert_eq!(
             subjects(80, &status, &facts).join(" "),
-            "bytes inodes restore failed unverified unshared damaged disappeared unpruned"
+            "read-only bytes inodes restore failed unverified unshared damaged disappeared unpruned"
         );
         facts.inodes = Some(InodeUsage {
             used: 79,
             total: 100,
         });
         facts.available_bytes = Some(100 << 20);
+        facts.damage = Some(DiskDamage::ImageDeleted);
         facts.now_ms = WEEK_MS;
         assert_eq!(
             subjects(79, &status, &facts).join(" "),
-            "failed unverified unshared unpruned"
+            "deleted failed unverified unshared unpruned"
         );
     }
 
@@ -347,6 +384,7 @@ mod tests {
                 json!({"last": backup(80)}),
                 Some("nearly full"),
             ),
+            ("mounted", 99, json!({"last": backup(80)}), Some("is full")),
             (
                 "away",
                 0,

@@ -66,10 +66,12 @@ impl Volumes {
             let mut view = view(volume.clone(), &status, &reports);
             view.problems = if self.args.backups.is_some() {
                 let report = reports.iter().find(|report| report.id == volume.node_id);
+                let disk = report.and_then(|report| disk_of(&report.disks, volume));
                 let facts = Facts {
                     every_ms: schedule.as_ref().map(|schedule| schedule.every_ms),
                     created_at_ms: volume.created_at_ms,
-                    inodes: report.and_then(|report| disk_of(&report.disks, volume)?.inodes),
+                    inodes: disk.and_then(|disk| disk.inodes),
+                    damage: disk.and_then(|disk| disk.damage),
                     restore_mb: restore_mb(volume, &volumes),
                     available_bytes: report.and_then(|report| report.idle_available_bytes),
                     now_ms: now_ms(),

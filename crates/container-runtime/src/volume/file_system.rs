@@ -143,16 +143,26 @@ impl FileSystem {
 
     /// Whether its image is still in place, and no error has made it read-only.
     pub fn is_intact(&self) -> bool {
-        let is_writable = || {
-            File::options()
-                .write(true)
-                .open(self.root.path().join(BALLAST))
-                .is_ok()
-        };
+        self.has_image() && self.open_for_writing().is_ok()
+    }
+
+    /// Whether its image is still in place. Otherwise the data lasts only until the last unmount.
+    pub fn has_image(&self) -> bool {
         self.image
             .metadata()
             .is_ok_and(|image| image.ino() == self.image_inode)
-            && is_writable()
+    }
+
+    /// Whether it rejects writes, as ext4 does after an error.
+    pub fn is_read_only(&self) -> bool {
+        self.open_for_writing()
+            .is_err_and(|error| error.kind() == ErrorKind::ReadOnlyFilesystem)
+    }
+
+    fn open_for_writing(&self) -> io::Result<File> {
+        File::options()
+            .write(true)
+            .open(self.root.path().join(BALLAST))
     }
 
     /// Returns the disk space used by the volume's files.

@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use boxed_async::boxed_async;
 use protocol::{DiskId, Function, Volume};
-use providers::{DiskArchive, DiskSnapshot, DiskStatus, Disks, InodeUsage, VolumeMount};
+use providers::{
+    DiskArchive, DiskDamage, DiskSnapshot, DiskStatus, Disks, InodeUsage, VolumeMount,
+};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -43,6 +45,9 @@ pub(crate) trait Storage: Clone + std::fmt::Debug + Send + Sync + 'static {
 
     /// Returns `None` unless the disk has a mounted file system of its own.
     fn inodes(&self, disk: &DiskId) -> Option<InodeUsage>;
+
+    /// Inspects a disk that is in use. Returns `None` if the runtime sees nothing wrong, or cannot look.
+    fn damage(&self, disk: &DiskId) -> Option<DiskDamage>;
 
     async fn available_bytes(&self) -> io::Result<u64>;
 
@@ -289,6 +294,7 @@ impl<S: Storage> Disks for NodeDisks<S> {
                     0
                 },
                 inodes: self.0.inodes(disk),
+                damage: is_in_use.then(|| self.0.damage(disk)).flatten(),
                 is_in_use,
                 volume: Volume {
                     size_mb: state.size_mb,

@@ -13,7 +13,7 @@ use std::path::Path;
 use boxed_async::boxed_async;
 use protocol::function::Contract;
 use protocol::{DiskId, Function, InstanceId};
-use providers::{DiskSnapshot, InodeUsage};
+use providers::{DiskDamage, DiskSnapshot, InodeUsage};
 use support::Disk;
 use tokio_util::sync::CancellationToken;
 
@@ -152,6 +152,10 @@ impl Storage for Docker {
     }
 
     fn inodes(&self, _: &DiskId) -> Option<InodeUsage> {
+        None
+    }
+
+    fn damage(&self, _: &DiskId) -> Option<DiskDamage> {
         None
     }
 

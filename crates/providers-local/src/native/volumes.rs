@@ -12,7 +12,7 @@ use container::init::resolve_owner;
 use container::volume::{FileSystem, Owners, Tree, unpack};
 use container::{Cgroup, Sandbox};
 use protocol::{DiskId, Function};
-use providers::{DiskSnapshot, InodeUsage};
+use providers::{DiskDamage, DiskSnapshot, InodeUsage};
 use tokio_util::sync::CancellationToken;
 
 pub(super) use self::mounts::Mounts;
@@ -115,6 +115,15 @@ impl Storage for Native {
     fn inodes(&self, disk: &DiskId) -> Option<InodeUsage> {
         let (used, total) = self.0.volumes.find(disk)?.file_system.inodes().ok()?;
         Some(InodeUsage { used, total })
+    }
+
+    fn damage(&self, disk: &DiskId) -> Option<DiskDamage> {
+        let file_system = self.0.volumes.find(disk)?.file_system;
+        if file_system.has_image() {
+            file_system.is_read_only().then_some(DiskDamage::ReadOnly)
+        } else {
+            Some(DiskDamage::ImageDeleted)
+        }
     }
 
     async fn used_bytes(&self, state: &DiskState) -> u64 {

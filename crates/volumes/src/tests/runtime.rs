@@ -140,6 +140,7 @@ impl Disks for FakeDisks {
             used_bytes: disk.content.len() as u64,
             is_in_use: disk.writer.is_some(),
             inodes: None,
+            damage: None,
         };
         let table = self.table.lock();
         Ok(table

@@ -383,6 +383,7 @@ impl Disks for FakeRuntime {
             volume: volume.clone(),
             used_bytes: 0,
             inodes: None,
+            damage: None,
             is_in_use: self.instances.0.lock().is_mounted(&volume.disk),
         };
         Ok(self.host.lock().volumes.iter().map(status).collect())

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bollard::query_parameters::RemoveVolumeOptions;
 use futures_util::{StreamExt, stream};
-use providers::Launch;
+use providers::{DiskDamage, Launch};
 use providers_local::docker::Docker;
 
 use self::fixture::{
@@ -35,6 +35,39 @@ async fn engine_disks_conform() {
 #[tokio::test(flavor = "multi_thread")]
 async fn remote_engine_disks_conform() {
     Box::pin(conform(Kind::RemoteEngine)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn native_disk_reports_damage_while_it_is_in_use() {
+    let node = Fixture::start(Kind::Native).await;
+    let data = node.create("/data").await;
+    let dir = node.dir(data.volume.disk.as_str());
+    let damage = async || node.status(&data.volume).await.unwrap().damage;
+    let checks = async {
+        eventually("a container has the disk", || async {
+            let status = node.status(&data.volume).await;
+            status.filter(|status| status.is_in_use)
+        })
+        .await;
+        assert_eq!(damage().await, None);
+        let remount = "device=$(losetup --noheadings --output NAME --associated image)
+            unshare --mount sh -ec \"mount $device /mnt; mount -o remount,ro /mnt\"";
+        on_machine(&dir, remount);
+        assert_eq!(damage().await, Some(DiskDamage::ReadOnly));
+        std::fs::remove_file(dir.join("image")).unwrap();
+        assert_eq!(damage().await, Some(DiskDamage::ImageDeleted));
+    };
+    let mounts = [&data];
+    tokio::select! {
+        outcome = node.run(&mounts, "sleep 60") => panic!("{outcome:?}"),
+        () = checks => {}
+    }
+    eventually("the disk is no longer listed", || async {
+        node.status(&data.volume).await.is_none().then_some(())
+    })
+    .await;
+    node.disks.delete(&data.volume.disk).await.unwrap();
+    node.finish().await;
 }
 
 async fn conform(kind: Kind) {

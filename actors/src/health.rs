@@ -78,8 +78,11 @@ impl HealthRequest {
                     self.describe_wrong_status(&reply),
                     !(502..=504).contains(&reply.status),
                 ),
+                // The provider would blame `limits.timeoutMs` for the deadline of the check.
+                Ok(Err(Error::TimedOut { .. })) | Err(_) => {
+                    (format!("GET {path} got no answer in time"), false)
+                }
                 Ok(Err(error)) => (format!("GET {path} failed: {error}"), false),
-                Err(_) => (format!("GET {path} got no answer in time"), false),
             };
         Err(Unhealthy {
             why,

@@ -227,7 +227,7 @@ pub enum Command {
     #[command(after_help = doctor::AFTER_HELP)]
     Doctor,
 
-    /// Send the findings of `hearth doctor` to Slack or a webhook (admins only)
+    /// Send alerts to Slack or a webhook (admins only)
     #[command(subcommand, after_help = EXIT_CODES)]
     Alert(AlertCommand),
 

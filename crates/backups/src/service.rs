@@ -201,7 +201,7 @@ impl Backups {
         Ok(series.with_ancestors(&lineage))
     }
 
-    /// Like [`Backups::directories`], for a copy of the backups. `from` is anything that [`crate::fetch`] accepts. It is
+    /// Like [`Backups::directories`], for a copy of the backups. `from` is anything that [`crate::fetch()`] accepts. It is
     /// only read, and needs no schedule.
     ///
     /// # Errors

@@ -295,7 +295,7 @@ fn tally_pools<'a>(
 }
 
 /// Whether a record is in service, and is a worker, a server, part of an application or has `scaling.min`. The callers of
-/// other functions see the failures themselves, and a release reports those of the versions that it checks.
+/// other functions see the failures themselves, and a release reports the failures of the versions that it checks.
 fn is_monitored(registry: &Registry, registered: &RegisteredFunction) -> bool {
     let function = &registered.function;
     match registry.role(registered) {

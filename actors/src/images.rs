@@ -69,7 +69,7 @@ impl Images {
         }
     }
 
-    /// Sets this node's capacity. That of its peers comes from gossip.
+    /// Sets this node's capacity. The peers' capacity comes from gossip.
     #[must_use]
     pub(crate) fn with_capacity(mut self, capacity: NodeCapacity) -> Self {
         self.own_capacity = Some(capacity);

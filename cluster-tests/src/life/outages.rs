@@ -47,7 +47,9 @@ impl Life {
         }
         self.expect(Check::DoctorNamesOutage, NAMED_WITHIN, || async {
             let diagnosis = diagnose(machine).await;
-            let is_named = diagnosis.as_ref().is_some_and(|it| it.names("consumer"));
+            let is_named = diagnosis
+                .as_ref()
+                .is_some_and(|found| found.names("consumer"));
             (!is_named).then(|| format!("consumer does not start: {diagnosis:?}"))
         })
         .await;

@@ -39,7 +39,7 @@ const WARM_UP: Duration = Duration::from_secs(70);
 /// Runs the checks of `hearth doctor` on the whole cluster.
 #[boxed_async]
 pub trait Checks: Send + Sync {
-    /// Returns all findings, including those of [`Alerts::add_findings`].
+    /// Returns all findings, including the ones that [`Alerts::add_findings`] adds.
     async fn run(&self) -> Findings;
 }
 

@@ -169,7 +169,7 @@ impl ProtectedMemory<'_> {
         Ok(largest.into_values().collect())
     }
 
-    /// The protected instances of the whole cluster, except those of the `replaced` functions of a space.
+    /// The protected instances of the whole cluster, except instances of a space's `replaced` functions.
     fn in_service(self, space: &Space, replaced: &BTreeSet<&FunctionId>) -> Vec<Demand> {
         let registry = self.catalog.registry.get();
         let functions = registry.functions.iter().map(|current| &current.function);

@@ -77,7 +77,8 @@ mod tests {
         for (every_hours, now_hours, expected) in
             [(24, 97, 5), (24, 900, 7), (168, 2, 7), (24, 0, 2)]
         {
-            let (every_ms, now_ms) = (every_hours * HOUR_MS, now_hours * HOUR_MS);
+            let every_ms = every_hours * HOUR_MS;
+            let now_ms = now_hours * HOUR_MS;
             let resumed = scan.resume(1, every_ms, now_ms);
             assert_eq!(
                 (resumed.last_due(every_ms, now_ms), resumed.parts),

@@ -37,7 +37,7 @@ pub(super) struct RoundTime {
     pub(super) now_ms: u64,
 }
 
-/// One problem. Times without a unit are those of the tracker's clock.
+/// One problem. Times without a unit come from the tracker's clock.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Alert {

@@ -66,7 +66,8 @@ impl Process {
 
     /// Reads from whichever pipe is ready. Returns `false` once the command has succeeded.
     async fn read(&mut self, output: &mut BytesMut) -> Result<bool, Error> {
-        let (stdout, stderr) = (self.stdout.as_mut(), self.stderr.as_mut());
+        let stdout = self.stdout.as_mut();
+        let stderr = self.stderr.as_mut();
         output.reserve(1);
         tokio::select! {
             Some(len) = async { Some(stdout?.read_buf(output).await) } => {

@@ -157,9 +157,14 @@ fn check(settings: &Settings, change: impl FnOnce(&mut Facts<'_>), expected: &st
         texts.extend([finding.problem.as_str(), finding.remedy.as_str()]);
     }
     assert_eq!(heads.join(", "), expected, "{findings:#?}");
-    let identities = findings
-        .iter()
-        .map(|it| (&it.check, &it.node, &it.space, &it.subject));
+    let identities = findings.iter().map(|finding| {
+        (
+            &finding.check,
+            &finding.node,
+            &finding.space,
+            &finding.subject,
+        )
+    });
     let count = BTreeSet::from_iter(identities).len();
     assert_eq!(
         count,

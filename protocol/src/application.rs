@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use utoipa::ToSchema;
 
-use crate::domain::DomainName;
-use crate::id::{ApplicationName, FunctionId, Space};
+use crate::domain::{BasicAuth, DomainName};
+use crate::id::{ApplicationName, FunctionId, SecretName, Space};
 use crate::jwt::JwtRequirement;
 use crate::version::Version;
 
@@ -26,12 +26,23 @@ pub const LIVE_ALIAS: &str = "live";
 pub struct ApplicationSpec {
     /// The application's functions, by ID.
     pub functions: BTreeMap<FunctionId, FunctionSpec>,
+    /// The secrets that a deploy creates if the space lacks them, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub secrets: BTreeMap<SecretName, SecretSpec>,
     /// The commit that the application was built from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<String>,
     /// Whether to adopt existing functions that belong to no application, together with their triggers.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replace: bool,
+}
+
+/// A secret of an application.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, expecting = "an object with generate")]
+pub struct SecretSpec {
+    /// Whether the first deploy to a space gives the secret a random, URL-safe value. An existing value is never replaced.
+    pub generate: bool,
 }
 
 /// A function of an application, with its triggers and the check for new versions.
@@ -50,6 +61,18 @@ pub struct FunctionSpec {
     /// The JWT that requests to the domains must carry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub jwt: Option<JwtRequirement>,
+    /// Host names that redirect to the first domain.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub redirects: Vec<DomainName>,
+    /// Whether the domains compress text responses.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub compress: bool,
+    /// The user and password that requests to the domains must carry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub basic_auth: Option<BasicAuth>,
+    /// Path prefixes of the domains that need no credentials.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub public: Vec<String>,
     /// The function's subscriptions, in the format of the subscriptions API but without `functionId`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<Object>)]

@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 use utoipa::ToSchema;
 
 use crate::feature::Feature;
-use crate::id::{AliasName, FunctionId, Space};
+use crate::id::{AliasName, FunctionId, SecretName, Space};
 use crate::jwt::JwtRequirement;
 use crate::record::Record;
 
@@ -39,6 +39,16 @@ pub struct Domain {
     /// the stored value in an update. A stored domain without this field counts as `true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub debug_headers: Option<bool>,
+}
+
+/// The user and password of HTTP basic authentication.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, expecting = "an object with user and secret")]
+pub struct BasicAuth {
+    /// The user name.
+    pub user: String,
+    /// The secret of the domain's space that holds the password.
+    pub secret: SecretName,
 }
 
 impl Record for Domain {

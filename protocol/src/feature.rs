@@ -100,11 +100,35 @@ pub enum Feature {
     PrivateNames,
     /// The cluster posts its findings to alert targets.
     Alerts,
+    /// A variable or an argument contains a secret.
+    SecretTemplates,
+    /// A command checks a function's health.
+    HealthCommand,
+    /// A node runs a command inside a running instance when a peer asks.
+    Exec,
+    /// A function sets the size of `/dev/shm`.
+    ShmSize,
+    /// The program of an image runs as PID 1.
+    OwnInit,
+    /// A function lists its private ports.
+    Ports,
+    /// A function's containers resolve private names without `.internal`.
+    ShortNames,
+    /// Several functions mount one volume.
+    SharedVolumes,
+    /// The standard output of a `stdio` function also goes to its logs.
+    LogOutput,
+    /// A JWT requirement has claims, origins, a key URL or another source of the token.
+    JwtOptions,
+    /// A domain redirects, compresses, has public paths or asks for a password.
+    DomainOptions,
+    /// A trust rule limits the triggers or the workflow of CI jobs.
+    TrustTriggers,
 }
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 48] = [
+    pub const ALL: [Self; 60] = [
         Self::DiskLimit,
         Self::StoredImages,
         Self::LoopLimit,
@@ -153,6 +177,18 @@ impl Feature {
         Self::Volumes,
         Self::PrivateNames,
         Self::Alerts,
+        Self::SecretTemplates,
+        Self::HealthCommand,
+        Self::Exec,
+        Self::ShmSize,
+        Self::OwnInit,
+        Self::Ports,
+        Self::ShortNames,
+        Self::SharedVolumes,
+        Self::LogOutput,
+        Self::JwtOptions,
+        Self::DomainOptions,
+        Self::TrustTriggers,
     ];
 
     /// The name used in gossip and messages. A released name must never change.
@@ -206,6 +242,18 @@ impl Feature {
             Self::Volumes => "volumes",
             Self::PrivateNames => "needs",
             Self::Alerts => "alerts",
+            Self::SecretTemplates => "provider.templates",
+            Self::HealthCommand => "healthCommand",
+            Self::Exec => "instances.exec",
+            Self::ShmSize => "limits.shmMb",
+            Self::OwnInit => "sandbox.init",
+            Self::Ports => "provider.ports",
+            Self::ShortNames => "sandbox.shortNames",
+            Self::SharedVolumes => "volumes.shared",
+            Self::LogOutput => "logOutput",
+            Self::JwtOptions => "jwt.options",
+            Self::DomainOptions => "domains.options",
+            Self::TrustTriggers => "trust.triggers",
         }
     }
 

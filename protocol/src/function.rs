@@ -35,6 +35,7 @@ mod scaling;
 mod schema;
 mod server;
 mod server_defaults;
+mod template;
 mod user;
 mod user_namespace;
 mod variables;
@@ -60,6 +61,7 @@ pub(crate) use parse::{check_delivery, check_retry_on};
 pub use sandbox::{Sandbox, SandboxSpec};
 pub use scaling::{Scaling, ScalingSpec};
 pub use server::Affinity;
+pub use template::Text;
 pub use user::LAMBDA_USER;
 pub use variables::{
     ENDPOINT_PREFIX, LAMBDA_VARIABLES, SECRETS_VARIABLE, TOKEN_VARIABLE, URL_VARIABLE,
@@ -112,6 +114,13 @@ pub struct Function {
     /// automatically.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health_host: Option<String>,
+    /// A command that checks health inside the instance. It must exit with 0 before the instance counts as ready, and for as
+    /// long as it runs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub health_command: Vec<Text>,
+    /// Whether the standard output of a `stdio` function also goes to its logs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log_output: Option<bool>,
     /// Enables sticky sessions for the function's domains.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub affinity: Option<Affinity>,
@@ -174,18 +183,21 @@ pub struct ContainerProvider {
     /// `NAME.internal`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
+    /// The ports that the functions of the space can reach at `NAME.internal`, in addition to a worker's `port`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ports: Vec<u16>,
     /// Overrides the image's entry point, and clears the image's default command.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub entrypoint: Vec<String>,
+    pub entrypoint: Vec<Text>,
     /// Replaces the image's command.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub command: Vec<String>,
+    pub command: Vec<Text>,
     /// The working directory, as an absolute path. Defaults to the image's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub working_directory: Option<String>,
     /// Environment variables.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub env: BTreeMap<String, String>,
+    pub env: BTreeMap<String, Text>,
     /// Secrets from the function's space to pass to its instances.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub secrets: Vec<SecretUse>,
@@ -198,13 +210,13 @@ pub struct ContainerProvider {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ProcessProvider {
     /// Program and arguments; the program is found on `PATH` or is an absolute path.
-    pub command: Vec<String>,
+    pub command: Vec<Text>,
     /// How the code receives invocations. Defaults to `http`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub contract: Option<Contract>,
     /// Environment variables.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub env: BTreeMap<String, String>,
+    pub env: BTreeMap<String, Text>,
     /// Secrets from the function's space to pass to its instances.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub secrets: Vec<SecretUse>,
@@ -301,6 +313,14 @@ impl Record for Function {
             .chain(self.has_volumes().then_some(Feature::Volumes))
             .chain((!self.needs.is_empty()).then_some(Feature::PrivateNames))
             .chain(self.attached_features())
+            .chain(self.has_templates().then_some(Feature::SecretTemplates))
+            .chain((!self.health_command.is_empty()).then_some(Feature::HealthCommand))
+            .chain(self.shm_mb().map(|_| Feature::ShmSize))
+            .chain((!self.has_init()).then_some(Feature::OwnInit))
+            .chain((!self.ports().is_empty()).then_some(Feature::Ports))
+            .chain(self.has_short_names().then_some(Feature::ShortNames))
+            .chain(self.has_shared_volumes().then_some(Feature::SharedVolumes))
+            .chain(self.logs_output().then_some(Feature::LogOutput))
             .collect()
     }
 }
@@ -361,6 +381,11 @@ impl Function {
             Provider::Process(provider) => &provider.secrets,
             _ => &[],
         }
+    }
+
+    /// Whether the standard output of a run also goes to the logs.
+    pub fn logs_output(&self) -> bool {
+        self.log_output == Some(true)
     }
 
     /// The provider, if the type is `http`.
@@ -437,6 +462,18 @@ impl Function {
         }
         if self.has_user_namespace() {
             shape["userNamespace"] = true.into();
+        }
+        if let Some(shm_mb) = self.shm_mb() {
+            shape["shmMb"] = shm_mb.into();
+        }
+        if !self.has_init() {
+            shape["init"] = false.into();
+        }
+        if self.has_short_names() {
+            shape["shortNames"] = true.into();
+        }
+        if !self.health_command.is_empty() {
+            shape["healthCommand"] = serde_json::json!(self.health_command);
         }
         if self.worker {
             shape["worker"] = true.into();

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::function::{Invalid, SECRETS_VARIABLE, TOKEN_VARIABLE, URL_VARIABLE};
+use crate::function::{Invalid, SECRETS_VARIABLE, TOKEN_VARIABLE, Text, URL_VARIABLE};
 use crate::id::{SecretName, Space};
 use crate::record::Record;
 
@@ -120,7 +120,7 @@ impl SecretUse {
 ///
 /// # Errors
 /// Names the field, its value and what was expected.
-pub(crate) fn check(secrets: &[SecretUse], env: &BTreeMap<String, String>) -> Result<(), Invalid> {
+pub(crate) fn check(secrets: &[SecretUse], env: &BTreeMap<String, Text>) -> Result<(), Invalid> {
     if secrets.len() > PER_FUNCTION_MAX {
         let count = secrets.len();
         return Err(Invalid(format!(

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use protocol::application::VersionCheck;
+use protocol::domain::BasicAuth;
 use protocol::function::IN_DIRECTORY;
 use protocol::function::{
-    Affinity, BackoffSpec, DeliverySpec, DurableSpec, LimitsSpec, SandboxSpec, ScalingSpec,
+    Affinity, BackoffSpec, DeliverySpec, DurableSpec, LimitsSpec, SandboxSpec, ScalingSpec, Text,
 };
 use protocol::json::fields;
 use protocol::{
@@ -18,6 +19,7 @@ use serde_json::{Map, Value, json};
 use self::application::Route;
 use self::document::{Locator, unknown_field};
 use self::image::Image;
+use self::server::Health;
 use self::volumes::Volume;
 use crate::console::Console;
 use crate::failure::Failure;
@@ -35,7 +37,7 @@ pub(crate) use self::application::Application;
 pub(crate) const FILE: &str = "hearth.toml";
 
 /// The fields that only the functions of an application have.
-const APPLICATION_FIELDS: [&str; 12] = [
+const APPLICATION_FIELDS: [&str; 18] = [
     "dir",
     "worker",
     "affinity",
@@ -48,6 +50,12 @@ const APPLICATION_FIELDS: [&str; 12] = [
     "release",
     "volumes",
     "needs",
+    "ports",
+    "redirects",
+    "compress",
+    "basicAuth",
+    "public",
+    "logOutput",
 ];
 
 /// Default concurrency per instance for a function with a domain. Each open WebSocket counts as one call.
@@ -91,11 +99,15 @@ struct File {
     durable: Option<Value>,
     port: Option<u16>,
     payload: Option<Value>,
-    command: Option<Vec<String>>,
-    health: Option<String>,
+    entrypoint: Option<Vec<Text>>,
+    command: Option<Vec<Text>>,
+    workdir: Option<String>,
+    #[serde(default)]
+    files: BTreeMap<String, String>,
+    health: Option<Health>,
     trial: Option<bool>,
     #[serde(default)]
-    env: BTreeMap<String, String>,
+    env: BTreeMap<String, Text>,
     secrets: Option<Value>,
     event_format: Option<String>,
     #[serde(default)]
@@ -129,6 +141,17 @@ struct File {
     volumes: BTreeMap<VolumeName, Volume>,
     #[serde(default)]
     needs: Vec<FunctionId>,
+    #[serde(default)]
+    ports: Vec<u16>,
+    #[serde(default)]
+    redirects: Vec<DomainName>,
+    #[serde(default)]
+    compress: bool,
+    #[serde(default, deserialize_with = "server::basic_auth_or_false")]
+    basic_auth: Option<BasicAuth>,
+    #[serde(default)]
+    public: Vec<String>,
+    log_output: Option<bool>,
 }
 
 /// How to run the function without a container.
@@ -141,7 +164,7 @@ pub(crate) struct Process {
     /// Program and arguments, relative to the directory.
     pub(crate) command: Vec<String>,
     #[serde(default)]
-    env: BTreeMap<String, String>,
+    env: BTreeMap<String, Text>,
 }
 
 /// What a function is registered to run.
@@ -239,6 +262,13 @@ impl File {
         self.contract.as_deref().is_none_or(|name| name == "http")
     }
 
+    fn health_path(&self) -> Option<&String> {
+        match self.health.as_ref()? {
+            Health::Path(path) => Some(path),
+            Health::Command(_) => None,
+        }
+    }
+
     fn is_durable(&self) -> bool {
         !matches!(self.durable, None | Some(Value::Bool(false)))
     }
@@ -303,15 +333,16 @@ impl Manifest {
         if file.release.first().is_some_and(String::is_empty) {
             return Err(self.error("release[0] is empty, expected a program"));
         }
-        if file
-            .command
-            .as_ref()
-            .is_some_and(|words| words.first().is_none_or(String::is_empty))
-        {
-            return Err(self.error("command is empty, expected a program and its arguments"));
+        for (field, words) in [("entrypoint", &file.entrypoint), ("command", &file.command)] {
+            let lacks_program = |words: &Vec<Text>| words.first().is_none_or(|word| *word == "");
+            if words.as_ref().is_some_and(lacks_program) {
+                return Err(self.error(&format!(
+                    "{field} is empty, expected a program and its arguments"
+                )));
+            }
         }
         self.check_callers()?;
-        let Some(path) = &file.health else {
+        let Some(path) = file.health_path() else {
             return Ok(());
         };
         if !path.starts_with('/') || !path.bytes().all(|byte| byte.is_ascii_graphic()) {
@@ -350,7 +381,7 @@ impl Manifest {
     /// Whether the deploy check would run the function's handler without the manifest asking for it.
     pub(crate) fn has_default_trial(&self) -> bool {
         let file = &self.file;
-        let has_health_endpoint = file.health.is_some() && file.takes_requests();
+        let has_health_endpoint = file.health_path().is_some() && file.takes_requests();
         file.trial.is_none() && file.payload.is_none() && !has_health_endpoint
     }
 
@@ -362,7 +393,7 @@ impl Manifest {
                 format!("payload is ignored, because the function is checked with GET {path}")
             }
             None if file.trial == Some(true) => "trial is ignored, because testing a workflow requires a `payload`".to_owned(),
-            None if file.trial.is_none() && file.health.is_some() => {
+            None if file.trial.is_none() && file.health_path().is_some() => {
                 "health is ignored, because the check would run this scheduled job; `trial = true` allows that".to_owned()
             }
             _ => return None,
@@ -376,7 +407,7 @@ impl Manifest {
         let is_raw = file.event_format.as_deref() == Some("raw") && file.is_http();
         if file.trial == Some(false) || (file.is_scheduled_job() && self.has_default_trial()) {
             None
-        } else if let Some(path) = &file.health {
+        } else if let Some(path) = file.health_path() {
             Some(VersionCheck::Health(path.clone()))
         } else if file.is_durable() && self.application.is_some() {
             // A release waits for the execution to finish, and only the author knows a payload that will not wait for
@@ -427,19 +458,25 @@ impl Manifest {
         let type_name = match runs {
             Artifact::Image(image) => {
                 provider.insert("image".to_owned(), json!(image));
-                if let Some(port) = file.port {
-                    provider.insert("port".to_owned(), json!(port));
-                }
-                if let Some(command) = &file.command {
-                    provider.insert("command".to_owned(), json!(command));
-                }
+                let fields = [
+                    ("port", json!(file.port)),
+                    (
+                        "ports",
+                        json!(Some(&file.ports).filter(|ports| !ports.is_empty())),
+                    ),
+                    ("entrypoint", json!(file.entrypoint)),
+                    ("command", json!(file.command)),
+                    ("workingDirectory", json!(file.workdir)),
+                ];
+                let set = fields.into_iter().filter(|(_, value)| !value.is_null());
+                provider.extend(set.map(|(name, value)| (name.to_owned(), value)));
                 "container"
             }
             Artifact::Process(build) => {
                 let process = self.process()?;
                 provider.insert("command".to_owned(), json!(self.command(process)?));
                 env.extend(process.env.clone());
-                env.insert(BUILD_VARIABLE.to_owned(), build.to_owned());
+                env.insert(BUILD_VARIABLE.to_owned(), build.into());
                 "process"
             }
         };
@@ -579,7 +616,10 @@ pub(crate) fn is_ours(function: &Value) -> bool {
 /// Translates field names in an API error to the manifest's, where provider fields are at the top level.
 fn translate_field_names(message: &str) -> String {
     let message = message.trim_start_matches("unable to load function provider config: ");
-    let message = message.replace("provider.", "");
+    let message = message
+        .replace("provider.workingDirectory", "workdir")
+        .replace("healthCommand", "health.command")
+        .replace("provider.", "");
     describe_unknown(&message)
         .or_else(|| mismatch::describe(&message))
         .unwrap_or(message)

@@ -7,7 +7,7 @@ use catalog::Versioned;
 use gateway_core::{AwsKind, Error};
 use protocol::Function;
 use protocol::function::{
-    ContainerProvider, DURABLE_SECONDS_MAX, DurableSpec, Provider, RETENTION_DAYS_MAX,
+    ContainerProvider, DURABLE_SECONDS_MAX, DurableSpec, Provider, RETENTION_DAYS_MAX, Text,
 };
 use protocol::version::LATEST;
 use serde_json::{Map, Value, json};
@@ -162,6 +162,7 @@ impl Changes {
         let mut env = self.env.clone().unwrap_or_else(|| environment(function));
         self.stored.apply(function);
         env.extend(stored::log_variables(function));
+        let env = keep_templates(env, function);
         match &mut function.provider {
             Provider::Container(container) => container.env = env,
             Provider::Process(process) => process.env = env,
@@ -178,8 +179,8 @@ impl ImageConfig {
             return Err(unsupported_setting(function, "ImageConfig"));
         };
         if container.package.is_none() {
-            container.entrypoint.clone_from(&self.entrypoint);
-            container.command.clone_from(&self.command);
+            container.entrypoint = Text::list(&self.entrypoint);
+            container.command = Text::list(&self.command);
             container
                 .working_directory
                 .clone_from(&self.working_directory);
@@ -207,14 +208,21 @@ fn take_durable(sent: &mut RequestBody) -> Result<Option<DurableSpec>, Error> {
 
 /// The variables that a client has set.
 fn environment(function: &Function) -> BTreeMap<String, String> {
-    let mut env = match &function.provider {
-        Provider::Container(container) => container.env.clone(),
-        Provider::Process(process) => process.env.clone(),
-        _ => BTreeMap::new(),
-    };
     let derived = stored::log_variables(function);
-    env.retain(|name, _| !derived.contains_key(name));
-    env
+    let all = function.env().into_iter().flatten();
+    all.filter(|(name, _)| !derived.contains_key(*name))
+        .map(|(name, value)| (name.clone(), value.to_string()))
+        .collect()
+}
+
+/// This API shows a template as plain text. A variable that a client sends back unchanged stays a template.
+fn keep_templates(env: BTreeMap<String, String>, function: &Function) -> BTreeMap<String, Text> {
+    let convert = |(name, value): (String, String)| {
+        let stored = function.env().and_then(|stored| stored.get(&name));
+        let unchanged = stored.filter(|stored| stored.as_str() == value).cloned();
+        (name, unchanged.unwrap_or(Text::Plain(value)))
+    };
+    env.into_iter().map(convert).collect()
 }
 
 fn unsupported_setting(function: &Function, member: &str) -> Error {
@@ -360,10 +368,16 @@ fn image_fields(container: &ContainerProvider) -> Map<String, Value> {
     }
     let mut config = Map::new();
     if !container.entrypoint.is_empty() {
-        config.insert("EntryPoint".to_owned(), json!(container.entrypoint));
+        config.insert(
+            "EntryPoint".to_owned(),
+            json!(Text::strings(&container.entrypoint)),
+        );
     }
     if !container.command.is_empty() {
-        config.insert("Command".to_owned(), json!(container.command));
+        config.insert(
+            "Command".to_owned(),
+            json!(Text::strings(&container.command)),
+        );
     }
     if let Some(path) = &container.working_directory {
         config.insert("WorkingDirectory".to_owned(), json!(path));

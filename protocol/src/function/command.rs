@@ -1,6 +1,6 @@
 //! Derives the record for a one-off command that runs with a function's code, variables and secrets.
 
-use super::{Contract, Function, Provider};
+use super::{Contract, Function, Provider, Text};
 use crate::one_off::RunCommand;
 
 /// An argument prefix that runs a command in a directory. The directory and then the command follow it.
@@ -15,8 +15,9 @@ impl Function {
             _ => None,
         };
         let directory = directory.filter(|words| words[..IN_DIRECTORY.len()] == IN_DIRECTORY);
-        let mut record =
-            self.with_command(&[directory.unwrap_or_default(), &run.command].concat())?;
+        let directory = directory.unwrap_or_default().iter().map(Text::to_string);
+        let command: Vec<_> = directory.chain(run.command.iter().cloned()).collect();
+        let mut record = self.with_command(&command)?;
         if !run.volumes {
             record.volumes.clear();
         }
@@ -27,7 +28,7 @@ impl Function {
         };
         if run.terminal.is_some() {
             env.entry("TERM".to_owned())
-                .or_insert_with(|| "xterm".to_owned());
+                .or_insert_with(|| "xterm".into());
         }
         Some(record)
     }
@@ -43,18 +44,22 @@ impl Function {
             worker: false,
             health: None,
             health_host: None,
+            health_command: Vec::new(),
+            log_output: None,
             affinity: None,
             ..self.clone()
         };
+        let command = Text::list(command);
         match &mut record.provider {
             Provider::Container(container) if container.package.is_none() => {
-                container.entrypoint = command.to_vec();
+                container.entrypoint = command;
                 container.command.clear();
                 container.port = None;
+                container.ports.clear();
                 container.contract = Some(Contract::Stdio);
             }
             Provider::Process(process) => {
-                process.command = command.to_vec();
+                process.command = command;
                 process.contract = Some(Contract::Stdio);
             }
             _ => return None,

@@ -22,6 +22,9 @@ pub struct LimitsSpec {
     /// Memory of an instance in MiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_mb: Option<u32>,
+    /// The size of a container's `/dev/shm` in MiB. What is stored there counts toward `memoryMb`. Defaults to 64.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shm_mb: Option<u32>,
     /// CPUs per instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpus: Option<f64>,
@@ -93,6 +96,11 @@ impl Function {
             concurrency: spec.concurrency.unwrap_or(if is_remote { 256 } else { 1 }),
             body_bytes: spec.body_bytes,
         }
+    }
+
+    /// `limits.shmMb`, if it is set.
+    pub fn shm_mb(&self) -> Option<u32> {
+        self.limits.as_ref()?.shm_mb
     }
 
     /// `limits.threads`, if it is set.

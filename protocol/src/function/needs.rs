@@ -13,6 +13,14 @@ impl Function {
         }
     }
 
+    /// `provider.ports`. Empty for other types than `container`.
+    pub fn ports(&self) -> &[u16] {
+        match &self.provider {
+            Provider::Container(container) => &container.ports,
+            _ => &[],
+        }
+    }
+
     pub(super) fn check_needs(&self) -> Result<(), Invalid> {
         let id = &self.function_id;
         let count = self.needs.len();

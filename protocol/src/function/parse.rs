@@ -15,7 +15,7 @@ use super::{
     AzureFunctionProvider, BackoffSpec, ContainerProvider, Contract, DeliverySpec, DurableSpec,
     EventFormat, Function, GcloudFunctionProvider, HttpProvider, LAMBDA_VARIABLES, LimitsSpec,
     OpenWhiskProvider, ProcessProvider, Provider, SECRETS_VARIABLE, SandboxSpec, ScalingSpec,
-    TOKEN_VARIABLE, TYPES, URL_VARIABLE,
+    TOKEN_VARIABLE, TYPES, Text, URL_VARIABLE,
 };
 use crate::id::{FunctionId, InvalidId, Space};
 use crate::json::{self, LenientJson};
@@ -90,6 +90,10 @@ struct RawFunction {
     #[serde(default)]
     health_host: Option<String>,
     #[serde(default)]
+    health_command: Option<Vec<Text>>,
+    #[serde(default)]
+    log_output: Option<bool>,
+    #[serde(default)]
     affinity: Option<super::Affinity>,
     #[serde(default)]
     volumes: Option<BTreeMap<crate::VolumeName, super::VolumeSpec>>,
@@ -158,6 +162,8 @@ impl Function {
             worker: sent.worker.unwrap_or(false),
             health: sent.health,
             health_host: sent.health_host,
+            health_command: sent.health_command.unwrap_or_default(),
+            log_output: sent.log_output,
             affinity: sent.affinity,
             volumes: sent.volumes.unwrap_or_default(),
             needs: sent.needs.unwrap_or_default(),
@@ -174,7 +180,39 @@ impl Function {
         function.check_placement()?;
         function.check_durable()?;
         function.check_server()?;
+        function.check_container_settings()?;
+        function.check_log_output()?;
         Ok((function, unknown))
+    }
+
+    /// Rejects settings that only a container can have, and a `/dev/shm` that exceeds its memory.
+    fn check_container_settings(&self) -> Result<(), Invalid> {
+        let settings = [
+            ("limits.shmMb", self.shm_mb().is_some()),
+            ("sandbox.init", !self.has_init()),
+        ];
+        let mut set = settings.into_iter().filter(|(_, is_set)| *is_set);
+        if let Some((field, _)) = set.next().filter(|_| !self.is_container()) {
+            return Err(Invalid(format!(
+                "{field} is set, but applies only to containers"
+            )));
+        }
+        let memory_mb = self.limits.as_ref().and_then(|limits| limits.memory_mb);
+        match (self.shm_mb(), memory_mb) {
+            (Some(shm_mb), Some(memory_mb)) if shm_mb > memory_mb => Err(Invalid(format!(
+                "limits.shmMb is {shm_mb}, expected at most limits.memoryMb, which is {memory_mb}"
+            ))),
+            (shm_mb, _) => check_range("limits.shmMb", shm_mb, 1, 1_048_576),
+        }
+    }
+
+    fn check_log_output(&self) -> Result<(), Invalid> {
+        if self.log_output.is_some() && self.contract() != Some(Contract::Stdio) {
+            return Err(Invalid(
+                "logOutput is set, but applies only to the stdio contract".into(),
+            ));
+        }
+        Ok(())
     }
 
     /// Rejects variables and event formats that the `lambda` contract does not support.
@@ -207,7 +245,7 @@ impl Function {
     }
 
     /// The function's environment variables; `None` for remote types.
-    pub fn env(&self) -> Option<&BTreeMap<String, String>> {
+    pub fn env(&self) -> Option<&BTreeMap<String, Text>> {
         match &self.provider {
             Provider::Container(provider) => Some(&provider.env),
             Provider::Process(provider) => Some(&provider.env),
@@ -363,7 +401,7 @@ fn read_provider(
             let provider: ProcessProvider =
                 read(value, "provider", unknown).map_err(config_error)?;
             match provider.command.first() {
-                Some(program) if !program.is_empty() => {}
+                Some(program) if !program.as_str().is_empty() => {}
                 _ => {
                     return Err(Invalid(
                         "provider.command is empty, expected a program and its arguments".into(),
@@ -514,15 +552,14 @@ fn check_container(provider: &ContainerProvider) -> Result<(), Invalid> {
     secret::check(&provider.secrets, &provider.env)
 }
 
-fn check_env(env: &std::collections::BTreeMap<String, String>) -> Result<(), Invalid> {
+fn check_env(env: &BTreeMap<String, Text>) -> Result<(), Invalid> {
     let reserved = [URL_VARIABLE, TOKEN_VARIABLE, SECRETS_VARIABLE];
     if let Some(name) = reserved.iter().find(|name| env.contains_key(**name)) {
         return Err(reserved_variable("env", name));
     }
-    match env
-        .iter()
-        .find(|(name, value)| name.is_empty() || name.contains(['=', '\0']) || value.contains('\0'))
-    {
+    match env.iter().find(|(name, value)| {
+        name.is_empty() || name.contains(['=', '\0']) || value.as_str().contains('\0')
+    }) {
         Some((name, _)) => Err(Invalid(format!(
             "provider.env has \"{name}\", expected a name without '=' and a value without NUL"
         ))),

@@ -25,6 +25,12 @@ pub struct SandboxSpec {
     /// functions. Only admins can set it to false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user_namespace: Option<bool>,
+    /// Whether Hearth's init process runs as PID 1. Defaults to true. With false, the image's own program is PID 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub init: Option<bool>,
+    /// Whether containers resolve `NAME` like `NAME.internal`. Defaults to true for new functions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub short_names: Option<bool>,
 }
 
 /// The effective sandbox of a function.
@@ -39,6 +45,19 @@ pub struct Sandbox {
 }
 
 impl Function {
+    /// Whether containers run below an init process.
+    pub fn has_init(&self) -> bool {
+        self.sandbox.as_ref().and_then(|sandbox| sandbox.init) != Some(false)
+    }
+
+    /// Whether containers resolve private names without `.internal`.
+    pub fn has_short_names(&self) -> bool {
+        self.sandbox
+            .as_ref()
+            .and_then(|sandbox| sandbox.short_names)
+            == Some(true)
+    }
+
     /// The effective sandbox.
     pub fn sandbox(&self) -> Sandbox {
         let spec = self.sandbox.clone().unwrap_or_default();

@@ -55,6 +55,11 @@ struct Record {
     /// The `Host` header of health checks. Defaults to one of the function's domains. A release sets this
     /// automatically.
     health_host: Option<String>,
+    /// A command that checks health inside the instance. It must exit with 0 before the instance counts as ready, and for as
+    /// long as it runs.
+    health_command: Option<Vec<super::Text>>,
+    /// Whether the standard output of a `stdio` function also goes to its logs.
+    log_output: Option<bool>,
     /// Enables sticky sessions for the function's domains.
     affinity: Option<super::Affinity>,
     /// The volumes to mount, by their names in the space. A function with volumes has a single instance.

@@ -34,12 +34,20 @@ pub struct VolumeSpec {
     pub path: String,
     /// The capacity in MiB, at least 16.
     pub size_mb: u32,
+    /// Whether other functions of the application may mount the volume too. Each of them must set this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub shared: bool,
 }
 
 impl Function {
     /// Whether the function has volumes, which limits it to one instance on their node.
     pub fn has_volumes(&self) -> bool {
         !self.volumes.is_empty()
+    }
+
+    /// Whether other functions may mount one of the function's volumes.
+    pub fn has_shared_volumes(&self) -> bool {
+        self.volumes.values().any(|volume| volume.shared)
     }
 
     pub(super) fn check_volumes(&self) -> Result<(), Invalid> {
@@ -70,7 +78,7 @@ impl Function {
                     .into(),
             );
         }
-        for (name, VolumeSpec { path, size_mb }) in &self.volumes {
+        for (name, VolumeSpec { path, size_mb, .. }) in &self.volumes {
             check_range(
                 &format!("volumes.{name}.sizeMb"),
                 Some(*size_mb),

@@ -30,6 +30,7 @@ const MEMBER_FIELDS: &[&str] = &[
     "limits.diskMb",
     "limits.memoryMb",
     "limits.rate",
+    "limits.shmMb",
     "limits.startTimeoutSeconds",
     "limits.stopTimeoutSeconds",
     "limits.threads",

@@ -1,6 +1,6 @@
 //! `hearth function list`.
 
-use protocol::function::Provider;
+use protocol::function::{Provider, Text};
 use protocol::{Function, Space};
 use serde::Deserialize;
 use serde_json::Value;
@@ -127,9 +127,13 @@ fn runs(function: &Function) -> String {
     match &function.provider {
         Provider::Container(provider) if provider.command.is_empty() => provider.image.clone(),
         Provider::Container(provider) => {
-            format!("{} {}", provider.image, provider.command.join(" "))
+            format!(
+                "{} {}",
+                provider.image,
+                Text::strings(&provider.command).join(" ")
+            )
         }
-        Provider::Process(provider) => provider.command.join(" "),
+        Provider::Process(provider) => Text::strings(&provider.command).join(" "),
         Provider::Http(provider) => provider.url.clone(),
         Provider::AwsLambda(provider) => provider.arn.clone(),
         Provider::AwsKinesis(provider) => provider.stream_name.clone(),

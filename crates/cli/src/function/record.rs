@@ -5,7 +5,7 @@ use std::path::Path;
 
 use protocol::function::{
     self, ContainerProvider, DeliverySpec, DurableSpec, HeaderSource, HttpProvider, LimitsSpec,
-    ProcessProvider, Provider, SandboxSpec, ScalingSpec,
+    ProcessProvider, Provider, SandboxSpec, ScalingSpec, Text,
 };
 use protocol::{Function, FunctionId, RateSpec};
 use serde_json::Value;
@@ -48,6 +48,8 @@ fn from_options(
         worker: false,
         health: None,
         health_host: None,
+        health_command: Vec::new(),
+        log_output: None,
         volumes: [].into(),
         needs: Vec::new(),
         affinity: None,
@@ -64,6 +66,7 @@ fn from_options(
             cpus: args.cpus,
             disk_mb: args.disk_mb,
             threads: None,
+            shm_mb: None,
             timeout_ms: args.timeout_ms,
             concurrency: args.concurrency,
             body_bytes: args.body_bytes,
@@ -97,6 +100,8 @@ fn from_options(
             network: args.no_network.then_some(false),
             user: None,
             user_namespace: None,
+            init: None,
+            short_names: None,
         }),
         placement: placement(args)?,
         event_format: args.event_format.map(|format| match format {
@@ -154,7 +159,8 @@ fn provider(args: &RegisterArgs) -> Result<Provider, Failure> {
         Contract::Stdio => function::Contract::Stdio,
         Contract::Lambda => function::Contract::Lambda,
     });
-    let env = args.env.iter().cloned().collect();
+    let env = args.env.iter().cloned();
+    let env = env.map(|(name, value)| (name, value.into())).collect();
     let secrets = args.secret.clone();
     match (&args.image, &args.url) {
         (Some(image), _) => Ok(Provider::Container(ContainerProvider {
@@ -162,8 +168,9 @@ fn provider(args: &RegisterArgs) -> Result<Provider, Failure> {
             digest: None,
             contract,
             port: args.port,
+            ports: Vec::new(),
             entrypoint: Vec::new(),
-            command,
+            command: Text::list(command),
             working_directory: None,
             package: None,
             env,
@@ -173,7 +180,7 @@ fn provider(args: &RegisterArgs) -> Result<Provider, Failure> {
         (None, None) if !args.process => Err(no_source(args, &command)),
         (None, None) if command.is_empty() => Err(Failure::usage("--process needs a command")
             .hint("add the command after `--`: hearth function register count --process --contract stdio -- wc -w")),
-        (None, None) => Ok(Provider::Process(ProcessProvider { command, contract, env, secrets })),
+        (None, None) => Ok(Provider::Process(ProcessProvider { command: Text::list(command), contract, env, secrets })),
     }
 }
 

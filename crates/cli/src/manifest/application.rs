@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use protocol::application::FunctionSpec;
-use protocol::{ApplicationName, FunctionId, ScheduleRecord, Space, Subscription};
+use protocol::application::{FunctionSpec, SecretSpec};
+use protocol::{ApplicationName, FunctionId, ScheduleRecord, SecretName, Space, Subscription};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -37,6 +37,7 @@ pub(crate) struct Application {
     pub(crate) dir: PathBuf,
     pub(crate) name: ApplicationName,
     pub(crate) functions: Vec<Manifest>,
+    pub(crate) secrets: BTreeMap<SecretName, SecretSpec>,
     space: Option<Space>,
     /// The name and space before overrides, if an environment is selected.
     base: Option<(ApplicationName, Option<Space>)>,
@@ -50,6 +51,8 @@ pub(crate) struct Application {
 pub(super) struct Root {
     app: ApplicationName,
     space: Option<Space>,
+    #[serde(default)]
+    secrets: BTreeMap<SecretName, SecretSpec>,
     functions: BTreeMap<FunctionId, File>,
     #[serde(default)]
     environments: Environments,
@@ -148,6 +151,7 @@ impl Application {
             dir: dir.to_owned(),
             name: root.app,
             functions,
+            secrets: root.secrets,
             space: root.space,
             base: None,
             similar_ids: SimilarIds::default(),
@@ -314,6 +318,10 @@ impl Manifest {
             domains: file.domains.clone(),
             authorizer_id: file.authorizer.clone().filter(|_| !file.domains.is_empty()),
             jwt: file.jwt.clone(),
+            redirects: file.redirects.clone(),
+            compress: file.compress,
+            basic_auth: file.basic_auth.clone(),
+            public: file.public.clone(),
             subscriptions: self.subscriptions()?,
             schedules: file.schedules.clone(),
             check: self.version_check(),

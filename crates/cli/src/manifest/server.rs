@@ -1,16 +1,65 @@
 //! The fields of web servers and workers in a manifest.
 
+use protocol::domain::BasicAuth;
+use protocol::function::Text;
+use serde::de::Error;
+use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value, json};
 
 use super::Manifest;
 use crate::failure::Failure;
 
+/// How a function's health is checked.
+#[derive(Debug)]
+pub(super) enum Health {
+    /// A `GET` request to this path.
+    Path(String),
+    /// A command that runs inside the instance.
+    Command(Vec<Text>),
+}
+
+impl<'de> Deserialize<'de> for Health {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        #[derive(Deserialize)]
+        #[serde(deny_unknown_fields)]
+        struct Table {
+            command: Vec<Text>,
+        }
+        match Value::deserialize(deserializer)? {
+            Value::String(path) => Ok(Self::Path(path)),
+            table @ Value::Object(_) => {
+                match Table::deserialize(table).map_err(D::Error::custom)? {
+                    Table { command } if command.is_empty() => Err(D::Error::custom(
+                        "command is empty, expected a program and its arguments",
+                    )),
+                    Table { command } => Ok(Self::Command(command)),
+                }
+            }
+            other => Err(D::Error::custom(format!(
+                "the value is {other}, expected a path such as /healthz, or a table with command"
+            ))),
+        }
+    }
+}
+
+/// Reads `basicAuth`. An environment turns it off with `false`.
+pub(super) fn basic_auth_or_false<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<BasicAuth>, D::Error> {
+    match Value::deserialize(deserializer)? {
+        Value::Bool(false) => Ok(None),
+        value => BasicAuth::deserialize(value)
+            .map(Some)
+            .map_err(D::Error::custom),
+    }
+}
+
 impl Manifest {
     pub(crate) fn has_health(&self) -> bool {
-        self.file.health.is_some()
+        self.file.health_path().is_some()
     }
 
-    /// Rejects triggers on a worker, and `affinity` without domains.
+    /// Rejects triggers on a worker, and the settings of domains on a function that has none.
     pub(super) fn check_callers(&self) -> Result<(), Failure> {
         let file = &self.file;
         let of_calls = [
@@ -32,18 +81,40 @@ impl Manifest {
         if file.affinity.is_some() && file.domains.is_empty() {
             return Err(self.error("affinity is set, but sticky sessions require `domains`"));
         }
-        Ok(())
+        let of_domains = [
+            ("redirects", !file.redirects.is_empty()),
+            ("compress", file.compress),
+            ("basicAuth", file.basic_auth.is_some()),
+            ("public", !file.public.is_empty()),
+        ];
+        match of_domains
+            .into_iter()
+            .find(|(_, is_set)| *is_set && file.domains.is_empty())
+        {
+            Some((field, _)) => {
+                Err(self.error(&format!("{field} is set, but the function has no domains")))
+            }
+            None => Ok(()),
+        }
     }
 
     pub(super) fn add_server_fields(&self, record: &mut Map<String, Value>) {
         let file = &self.file;
         // Functions that receive requests as events are only checked during a release.
-        let health =
-            (file.health.as_ref()).filter(|_| self.has_health_field && file.takes_requests());
+        let health = file
+            .health_path()
+            .filter(|_| self.has_health_field && file.takes_requests());
         record.extend(health.map(|path| ("health".to_owned(), json!(path))));
         record.extend(
             file.affinity
                 .map(|affinity| ("affinity".to_owned(), json!(affinity))),
+        );
+        if let Some(Health::Command(command)) = &file.health {
+            record.insert("healthCommand".to_owned(), json!(command));
+        }
+        record.extend(
+            file.log_output
+                .map(|is_on| ("logOutput".to_owned(), json!(is_on))),
         );
         record.extend(file.worker.then(|| ("worker".to_owned(), json!(true))));
     }

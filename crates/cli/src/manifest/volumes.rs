@@ -19,6 +19,8 @@ use crate::failure::Failure;
 pub(super) struct Volume {
     path: String,
     size_mb: u32,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    shared: bool,
 }
 
 impl Manifest {

@@ -145,6 +145,7 @@ impl Deploy<'_> {
         }
         Ok(ApplicationSpec {
             functions,
+            secrets: self.application.secrets.clone(),
             commit: self.commit.clone(),
             replace: self.args.replace,
         })

@@ -91,7 +91,7 @@ impl PackageChanges {
             (package.runtime, *image) = runtime.clone();
         }
         if let Some(handler) = &self.handler {
-            *command = vec![handler.clone()];
+            *command = vec![handler.clone().into()];
         }
         if let Some(layers) = &self.layers {
             package.layers = layers

@@ -127,13 +127,12 @@ fn compiler_of(function: &Function) -> Function {
         container.contract = Some(Contract::Stdio);
         // With -I and these variables, no module, program or library is loaded from the package.
         let arguments = ["python3", "-I", "-B", "-Wignore", "-c", SCRIPT];
-        container.entrypoint = arguments.map(str::to_owned).into();
+        container.entrypoint = arguments.map(Into::into).into();
         let env = [
             ("PATH", "/var/lang/bin:/usr/local/bin:/usr/bin:/bin"),
             ("LD_LIBRARY_PATH", "/var/lang/lib"),
         ];
-        container.env =
-            BTreeMap::from(env.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        container.env = BTreeMap::from(env.map(|(name, value)| (name.to_owned(), value.into())));
         container.working_directory = Some("/".to_owned());
         container.command.clear();
         container.secrets.clear();

@@ -96,16 +96,15 @@ fn complete(
         .get_or_insert_with(|| CODE_DIR.to_owned());
     let env = &mut container.env;
     for (name, value) in DEFAULT_VARIABLES {
-        env.entry(name.to_owned())
-            .or_insert_with(|| value.to_owned());
+        env.entry(name.to_owned()).or_insert_with(|| value.into());
     }
     if !package.has_custom_runtime() {
         env.insert(
             "AWS_EXECUTION_ENV".to_owned(),
-            format!("AWS_Lambda_{}", package.runtime),
+            format!("AWS_Lambda_{}", package.runtime).into(),
         );
     } else if container.entrypoint.is_empty() {
-        container.entrypoint = vec![find_bootstrap(unpacked)?];
+        container.entrypoint = vec![find_bootstrap(unpacked)?.into()];
         // A custom runtime gets no arguments.
         if let Some(handler) = std::mem::take(&mut container.command).into_iter().next() {
             env.entry("_HANDLER".to_owned()).or_insert(handler);

@@ -10,7 +10,7 @@ use bollard::models::{
 };
 use container::ReadOnlyDir;
 use protocol::Function;
-use protocol::function::Contract;
+use protocol::function::{Contract, Text};
 
 use super::{Docker, name, reach, seconds, volumes};
 use crate::callers::InstanceToken;
@@ -99,8 +99,9 @@ pub(super) fn body(
     let is_stdio = contract == Contract::Stdio;
     Ok(ContainerCreateBody {
         image: Some(parameters.image),
-        entrypoint: (!container.entrypoint.is_empty()).then(|| container.entrypoint.clone()),
-        cmd: (!container.command.is_empty()).then(|| container.command.clone()),
+        entrypoint: (!container.entrypoint.is_empty())
+            .then(|| Text::strings(&container.entrypoint)),
+        cmd: (!container.command.is_empty()).then(|| Text::strings(&container.command)),
         working_dir: container.working_directory.clone(),
         user: function.user().map(str::to_owned),
         env: Some(env),

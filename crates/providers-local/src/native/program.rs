@@ -5,7 +5,7 @@ use std::sync::Arc;
 use blob_store::UnpackedPackage;
 use container::{Limits, Program, Started, WritablePaths};
 use images::{Config, Image};
-use protocol::function::{ContainerProvider, Contract};
+use protocol::function::{ContainerProvider, Contract, Text};
 use protocol::{Function, Phases};
 use tokio::time::Instant;
 
@@ -202,7 +202,9 @@ fn program(
 /// Docker's rules: an entry point in the record also replaces the command of the image, and `[""]` stands for none.
 fn arguments(record: &ContainerProvider, image: &Config) -> Vec<String> {
     let image_entrypoint = image.entrypoint().as_deref().unwrap_or_default();
-    let (entrypoint, command) = match (&record.entrypoint[..], &record.command[..]) {
+    let own_entrypoint = Text::strings(&record.entrypoint);
+    let own_command = Text::strings(&record.command);
+    let (entrypoint, command) = match (&own_entrypoint[..], &own_command[..]) {
         ([], []) => (image_entrypoint, image.cmd().as_deref().unwrap_or_default()),
         ([], command) => (image_entrypoint, command),
         both => both,

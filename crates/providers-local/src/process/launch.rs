@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
-use protocol::function::{Provider, SECRETS_VARIABLE};
+use protocol::function::{Provider, SECRETS_VARIABLE, Text};
 use protocol::{InstanceId, Phases, Workload};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
@@ -379,14 +379,19 @@ pub(super) fn spawn(
             ],
         })
         .arg("--")
-        .args(&provider.command)
+        .args(provider.command.iter().map(Text::as_str))
         .env_clear()
         .envs(
             INHERITED_ENV
                 .iter()
                 .filter_map(|name| std::env::var_os(name).map(|value| (name, value))),
         )
-        .envs(&provider.env)
+        .envs(
+            provider
+                .env
+                .iter()
+                .map(|(name, value)| (name, value.as_str())),
+        )
         .envs(secret_env)
         .envs(secrets.map(|dir| (SECRETS_VARIABLE, dir.path())))
         .envs(instance_token.variables())

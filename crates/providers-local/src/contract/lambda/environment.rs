@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::SystemTime;
 
-use protocol::function::{LAMBDA_VARIABLES, Provider};
+use protocol::function::{LAMBDA_VARIABLES, Provider, Text};
 use protocol::version::LATEST;
 use protocol::{Function, FunctionId};
 
@@ -106,7 +106,7 @@ pub(super) fn version(function: &Function) -> String {
 /// The command of AWS's images is the handler; a process names it in its arguments, or its record does.
 pub(super) fn handler(function: &Function) -> Option<&str> {
     match &function.provider {
-        Provider::Container(container) => container.command.first().map(String::as_str),
+        Provider::Container(container) => container.command.first().map(Text::as_str),
         _ => None,
     }
 }

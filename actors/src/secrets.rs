@@ -1,5 +1,6 @@
 //! Decrypts a function's secrets, which happens only to start an instance or to call a webhook.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use catalog::registry::RegisteredFunction;
@@ -32,16 +33,29 @@ impl SecretResolver {
     ) -> Result<Arc<Secrets>, Error> {
         let mut opened = Secrets::default();
         let function = &registered.function;
-        for secret in function.secrets() {
+        let known = |name: &str| {
             let mut all = registered.secrets.iter();
-            let known = all.find(|known| known.record.name == secret.name);
-            let value = self.value(function, &secret.name, known).await?;
+            all.find(|known| known.record.name.as_str() == name)
+        };
+        let in_templates: BTreeSet<&str> = function.template_secret_names().collect();
+        for name in in_templates {
+            let value = self.value(function, name, known(name)).await?;
+            if !std::str::from_utf8(value.expose()).is_ok_and(|text| !text.contains('\0')) {
+                let why = "is not text, so it cannot be part of a template: pass it as a file";
+                return Err(failed(function, name, why));
+            }
+            opened.in_templates.insert(name.to_owned(), value);
+        }
+        for secret in function.secrets() {
+            let secret_name = secret.name.as_str();
+            let value = self.value(function, secret_name, known(secret_name));
+            let value = value.await?;
             match secret.target() {
                 Target::Env(name) if value.expose().contains(&0) => {
                     let why = format!(
                         "has a NUL byte, so it cannot be the variable {name}: pass it as a file"
                     );
-                    return Err(failed(function, &secret.name, &why));
+                    return Err(failed(function, secret_name, &why));
                 }
                 Target::Env(name) => opened.env.push((name.to_owned(), value)),
                 Target::File(name) => opened.files.push((name.to_owned(), value)),
@@ -60,11 +74,12 @@ impl SecretResolver {
         registry: &Registry,
     ) -> Result<HeaderSecrets, Error> {
         let mut opened = HeaderSecrets::default();
-        let names: Vec<SecretName> = function.secret_names().cloned().collect();
+        let names = function.header_secrets().map(|(_, name)| name.clone());
+        let names: Vec<SecretName> = names.collect();
         for name in names {
             let all = registry.table::<SecretRecord>();
             let known = all.get(function.space.as_str(), name.as_str());
-            let value = self.value(function, &name, known).await;
+            let value = self.value(function, name.as_str(), known).await;
             let value = value.map_err(|error| match error {
                 Error::StartFailed { why } => Error::Unreachable {
                     why,
@@ -80,7 +95,7 @@ impl SecretResolver {
     async fn value(
         &self,
         function: &Function,
-        name: &SecretName,
+        name: &str,
         known: Option<&Versioned<SecretRecord>>,
     ) -> Result<Plaintext, Error> {
         let secret = match known {
@@ -111,17 +126,10 @@ impl SecretResolver {
         })
     }
 
-    async fn look_up(
-        &self,
-        function: &Function,
-        name: &SecretName,
-    ) -> Result<Arc<SecretRecord>, Error> {
+    async fn look_up(&self, function: &Function, name: &str) -> Result<Arc<SecretRecord>, Error> {
         let entry = self
             .store
-            .get(&SecretRecord::key_of(
-                function.space.as_str(),
-                name.as_str(),
-            ))
+            .get(&SecretRecord::key_of(function.space.as_str(), name))
             .await;
         let entry = entry.map_err(|error| {
             failed(
@@ -141,7 +149,7 @@ impl SecretResolver {
     }
 }
 
-fn failed(function: &Function, secret: &SecretName, why: &str) -> Error {
+fn failed(function: &Function, secret: &str, why: &str) -> Error {
     let space = &function.space;
     let id = &function.function_id;
     Error::StartFailed {

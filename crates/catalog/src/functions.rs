@@ -6,9 +6,7 @@ use std::collections::BTreeSet;
 use futures_util::FutureExt;
 use protocol::function::{DeliverySpec, Provider};
 use protocol::workflow::{running_prefix, version_prefix};
-use protocol::{
-    Destination, Feature, Function, FunctionUrl, Record, SecretName, SecretRecord, Subscription,
-};
+use protocol::{Destination, Feature, Function, FunctionUrl, Record, SecretRecord, Subscription};
 use tokio::time::Instant;
 
 use crate::access::{AccessRules, Privilege};
@@ -20,7 +18,7 @@ use crate::{
 
 impl Guarded for Function {
     fn guards(&self) -> Vec<String> {
-        let names: BTreeSet<_> = self.secret_names().map(SecretName::as_str).collect();
+        let names: BTreeSet<_> = self.secret_names().collect();
         let needs = names
             .into_iter()
             .map(|name| guards::needs(self.space.as_str(), name));
@@ -143,9 +141,9 @@ impl Rules for Function {
         for (field, name) in secret_fields(self) {
             let unknown = Error::UnknownSecret {
                 field,
-                name: name.to_string(),
+                name: name.to_owned(),
             };
-            change.require(SecretRecord::key_of(space, name.as_str()), unknown);
+            change.require(SecretRecord::key_of(space, name), unknown);
         }
         archives::require_package(catalog, self, before, change).await?;
         catalog
@@ -177,7 +175,7 @@ impl Rules for Function {
             let known = registry.table::<SecretRecord>();
             let mut names = self.secret_names();
             let space = self.space.as_str();
-            names.all(|name| known.get(space, name.as_str()).is_some())
+            names.all(|name| known.get(space, name).is_some())
         };
         let until = Instant::now() + catalog.apply_timeout;
         catalog.registry.wait_until(until, has_secrets).await;
@@ -261,13 +259,19 @@ fn destinations(function: &Function) -> impl Iterator<Item = (&'static str, &str
 }
 
 /// The secrets of a function, with the fields that name them.
-fn secret_fields(function: &Function) -> Vec<(String, &SecretName)> {
-    let given = function.secrets().iter().enumerate();
-    let given =
-        given.map(|(index, secret)| (format!("provider.secrets[{index}].name"), &secret.name));
-    let headers = function.header_secrets();
-    let headers = headers.map(|(header, name)| (format!("provider.headers.{header}.secret"), name));
-    given.chain(headers).collect()
+fn secret_fields(function: &Function) -> Vec<(String, &str)> {
+    let mut fields = Vec::new();
+    for (index, secret) in function.secrets().iter().enumerate() {
+        let field = format!("provider.secrets[{index}].name");
+        fields.push((field, secret.name.as_str()));
+    }
+    for (field, text) in function.texts() {
+        fields.extend(text.secret_names().map(|name| (field.to_string(), name)));
+    }
+    for (header, name) in function.header_secrets() {
+        fields.push((format!("provider.headers.{header}.secret"), name.as_str()));
+    }
+    fields
 }
 
 /// Why a function that a subscription names cannot be deleted.

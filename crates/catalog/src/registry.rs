@@ -121,7 +121,7 @@ impl Indexed for Function {
     }
 
     fn references(&self) -> Vec<&str> {
-        self.secret_names().map(|name| name.as_str()).collect()
+        self.secret_names().collect()
     }
 }
 

@@ -40,8 +40,7 @@ struct VersionCounter {
 impl Guarded for PublishedVersion {
     fn guards(&self) -> Vec<String> {
         let space = self.function.space.as_str();
-        let secrets = self.function.secret_names();
-        let names: BTreeSet<_> = secrets.map(protocol::SecretName::as_str).collect();
+        let names: BTreeSet<_> = self.function.secret_names().collect();
         let pins = names.into_iter().map(|name| guards::pins(space, name));
         pins.collect()
     }

@@ -174,10 +174,10 @@ pub(crate) fn environment(
 ) -> Result<Vec<String>, Error> {
     let configured = provider(&spec.function)?.env.iter();
     let mut env: Vec<String> = configured
-        .map(|(name, value)| (name.as_str(), value.as_str()))
-        .chain(token.into_iter().flat_map(InstanceToken::variables))
-        .map(|(name, value)| format!("{name}={value}"))
+        .map(|(name, value)| format!("{name}={}", spec.secrets.fill(value)))
         .collect();
+    let of_token = token.into_iter().flat_map(InstanceToken::variables);
+    env.extend(of_token.map(|(name, value)| format!("{name}={value}")));
     match contract {
         Contract::Http | Contract::Stdio => env.push(format!("PORT={}", port(&spec.function))),
         Contract::Lambda => {

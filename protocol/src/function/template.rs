@@ -2,10 +2,28 @@
 
 use std::fmt;
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{Function, Provider};
+use super::{Contract, Function, Invalid, Provider};
+use crate::id::SecretName;
+
+#[cfg(test)]
+mod tests;
+
+/// The maximum number of references in the templates of one function. It bounds the size of the filled texts.
+const REFERENCES_MAX: usize = 256;
+
+/// How much of an invalid reference an error shows.
+const SHOWN_CHARS_MAX: usize = 40;
+
+/// Everything except the unreserved characters of RFC 3986.
+const URL_ENCODED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
 
 /// The value of a variable, or an argument of a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -20,9 +38,31 @@ pub enum Text {
     Plain(String),
     /// A value that contains secrets.
     Template {
-        /// The text, in which `${NAME}` stands for a secret of the function's space, and `$$` for a dollar sign.
+        /// The text, in which `${NAME}` stands for a secret of the function's space, `${NAME|url}` for its
+        /// percent-encoded value, and `$$` for a dollar sign.
         template: String,
     },
+}
+
+/// The place of a [`Text`] in a function's record. It is displayed as the path of the field.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TemplateField<'a> {
+    /// The variable of this name.
+    Env(&'a str),
+    /// A word of the entry point.
+    Entrypoint(usize),
+    /// A word of the command.
+    Command(usize),
+    /// A word of the health command.
+    HealthCommand(usize),
+}
+
+/// A piece of a [`Text`].
+#[derive(Debug, Clone, Copy)]
+enum Part<'a> {
+    Literal(&'a str),
+    Secret(&'a str),
+    UrlEncodedSecret(&'a str),
 }
 
 impl Text {
@@ -45,27 +85,147 @@ impl Text {
             Self::Plain(text) | Self::Template { template: text } => text,
         }
     }
+
+    /// Whether the text is a template.
+    pub fn is_template(&self) -> bool {
+        matches!(self, Self::Template { .. })
+    }
+
+    /// The secrets that the text refers to.
+    pub fn secret_names(&self) -> impl Iterator<Item = &str> {
+        self.parts().filter_map(|part| match part.ok()? {
+            Part::Secret(name) | Part::UrlEncodedSecret(name) => Some(name),
+            Part::Literal(_) => None,
+        })
+    }
+
+    /// Replaces each reference with the value of its secret. The values are not searched for further references.
+    pub fn fill<'a>(&self, value_of: impl Fn(&str) -> &'a str) -> String {
+        let mut filled = String::new();
+        for part in self.parts() {
+            match part {
+                Ok(Part::Literal(literal)) | Err(literal) => filled.push_str(literal),
+                Ok(Part::Secret(name)) => filled.push_str(value_of(name)),
+                Ok(Part::UrlEncodedSecret(name)) => {
+                    filled.extend(utf8_percent_encode(value_of(name), URL_ENCODED));
+                }
+            }
+        }
+        filled
+    }
+
+    /// Parses the text. An invalid reference ends the sequence with an error that holds the rest of the text.
+    fn parts(&self) -> impl Iterator<Item = Result<Part<'_>, &str>> {
+        let is_template = self.is_template();
+        let mut remaining = self.as_str();
+        std::iter::from_fn(move || {
+            let text = std::mem::take(&mut remaining);
+            if text.is_empty() {
+                return None;
+            }
+            if !is_template {
+                return Some(Ok(Part::Literal(text)));
+            }
+            let Some((part, rest)) = split_part(text) else {
+                return Some(Err(text));
+            };
+            remaining = rest;
+            Some(Ok(part))
+        })
+    }
 }
 
 impl Function {
-    /// Whether a variable or an argument contains a secret.
+    /// Whether a variable or an argument is a template.
     pub fn has_templates(&self) -> bool {
-        self.texts()
-            .any(|text| matches!(text, Text::Template { .. }))
+        self.texts().any(|(_, text)| text.is_template())
     }
 
-    /// The values of all variables, and all arguments.
-    fn texts(&self) -> impl Iterator<Item = &Text> {
+    /// The secrets that templates refer to. A name can repeat.
+    pub fn template_secret_names(&self) -> impl Iterator<Item = &str> {
+        self.texts().flat_map(|(_, text)| text.secret_names())
+    }
+
+    /// The values of all variables, and all arguments, each with its place in the record.
+    pub fn texts(&self) -> impl Iterator<Item = (TemplateField<'_>, &Text)> {
         let (entrypoint, command): (&[Text], &[Text]) = match &self.provider {
             Provider::Container(container) => (&container.entrypoint, &container.command),
             Provider::Process(process) => (&[], &process.command),
             _ => (&[], &[]),
         };
-        let variables = self.env().into_iter().flat_map(|env| env.values());
+        let variables = self.env().into_iter().flatten();
         variables
-            .chain(entrypoint)
-            .chain(command)
-            .chain(&self.health_command)
+            .map(|(name, text)| (TemplateField::Env(name), text))
+            .chain((0..).map(TemplateField::Entrypoint).zip(entrypoint))
+            .chain((0..).map(TemplateField::Command).zip(command))
+            .chain(
+                (0..)
+                    .map(TemplateField::HealthCommand)
+                    .zip(&self.health_command),
+            )
+    }
+
+    pub(super) fn check_templates(&self) -> Result<(), Invalid> {
+        for (field, text) in self.texts() {
+            if let Some(rest) = text.parts().find_map(Result::err) {
+                let shown: String = rest.chars().take(SHOWN_CHARS_MAX).collect();
+                return Err(Invalid(format!(
+                    "{field} has {shown:?}, expected ${{NAME}} or ${{NAME|url}} for a secret, or $$ for a dollar sign"
+                )));
+            }
+            if self.names_program(field) && text.secret_names().next().is_some() {
+                return Err(Invalid(format!(
+                    "{field} contains a secret, expected the name of a program, which error messages may show"
+                )));
+            }
+        }
+        let count = self.template_secret_names().count();
+        if count > REFERENCES_MAX {
+            return Err(Invalid(format!(
+                "the templates have {count} references to secrets, expected at most {REFERENCES_MAX}"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Whether a field names a program or a Lambda handler. A container's command can be the arguments of its image's
+    /// entry point.
+    fn names_program(&self, field: TemplateField<'_>) -> bool {
+        match field {
+            TemplateField::Entrypoint(0) | TemplateField::HealthCommand(0) => true,
+            TemplateField::Command(0) => {
+                !self.is_container() || self.contract() == Some(Contract::Lambda)
+            }
+            _ => false,
+        }
+    }
+}
+
+/// Splits off the first part of a template. Returns `None` if the template starts with an invalid reference.
+fn split_part(template: &str) -> Option<(Part<'_>, &str)> {
+    let Some(after_dollar) = template.strip_prefix('$') else {
+        let (literal, rest) = template.split_at(template.find('$').unwrap_or(template.len()));
+        return Some((Part::Literal(literal), rest));
+    };
+    if let Some(rest) = after_dollar.strip_prefix('$') {
+        return Some((Part::Literal("$"), rest));
+    }
+    let (reference, rest) = after_dollar.strip_prefix('{')?.split_once('}')?;
+    let (name, part) = match reference.strip_suffix("|url") {
+        Some(name) => (name, Part::UrlEncodedSecret(name)),
+        None => (reference, Part::Secret(reference)),
+    };
+    name.parse::<SecretName>().ok().map(|_| (part, rest))
+}
+
+impl fmt::Display for TemplateField<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Env(name) => write!(f, "provider.env.{name}"),
+            Self::Entrypoint(index) => write!(f, "provider.entrypoint[{index}]"),
+            Self::Command(index) => write!(f, "provider.command[{index}]"),
+            Self::HealthCommand(index) => write!(f, "healthCommand[{index}]"),
+        }
     }
 }
 

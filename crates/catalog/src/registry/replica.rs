@@ -288,14 +288,13 @@ pub(super) fn with_references(
     before: Option<&Arc<RegisteredFunction>>,
 ) -> Arc<RegisteredFunction> {
     let function = &registered.function;
-    if function.secrets().is_empty() && !function.has_volumes() {
+    let names: BTreeSet<&str> = function.instance_secret_names().collect();
+    if names.is_empty() && !function.has_volumes() {
         return Arc::clone(registered);
     }
     let secrets = tables.get::<SecretRecord>();
     let volumes = volumes::of_function(function, tables.get());
     let known = |name: &str| secrets.get(function.space.as_str(), name);
-    let names = function.secrets().iter().map(|secret| secret.name.as_str());
-    let names: BTreeSet<&str> = names.collect();
     let named: Vec<_> = names.into_iter().filter_map(known).cloned().collect();
     match before {
         Some(before)

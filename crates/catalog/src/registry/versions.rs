@@ -135,7 +135,7 @@ impl Versions {
     fn secret_names(&self) -> BTreeSet<&str> {
         let versions = self.versions.values();
         let names = versions.flat_map(|registered| registered.function.secret_names());
-        names.map(|name| name.as_str()).collect()
+        names.collect()
     }
 }
 

@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
-use protocol::function::{Provider, SECRETS_VARIABLE, Text};
+use protocol::function::{Provider, SECRETS_VARIABLE};
 use protocol::{InstanceId, Phases, Workload};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
@@ -379,7 +379,7 @@ pub(super) fn spawn(
             ],
         })
         .arg("--")
-        .args(provider.command.iter().map(Text::as_str))
+        .args(spec.secrets.fill_all(&provider.command))
         .env_clear()
         .envs(
             INHERITED_ENV
@@ -390,7 +390,7 @@ pub(super) fn spawn(
             provider
                 .env
                 .iter()
-                .map(|(name, value)| (name, value.as_str())),
+                .map(|(name, value)| (name, spec.secrets.fill(value))),
         )
         .envs(secret_env)
         .envs(secrets.map(|dir| (SECRETS_VARIABLE, dir.path())))

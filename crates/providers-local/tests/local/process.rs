@@ -496,6 +496,7 @@ async fn secrets_are_variables_and_files_that_go_with_the_instance() {
     let secrets = Arc::new(Secrets {
         env: vec![("DB".to_owned(), b"hunter2".to_vec().into())],
         files: vec![("tls.key".to_owned(), b"\0key".to_vec().into())],
+        ..Secrets::default()
     });
     let prepare = |function: &Arc<Function>| LaunchSpec {
         secrets: Arc::clone(&secrets),

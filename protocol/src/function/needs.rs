@@ -1,11 +1,16 @@
-//! `needs`, and the port at which a worker accepts connections from its space.
+//! Service discovery: the ports at which a function accepts connections from its space, `needs`, and the default of
+//! `sandbox.shortNames`. See docs/adr/0099.
 
-use super::{Function, Invalid, Provider};
+use super::{Contract, Function, Invalid, Provider};
 
 const NEEDS_MAX: usize = 16;
+const PORTS_MAX: usize = 64;
 
 impl Function {
-    /// The port on which the function is reachable as `NAME.internal`. Only container workers have one.
+    /// The port on which a container with the `http` contract listens if its record names none.
+    pub const PORT_DEFAULT: u16 = 8080;
+
+    /// The `port` of a container worker. It is the private port that shows when the worker is ready.
     pub fn private_port(&self) -> Option<u16> {
         match &self.provider {
             Provider::Container(container) if self.worker => container.port,
@@ -21,6 +26,38 @@ impl Function {
         }
     }
 
+    /// All ports on which the function is reachable as `NAME.internal`.
+    pub fn private_ports(&self) -> impl Iterator<Item = u16> {
+        let listed = self.ports();
+        let unlisted = self.private_port().filter(|port| !listed.contains(port));
+        unlisted.into_iter().chain(listed.iter().copied())
+    }
+
+    /// Whether the function is reachable as `NAME.internal` on this port.
+    pub fn has_private_port(&self, port: u16) -> bool {
+        self.private_ports().any(|private| private == port)
+    }
+
+    /// Whether the function is reachable as `NAME.internal`.
+    pub fn has_private_name(&self) -> bool {
+        self.private_ports().next().is_some()
+    }
+
+    /// Defaults `sandbox.shortNames` to true. An existing container function is affected only if its previous record has
+    /// the field, and a new one only if the field `is_supported` by all nodes.
+    pub fn fill_short_names(&mut self, previous: Option<&Self>, is_supported: bool) {
+        let has_field = |previous: &Self| {
+            let sandbox = previous.sandbox.as_ref();
+            sandbox.is_some_and(|sandbox| sandbox.short_names.is_some())
+        };
+        let previous = previous.filter(|previous| previous.is_container());
+        if self.is_container() && previous.map_or(is_supported, has_field) {
+            let sandbox = self.sandbox.get_or_insert_default();
+            sandbox.short_names.get_or_insert(true);
+        }
+    }
+
+    /// Validates `needs` and `provider.ports`.
     pub(super) fn check_needs(&self) -> Result<(), Invalid> {
         let id = &self.function_id;
         let count = self.needs.len();
@@ -34,6 +71,100 @@ impl Function {
                 "needs has \"{id}\", but a function cannot depend on itself"
             )));
         }
+        self.check_ports()
+    }
+
+    fn check_ports(&self) -> Result<(), Invalid> {
+        let ports = self.ports();
+        let reject = |why: String| Err(Invalid(format!("provider.ports {why}")));
+        if !ports.is_empty() && self.contract() != Some(Contract::Http) {
+            return reject(
+                "is set, but applies only to servers and workers, which have the http contract"
+                    .to_owned(),
+            );
+        }
+        if ports.len() > PORTS_MAX {
+            let count = ports.len();
+            return reject(format!("has {count} entries, expected at most {PORTS_MAX}"));
+        }
+        for (index, port) in ports.iter().enumerate() {
+            if *port == 0 {
+                return reject("has 0, expected ports from 1 to 65535".to_owned());
+            }
+            if ports[..index].contains(port) {
+                return reject(format!("has {port} twice, expected each port once"));
+            }
+        }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn parse(mut provider: Value, mut record: Value) -> Result<Function, Invalid> {
+        provider["image"] = json!("a");
+        record["type"] = json!("container");
+        record["provider"] = provider;
+        Function::parse("default", Some("f"), record.to_string().as_bytes())
+    }
+
+    #[test]
+    fn only_a_worker_has_its_port_as_a_private_one() {
+        for (worker, provider, expected) in [
+            (false, json!({"port": 80}), &[][..]),
+            (false, json!({"port": 80, "ports": [81]}), &[81]),
+            (true, json!({}), &[]),
+            (true, json!({"ports": [81]}), &[81]),
+            (true, json!({"port": 80, "ports": [81]}), &[80, 81]),
+            (true, json!({"port": 80, "ports": [81, 80]}), &[81, 80]),
+        ] {
+            let function = parse(provider, json!({"worker": worker})).unwrap();
+            assert_eq!(Vec::from_iter(function.private_ports()), expected);
+            assert_eq!(function.has_private_name(), !expected.is_empty());
+        }
+    }
+
+    #[test]
+    fn invalid_ports_are_rejected() {
+        let many = Vec::from_iter(1..=65);
+        for (provider, expected) in [
+            (json!({"ports": [80, 0]}), "has 0"),
+            (json!({"ports": [80, 81, 80]}), "has 80 twice"),
+            (json!({"ports": many}), "has 65 entries"),
+            (json!({"ports": [65536]}), "65536"),
+            (json!({"ports": [80], "contract": "stdio"}), "is set"),
+            (json!({"ports": [80], "contract": "lambda"}), "is set"),
+        ] {
+            let Invalid(why) = parse(provider, json!({})).unwrap_err();
+            assert!(why.contains("ports") && why.contains(expected), "{why}");
+        }
+    }
+
+    #[test]
+    fn short_names_are_the_default_unless_the_stored_container_lacks_the_field() {
+        let container = |value: Option<bool>| {
+            parse(json!({}), json!({"sandbox": {"shortNames": value}})).unwrap()
+        };
+        for (sent, previous, is_supported, expected) in [
+            (None, None, true, true),
+            (None, None, false, false),
+            (Some(false), None, true, false),
+            (None, Some(None), true, false),
+            (Some(true), Some(None), true, true),
+            (None, Some(Some(true)), false, true),
+            (None, Some(Some(false)), true, true),
+        ] {
+            let mut function = container(sent);
+            function.fill_short_names(previous.map(container).as_ref(), is_supported);
+            assert_eq!(
+                function.has_short_names(),
+                expected,
+                "{sent:?} {previous:?}"
+            );
+        }
     }
 }

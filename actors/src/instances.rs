@@ -14,7 +14,7 @@ pub mod runs;
 pub use budget::Budget;
 pub use journal::Journal;
 pub use launchers::{Kind, Launchers};
-pub(crate) use pool::THAW_TIMEOUT;
 pub use pool::{Checkout, Pool, WaitError};
+pub(crate) use pool::{ConnectionHold, THAW_TIMEOUT};
 pub use pools::{PoolKind, Pools};
 pub use runs::Runs;

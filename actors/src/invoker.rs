@@ -42,6 +42,7 @@ mod session;
 mod shortage;
 mod volumes;
 mod wait;
+mod wake;
 mod workflow;
 
 use self::attempt::{Attempt, Mode};
@@ -49,6 +50,7 @@ use self::detach::Detach;
 pub use self::job::{OpenGate, StartGate};
 use self::job_tracker::{Job, JobTracker};
 pub use self::request_stream::close_when_retired;
+pub(crate) use self::wake::ServerWaker;
 pub use self::workflow::WorkflowRunner;
 use crate::function_log;
 pub use crate::in_flight::InFlight;
@@ -462,7 +464,7 @@ impl Invoker {
                 message,
             ));
         }
-        let start_timeout = registered.function.start_timeout(self.parts.start_timeout);
+        let start_timeout = registered.start_timeout(self.parts.start_timeout);
         invocation.deadline = Deadline::at((begun + (limits.timeout + start_timeout)).into_std());
         Ok(())
     }

@@ -13,7 +13,7 @@ use protocol::peer::{InvokeHead, ReplyHead};
 use protocol::{FunctionId, Space};
 
 use crate::images::Images;
-use crate::invoker::Invoker;
+use crate::invoker::{Invoker, ServerWaker};
 use crate::output::ClusterOutput;
 use crate::private_names::Relay;
 use crate::queries::PeerQueries;
@@ -23,6 +23,8 @@ use crate::scaling_report::ScalingReports;
 #[derive(Debug)]
 pub struct Serving {
     relay: Arc<Relay>,
+    /// The relay has only a weak reference to it.
+    _waker: Arc<ServerWaker>,
     invoker: Invoker,
     images: Images,
     output: ClusterOutput,
@@ -39,8 +41,11 @@ impl Serving {
         scaling: ScalingReports,
         queries: PeerQueries,
     ) -> Self {
+        let waker = Arc::new(ServerWaker(invoker.clone()));
+        relay.waker.get_or_init(|| Arc::downgrade(&waker));
         Self {
             relay,
+            _waker: waker,
             invoker,
             images,
             output,

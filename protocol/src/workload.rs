@@ -24,10 +24,10 @@ pub enum Kind {
         /// Whether a domain is known to route to it.
         has_domain: bool,
     },
-    /// An HTTP server with a domain, a health check or volumes.
+    /// An HTTP server with a domain, a private name, a health check or volumes.
     Server {
-        /// Whether a domain is known to route to it.
-        has_domain: bool,
+        /// Whether it has a private name, or a domain is known to route to it.
+        has_name: bool,
     },
     /// A program that always runs and takes no calls, such as a queue consumer or a database.
     Worker,
@@ -63,10 +63,13 @@ impl Workload {
     pub fn with_domain(function: &Function, has_domain: bool) -> Self {
         let has_volumes = function.has_volumes();
         let serves_domain = has_domain && function.contract() == Some(Contract::Http);
+        let has_private_name = function.has_private_name();
         let kind = if function.worker {
             Kind::Worker
-        } else if serves_domain || has_volumes || function.health.is_some() {
-            Kind::Server { has_domain }
+        } else if serves_domain || has_private_name || has_volumes || function.has_health_check() {
+            Kind::Server {
+                has_name: has_domain || has_private_name,
+            }
         } else {
             Kind::Function { has_domain }
         };
@@ -143,7 +146,7 @@ impl Workload {
     pub fn gets_server_defaults(self) -> bool {
         match self.kind {
             Kind::Function { .. } => false,
-            Kind::Server { has_domain } => has_domain || self.is_pinned(),
+            Kind::Server { has_name } => has_name || self.is_pinned(),
             Kind::Worker => true,
         }
     }
@@ -198,6 +201,16 @@ mod tests {
             .into_iter()
             .filter_map(|(name, applies)| applies.then_some(name));
         names.collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn private_name_makes_a_server() {
+        let record = json!({"type": "container", "provider": {"image": "a", "ports": [80]}});
+        let function = Function::parse("default", Some("f"), record.to_string().as_bytes());
+        assert_eq!(
+            policies(Workload::of(&function.unwrap())),
+            "calls defaults trial gradual"
+        );
     }
 
     #[test]

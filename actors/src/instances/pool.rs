@@ -1,7 +1,6 @@
 //! The slots of one instance key. Taking a slot involves no actor, and waiting invocations are served in FIFO order.
 
 use std::collections::VecDeque;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -21,6 +20,7 @@ use crate::outlier::CallStats;
 
 mod affinity;
 mod checkout;
+mod connections;
 mod drain;
 mod freeze;
 mod health;
@@ -29,6 +29,7 @@ mod status;
 
 pub use checkout::Checkout;
 use checkout::OnDrop;
+pub(crate) use connections::ConnectionHold;
 use freeze::Frozen;
 pub(crate) use freeze::{FreezeState, THAW_TIMEOUT, Transition};
 use health::Health;
@@ -81,6 +82,8 @@ struct PooledInstance {
     invoke: Arc<dyn Invoke>,
     entry: Entry,
     busy: u32,
+    /// Open private connections, which take no slots.
+    connections: u32,
     state: PooledInstanceState,
     idle_since: Instant,
     /// Slots that calls of an earlier generation may still hold, and until when.
@@ -276,17 +279,6 @@ impl Pool {
         !slots.is_closed && slots.waiters.len() < self.waiters_max
     }
 
-    /// The addresses at which a worker's open instances accept connections.
-    pub(crate) fn private_addresses(&self) -> Vec<SocketAddr> {
-        let slots = self.slots.lock();
-        let open = slots
-            .instances
-            .iter()
-            .filter(|instance| instance.state == PooledInstanceState::Open);
-        open.filter_map(|instance| instance.invoke.private_address())
-            .collect()
-    }
-
     /// The ids of the instances that are up.
     pub fn instance_ids(&self) -> Vec<InstanceId> {
         self.slots
@@ -324,6 +316,7 @@ impl Pool {
             invoke,
             entry,
             busy: 0,
+            connections: 0,
             state: PooledInstanceState::Open,
             idle_since: Instant::now(),
             inherited,
@@ -521,6 +514,11 @@ impl PooledInstance {
     /// Counts the slots in use, including calls that responded at least `age_min` ago but are still running.
     fn used(&self, age_min: Duration) -> u32 {
         self.busy + self.invoke.unfinished_calls(age_min)
+    }
+
+    /// Counts the calls and private connections that keep the instance from being idle.
+    fn users(&self) -> u32 {
+        self.used(Duration::ZERO).saturating_add(self.connections)
     }
 
     fn free(&self, concurrency: u32, now: Instant) -> u32 {

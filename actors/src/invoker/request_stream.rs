@@ -15,7 +15,7 @@ use super::{Invoker, refusal};
 use crate::instances::Checkout;
 
 /// How often an open WebSocket or response checks whether it must close.
-const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long a download may keep a draining instance alive.
 const RESPONSE_GRACE: Duration = Duration::from_secs(900);

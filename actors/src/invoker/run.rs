@@ -183,7 +183,7 @@ impl Invoker {
     }
 
     /// Thaws the instance of a slot; the time counts as waiting for the slot.
-    async fn thaw(
+    pub(super) async fn thaw(
         &self,
         checkout: &mut Checkout,
         registered: &RegisteredFunction,

@@ -1,4 +1,4 @@
-//! Indexes the workers with a port by space. Every container start reads the index, so it is updated incrementally.
+//! Indexes the functions with a private name by space. Every container start reads the index, so it is updated incrementally.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -7,13 +7,13 @@ use catalog::{Reader, Registry};
 use protocol::{FunctionId, Space};
 
 #[derive(Debug, Default)]
-pub(crate) struct WorkerIndex {
+pub(crate) struct NameIndex {
     seen: Arc<Registry>,
-    workers: HashMap<Space, BTreeSet<FunctionId>>,
+    functions: HashMap<Space, BTreeSet<FunctionId>>,
 }
 
-impl WorkerIndex {
-    pub(super) fn workers(
+impl NameIndex {
+    pub(super) fn functions(
         &mut self,
         registry: &Reader<Registry>,
         space: &Space,
@@ -22,7 +22,7 @@ impl WorkerIndex {
         if !Arc::ptr_eq(&registry, &self.seen) {
             self.update(registry);
         }
-        self.workers
+        self.functions
             .get(space)
             .into_iter()
             .flatten()
@@ -37,15 +37,15 @@ impl WorkerIndex {
             .iter()
             .chain(&changes.removed)
             .map(|record| &record.function);
-        for worker in changed.filter(|function| function.private_port().is_some()) {
-            let of_space = self.workers.entry(worker.space.clone()).or_default();
+        for named in changed.filter(|function| function.has_private_name()) {
+            let of_space = self.functions.entry(named.space.clone()).or_default();
             if registry
-                .records_of(worker)
-                .any(|record| record.function.private_port().is_some())
+                .records_of(named)
+                .any(|record| record.function.has_private_name())
             {
-                of_space.insert(worker.function_id.clone());
-            } else if of_space.remove(&worker.function_id) && of_space.is_empty() {
-                self.workers.remove(&worker.space);
+                of_space.insert(named.function_id.clone());
+            } else if of_space.remove(&named.function_id) && of_space.is_empty() {
+                self.functions.remove(&named.space);
             }
         }
         self.seen = registry;

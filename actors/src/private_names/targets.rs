@@ -1,10 +1,11 @@
-//! Selects the versions of a worker that may receive a new connection, and the order in which nodes are tried.
+//! Selects the versions of a function that may receive a new connection, and the order in which nodes are tried.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use catalog::Registry;
-use catalog::registry::RegisteredFunction;
-use protocol::{FunctionId, Space};
+use catalog::registry::{RegisteredFunction, Role};
+use protocol::{Function, FunctionId, Space, Workload};
 use rand::seq::SliceRandom;
 
 use crate::router::{PeerRoute, RouteTable};
@@ -12,11 +13,46 @@ use crate::router::{PeerRoute, RouteTable};
 /// How many peers are asked in one attempt although gossip shows no instance there.
 const GUESSES_MAX: usize = 4;
 
-/// The records that have this port: the one that a release has started, the one in service, then the others, newest first.
+/// The record of a server that `caller` reaches at this port; `None` if that is not a server with the port.
+///
+/// As with calls, this is the version in the caller's release. A server with volumes has only one version that can run.
+pub(super) fn server<'a>(
+    registry: &'a Registry,
+    caller: &Function,
+    id: &FunctionId,
+    port: u16,
+    is_running: impl Fn(&RegisteredFunction) -> bool,
+) -> Option<&'a Arc<RegisteredFunction>> {
+    let space = &caller.space;
+    let release = registry.release_running(space, &caller.function_id, caller.version, None);
+    let version = release.and_then(|release| registry.version_in(&release, space, id));
+    let of_release = version.and_then(|version| registry.version(space, id, version));
+    let is_usable = |record: &&Arc<RegisteredFunction>| {
+        // Otherwise, two old servers that reconnect to each other would wake each other forever.
+        let may_wake = !caller.has_private_name() || registry.role(record) != Role::Superseded;
+        record.function.has_private_port(port)
+            && !Workload::of(&record.function).is_pinned()
+            && (may_wake || is_running(record))
+    };
+    let record = of_release.filter(is_usable).or_else(|| {
+        // A release command is a candidate too, although its version is in no release.
+        let own = registry.at(space, &caller.function_id, caller.version);
+        if own.is_some_and(|own| registry.role(own) == Role::Candidate) {
+            registry.active_record(space, id)
+        } else {
+            registry.in_service(space, id)
+        }
+    })?;
+    let function = &record.function;
+    (Workload::of(function).takes_calls() && function.has_private_port(port)).then_some(record)
+}
+
+/// The records of a worker that have this port: the one that a release has started, the one in service, then the others,
+/// newest first.
 ///
 /// # Errors
 /// When there is none.
-pub(super) fn records<'a>(
+pub(super) fn workers<'a>(
     registry: &'a Registry,
     space: &Space,
     id: &FunctionId,
@@ -41,15 +77,33 @@ pub(super) fn records<'a>(
         )
     });
     records.reverse();
-    let expected = records
-        .iter()
-        .find_map(|record| record.function.private_port());
-    records.retain(|record| record.function.private_port() == Some(port));
-    match expected {
-        None => Err(format!("{id} is no longer a worker with a port")),
-        Some(expected) if records.is_empty() => Err(format!("the port of {id} is {expected}")),
-        Some(_) => Ok(records),
+    let preferred = records.first().copied().unwrap_or(current);
+    records.retain(|record| record.function.worker && record.function.has_private_port(port));
+    if !records.is_empty() {
+        return Ok(records);
     }
+    let ports = preferred.function.private_ports();
+    Err(
+        match &Vec::from_iter(ports.map(|port| port.to_string()))[..] {
+            [] => format!("{id} has no private ports"),
+            [port] => format!("the port of {id} is {port}"),
+            ports => format!("the ports of {id} are {}", ports.join(", ")),
+        },
+    )
+}
+
+/// Where this node reaches a private port of an instance whose own `port` is at `address`.
+pub(super) fn port_address(
+    function: &Function,
+    address: SocketAddr,
+    port: u16,
+) -> Option<SocketAddr> {
+    if function.private_port() == Some(port) {
+        return Some(address);
+    }
+    // An engine has published only that one port on loopback. All other ports there belong to the host.
+    let is_reachable = function.has_private_port(port) && !address.ip().is_loopback();
+    is_reachable.then(|| SocketAddr::new(address.ip(), port))
 }
 
 /// The nodes with instances of a record, in a random order in which each instance is equally likely to come first. `None` is this node.

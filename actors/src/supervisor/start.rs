@@ -187,7 +187,7 @@ impl Startup {
         }
     }
 
-    /// Creates the relay through which containers reach workers on any node.
+    /// Creates the relay through which containers reach private names on any node.
     fn relay(&self) -> Arc<Relay> {
         let parts = &self.parts;
         let relay = Arc::new(Relay {
@@ -201,6 +201,7 @@ impl Startup {
             connections_max: parts.settings.containers.private_connections_max,
             connections: Arc::default(),
             index: Default::default(),
+            waker: Default::default(),
         });
         if let Some(runtime) = &parts.launchers.container {
             runtime.set_private_names(Arc::clone(&relay) as _);

@@ -3,6 +3,7 @@
 
 mod accept;
 mod addresses;
+mod aliases;
 mod maintain;
 
 use std::collections::{HashMap, HashSet};
@@ -14,7 +15,7 @@ use std::time::Duration;
 use boxed_async::boxed_async;
 use parking_lot::Mutex;
 use protocol::{Function, InstanceId, Space};
-use providers::PrivateNames;
+use providers::{PrivateNames, private_name};
 use support::failure_log::FailureLog;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
@@ -24,6 +25,7 @@ use tokio_util::task::TaskTracker;
 
 pub(crate) use self::addresses::HostEntry;
 use self::addresses::{AddressTable, probe_address, range_of};
+use self::aliases::with_aliases;
 use crate::{Error, Outputs};
 
 /// The [`AddressTable`], in the node's directory.
@@ -80,7 +82,7 @@ pub(crate) struct Names {
     unidentified: Mutex<HashMap<IpAddr, Arc<()>>>,
 }
 
-/// A container that may connect to the workers of its space.
+/// A container that may connect to the private names of its space.
 #[derive(Debug)]
 pub(crate) struct Client {
     function: Arc<Function>,
@@ -128,7 +130,7 @@ impl Names {
             return Ok(entries);
         }
         let Err(why) = self.redirect().await else {
-            return Ok(entries);
+            return Ok(with_aliases(function, &entries));
         };
         let why = describe_unavailable(&entries, &why);
         if !function.needs.is_empty() {
@@ -173,14 +175,14 @@ impl Names {
     }
 
     async fn entries(&self, space: &Space) -> Vec<HostEntry> {
-        let workers = self.args.relay.workers(space);
-        if workers.is_empty() {
+        let functions = self.args.relay.functions(space);
+        if functions.is_empty() {
             return Vec::new();
         }
         let _assigning = self.assigning.lock().await;
         let (entries, changed) = {
             let mut table = self.addresses.lock();
-            let entries = table.assign(range_of(self.args.inner_port), space, &workers);
+            let entries = table.assign(range_of(self.args.inner_port), space, &functions);
             (entries, table.is_dirty.then(|| serde_json::to_vec(&*table)))
         };
         if let Some(json) = changed {
@@ -219,7 +221,13 @@ impl Registration {
         if client.address.set(address).is_ok() {
             names.clients.lock().insert(address, Arc::clone(client));
             names.client_added.notify_waiters();
-            if names.args.relay.workers(&client.function.space).len() > client.hosts.lock().len() {
+            let functions = names.args.relay.functions(&client.function.space);
+            let hosts = client.hosts.lock();
+            let known: HashSet<_> = hosts.iter().map(|entry| &entry.name).collect();
+            if functions
+                .iter()
+                .any(|id| !known.contains(&private_name(id)))
+            {
                 names.hosts_outdated.notify_one();
             }
         }

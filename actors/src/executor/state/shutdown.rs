@@ -5,11 +5,11 @@ use protocol::{Function, InstanceKey, Workload};
 /// When the instances of a function stop, relative to others in its space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum StopStage {
-    /// A worker without a port. Nothing can connect to it, so it can stop while the node still serves requests.
+    /// A worker without a private name. Nothing can connect to it, so it can stop while the node still serves requests.
     Worker,
-    /// A function or a server.
+    /// A function, or a server without a private name.
     Callee,
-    /// A worker with a private name.
+    /// A worker or a server with a private name.
     Service,
     /// A worker with a private name and volumes. Other services may use it without declaring it in `needs`.
     Database,
@@ -18,11 +18,11 @@ pub(super) enum StopStage {
 impl StopStage {
     pub(super) fn of(function: &Function) -> Self {
         let workload = Workload::of(function);
-        match function.private_port() {
-            Some(_) if workload.is_pinned() => Self::Database,
-            Some(_) => Self::Service,
-            None if workload.takes_calls() => Self::Callee,
-            None => Self::Worker,
+        match (function.has_private_name(), workload.takes_calls()) {
+            (true, false) if workload.is_pinned() => Self::Database,
+            (true, _) => Self::Service,
+            (false, true) => Self::Callee,
+            (false, false) => Self::Worker,
         }
     }
 }

@@ -1,7 +1,5 @@
 //! Takes instances, or the whole pool, out of service.
 
-use std::time::Duration;
-
 use protocol::InstanceId;
 
 use super::{Grant, Pool, PooledInstance, PooledInstanceState};
@@ -13,7 +11,7 @@ impl Pool {
         let mut slots = self.slots.lock();
         let idle = |instance: &&mut PooledInstance| {
             instance.id == *id
-                && instance.used(Duration::ZERO) == 0
+                && instance.users() == 0
                 && instance.state == PooledInstanceState::Open
         };
         match slots.instances.iter_mut().find(idle) {

@@ -44,6 +44,7 @@ pub struct PoolStatus {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct InstanceStatus {
     pub(crate) id: InstanceId,
+    /// Its calls and private connections.
     pub(crate) busy: u32,
     pub(crate) is_open: bool,
     pub(crate) is_draining: bool,
@@ -104,7 +105,7 @@ impl Pool {
     pub(crate) fn instances(&self) -> Vec<InstanceStatus> {
         let instance_status = |instance: &PooledInstance| InstanceStatus {
             id: instance.id.clone(),
-            busy: instance.used(Duration::ZERO),
+            busy: instance.users(),
             is_open: instance.state == PooledInstanceState::Open,
             is_draining: instance.state == PooledInstanceState::Draining,
             is_failing: instance.health.is_failing(),

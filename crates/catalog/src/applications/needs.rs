@@ -1,6 +1,7 @@
-//! Validates `needs`, and derives the order in which a release starts its workers.
+//! Private names in a release: validates `needs`, derives the start order, and warns of ports that bypass authentication.
 
-use protocol::application::{Application, Release};
+use protocol::application::{Application, Release, ReleasedFunction};
+use protocol::function::{Contract, Provider};
 use protocol::{ErrorCode, Function, FunctionId};
 
 use super::{Releases, in_field};
@@ -8,7 +9,7 @@ use crate::Error;
 use crate::error::refused;
 
 impl Releases {
-    /// Checks that `needs` lists only workers with a port, from this release or the same space, and has no cycle.
+    /// Checks that `needs` lists only functions that a release can wait for, and has no cycle.
     pub(super) async fn check_needs(
         &self,
         application: &Application,
@@ -20,6 +21,7 @@ impl Releases {
         for (id, wanted) in &release.functions {
             for needed in &wanted.record.needs {
                 let record = match release.functions.get(needed) {
+                    Some(own) if runs_during_release(own) => continue,
                     Some(own) => Some(own.record.clone()),
                     None if application.has_function(needed.as_str()) => None,
                     None => {
@@ -29,8 +31,14 @@ impl Releases {
                     }
                 };
                 let expected = match record {
-                    Some(record) if record.private_port().is_some() => continue,
-                    Some(_) => "a container with `worker = true` and a `port`",
+                    Some(record)
+                        if record.has_private_name() || !record.health_command.is_empty() =>
+                    {
+                        continue;
+                    }
+                    Some(_) => {
+                        "a container with `ports` or a health command, a worker with a `port`, or a function of this application with a `release` command"
+                    }
                     None => "a function of this application or its space",
                 };
                 return Err(invalid(
@@ -41,6 +49,12 @@ impl Releases {
         }
         start_order(release).map(drop)
     }
+}
+
+/// Whether the function has a release command or a trial run, which finishes before its dependents start.
+fn runs_during_release(function: &ReleasedFunction) -> bool {
+    let has_trial = function.record.contract() == Some(Contract::Stdio) && function.check.is_some();
+    has_trial || !function.command.is_empty()
 }
 
 /// Sorts the functions that others need so that dependencies come first.
@@ -76,6 +90,25 @@ pub(super) fn start_order(release: &Release) -> Result<Vec<FunctionId>, Error> {
         order.push(waiting.remove(next));
     }
     Ok(order)
+}
+
+/// Returns a warning for each server whose `ports` expose what one of its domains protects.
+pub(super) fn port_warnings(release: &Release) -> impl Iterator<Item = String> {
+    release.functions.values().filter_map(port_warning)
+}
+
+fn port_warning(function: &ReleasedFunction) -> Option<String> {
+    let Provider::Container(container) = &function.record.provider else {
+        return None;
+    };
+    let port = container.port.unwrap_or(Function::PORT_DEFAULT);
+    let guarded = function.domains.iter().find(|domain| domain.is_guarded());
+    let domain = &guarded.filter(|_| container.ports.contains(&port))?.name;
+    let id = &function.record.function_id;
+    Some(format!(
+        "functions.{id}.ports has {port}, so every function of the space can reach {id}.internal:{port} without the \
+         authentication of {domain}"
+    ))
 }
 
 fn invalid(id: &FunctionId, why: String) -> Error {

@@ -1,4 +1,4 @@
-//! Relays a TCP connection to a worker. Each relay between nodes uses its own TLS connection: one request, one
+//! Relays a TCP connection to a worker or a server. Each relay between nodes uses its own TLS connection: one request, one
 //! response, then raw bytes.
 
 use std::net::SocketAddr;
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
-use futures_util::future::{Either, select};
+use futures_util::future::{BoxFuture, Either, select};
 use http1::WhenWoken;
 use protocol::{FunctionId, Space, Version};
 use rustix::net::sockopt::set_socket_linger;
@@ -32,41 +32,45 @@ const BUFFER_BYTES: usize = 16 * 1024;
 /// Asks a node for a connection to one of its instances.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
-    /// The space of the caller and of the worker.
+    /// The space of the caller and of the function.
     pub space: Space,
-    /// The worker.
+    /// The function with the private name.
     pub function_id: FunctionId,
     /// Eligible versions in order of preference. `None` is the current record.
     pub versions: Vec<Option<Version>>,
     /// The port that the caller connected to.
     pub port: u16,
+    /// Whether the node should start or thaw an instance if none is running.
+    #[serde(default)]
+    pub may_wake: bool,
 }
 
-/// Why a node could not connect to the worker.
+/// Why a node could not connect to an instance.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RelayRejection {
     /// No instance on the node accepts connections.
     NotReady,
     /// The space has reached this connection limit on the node.
     Full(usize),
-    /// The node did not respond.
+    /// The node did not respond, or cannot run the server.
     Unreachable(String),
+    /// The server did not start. Only a request that may wake it gets this response, so older nodes never see it.
+    StartFailed(String),
 }
 
 /// A connection to an instance on this node.
-#[derive(Debug)]
 pub struct WorkerConnection {
     /// The connection.
     pub stream: TcpStream,
-    /// Counts the connection against the limit until dropped.
-    pub permit: Box<dyn fmt::Debug + Send>,
+    /// Holds what the connection occupies, and completes when the connection must close.
+    pub lease: BoxFuture<'static, ()>,
 }
 
 /// The side of a relayed connection that leads to the worker.
 #[derive(Debug)]
 pub enum Upstream {
     /// An instance on this node.
-    Local(TcpStream),
+    Local(WorkerConnection),
     /// A peer, and the token that is cancelled when it is lost.
     Peer(Box<client::TlsStream<TcpStream>>, CancellationToken),
 }
@@ -84,20 +88,21 @@ impl Upstream {
     /// Fails if either connection breaks.
     pub async fn relay(self, client: &mut TcpStream) -> io::Result<()> {
         match self {
-            Self::Local(mut worker) => {
-                begin(&worker)?;
-                copy(client, &mut worker).await?;
-                finish(&worker)
+            Self::Local(WorkerConnection { mut stream, lease }) => {
+                begin(&stream)?;
+                copy(client, &mut stream, lease).await?;
+                finish(&stream)
             }
-            Self::Peer(mut peer, gone) => {
-                let copying = pin!(copy(client, &mut *peer));
-                let gone = pin!(gone.cancelled());
-                match select(copying, WhenWoken::new(gone)).await {
-                    Either::Left((ended, _)) => ended,
-                    Either::Right(_) => Err(io::ErrorKind::HostUnreachable.into()),
-                }
-            }
+            Self::Peer(mut peer, gone) => copy(client, &mut *peer, pin!(gone.cancelled())).await,
         }
+    }
+}
+
+impl fmt::Debug for WorkerConnection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WorkerConnection")
+            .field("stream", &self.stream)
+            .finish_non_exhaustive()
     }
 }
 
@@ -144,17 +149,25 @@ pub(super) async fn serve(
     let answer = connected.as_ref().map(|_| ());
     send(&mut peer, &answer).await?;
     match connected {
-        Ok(mut worker) => copy(&mut worker.stream, &mut peer).await,
+        Ok(mut worker) => copy(&mut worker.stream, &mut peer, worker.lease).await,
         Err(_) => Ok(()),
     }
 }
 
+/// Copies bytes until both directions reach EOF. Fails if `abort` completes first.
 async fn copy(
     container: &mut TcpStream,
     other: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    abort: impl Future<Output = ()> + Unpin,
 ) -> io::Result<()> {
     begin(container)?;
-    copy_bidirectional_with_sizes(container, other, BUFFER_BYTES, BUFFER_BYTES).await?;
+    {
+        let copying = copy_bidirectional_with_sizes(container, other, BUFFER_BYTES, BUFFER_BYTES);
+        match select(pin!(copying), WhenWoken::new(abort)).await {
+            Either::Left((copied, _)) => copied?,
+            Either::Right(_) => return Err(io::ErrorKind::ConnectionAborted.into()),
+        };
+    }
     finish(container)
 }
 

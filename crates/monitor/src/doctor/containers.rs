@@ -85,7 +85,7 @@ impl Demand {
     /// Returns `None` if nothing suggests that the node is meant to run containers.
     pub(super) fn of(registry: &Registry, allows_processes: bool) -> Option<Self> {
         let functions = || registry.iter().map(|registered| &registered.function);
-        if functions().any(|function| function.private_port().is_some()) {
+        if functions().any(|function| function.has_private_name()) {
             Some(Self::PrivateNames)
         } else if functions().any(|function| matches!(function.provider, Provider::Container(_))) {
             Some(Self::Containers)

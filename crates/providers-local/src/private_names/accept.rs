@@ -1,4 +1,4 @@
-//! Finds the container and the worker of a redirected connection.
+//! Finds the container and the function of a redirected connection.
 
 use std::net::{IpAddr, SocketAddrV4};
 use std::sync::Arc;
@@ -45,7 +45,7 @@ impl Names {
         None
     }
 
-    /// Returns whether the connection reached a worker.
+    /// Returns whether the connection reached an instance.
     async fn relay(&self, stream: &mut TcpStream, from: IpAddr, to: SocketAddrV4) -> bool {
         let Ok(Some(client)) = timeout(IDENTIFY_TIMEOUT, self.identify(from)).await else {
             tracing::debug!(%from, "private connection of an unknown container refused");
@@ -53,16 +53,20 @@ impl Names {
         };
         let space = &client.function.space;
         let port = to.port();
-        let Some(worker) = self.addresses.lock().worker_at(space, *to.ip()) else {
+        let Some(id) = self.addresses.lock().function_at(space, *to.ip()) else {
             self.add_notice(
                 &client,
-                &format!("connection to {to} failed: no worker of this space has the address"),
+                &format!("connection to {to} failed: no function of this space has the address"),
             );
             return false;
         };
-        let relayed = self.args.relay.relay(stream, space, &worker, port).await;
+        let relayed = self
+            .args
+            .relay
+            .relay(stream, &client.function, &id, port)
+            .await;
         if let Err(why) = &relayed {
-            let name = private_name(&worker);
+            let name = private_name(&id);
             self.add_notice(
                 &client,
                 &format!("connection to {name}:{port} failed: {why}"),

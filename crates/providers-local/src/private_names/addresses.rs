@@ -1,4 +1,4 @@
-//! The virtual address of each private name. Running containers have it in `/etc/hosts`, so it is stored, and outlives its worker.
+//! The virtual address of each private name. Running containers have it in `/etc/hosts`, so it is stored, and outlives its function.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -15,7 +15,7 @@ const NAMES_MAX: usize = (1 << INDEX_BITS) - 2;
 /// The limit of DNS, which resolvers also apply to `/etc/hosts`.
 const NAME_BYTES_MAX: usize = 253;
 
-/// The workers of each space, in the order of their addresses. All spaces use the same addresses.
+/// The functions of each space, in the order of their addresses. All spaces use the same addresses.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct AddressTable {
     spaces: BTreeMap<Space, Vec<FunctionId>>,
@@ -37,7 +37,7 @@ pub(super) fn range_of(inner_port: u16) -> Ipv4Net {
     Ipv4Net::new_assert(first.into(), 32 - INDEX_BITS)
 }
 
-/// The address in that range that stands for a private name in probes. No worker gets it.
+/// The address in that range that stands for a private name in probes. No function gets it.
 pub(super) fn probe_address(inner_port: u16) -> Ipv4Addr {
     range_of(inner_port).network()
 }
@@ -54,34 +54,34 @@ impl AddressTable {
         serde_json::from_slice(&json).unwrap_or_default()
     }
 
-    /// Assigns an address to each worker that lacks one. A deleted worker's address is reused only when no other is
+    /// Assigns an address to each function that lacks one. A deleted function's address is reused only when no other is
     /// left.
     pub(super) fn assign(
         &mut self,
         range: Ipv4Net,
         space: &Space,
-        workers: &[FunctionId],
+        functions: &[FunctionId],
     ) -> Vec<HostEntry> {
         let known = self.spaces.entry(space.clone()).or_default();
-        let entries = workers.iter().filter_map(|worker| {
-            let name = Some(private_name(worker)).filter(|name| name.len() <= NAME_BYTES_MAX)?;
-            if !known.contains(worker) {
+        let entries = functions.iter().filter_map(|function| {
+            let name = Some(private_name(function)).filter(|name| name.len() <= NAME_BYTES_MAX)?;
+            if !known.contains(function) {
                 if known.len() < NAMES_MAX {
-                    known.push(worker.clone());
+                    known.push(function.clone());
                 } else {
-                    *known.iter_mut().find(|id| !workers.contains(id))? = worker.clone();
+                    *known.iter_mut().find(|id| !functions.contains(id))? = function.clone();
                 }
                 self.is_dirty = true;
             }
             let address = range
                 .hosts()
-                .nth(known.iter().position(|id| id == worker)?)?;
+                .nth(known.iter().position(|id| id == function)?)?;
             Some(HostEntry { name, address })
         });
         entries.collect()
     }
 
-    pub(super) fn worker_at(&self, space: &Space, address: Ipv4Addr) -> Option<FunctionId> {
+    pub(super) fn function_at(&self, space: &Space, address: Ipv4Addr) -> Option<FunctionId> {
         let index = (address.to_bits() % (1 << INDEX_BITS)).checked_sub(1)?;
         self.spaces.get(space)?.get(index as usize).cloned()
     }
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn address_outlives_its_worker_and_the_node() {
+    fn address_outlives_its_function_and_the_node() {
         let mut table = AddressTable::default();
         let db = "241.35.64.1\tdb.internal";
         assert_eq!(assign(&mut table, &["db", &"x".repeat(245)]), [db]);
@@ -106,7 +106,7 @@ mod tests {
         assert_eq!(assign(&mut table, &["a"]), ["241.35.64.2\ta.internal"]);
         assert_eq!(assign(&mut table, &["db"]), [db]);
         let at = |space: &str, last| {
-            table.worker_at(&space.parse().unwrap(), Ipv4Addr::new(241, 35, 64, last))
+            table.function_at(&space.parse().unwrap(), Ipv4Addr::new(241, 35, 64, last))
         };
         assert_eq!(at("default", 1).unwrap().as_str(), "db");
         assert_eq!(
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn full_table_reuses_the_address_of_a_deleted_worker() {
+    fn full_table_reuses_the_address_of_a_deleted_function() {
         let mut table = AddressTable::default();
         let all = (0..NAMES_MAX).map(|number| number.to_string().parse().unwrap());
         table.spaces.insert(Space::default_space(), all.collect());

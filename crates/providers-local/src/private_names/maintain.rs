@@ -1,4 +1,4 @@
-//! Maintains the redirect rule, and adds the names of new workers to running containers.
+//! Maintains the redirect rule, and adds the names of new functions to running containers.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,6 +9,7 @@ use protocol::Space;
 use tokio::time::{Instant, sleep};
 
 use super::addresses::range_of;
+use super::aliases::with_aliases;
 use super::{Client, HostEntry, NameRuntime, Names, describe_unavailable};
 
 /// When a rule or an entry that could not be added is tried again.
@@ -116,7 +117,7 @@ impl Names {
         client: &Client,
         entries: &[HostEntry],
     ) {
-        let mut missing = entries.to_vec();
+        let mut missing = with_aliases(&client.function, entries);
         missing.retain(|entry| !client.hosts.lock().contains(entry));
         if missing.is_empty() || Instant::now() < *client.retry_at.lock() {
             return;

@@ -128,6 +128,10 @@ impl gateway::Callers for Instances {
         }
     }
 
+    fn is_container(&self, address: IpAddr) -> bool {
+        self.0.is_container(address)
+    }
+
     fn divert(&self, stream: TcpStream, from: IpAddr) -> Option<TcpStream> {
         self.0.divert(stream, from)
     }

@@ -432,6 +432,11 @@ impl Edge {
     /// Adds a separate listener for instances of the node's functions.
     #[must_use]
     pub fn with_inner(mut self, listener: InnerListener, callers: Arc<dyn Callers>) -> Self {
+        for (_, surface) in &mut self.listeners {
+            surface
+                .trusted_proxies
+                .exclude_containers(Arc::clone(&callers));
+        }
         let (_, functions) = &self.listeners[0];
         self.inner = Some((listener, functions.inner(callers)));
         self

@@ -4,18 +4,19 @@
 //! uses those of a proxy that `listen.trusted_proxies` lists.
 
 use std::net::IpAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 
-use config::settings::Network;
 use gateway_core::client::Client;
 use gateway_core::headers;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
 
 mod claims;
+mod proxies;
 mod reserved;
 
 use claims::ForwardedHops;
+pub(crate) use proxies::TrustedProxies;
 
 const FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
@@ -48,7 +49,7 @@ enum Trust {
     /// The headers are ignored, and the sender is the client.
     Nobody,
     /// Each hop is trusted as long as it is a listed proxy.
-    Proxies(Arc<[Network]>),
+    Proxies(TrustedProxies),
     /// All hops are trusted, because a local instance passes on the headers that the node gave it.
     Anybody,
 }
@@ -62,11 +63,10 @@ struct Route {
 
 impl Sender {
     /// A client that connected from this address, or a proxy if it is listed.
-    pub(crate) fn new(address: IpAddr, trusted: &Arc<[Network]>) -> Self {
+    pub(crate) fn new(address: IpAddr, trusted: &TrustedProxies) -> Self {
         let address = address.to_canonical();
-        let is_trusted = trusted.iter().any(|network| network.contains(address));
-        let trust = if is_trusted {
-            Trust::Proxies(Arc::clone(trusted))
+        let trust = if trusted.contains(address) {
+            Trust::Proxies(trusted.clone())
         } else {
             Trust::Nobody
         };
@@ -138,10 +138,11 @@ impl Sender {
         }
         let claims = ForwardedHops::read(fields);
         let client = &mut route.client;
-        // Walk from the nearest hop outwards, until a hop is not trusted.
+        // Walk from the nearest hop outwards, until a hop is not trusted. The sender itself was checked when it connected.
         let mut hops = 0;
         for named in claims.addresses() {
-            let Some(named) = named.filter(|_| self.trust.covers(client.address)) else {
+            let Some(named) = named.filter(|_| hops == 0 || self.trust.covers(client.address))
+            else {
                 break;
             };
             route
@@ -208,7 +209,7 @@ impl Trust {
     fn covers(&self, address: IpAddr) -> bool {
         match self {
             Self::Nobody => false,
-            Self::Proxies(trusted) => trusted.iter().any(|network| network.contains(address)),
+            Self::Proxies(trusted) => trusted.contains(address),
             Self::Anybody => true,
         }
     }

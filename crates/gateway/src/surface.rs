@@ -8,7 +8,6 @@ use actors::view::Readiness;
 use axum::Router;
 use axum::body::Body;
 use config::Settings;
-use config::settings::Network;
 use gateway_core::{
     AnswerBody, Error, ErrorFormat, GatewayState, OtherService, body, headers, invoke,
 };
@@ -25,7 +24,7 @@ use tower::ServiceExt;
 use crate::auth::{Admission, Callers, Destination, EntryPoint, Guard};
 use crate::listener::Listener;
 use crate::open_files::OpenFiles;
-use crate::sender::Sender;
+use crate::sender::{Sender, TrustedProxies};
 use crate::tls::Acceptor;
 
 mod audit;
@@ -52,7 +51,7 @@ pub(crate) struct Surface {
     /// Tracks how many more files the process may open.
     pub(crate) open_files: OpenFiles,
     /// Proxies whose headers are trusted to name the client.
-    pub(crate) trusted_proxies: Arc<[Network]>,
+    pub(crate) trusted_proxies: TrustedProxies,
     /// Cancelled when the listener closes its connections.
     pub(crate) closing: CancellationToken,
     /// Cancelled when responses begin to carry `connection: close`, at the latest with `closing`.
@@ -84,7 +83,7 @@ impl Surface {
             shared: Arc::clone(shared),
             meters: ListenerMeters::new(listener.label()),
             open_files: open_files.clone(),
-            trusted_proxies: settings.listen.trusted_networks().into(),
+            trusted_proxies: TrustedProxies::new(settings.listen.trusted_networks()),
             closing: shared.closing.clone(),
             ends_keep_alive: shared.closing.child_token(),
             stops_accepting: shared.closing.child_token(),

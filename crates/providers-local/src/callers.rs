@@ -19,10 +19,12 @@ use sha2::{Digest, Sha256};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{SetOnce, mpsc};
 
+use self::networks::ContainerNetworks;
 use crate::output::RunningInvocations;
 use crate::private_names::{HostEntry, Names, Registration};
 
 mod durable;
+mod networks;
 
 /// How long a call waits until its instance's address and invocations are known, which is right after the start.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,6 +45,7 @@ struct Shared {
     /// Keyed by the token's digest, so that the time of a comparison reveals nothing of the token.
     instances: Mutex<HashMap<TokenDigest, Arc<Instance>>>,
     names: OnceLock<Arc<Names>>,
+    networks: ContainerNetworks,
 }
 
 type TokenDigest = [u8; 32];
@@ -90,6 +93,7 @@ impl Callers {
             is_listening: Mutex::new(HashMap::from([(local.ip(), true)])),
             instances: Mutex::default(),
             names: OnceLock::new(),
+            networks: ContainerNetworks::default(),
         }))
     }
 
@@ -109,6 +113,11 @@ impl Callers {
             Some(names) => names.divert(stream, from),
             None => Some(stream),
         }
+    }
+
+    /// Whether an address belongs to a network of function containers on this machine.
+    pub fn is_container(&self, address: IpAddr) -> bool {
+        self.0.networks.contains(address)
     }
 
     /// Finds the running instance that a token was made for.
@@ -138,6 +147,7 @@ impl Callers {
         function: &Function,
         gateway: IpAddr,
     ) -> Option<InstanceToken> {
+        self.0.networks.invalidate();
         let url = self.listen_at(gateway)?;
         Some(self.issue_token(function, url, new_token()))
     }

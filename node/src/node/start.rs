@@ -192,7 +192,14 @@ impl Startup<'_> {
         let membership = self.join(ports.peer.gossip, peer_address, keyring).await?;
         let queues = Queues::open(self.settings, self.identity, &membership).await?;
         let callers = Callers::new(inner_address, ports.inner.more());
-        let actors = self.start_actors(vault.clone(), &membership, heartbeats, &queues, &callers);
+        let actors = self.start_actors(
+            vault.clone(),
+            &membership,
+            heartbeats,
+            &queues,
+            &callers,
+            addresses,
+        );
         let (running, accounts, destinations) = actors.await?;
         let peer_server = self.serve_peers(ports.peer.calls, &membership, &running)?;
         let control = &running.control;
@@ -244,7 +251,8 @@ impl Startup<'_> {
                 wire::outbound(self.settings, &membership),
                 Arc::clone(store),
                 tracker.clone(),
-            ),
+            )
+            .with_sign_in_issuer(self.settings.oidc.issuer.clone()),
             sign_in: oidc::SignIn::new(
                 &self.settings.oidc,
                 client_secret.as_ref(),
@@ -392,12 +400,14 @@ impl Startup<'_> {
         heartbeats: Heartbeats,
         queues: &Queues,
         callers: &Callers,
+        addresses: gateway::Addresses,
     ) -> Result<(RunningControlPlane, Accounts, Destinations), StartError> {
         let settings = self.settings;
         let tracker = &self.tracker;
         let stop = &self.stop;
         let outbound = wire::outbound(settings, membership);
-        let blocked = wire::blocked_destinations(settings, membership, queues.custom()).await?;
+        let blocked =
+            wire::blocked_destinations(settings, membership, queues.custom(), addresses).await?;
         let messages = Arc::new(wire::Messages(self.aws.clone()));
         let destinations = wire::destinations(settings, outbound.clone(), messages)?;
         let client: Arc<dyn PeerClient> = Arc::new(HttpPeerClient::new(client::Args {

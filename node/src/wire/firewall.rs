@@ -47,6 +47,7 @@ pub(crate) async fn blocked_destinations(
     settings: &Settings,
     membership: &Membership,
     queue: &Arc<dyn Queue>,
+    listeners: gateway::Addresses,
 ) -> Result<BlockedDestinations, StartError> {
     let etcd = &settings.store.etcd;
     let cluster = Cluster {
@@ -63,6 +64,7 @@ pub(crate) async fn blocked_destinations(
     Ok(BlockedDestinations {
         cluster: Some(Arc::new(cluster)),
         link_local: settings.auth.mode != AuthMode::Off,
+        domain_listeners: listeners.http.into_iter().chain(listeners.https).collect(),
     })
 }
 

@@ -43,6 +43,11 @@ pub trait Callers: Send + Sync + fmt::Debug + 'static {
         Err(UnknownCaller::UnknownToken)
     }
 
+    /// Whether an address belongs to a network of function containers on this machine.
+    fn is_container(&self, _address: IpAddr) -> bool {
+        false
+    }
+
     /// Takes over a connection that was made to a private name, and returns any other.
     fn divert(&self, stream: TcpStream, _from: IpAddr) -> Option<TcpStream> {
         Some(stream)

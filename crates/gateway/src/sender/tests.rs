@@ -1,14 +1,40 @@
+use std::sync::Arc;
+
+use boxed_async::boxed_async;
 use http::Request;
 
 use super::*;
+use crate::auth::{Callers, CallingInstance, UnknownCaller};
 
 const CLIENT: &str = "203.0.113.7";
 const PROXY: &str = "10.0.0.1";
+/// An address in a trusted network.
+const CONTAINER: &str = "10.222.0.2";
 
-fn trusted() -> Arc<[Network]> {
-    ["10.0.0.0/8", "fd00::/8"]
-        .map(|text| text.parse().unwrap())
-        .into()
+#[derive(Debug)]
+struct OneContainer;
+
+#[boxed_async]
+impl Callers for OneContainer {
+    async fn identify(
+        &self,
+        _: &[u8],
+        _: IpAddr,
+        _: Option<&str>,
+    ) -> Result<CallingInstance, UnknownCaller> {
+        Err(UnknownCaller::UnknownToken)
+    }
+
+    fn is_container(&self, address: IpAddr) -> bool {
+        address.to_string() == CONTAINER
+    }
+}
+
+fn trusted() -> TrustedProxies {
+    let mut trusted =
+        TrustedProxies::new(["10.0.0.0/8", "fd00::/8"].map(|text| text.parse().unwrap()));
+    trusted.exclude_containers(Arc::new(OneContainer));
+    trusted
 }
 
 fn request(fields: &[(&'static str, &str)]) -> Parts {
@@ -190,4 +216,16 @@ fn instance_is_the_client_of_its_own_requests_to_the_node() {
     let instance = Sender::instance("172.18.0.5".parse().unwrap());
     assert_eq!(client_address(&instance), "172.18.0.5");
     assert_eq!(client_address(&sender(PROXY)), CLIENT);
+}
+
+#[test]
+fn container_in_a_trusted_network_cannot_name_another_client() {
+    let forged = [("x-forwarded-for", CLIENT), ("x-forwarded-proto", "https")];
+    for address in [CONTAINER.to_owned(), format!("::ffff:{CONTAINER}")] {
+        let [route, scheme, ..] = forwarded_fields(&sender(&address), &forged);
+        assert_eq!([route, scheme], [CONTAINER, "http"]);
+    }
+    let appended = format!("{CLIENT}, {CONTAINER}");
+    let [route, ..] = forwarded_fields(&sender(PROXY), &[("x-forwarded-for", &appended)]);
+    assert_eq!(route, format!("{CONTAINER}, {PROXY}"));
 }

@@ -5,6 +5,7 @@
 //! rules logs this and continues.
 
 mod destinations;
+mod domains;
 #[cfg(feature = "native")]
 pub(crate) mod forwarding;
 mod frontends;
@@ -24,6 +25,7 @@ use tokio_util::task::TaskTracker;
 
 use self::destinations::Destinations;
 pub use self::destinations::{BlockedDestinations, ClusterEndpoints};
+use self::domains::DomainRules;
 use self::frontends::Frontends;
 use self::iptables::{Error, Position, Tables};
 use super::Setup;
@@ -44,6 +46,7 @@ struct Shared {
     /// The port at which containers call this node.
     inner_port: u16,
     host_ports: Vec<u16>,
+    domains: DomainRules,
     cluster: Option<Arc<dyn ClusterEndpoints>>,
     has_warned: AtomicBool,
     /// The bridges whose rules could not be set, each with the error.
@@ -73,6 +76,8 @@ struct BridgeState {
     #[cfg(feature = "native")]
     ipv6_rules: Option<Vec<String>>,
     frontends: Frontends,
+    /// Whether its containers may connect to other machines, and so to domains.
+    reaches_outside: bool,
 }
 
 /// A rule that opens one port to the containers of a network. Dropping this removes it.
@@ -92,6 +97,7 @@ impl Firewall {
             is_wanted: settings.firewall,
             inner_port: setup.callers.port(),
             host_ports: host_ports.filter_map(|port| port.parse().ok()).collect(),
+            domains: DomainRules::new(&blocked.domain_listeners, setup.node.as_str()),
             cluster: blocked.cluster.clone().filter(|_| settings.firewall),
             has_warned: AtomicBool::new(false),
             failures: setup.firewall_failures.clone(),
@@ -107,7 +113,12 @@ impl Firewall {
     }
 
     /// Sets the rules of a network's bridge. From then on, [`Firewall::refresh`] keeps them.
-    pub(crate) async fn add_bridge(&self, bridge: &str, gateway: Option<IpAddr>) {
+    pub(crate) async fn add_bridge(
+        &self,
+        bridge: &str,
+        gateway: Option<IpAddr>,
+        reaches_outside: bool,
+    ) {
         let Some(IpAddr::V4(gateway)) = gateway else {
             return;
         };
@@ -128,6 +139,7 @@ impl Firewall {
             #[cfg(feature = "native")]
             ipv6_rules: None,
             frontends: Frontends::new(bridge, gateway, self.0.inner_port),
+            reaches_outside,
         };
         let known = state.bridges.entry(bridge.into()).or_insert_with(added);
         self.maintain(bridge, known, &mut state.destinations).await;
@@ -151,7 +163,7 @@ impl Firewall {
         }
     }
 
-    /// Sets the same rules for IPv6 at a bridge that was added, unless it has them. Containers call their node by IPv4.
+    /// Sets the same rules for IPv6 at an added bridge that reaches the outside, unless it has them. Containers call their node by IPv4.
     ///
     /// # Errors
     /// The firewall's message.
@@ -172,7 +184,8 @@ impl Firewall {
             let set = async {
                 destinations::block(tables, bridge, &rules).await?;
                 machine::block(tables, bridge, &self.0.host_ports).await?;
-                machine::block_published_ports(tables, bridge).await
+                machine::block_published_ports(tables, bridge).await?;
+                self.0.domains.sync(tables, bridge).await
             };
             set.await.map_err(|error| error.to_string())?;
             known.ipv6_rules = Some(rules);
@@ -223,17 +236,21 @@ impl Firewall {
             let is_current = known.rules.as_ref() == Some(&rules)
                 && is_intact(Tables::Ipv4, bridge, &rules).await;
             if !is_current {
-                known.rules = self.set_rules(bridge, &rules).await.then_some(rules);
+                let is_set = self.set_rules(bridge, &rules, known.reaches_outside).await;
+                known.rules = is_set.then_some(rules);
             }
         }
         known.frontends.admit(self.is_blocked(bridge)).await;
     }
 
     /// Returns whether all rules were set.
-    async fn set_rules(&self, bridge: &str, rules: &[String]) -> bool {
+    async fn set_rules(&self, bridge: &str, rules: &[String], reaches_outside: bool) -> bool {
         // Attempt both rule sets even if one fails, since each is useful alone.
         let others = destinations::block(Tables::Ipv4, bridge, rules).await;
-        let outcome = self.block_machine(bridge).await.and(others);
+        let outcome = self
+            .block_machine(bridge, reaches_outside)
+            .await
+            .and(others);
         if outcome.is_ok() {
             self.0
                 .failures
@@ -249,7 +266,7 @@ impl Firewall {
         outcome.is_ok()
     }
 
-    async fn block_machine(&self, bridge: &str) -> Result<(), Error> {
+    async fn block_machine(&self, bridge: &str, reaches_outside: bool) -> Result<(), Error> {
         let ports = [&[self.0.inner_port][..], &self.0.host_ports].concat();
         machine::block(Tables::Ipv4, bridge, &ports).await?;
         // From here on containers need a rule for each port, even if the other rules fail.
@@ -260,7 +277,11 @@ impl Firewall {
             of_bridge.map(|(port, _)| *port).collect()
         };
         machine::sync_ports(bridge, &self.0.mark, runtime_apis).await?;
-        machine::block_published_ports(Tables::Ipv4, bridge).await
+        machine::block_published_ports(Tables::Ipv4, bridge).await?;
+        if reaches_outside {
+            self.0.domains.sync(Tables::Ipv4, bridge).await?;
+        }
+        Ok(())
     }
 
     fn report_failure(&self, bridge: &str, error: &Error) {

@@ -80,7 +80,7 @@ impl Networks {
         }
         let network = self.find_or_create(engine, cached).await?;
         self.firewall
-            .add_bridge(&network.bridge, network.gateway)
+            .add_bridge(&network.bridge, network.gateway, reaches_outside)
             .await;
         Ok(known.insert(network).clone())
     }

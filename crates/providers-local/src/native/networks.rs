@@ -95,10 +95,11 @@ impl Networks {
             let pool = self.pool;
             let bridge = blocking(&self.tasks, move || Bridge::open(&name, pool));
             let bridge = bridge.await.map_err(Error::node_fault)?;
+            let is_open = network == Network::Open;
             self.firewall
-                .add_bridge(bridge.name(), Some(bridge.gateway().into()))
+                .add_bridge(bridge.name(), Some(bridge.gateway().into()), is_open)
                 .await;
-            forwarding::set_up(&bridge, network == Network::Open)
+            forwarding::set_up(&bridge, is_open)
                 .await
                 .map_err(Error::node_fault)?;
             *known = Some(Arc::new(bridge));

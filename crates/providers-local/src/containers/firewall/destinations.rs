@@ -14,13 +14,15 @@ use tokio::time::Instant;
 
 use super::iptables::{Error, Position, Tables, chain, option};
 
-/// Destinations on other machines that containers must not reach.
+/// The destinations that containers must not reach on other machines, and the exceptions on this one.
 #[derive(Debug, Clone, Default)]
 pub struct BlockedDestinations {
     /// Finds the endpoints of the store, the queue and the peers.
     pub cluster: Option<Arc<dyn ClusterEndpoints>>,
     /// Whether link-local addresses are blocked, where clouds hand out the credentials of the machine.
     pub link_local: bool,
+    /// The node's listeners that serve only domains. They stay open, although the rest of the host is blocked.
+    pub domain_listeners: Vec<SocketAddr>,
 }
 
 /// Finds the addresses and ports that only nodes may use.

@@ -1,5 +1,5 @@
 //! Rules for traffic from containers to the host. Containers may reach only the node's inner listener, DNS, the ports
-//! in `docker.host_ports`, and the Runtime APIs of `lambda` instances.
+//! in `docker.host_ports`, the Runtime APIs of `lambda` instances, and the listeners that `domains.rs` opens.
 //!
 //! Each bridge has one chain, to which the first rule of `INPUT` jumps. The chain gives a verdict on every packet,
 //! because the rest of `INPUT` may drop everything, as it does with ufw.

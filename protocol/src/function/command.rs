@@ -64,6 +64,10 @@ impl Function {
             }
             _ => return None,
         }
+        // Only the image's own entry point needs to be PID 1, and a terminal needs the init process.
+        if let Some(sandbox) = &mut record.sandbox {
+            sandbox.init = None;
+        }
         record.limits.get_or_insert_default().concurrency = None;
         Some(record)
     }

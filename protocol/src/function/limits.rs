@@ -121,13 +121,12 @@ impl Function {
 
     /// The effective time limit for an instance to become ready, given the node's `node.start_timeout`.
     pub fn start_timeout(&self, of_node: Duration) -> Duration {
-        let warm_up = || {
-            self.health
-                .as_ref()
-                .map_or(Duration::ZERO, |_| HEALTH_WARM_UP)
+        let warm_up = if self.has_health_check() {
+            HEALTH_WARM_UP
+        } else {
+            Duration::ZERO
         };
-        self.own_start_timeout()
-            .unwrap_or_else(|| of_node + warm_up())
+        self.own_start_timeout().unwrap_or(of_node + warm_up)
     }
 
     /// `limits.stopTimeoutSeconds`, if it is set.

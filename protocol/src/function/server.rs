@@ -1,4 +1,4 @@
-//! The fields of web servers and workers: `health`, `affinity` and `worker`.
+//! The fields of web servers and workers: `health`, `healthCommand`, `affinity` and `worker`.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -21,6 +21,11 @@ impl Function {
         self.worker && self.scaling().max == 1
     }
 
+    /// Whether a request or a command checks the health of its instances.
+    pub fn has_health_check(&self) -> bool {
+        self.health.is_some() || !self.health_command.is_empty()
+    }
+
     /// The key under which nodes gossip a worker's replicas, across all its versions.
     pub fn copies_key(&self) -> InstanceKey {
         InstanceKey::hash([
@@ -35,7 +40,10 @@ impl Function {
             ("health", self.health.is_some()),
             ("affinity", self.affinity.is_some()),
         ];
-        let mut all = of_servers.into_iter().chain([("worker", self.worker)]);
+        let mut all = of_servers.into_iter().chain([
+            ("worker", self.worker),
+            ("healthCommand", !self.health_command.is_empty()),
+        ]);
         if let Some((field, _)) =
             all.find(|(_, is_set)| *is_set && self.contract() != Some(Contract::Http))
         {
@@ -51,6 +59,12 @@ impl Function {
             return refuse(format!(
                 "health is {path:?}, expected a path such as /healthz"
             ));
+        }
+        self.check_health_command()?;
+        if !self.has_init() && self.contract() == Some(Contract::Lambda) {
+            return refuse(
+                "sandbox.init is false, but the lambda contract needs the init process".into(),
+            );
         }
         let is_host =
             |host: &str| !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_graphic());
@@ -75,6 +89,22 @@ impl Function {
             None => Ok(()),
         }
     }
+
+    fn check_health_command(&self) -> Result<(), Invalid> {
+        let words = &self.health_command;
+        let why = match words.first() {
+            None => return Ok(()),
+            Some(program) if program.as_str().is_empty() => {
+                "starts with an empty string, expected a program"
+            }
+            Some(_) if words.iter().any(|word| word.as_str().contains('\0')) => {
+                "has a NUL character"
+            }
+            Some(_) if self.health.is_some() => "and health are both set, expected only one",
+            Some(_) => return Ok(()),
+        };
+        Err(Invalid(format!("healthCommand {why}")))
+    }
 }
 
 #[cfg(test)]
@@ -96,6 +126,31 @@ mod tests {
         for (contract, fields, expected) in [
             ("stdio", json!({"worker": true}), "worker is set"),
             ("lambda", json!({"health": "/"}), "health is set"),
+            (
+                "stdio",
+                json!({"healthCommand": ["a"]}),
+                "healthCommand is set",
+            ),
+            (
+                "http",
+                json!({"healthCommand": [""]}),
+                "healthCommand starts with",
+            ),
+            (
+                "http",
+                json!({"healthCommand": ["a", "\0"]}),
+                "healthCommand has a NUL",
+            ),
+            (
+                "http",
+                json!({"healthCommand": ["a"], "health": "/"}),
+                "healthCommand and health",
+            ),
+            (
+                "lambda",
+                json!({"sandbox": {"init": false}}),
+                "sandbox.init is false",
+            ),
             ("http", json!({"health": "up"}), "health is \"up\""),
             (
                 "http",

@@ -74,18 +74,23 @@ impl Terminal {
         Ok(())
     }
 
-    /// Brings the command to the foreground, applies the [`frames`] of `input`, and copies all that it prints to `output`.
-    ///
-    /// # Errors
-    /// When no thread can be started.
-    pub fn relay(self, command: &Child, input: File, mut output: File) -> io::Result<Relay> {
+    /// Brings the command to the foreground, and returns the side of the terminal that has its input and output.
+    pub fn into_master(self, command: &Child) -> File {
         // `SIGCONT` resumes a command that was stopped for using the terminal from the background. Both calls fail
         // only if it has exited.
         let group = Pid::from_child(command);
         let _ = tcsetpgrp(&self.slave, group);
         let _ = kill_process_group(group, Signal::CONT);
-        let mut master = self.master.try_clone()?;
-        let writer = self.master;
+        self.master
+    }
+
+    /// Brings the command to the foreground, applies the [`frames`] of `input`, and copies all that it prints to `output`.
+    ///
+    /// # Errors
+    /// When no thread can be started.
+    pub fn relay(self, command: &Child, input: File, mut output: File) -> io::Result<Relay> {
+        let writer = self.into_master(command);
+        let mut master = writer.try_clone()?;
         let (running, ended) = mpsc::channel();
         thread::Builder::new().spawn(move || apply_frames(input, &writer))?;
         thread::Builder::new().spawn(move || {
@@ -146,7 +151,11 @@ fn apply_frames(mut input: File, mut master: &File) -> io::Result<()> {
     }
 }
 
-fn resize(master: impl std::os::fd::AsFd, size: TerminalSize) -> io::Result<()> {
+/// Sets the size of a pseudo-terminal.
+///
+/// # Errors
+/// Fails if `master` is not a terminal.
+pub fn resize(master: impl std::os::fd::AsFd, size: TerminalSize) -> io::Result<()> {
     let size = Winsize {
         ws_row: size.rows,
         ws_col: size.columns,

@@ -6,7 +6,7 @@ use toml::Value;
 
 use super::Settings;
 
-const KEYS: [&str; 31] = [
+const KEYS: [&str; 32] = [
     "auth.mode",
     "auth.passwords",
     "auth.sign_up",
@@ -26,6 +26,7 @@ const KEYS: [&str; 31] = [
     "oidc.client_id",
     "oidc.groups_claim",
     "oidc.issuer",
+    "oidc.required_claims",
     "outbound.allow",
     "packages.bucket",
     "queue.backend",

@@ -26,9 +26,11 @@ section! {
         pub redirect_url: Option<String> = None,
         /// Scopes to ask for, besides `openid`. Some providers send groups only with the scope `groups`.
         pub scopes: Vec<String> = vec!["email".to_owned(), "profile".to_owned()],
-        /// Claim that contains a user's groups, as a list or a single string. A name that begins with `/` is a path,
-        /// such as `/realm_access/roles`.
+        /// Claim that contains a user's groups, as a list, a single string or the keys of an object. A name that
+        /// begins with `/` is a path, such as `/realm_access/roles`.
         pub groups_claim: String = "groups".to_owned(),
+        /// Claims that every user must have, each as `NAME=VALUE`, such as `hd=example.com`.
+        pub required_claims: Vec<String> = Vec::new(),
         /// Groups whose members are admins.
         pub admin_groups: Vec<String> = Vec::new(),
         /// Lifetime of a sign-in, at most 12 hours. A refresh does not extend it.
@@ -56,6 +58,15 @@ impl OidcSettings {
             humantime::format_duration(self.key_ttl),
             "at most 10 years",
         )?;
+        for claim in &self.required_claims {
+            let parts = claim.split_once('=');
+            require(
+                parts.is_some_and(|(name, value)| !name.is_empty() && !value.is_empty()),
+                "oidc.required_claims",
+                format!("{claim:?}"),
+                "NAME=VALUE, such as hd=example.com",
+            )?;
+        }
         if self.issuer.is_none() && self.client_id.is_none() && self.redirect_url.is_none() {
             return require(
                 auth.passwords,
@@ -83,6 +94,11 @@ impl OidcSettings {
             |url| secure_url(url).is_some() && url.ends_with("/api/v1/oidc/callback"),
             "a URL such as https://hearth.example.com:3000/api/v1/oidc/callback; http only on loopback",
         )
+    }
+
+    /// Whether a user's verified email address is their only group.
+    pub fn groups_are_emails(&self) -> bool {
+        matches!(self.groups_claim.as_str(), "email" | "/email")
     }
 
     /// Reads the client's secret from its file. Returns `None` if no file is set.

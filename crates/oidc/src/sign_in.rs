@@ -1,5 +1,9 @@
 //! The authorization code flow. The node is the provider's client; the console or the command line holds the PKCE verifier.
 
+mod claims;
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::pin::Pin;
@@ -8,6 +12,8 @@ use std::time::Duration;
 
 use config::Store;
 use config::settings::{OidcSettings, Secret};
+use http::Request;
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
 use http_client::UrlSource;
 use oauth2::basic::{
     BasicErrorResponse, BasicRevocationErrorResponse, BasicTokenIntrospectionResponse,
@@ -20,15 +26,15 @@ use oauth2::{
 };
 use protocol::jwt::secure_url;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Map, Value};
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 use url::Url;
 
-use crate::fetch::{HttpTransport, Metadata};
+use self::claims::UserClaims;
+use crate::fetch::{HttpTransport, Metadata, Transport};
 use crate::issuer::TokenSource;
-use crate::token::texts;
 use crate::{Error, Verifier};
 
 /// Kept short, so that Hearth reports a provider outage instead of redirecting to a browser error page.
@@ -79,6 +85,8 @@ pub struct AuthenticatedUser {
     pub subject: String,
     /// The email, unless the provider calls it unverified.
     pub email: Option<String>,
+    /// The user's name and login, for display only.
+    pub label: Option<String>,
     /// The values of `oidc.groups_claim`.
     pub groups: BTreeSet<String>,
 }
@@ -101,6 +109,17 @@ impl SignIn {
         store: Arc<dyn Store>,
         tasks: TaskTracker,
     ) -> Option<Self> {
+        let transport = Arc::new(HttpTransport::new(UrlSource::Operator));
+        Self::with_transport(settings, secret, transport, store, tasks)
+    }
+
+    fn with_transport(
+        settings: &OidcSettings,
+        secret: Option<&Secret>,
+        transport: Arc<dyn Transport>,
+        store: Arc<dyn Store>,
+        tasks: TaskTracker,
+    ) -> Option<Self> {
         let redirect = RedirectUrl::new(settings.redirect_url.clone()?).ok()?;
         let mut client =
             Client::new(ClientId::new(settings.client_id.clone()?)).set_redirect_uri(redirect);
@@ -111,11 +130,7 @@ impl SignIn {
             settings: settings.clone(),
             issuer: settings.issuer.clone()?,
             client,
-            verifier: Verifier::with_transport(
-                Arc::new(HttpTransport::new(UrlSource::Operator)),
-                store,
-                tasks,
-            ),
+            verifier: Verifier::with_transport(transport, store, tasks),
             metadata: Mutex::default(),
             exchanges: Semaphore::new(EXCHANGES_MAX),
         })
@@ -163,8 +178,8 @@ impl SignIn {
     /// Redeems an attempt's authorization code.
     ///
     /// # Errors
-    /// Fails if the provider is unavailable or rejects the code, or if the verifier or ID token does not match this
-    /// attempt.
+    /// Fails if the provider is unavailable or rejects the code, if the verifier or ID token does not match this
+    /// attempt, if the user's groups cannot be read, or if a required claim is missing.
     pub async fn finish(
         &self,
         attempt: &Attempt,
@@ -200,33 +215,59 @@ impl SignIn {
                 "the ID token has no subject, or belongs to another sign-in".to_owned(),
             ));
         }
-        let mut email = email_of(claims);
-        let mut groups = self.groups_of(claims);
-        // Providers may omit the email and groups from the ID token, so fall back to the userinfo endpoint.
-        if let Some(url) = metadata
-            .userinfo_endpoint
-            .as_ref()
-            .filter(|_| email.is_none() || groups.is_none())
+        let mut claims = UserClaims::new(claims.clone());
+        let is_sufficient =
+            claims.groups(&self.settings)?.is_some() && claims.check(&self.settings).is_ok();
+        // Providers may omit claims from the ID token, so fall back to the userinfo endpoint.
+        if let Some(url) = &metadata.userinfo_endpoint
+            && (!is_sufficient || claims.email().is_none())
         {
-            let more: Value = self
-                .verifier
-                .transport
-                .read_json(url, Some(tokens.access_token().secret()))
-                .await?;
-            if more["sub"] != subject {
-                return Err(Error::SignIn(
-                    "the user info belongs to another subject".to_owned(),
-                ));
+            match self.user_info(url, tokens.access_token().secret()).await {
+                Ok(user_info) if user_info["sub"] == subject => claims.add_user_info(user_info),
+                Ok(_) => {
+                    return Err(Error::SignIn(
+                        "the user info belongs to another subject".to_owned(),
+                    ));
+                }
+                Err(error) if is_sufficient => {
+                    tracing::warn!(%error, "reading the user info failed, so the user has no email");
+                }
+                Err(error) => return Err(error),
             }
-            email = email.or_else(|| email_of(&more));
-            groups = groups.or_else(|| self.groups_of(&more));
         }
+        claims.check(&self.settings)?;
         Ok(AuthenticatedUser {
             issuer: self.issuer.clone(),
             subject: subject.to_owned(),
-            email,
-            groups: groups.unwrap_or_default(),
+            email: claims.email(),
+            label: claims.label(),
+            groups: claims.groups(&self.settings)?.unwrap_or_default(),
         })
+    }
+
+    /// Reads the userinfo endpoint. A signed response is trusted like a plain one, because both come over TLS.
+    async fn user_info(&self, url: &str, access_token: &str) -> Result<Value, Error> {
+        let failed = |why: &str| Error::Unavailable(format!("{url:.200} {why}"));
+        let request = Request::get(url)
+            .header(ACCEPT, "application/json, application/jwt")
+            .header(AUTHORIZATION, format!("Bearer {access_token}"))
+            .body(Vec::new())
+            .map_err(|_| failed("cannot be requested"))?;
+        let response = self.verifier.transport.send(request).await?;
+        if !response.status().is_success() {
+            return Err(failed(&format!("responded with {}", response.status())));
+        }
+        let content_type = response.headers().get(CONTENT_TYPE);
+        let body = response.body().trim_ascii();
+        let claims =
+            if content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/jwt")) {
+                jsonwebtoken::dangerous::insecure_decode_claims(body).ok()
+            } else {
+                serde_json::from_slice(body).ok()
+            };
+        claims
+            .map(Value::Object)
+            .ok_or_else(|| failed("responded with neither a JSON object nor a signed JWT"))
     }
 
     async fn redeem(
@@ -276,16 +317,6 @@ impl SignIn {
         *last = Some((Instant::now(), discovery.clone()));
         discovery
     }
-
-    fn groups_of(&self, claims: &Value) -> Option<BTreeSet<String>> {
-        let claim = match self.settings.groups_claim.as_str() {
-            // An unverified email proves nothing.
-            "email" | "/email" if claims["email_verified"] != true => None,
-            path if path.starts_with('/') => claims.pointer(path),
-            name => claims.get(name),
-        };
-        Some(texts(claim?).map(str::to_owned).collect())
-    }
 }
 
 impl<'a> oauth2::AsyncHttpClient<'a> for SignIn {
@@ -293,16 +324,19 @@ impl<'a> oauth2::AsyncHttpClient<'a> for SignIn {
     type Future = Pin<Box<dyn Future<Output = Result<oauth2::HttpResponse, Error>> + Send + 'a>>;
 
     fn call(&'a self, request: oauth2::HttpRequest) -> Self::Future {
-        self.verifier.transport.send(request)
+        let sent = self.verifier.transport.send(request);
+        Box::pin(async move { Ok(sent.await?.map(without_unused_fields)) })
     }
 }
 
-fn email_of(claims: &Value) -> Option<String> {
-    let verified = &claims["email_verified"];
-    let email = claims["email"]
-        .as_str()
-        .filter(|_| *verified != false && *verified != "false");
-    email.map(str::to_owned)
+/// Removes the fields of a token response that Hearth does not use, and that some providers send with a type that
+/// `oauth2` rejects. For example, Entra v1 sends `expires_in` as a string.
+fn without_unused_fields(body: Vec<u8>) -> Vec<u8> {
+    let Ok(mut fields) = serde_json::from_slice::<Map<String, Value>>(&body) else {
+        return body;
+    };
+    fields.retain(|name, _| !matches!(name.as_str(), "expires_in" | "scope"));
+    Value::Object(fields).to_string().into_bytes()
 }
 
 fn endpoint(name: &str, url: Option<&str>) -> Result<Url, Error> {

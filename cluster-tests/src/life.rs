@@ -208,7 +208,8 @@ impl Life {
         let token = first.init(&[]).await;
         first.start().await;
         let mut features = read_features(first).await;
-        features.retain(|name| engines.is_some() || name != Feature::Volumes.name());
+        let of_containers = [Feature::Volumes, Feature::SharedVolumes].map(Feature::name);
+        features.retain(|name| engines.is_some() || !of_containers.contains(&name.as_str()));
         tokio::join!(second.join(&token), third.join(&token));
         wait_healthy(&machines.each_ref()).await;
         let application = Application::create(
@@ -221,7 +222,8 @@ impl Life {
         .await;
         let mut ledger = None;
         if application.supports(Some(Feature::Volumes)) {
-            ledger = Some(Ledger::create(site.dir(), site.test_address()).await);
+            let has_shared_volume = application.supports(Some(Feature::SharedVolumes));
+            ledger = Some(Ledger::create(site.dir(), site.test_address(), has_shared_volume).await);
         }
         let life = Self {
             machines,
@@ -248,9 +250,11 @@ impl Life {
         Box::pin(self.break_worker()).await;
         self.expect(Check::DoctorIsClean, SETTLED, || async {
             let mut findings = self.machines[0].doctor().await.findings;
-            // The disk and the memory depend on the machine of the test, and the provider is down on purpose.
+            // The disk and the memory depend on the machine of the test, and the provider is down on purpose. A trust
+            // rule from an older release has no list of triggers.
             findings.retain(|finding| {
-                !["disk", "memory", "identity_providers"].contains(&finding.check.as_str())
+                !["disk", "memory", "identity_providers", "trust_rules"]
+                    .contains(&finding.check.as_str())
             });
             findings.first().map(|finding| format!("{finding:?}"))
         })

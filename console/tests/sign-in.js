@@ -89,6 +89,32 @@ await step('a code goes to no other site, and needs the verifier of its start', 
   assert.equal((await fetch(`${process.env.REDIRECT_URL}?code=a&state=${state.slice(4)}`)).status, 401);
 });
 
+await step('removing a group from a space revokes its keys and streams on another node', async () => {
+  const body = { name: 'laptop', scopes: ['read'] };
+  const { key } = await api('POST', `${nodes[0].functions}/api/v1/keys`, body, ada);
+  const read = (path) => send('GET', `${nodes[2].config}/v1/spaces/shop/${path}`, undefined, { token: key });
+  await api('POST', '/v1/spaces/shop/functions', record('orders'));
+  await settle();
+  const logs = await read('functions/orders/logs?follow=true');
+  assert.equal(logs.status, 200);
+  await asAdmin('space set --space shop --member-groups a,b');
+  await Promise.allSettled([logs.text()]);
+  assert.equal((await read('functions')).status, 403);
+});
+
+await step('a new trust rule stores its triggers and workflow, and its issuer is probed', async () => {
+  const add = (name, rest) => asAdmin(`trust add ${name} --space shop --subject job --issuer ${rest}`);
+  await add('default', process.env.ISSUER);
+  const { stderr } = await add('typo', `${process.env.ISSUER}/ --triggers push,workflow_run --workflow ci.yml`);
+  assert.match(stderr, /cannot be fetched/);
+  const { stdout } = await asAdmin('trust list --space shop');
+  assert.match(stdout, /triggers=push,workflow_dispatch,web,schedule,release\n/);
+  assert.match(stdout, /workflow=ci.yml triggers=push,workflow_run\n/);
+  const { findings } = await api('GET', '/v1/cluster/findings');
+  const subjects = findings.filter(({ check }) => check === 'trust_rules').map(({ subject }) => subject);
+  assert.deepEqual(subjects, ['trust-rule/typo/issuer']);
+});
+
 await step('a rotated key works at once, for a route and for a sign-in', async () => {
   await eventually(async () => assert.equal(await callRoute(nodes[0], await provider.accessToken()), 200));
   provider.rotate();

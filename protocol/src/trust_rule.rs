@@ -7,6 +7,11 @@ use utoipa::ToSchema;
 use crate::jwt::{check_issuer, check_text};
 
 const NAME_LEN_MAX: usize = 64;
+const TRIGGERS_MAX: usize = 20;
+
+/// The triggers that only people with write access can cause. A manual run is `workflow_dispatch` on GitHub and `web` on
+/// GitLab.
+const DEFAULT_TRIGGERS: [&str; 5] = ["push", "workflow_dispatch", "web", "schedule", "release"];
 
 /// A rule that lets matching CI jobs act as members of a space. It must set `subject`, or `repositoryId` together with
 /// a branch, tag or environment.
@@ -40,6 +45,15 @@ pub struct TrustRule {
     /// The deployment environment of the job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub environment: Option<String>,
+    /// The allowed values of the `event_name` claim (GitHub) or `pipeline_source` claim (GitLab). Defaults to `push`,
+    /// `workflow_dispatch`, `web`, `schedule` and `release`, or to `pull_request` if the subject ends in
+    /// `:pull_request`. A stored rule without this field allows every trigger except pull requests.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub triggers: Option<Vec<String>>,
+    /// The job's workflow: a file in its repository, such as `.github/workflows/deploy.yml` or `.gitlab-ci.yml`, or the
+    /// full reference of a reusable workflow, such as `acme/ci/.github/workflows/deploy.yml@refs/heads/main`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workflow: Option<String>,
 }
 
 /// The claims of a job's token, in the format of GitHub or of GitLab.
@@ -69,6 +83,7 @@ impl TrustRule {
             ("branch", &self.branch),
             ("tag", &self.tag),
             ("environment", &self.environment),
+            ("workflow", &self.workflow),
         ] {
             let Some(value) = value else { continue };
             check_text(field, value)?;
@@ -83,11 +98,15 @@ impl TrustRule {
                 "branch" | "tag" if value.starts_with("refs/") => {
                     "a short name, such as main or v1.0"
                 }
+                "workflow" if !is_workflow(value) => {
+                    "a path such as .github/workflows/deploy.yml or .gitlab-ci.yml, not the workflow's name"
+                }
                 _ if fixed.contains('*') => "an exact value; only a tag may end with *",
                 _ => continue,
             };
             return Err(format!("{field} is {value:?}, expected {expected}"));
         }
+        self.triggers.as_deref().map_or(Ok(()), check_triggers)?;
         if self.branch.is_some() && self.tag.is_some() {
             return Err("branch and tag are both set, expected one: no job has both".to_owned());
         }
@@ -108,15 +127,70 @@ impl TrustRule {
 
     /// Why the rule rejects a job that it [concerns](Self::concerns). The token verifier checks the audience.
     pub fn refusal(&self, job: JobClaims<'_>) -> Option<String> {
+        self.trigger_refusal(job)
+            .or_else(|| self.workflow_refusal(job))
+            .or_else(|| self.target_refusal(job))
+    }
+
+    /// Whether the rule has conditions that need [`Feature::TrustTriggers`](crate::Feature::TrustTriggers).
+    pub fn is_restricted(&self) -> bool {
+        self.triggers.is_some() || self.workflow.is_some()
+    }
+
+    /// Gives a new rule the default triggers, unless it lists its own.
+    pub fn apply_default_triggers(&mut self) {
+        let defaults = if self.names_pull_requests() {
+            vec!["pull_request".to_owned()]
+        } else {
+            DEFAULT_TRIGGERS.map(str::to_owned).into()
+        };
+        self.triggers.get_or_insert(defaults);
+    }
+
+    fn names_pull_requests(&self) -> bool {
+        let subject = self.subject.as_deref();
+        subject.is_some_and(|subject| subject.ends_with(":pull_request"))
+    }
+
+    fn trigger_refusal(&self, job: JobClaims<'_>) -> Option<String> {
+        let allowed = self.triggers.as_deref();
+        let is_listed = |trigger: &str| {
+            allowed
+                .unwrap_or_default()
+                .iter()
+                .any(|name| name == trigger)
+        };
         // A pull request can look like a trusted job: `pull_request_target` carries the base's subject and branch, and
         // a merge request carries its source's.
-        let names_pull_requests = self
-            .subject
-            .as_ref()
-            .is_some_and(|subject| subject.ends_with(":pull_request"));
-        if job.is_pull_request() && !names_pull_requests {
+        let allows_pull_request = self.names_pull_requests()
+            || job
+                .trigger()
+                .is_some_and(|trigger| is_pull_request_trigger(trigger) && is_listed(trigger));
+        if job.is_pull_request() && !allows_pull_request {
             return Some("the job runs for a pull request".to_owned());
         }
+        let trigger = job.trigger().filter(|trigger| !is_listed(trigger))?;
+        Some(format!(
+            "the job's trigger is {trigger}, expected one of {}",
+            allowed?.join(", ")
+        ))
+    }
+
+    fn workflow_refusal(&self, job: JobClaims<'_>) -> Option<String> {
+        let wanted = self.workflow.as_deref()?;
+        let actual = if wanted.contains('@') {
+            job.text("job_workflow_ref")
+                .or_else(|| job.text("ci_config_ref_uri"))
+        } else {
+            job.workflow_path()
+        };
+        (actual != Some(wanted)).then(|| {
+            let actual = actual.unwrap_or("absent");
+            format!("the job's workflow is {actual}, expected {wanted}")
+        })
+    }
+
+    fn target_refusal(&self, job: JobClaims<'_>) -> Option<String> {
         let conditions = [
             (
                 "branch",
@@ -135,6 +209,37 @@ impl TrustRule {
             wanted.as_deref().unwrap_or_default()
         ))
     }
+}
+
+fn check_triggers(triggers: &[String]) -> Result<(), String> {
+    if !(1..=TRIGGERS_MAX).contains(&triggers.len()) {
+        return Err(format!(
+            "triggers has {} entries, expected 1 to {TRIGGERS_MAX}",
+            triggers.len()
+        ));
+    }
+    for trigger in triggers {
+        check_text("triggers", trigger)?;
+        let expected = if trigger == "manual" {
+            "workflow_dispatch for GitHub, or web for GitLab"
+        } else if trigger.contains(|c: char| !c.is_ascii_lowercase() && c != '_') {
+            "a name such as push or workflow_run"
+        } else {
+            continue;
+        };
+        return Err(format!("triggers has {trigger:?}, expected {expected}"));
+    }
+    Ok(())
+}
+
+fn is_workflow(value: &str) -> bool {
+    let path = value.split_once('@').map_or(value, |(path, _)| path);
+    let extension = path.rsplit_once('.').map(|(_, extension)| extension);
+    matches!(extension, Some("yml" | "yaml")) && !path.starts_with('/') && !path.starts_with("./")
+}
+
+fn is_pull_request_trigger(trigger: &str) -> bool {
+    trigger.contains("pull_request") || trigger.contains("merge_request")
 }
 
 fn is_met(wanted: Option<&str>, actual: Option<&str>) -> bool {
@@ -172,12 +277,29 @@ impl<'a> JobClaims<'a> {
         name.strip_prefix(prefix)
     }
 
+    /// The event that started the job. Only GitHub and GitLab report it.
+    fn trigger(self) -> Option<&'a str> {
+        self.text("event_name")
+            .or_else(|| self.text("pipeline_source"))
+    }
+
+    /// The path of the job's top-level workflow, if that file is in the job's own repository. GitHub reports
+    /// `OWNER/NAME/PATH@REF`, and GitLab reports `HOST/GROUP/NAME//PATH@REF`.
+    fn workflow_path(self) -> Option<&'a str> {
+        let path_and_ref = if let Some(uri) = self.text("ci_config_ref_uri") {
+            let (project, rest) = uri.split_once("//")?;
+            let host = project.strip_suffix(self.text("project_path")?)?;
+            host.ends_with('/').then_some(rest)?
+        } else {
+            self.text("workflow_ref")?
+                .strip_prefix(self.text("repository")?)?
+                .strip_prefix('/')?
+        };
+        path_and_ref.split_once("@refs/").map(|(path, _)| path)
+    }
+
     fn is_pull_request(self) -> bool {
-        let trigger = self
-            .text("event_name")
-            .or_else(|| self.text("pipeline_source"));
-        trigger
-            .is_some_and(|event| event.contains("pull_request") || event.contains("merge_request"))
+        self.trigger().is_some_and(is_pull_request_trigger)
             || self
                 .text("ref")
                 .is_some_and(|name| name.starts_with("refs/pull/"))
@@ -209,6 +331,12 @@ mod tests {
             (json!({"repositoryId": "7", "branch": "*"}), "branch is"),
             (json!({"repositoryId": "7", "branch": "refs/heads/main"}), "branch is"),
             (json!({"repositoryId": "7", "branch": "a", "tag": "b"}), "branch and tag"),
+            (json!({"subject": "s", "triggers": []}), "triggers has 0 entries"),
+            (json!({"subject": "s", "triggers": ["*"]}), "triggers has \"*\""),
+            (json!({"subject": "s", "triggers": ["manual"]}), "triggers has \"manual\""),
+            (json!({"subject": "s", "workflow": "Deploy"}), "workflow is"),
+            (json!({"subject": "s", "workflow": "./.gitlab-ci.yml"}), "workflow is"),
+            (json!({"subject": "s", "workflow": ".github/workflows/*.yml"}), "workflow is"),
         ];
         for (fields, expected) in cases {
             let why = rule(fields).check().unwrap_err();
@@ -252,6 +380,75 @@ mod tests {
                 expected,
                 "{claims}"
             );
+        }
+    }
+
+    fn new_rule(fields: Value) -> TrustRule {
+        let mut rule = rule(fields);
+        rule.apply_default_triggers();
+        rule.check().unwrap();
+        rule
+    }
+
+    #[test]
+    fn new_rule_accepts_only_its_triggers() {
+        let existing = rule(json!({"subject": "s"}));
+        let default = new_rule(json!({"subject": "s"}));
+        let preview = new_rule(json!({"subject": "repo:a/b:pull_request"}));
+        let listed = new_rule(
+            json!({"subject": "s", "triggers": ["deployment", "pull_request", "merge_request_event"]}),
+        );
+        #[rustfmt::skip]
+        let cases = [
+            (&existing, json!({"event_name": "issue_comment"}), true),
+            (&existing, json!({"pipeline_source": "parent_pipeline"}), true),
+            (&default, json!({}), true),
+            (&default, json!({"event_name": "push"}), true),
+            (&default, json!({"event_name": "workflow_dispatch"}), true),
+            (&default, json!({"event_name": "schedule"}), true),
+            (&default, json!({"event_name": "release"}), true),
+            (&default, json!({"pipeline_source": "web"}), true),
+            (&default, json!({"event_name": "issue_comment"}), false),
+            (&default, json!({"event_name": "workflow_run"}), false),
+            (&default, json!({"pipeline_source": "parent_pipeline"}), false),
+            (&default, json!({"pipeline_source": "merge_request_event"}), false),
+            (&preview, json!({"event_name": "pull_request"}), true),
+            (&preview, json!({"event_name": "pull_request_target"}), false),
+            (&listed, json!({"event_name": "pull_request", "ref": "refs/pull/1/merge"}), true),
+            (&listed, json!({"pipeline_source": "merge_request_event"}), true),
+            (&listed, json!({"event_name": "pull_request_target"}), false),
+            (&listed, json!({"event_name": "deployment", "ref": "refs/pull/1/merge"}), false),
+            (&listed, json!({"event_name": "push"}), false),
+        ];
+        for (rule, claims, expected) in cases {
+            let refusal = rule.refusal(JobClaims(&claims));
+            assert_eq!(refusal.is_none(), expected, "{claims}: {refusal:?}");
+        }
+    }
+
+    #[test]
+    fn pinned_workflow_matches_only_that_file() {
+        let github = |reference: &str| json!({"repository": "a/b", "workflow_ref": reference});
+        let gitlab = |uri: &str| json!({"project_path": "a/b", "ci_config_ref_uri": uri});
+        let file = ".github/workflows/up.yml";
+        let reusable = "a/ci/.github/workflows/up.yml@refs/tags/v1";
+        #[rustfmt::skip]
+        let cases = [
+            (file, github("a/b/.github/workflows/up.yml@refs/heads/main"), true),
+            (file, github("a/b/.github/workflows/test.yml@refs/heads/main"), false),
+            (file, github("a/b/.github/workflows/up.yml@x.yml@refs/heads/main"), false),
+            (file, github("a/bc/.github/workflows/up.yml@refs/heads/main"), false),
+            (file, json!({}), false),
+            (reusable, json!({"job_workflow_ref": reusable}), true),
+            (reusable, json!({"job_workflow_ref": "a/ci/.github/workflows/up.yml@refs/heads/v1"}), false),
+            (".gitlab-ci.yml", gitlab("gitlab.com/a/b//.gitlab-ci.yml@refs/heads/main"), true),
+            (".gitlab-ci.yml", gitlab("gitlab.com/xa/b//.gitlab-ci.yml@refs/heads/main"), false),
+            (".gitlab-ci.yml", json!({"project_path": "a/b", "ci_config_ref_uri": null}), false),
+        ];
+        for (workflow, claims, expected) in cases {
+            let rule = new_rule(json!({"subject": "s", "workflow": workflow}));
+            let refusal = rule.refusal(JobClaims(&claims));
+            assert_eq!(refusal.is_none(), expected, "{claims}: {refusal:?}");
         }
     }
 }

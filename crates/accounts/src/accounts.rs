@@ -21,8 +21,7 @@ use crate::follow::{self, SyncProgress};
 use crate::password::Passwords;
 use crate::replica::{Kind, Replica};
 use crate::signing::SigningKeyCache;
-use crate::sweep;
-use crate::{Caller, CredentialError, Error, UserId};
+use crate::{Caller, CredentialError, Error, UserId, groups, sweep};
 
 /// How long a committed write waits to appear in this node's replica.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
@@ -128,6 +127,8 @@ impl Accounts {
         };
         follow::start(&accounts, data_dir, &tracker, &stop).await;
         tracker.spawn(accounts.audit().clone().run(stop.clone()));
+        let revoke = groups::revoke_removed_groups(accounts.clone());
+        tracker.spawn(stop.clone().run_until_cancelled_owned(revoke));
         let sweep = sweep::run_maintenance(accounts.clone());
         tracker.spawn(stop.run_until_cancelled_owned(sweep));
         accounts

@@ -25,6 +25,9 @@ pub const VIEWER_SPACES: &str = "viewerSpaces";
 /// The JSON name of `user::Record::identity`.
 pub const IDENTITY: &str = "identity";
 
+/// The JSON name of `space::SpaceSettings::restricted_trust_rules`.
+pub const RESTRICTED_TRUST_RULES: &str = "restrictedTrustRules";
+
 /// Why the users of a document cannot be imported.
 #[derive(Debug, thiserror::Error)]
 pub enum EmailConflict {
@@ -95,8 +98,7 @@ pub fn check_space(key: &str, value: &mut Value) -> Result<(), String> {
     parse_name::<Space>(key, space::PREFIX)?;
     let settings: space::SpaceSettings = read_exported(value)?;
     settings
-        .trust_rules
-        .iter()
+        .all_trust_rules()
         .try_for_each(protocol::TrustRule::check)
 }
 

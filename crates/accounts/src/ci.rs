@@ -55,8 +55,7 @@ impl CiJob {
 
     pub(crate) fn has_rule(&self, settings: &SpaceSettings) -> bool {
         settings
-            .trust_rules
-            .iter()
+            .all_trust_rules()
             .any(|rule| rule.id == self.rule_id && rule.name == self.rule)
     }
 }
@@ -73,15 +72,22 @@ impl Accounts {
     ) -> Result<TrustRule, Error> {
         rule.id = secrets::new_id();
         let added = self.try_change_space(space, |settings| {
-            let rules = &mut settings.trust_rules;
-            if rules.iter().any(|other| other.name == rule.name) {
+            if settings
+                .all_trust_rules()
+                .any(|other| other.name == rule.name)
+            {
                 return Err(Error::RuleExists(rule.name.clone()));
             }
-            rules.push(rule.clone());
-            if rules.len() > RULES_MAX {
+            if rule.is_restricted() {
+                settings.restricted_trust_rules.push(rule.clone());
+            } else {
+                settings.trust_rules.push(rule.clone());
+            }
+            let count = settings.all_trust_rules().count();
+            if count > RULES_MAX {
                 return Err(Error::Field {
                     field: "the number of trust rules",
-                    value: rules.len().to_string(),
+                    value: count.to_string(),
                     expected: "at most 20 in a space",
                 });
             }
@@ -97,13 +103,15 @@ impl Accounts {
     /// [`Error::NoRule`], [`Error::Store`].
     pub async fn remove_trust_rule(&self, space: &Space, name: &str) -> Result<(), Error> {
         let removed = self.try_change_space(space, |settings| {
-            let position = settings
-                .trust_rules
-                .iter()
-                .position(|rule| rule.name == name);
-            settings
-                .trust_rules
-                .remove(position.ok_or_else(|| Error::NoRule(name.to_owned()))?);
+            if !settings.all_trust_rules().any(|rule| rule.name == name) {
+                return Err(Error::NoRule(name.to_owned()));
+            }
+            for rules in [
+                &mut settings.trust_rules,
+                &mut settings.restricted_trust_rules,
+            ] {
+                rules.retain(|rule| rule.name != name);
+            }
             Ok(())
         });
         removed.await.map(drop)
@@ -127,7 +135,7 @@ impl Accounts {
         let mut refused = None;
         for (space, rule) in self.rules_concerning(claims, space) {
             match verifier
-                .verify(token.expose().as_bytes(), &rule.issuer, &rule.audience)
+                .verify_ci(token.expose().as_bytes(), &rule.issuer, &rule.audience)
                 .await
             {
                 Err(error) if error == oidc::Error::AUDIENCE => {
@@ -158,20 +166,30 @@ impl Accounts {
             .unwrap_or_else(|| no_rule(claims, space)))
     }
 
+    /// Finds trust rules in all spaces. Reads the replica.
+    pub fn find_trust_rules(
+        &self,
+        is_wanted: impl Fn(&Space, &TrustRule) -> bool,
+    ) -> Vec<(Space, TrustRule)> {
+        let mut found = Vec::new();
+        for (space, settings) in &self.replica().spaces {
+            let rules = settings
+                .all_trust_rules()
+                .filter(|rule| is_wanted(space, rule));
+            found.extend(rules.map(|rule| (space.clone(), rule.clone())));
+        }
+        found
+    }
+
     /// Returns the matching rules. The default space comes first, because commands use it unless they name another.
     fn rules_concerning(
         &self,
         claims: JobClaims<'_>,
         only: Option<&Space>,
     ) -> Vec<(Space, TrustRule)> {
-        let mut found = Vec::new();
-        for (space, settings) in &self.replica().spaces {
-            let rules = settings
-                .trust_rules
-                .iter()
-                .filter(|rule| only.is_none_or(|only| only == space) && rule.concerns(claims));
-            found.extend(rules.map(|rule| (space.clone(), rule.clone())));
-        }
+        let mut found = self.find_trust_rules(|space, rule| {
+            only.is_none_or(|only| only == space) && rule.concerns(claims)
+        });
         found.sort_by_key(|(space, _)| (*space != Space::default_space(), space.clone()));
         found
     }

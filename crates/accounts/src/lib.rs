@@ -1,7 +1,8 @@
 //! Authentication and authorization: users, sessions, tokens, API keys, space settings and the audit log.
 //!
 //! Each node replicates these records from the config store (`replica.rs`) and checks credentials against its replica
-//! (`verify.rs`). `ci.rs` and `sign_in.rs` accept identities from OIDC providers.
+//! (`verify.rs`). `ci.rs` and `sign_in.rs` accept identities from OIDC providers, and `groups.rs` revokes the
+//! access of groups that a space no longer lists.
 //!
 //! # Invariants
 //!
@@ -26,6 +27,7 @@ mod disk;
 mod error;
 mod first_admin;
 mod follow;
+mod groups;
 mod jwt;
 mod keys;
 mod login;

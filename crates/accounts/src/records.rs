@@ -1,5 +1,6 @@
 //! Account records and their store keys, with one module per kind.
 
+pub(crate) mod groups;
 pub mod key;
 pub mod login;
 pub mod session;

@@ -1,6 +1,6 @@
 //! The accounts of people whom an identity provider has authenticated. Each sign-in sets their role and spaces from their groups.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use config::retry_on_conflict;
 use config::settings::OidcSettings;
@@ -13,6 +13,8 @@ use serde::de::DeserializeOwned;
 use support::clock::now_ms;
 
 use crate::accounts::{parse, value};
+use crate::groups::{Access, SpaceGroups};
+use crate::records::groups::UserGroups;
 use crate::records::session::SessionLimits;
 use crate::records::user::{Email, Record};
 use crate::records::{Millis, key, session, space};
@@ -21,13 +23,66 @@ use crate::{Accounts, Error, Identity, Role, SpaceSettings, Tokens, User, UserId
 const STATE_CONTEXT: &str = "sign-in state";
 /// How long a user may take to sign in at the provider.
 const STATE_AGE_MAX_MS: Millis = 10 * 60_000;
+/// Above this total length of a user's group names, only those that a space lists are stored.
+const GROUPS_BYTES_MAX: usize = 16 * 1024;
 
-/// What the groups of a person grant.
-#[derive(Default, PartialEq)]
+/// What a sign-in writes to a user's account.
 struct Grants {
+    email: String,
+    label: Option<String>,
     role: Role,
-    spaces: BTreeSet<Space>,
-    viewer_spaces: BTreeSet<Space>,
+    spaces: BTreeMap<Space, Access>,
+    groups: UserGroups,
+}
+
+impl Grants {
+    fn new(
+        person: &AuthenticatedUser,
+        settings: &OidcSettings,
+        spaces: &BTreeMap<Space, SpaceGroups>,
+    ) -> Self {
+        let email = (person.email.clone()).filter(|email| Email::parse(email).is_ok());
+        let mut groups = UserGroups {
+            names: person.groups.clone(),
+            are_emails: settings.groups_are_emails(),
+        };
+        let role = if groups.is_in_any(&settings.admin_groups) {
+            Role::Admin
+        } else {
+            Role::Member
+        };
+        if groups.names.iter().map(String::len).sum::<usize>() > GROUPS_BYTES_MAX {
+            let listed: BTreeSet<_> = spaces.values().flat_map(SpaceGroups::names).collect();
+            groups.names.retain(|name| listed.contains(name));
+        }
+        let granted = spaces
+            .iter()
+            .map(|(space, listed)| (space.clone(), listed.access_of(&groups)))
+            .filter(|(_, access)| *access != Access::None);
+        Self {
+            email: email.unwrap_or_else(|| format!("{:.255}", person.subject)),
+            label: person.label.clone(),
+            role,
+            spaces: granted.collect(),
+            groups,
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.role != Role::Admin && self.spaces.is_empty()
+    }
+
+    fn apply(&self, record: &mut Record, groups: &mut Option<UserGroups>) {
+        record.email.clone_from(&self.email);
+        record.label.clone_from(&self.label);
+        record.role = self.role;
+        record.spaces.clear();
+        record.viewer_spaces.clear();
+        for (space, access) in &self.spaces {
+            record.set_access(space, *access);
+        }
+        *groups = Some(self.groups.clone());
+    }
 }
 
 impl Accounts {
@@ -73,34 +128,8 @@ impl Accounts {
         person: &AuthenticatedUser,
         settings: &OidcSettings,
     ) -> Result<(User, Tokens), Error> {
-        let identity = Identity {
-            issuer: person.issuer.clone(),
-            subject: person.subject.clone(),
-        };
-        let email = person
-            .email
-            .clone()
-            .filter(|email| Email::parse(email).is_ok());
-        let email = email.unwrap_or_else(|| format!("{:.255}", person.subject));
-        let grants = self.grants_of(&person.groups, settings).await?;
-        let apply = |record: &mut Record| {
-            record.email.clone_from(&email);
-            record.role = grants.role;
-            record.spaces.clone_from(&grants.spaces);
-            record.viewer_spaces.clone_from(&grants.viewer_spaces);
-        };
-        if grants == Grants::default() {
-            if let Some(id) = self.user_of(&identity).await? {
-                self.change_user(&id, &[session::prefix_of(&id), key::prefix_of(&id)], apply)
-                    .await?;
-            }
-            return Err(Error::NoGroup {
-                email,
-                groups: format!("{:.300}", format!("{:?}", Vec::from_iter(&person.groups))),
-            });
-        }
-        let id = self.find_or_create(identity, &email).await?;
-        let user = self.change_user(&id, &[], apply).await?;
+        let user = self.update_account(person, settings).await?;
+        let id = user.id.clone();
         let limits = SessionLimits {
             ends_at_ms: Some(now_ms() + duration_ms(settings.session_ttl)),
             keys_end_at_ms: Some(now_ms() + duration_ms(settings.key_ttl)),
@@ -118,31 +147,54 @@ impl Accounts {
         })
     }
 
-    /// Resolves groups to grants. Reads the store, because a stale replica could grant access that was revoked.
-    async fn grants_of(
+    /// Sets the person's role and spaces from their groups.
+    async fn update_account(
         &self,
-        groups: &BTreeSet<String>,
+        person: &AuthenticatedUser,
         settings: &OidcSettings,
-    ) -> Result<Grants, Error> {
-        let is_in = |listed: &[String]| listed.iter().any(|group| groups.contains(group));
-        let mut grants = Grants::default();
-        if is_in(&settings.admin_groups) {
-            grants.role = Role::Admin;
-        }
-        for entry in self.inner.store.list(space::PREFIX).await?.entries {
-            let (Ok(space), Ok(of_space)) = (
-                entry.key[space::PREFIX.len()..].parse(),
-                parse::<SpaceSettings>(&entry),
-            ) else {
-                continue;
-            };
-            if is_in(&of_space.member_groups) {
-                grants.spaces.insert(space);
-            } else if is_in(&of_space.viewer_groups) {
-                grants.viewer_spaces.insert(space);
+    ) -> Result<User, Error> {
+        let identity = Identity {
+            issuer: person.issuer.clone(),
+            subject: person.subject.clone(),
+        };
+        let mut spaces = self.read_space_groups().await?;
+        retry_on_conflict!("the groups of spaces", {
+            let grants = Grants::new(person, settings, &spaces);
+            let apply =
+                |record: &mut Record, groups: &mut Option<UserGroups>| grants.apply(record, groups);
+            if grants.is_empty() {
+                if let Some(id) = self.user_of(&identity).await? {
+                    let credentials = [session::prefix_of(&id), key::prefix_of(&id)];
+                    self.change_user_and_groups(&id, &credentials, apply)
+                        .await?;
+                }
+                return Err(Error::NoGroup {
+                    email: grants.email,
+                    groups: format!("{:.300}", format!("{:?}", Vec::from_iter(&person.groups))),
+                });
             }
-        }
-        Ok(grants)
+            let id = self.find_or_create(identity.clone(), &grants.email).await?;
+            let user = self.change_user_and_groups(&id, &[], apply).await?;
+            // If a group was removed meanwhile, its revocation may have passed this user already.
+            let latest = self.read_space_groups().await?;
+            if latest == spaces {
+                return Ok(user);
+            }
+            spaces = latest;
+        })
+    }
+
+    /// Reads the store, because a stale replica could grant access that was revoked.
+    async fn read_space_groups(&self) -> Result<BTreeMap<Space, SpaceGroups>, Error> {
+        let entries = self.inner.store.list(space::PREFIX).await?.entries;
+        let readable = entries.iter().filter_map(|entry| {
+            Some((
+                entry.key[space::PREFIX.len()..].parse().ok()?,
+                parse(entry).ok()?,
+            ))
+        });
+        let spaces: BTreeMap<Space, SpaceSettings> = readable.collect();
+        Ok(SpaceGroups::by_space(spaces.iter()))
     }
 
     async fn user_of(&self, identity: &Identity) -> Result<Option<UserId>, Error> {

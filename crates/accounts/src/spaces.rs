@@ -8,6 +8,7 @@ use config::store::{self, Precondition, Transaction, Write};
 use protocol::{Space, SpaceLimits};
 
 use crate::accounts::{parse, rewritten, value};
+use crate::groups::SpaceGroups;
 use crate::records::space::{self, Events, SpaceSettings};
 use crate::{Accounts, Error, Role};
 
@@ -38,7 +39,8 @@ impl Accounts {
         changed.await.map(drop)
     }
 
-    /// Updates a space's settings, retrying on conflict, and returns the result.
+    /// Updates a space's settings, retrying on conflict, and returns the result. The users of a removed group lose
+    /// their access.
     ///
     /// # Errors
     /// [`Error::Contended`], [`Error::Store`].
@@ -66,7 +68,13 @@ impl Accounts {
                 Some(entry) => parse(entry)?,
                 None => SpaceSettings::default(),
             };
+            let groups_before = SpaceGroups::of(&settings);
             change(&mut settings)?;
+            let groups = SpaceGroups::of(&settings);
+            // Revoke first. If this node then fails, the group is still listed, so a retry revokes the rest.
+            if groups.grants_less_than(&groups_before) {
+                self.revoke_groups(space, &groups).await?;
+            }
             let next = rewritten(entry.as_ref(), &settings);
             let write = if next == value(&SpaceSettings::default())? {
                 Write::Delete(key.clone())
@@ -104,7 +112,7 @@ impl Accounts {
         }
         let replica = self.replica();
         let granted = replica.spaces.iter().filter(|(_, settings)| {
-            !settings.trust_rules.is_empty() || !settings.member_groups.is_empty()
+            settings.all_trust_rules().next().is_some() || !settings.member_groups.is_empty()
         });
         spaces.extend(granted.map(|(space, _)| space.clone()));
         spaces

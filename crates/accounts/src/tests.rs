@@ -1,11 +1,13 @@
 //! The accounts of two nodes that share a store.
 
+mod groups;
 mod keys;
 mod logins;
 mod recovery;
 mod restore;
 mod roles;
 mod sign_in;
+mod trust_rules;
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;

@@ -9,8 +9,10 @@ use protocol::{Space, UserLimits};
 use support::clock::now_ms;
 
 use crate::accounts::{parse, rewritten, value};
+use crate::groups::Access;
 use crate::login::LoginSubjects;
 use crate::password::check_new_password;
+use crate::records::groups::{self, UserGroups};
 use crate::records::user::{self, Email, Record, Role, User, UserId, UserState};
 use crate::records::{key, session, space};
 use crate::{Accounts, Caller, Error};
@@ -198,11 +200,8 @@ impl Accounts {
     /// [`Error::NoUser`], [`Error::Deleting`], [`Error::Store`].
     pub async fn join_space(&self, id: &UserId, space: &Space) -> Result<User, Error> {
         self.require_local(id).await?;
-        self.change_user(id, &[], |record| {
-            record.viewer_spaces.remove(space);
-            record.spaces.insert(space.clone());
-        })
-        .await
+        self.change_user(id, &[], |record| record.set_access(space, Access::Member))
+            .await
     }
 
     /// Makes a user a viewer of a space, replacing any membership.
@@ -218,11 +217,8 @@ impl Accounts {
                 expected: "a space other than the user's own",
             });
         }
-        self.change_user(id, &[], |record| {
-            record.spaces.remove(space);
-            record.viewer_spaces.insert(space.clone());
-        })
-        .await
+        self.change_user(id, &[], |record| record.set_access(space, Access::Viewer))
+            .await
     }
 
     /// Removes a user from the members and the viewers of a space.
@@ -231,11 +227,8 @@ impl Accounts {
     /// [`Error::NoUser`], [`Error::Deleting`], [`Error::Store`].
     pub async fn leave_space(&self, id: &UserId, space: &Space) -> Result<User, Error> {
         self.require_local(id).await?;
-        self.change_user(id, &[], |record| {
-            record.spaces.remove(space);
-            record.viewer_spaces.remove(space);
-        })
-        .await
+        self.change_user(id, &[], |record| record.set_access(space, Access::None))
+            .await
     }
 
     /// Starts deleting a user by permanently revoking their credentials. The caller then removes the user's records and
@@ -267,6 +260,7 @@ impl Accounts {
         }
         let mut writes = vec![
             Write::Delete(entry.key.clone()),
+            Write::Delete(groups::record_key(id)),
             Write::Delete(space::record_key(&id.own_space())),
         ];
         // An import by an earlier version may have left two accounts with one email; the other one keeps its login.
@@ -312,17 +306,36 @@ impl Accounts {
         deleted_prefixes: &[String],
         change: impl Fn(&mut Record),
     ) -> Result<User, Error> {
+        self.change_user_and_groups(id, deleted_prefixes, |record, _| change(record))
+            .await
+    }
+
+    /// Like [`Self::change_user`], with the user's groups if they are known.
+    pub(crate) async fn change_user_and_groups(
+        &self,
+        id: &UserId,
+        deleted_prefixes: &[String],
+        change: impl Fn(&mut Record, &mut Option<UserGroups>),
+    ) -> Result<User, Error> {
         retry_on_conflict!("the user", {
             let (entry, mut record) = self.user_record(id).await?;
             if record.state == UserState::Deleting {
                 return Err(Error::Deleting);
             }
-            change(&mut record);
+            let mut user_groups = match record.identity {
+                Some(_) => self.groups_of(id, &entry).await?,
+                None => None,
+            };
+            change(&mut record, &mut user_groups);
             // A session or key that is created concurrently requires the user's record to be unchanged, so none is missed here.
             let mut writes = vec![Write::Put(
                 entry.key.clone(),
                 rewritten(Some(&entry), &record),
             )];
+            // Unchanged groups are written too, because they are valid only at the user's revision.
+            if let Some(user_groups) = &user_groups {
+                writes.push(Write::Put(groups::record_key(id), value(user_groups)?));
+            }
             for prefix in deleted_prefixes {
                 let listed = self.inner.store.list(prefix).await?;
                 let listed = listed.entries.into_iter();

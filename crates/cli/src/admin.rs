@@ -327,9 +327,10 @@ async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failur
             text(&user["role"]),
             text(&user["state"]),
             spaces.join(","),
+            user["label"].as_str().unwrap_or_default().to_owned(),
         ]
     });
-    let heading = ["USER", "EMAIL", "ROLE", "STATE", "SPACES"];
+    let heading = ["USER", "EMAIL", "ROLE", "STATE", "SPACES", "LABEL"];
     Ok(console.text(&table(heading, rows))?)
 }
 

@@ -55,7 +55,7 @@ pub struct SetArgs {
     domains: Option<Vec<String>>,
 
     /// Identity provider groups whose users become members at their next sign-in, such as `dev,ops`; repeat the option
-    /// for LDAP names. Replaces the list, and '' clears it
+    /// for LDAP names. Replaces the list, and '' clears it. The users of a removed group lose access at once
     #[arg(long, value_name = "GROUPS")]
     member_groups: Option<Vec<String>>,
 

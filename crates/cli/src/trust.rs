@@ -56,6 +56,15 @@ pub struct AddArgs {
     #[arg(long, value_name = "NAME")]
     environment: Option<String>,
 
+    /// Allow only jobs that these events start, such as `push,workflow_run` [default: push, manual, scheduled and
+    /// release jobs]
+    #[arg(long, value_name = "EVENTS", value_delimiter = ',')]
+    triggers: Option<Vec<String>>,
+
+    /// Allow only jobs of this workflow file, such as `.github/workflows/deploy.yml`
+    #[arg(long, value_name = "PATH")]
+    workflow: Option<String>,
+
     /// Exact subject of the jobs' tokens, for any CI service
     #[arg(long, value_name = "SUBJECT")]
     subject: Option<String>,
@@ -113,15 +122,30 @@ impl AddArgs {
             branch: self.branch,
             tag: self.tag,
             environment: self.environment,
+            triggers: self.triggers,
+            workflow: self.workflow,
         }
     }
 }
 
 fn row(rule: &Value) -> [String; 4] {
-    let fields = ["subject", "repositoryId", "branch", "tag", "environment"].iter();
-    let pinned: Vec<_> = fields
+    let fields = [
+        "subject",
+        "repositoryId",
+        "branch",
+        "tag",
+        "environment",
+        "workflow",
+    ]
+    .iter();
+    let mut pinned: Vec<_> = fields
         .filter_map(|field| Some(format!("{field}={}", rule[field].as_str()?)))
         .collect();
+    let triggers = rule["triggers"].as_array().map_or_else(
+        || "any".to_owned(),
+        |names| names.iter().map(text).collect::<Vec<_>>().join(","),
+    );
+    pinned.push(format!("triggers={triggers}"));
     [
         text(&rule["name"]),
         text(&rule["issuer"]),

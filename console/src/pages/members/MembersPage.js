@@ -12,6 +12,7 @@ import { html } from '../../lib/html.js';
 import { spacePath, withQuery } from '../../lib/paths.js';
 import { useResource } from '../../lib/resource.js';
 import { isAdmin } from '../../lib/session.js';
+import { userName } from '../../lib/user-name.js';
 
 /** @param {Route} route */
 export function MembersPage({ space }) {
@@ -31,7 +32,7 @@ export function MembersPage({ space }) {
 
   /** @type {Column<Api['SpaceMember']>[]} */
   const columns = [
-    { title: 'Member', cell: (row) => row.email },
+    { title: 'Member', cell: userName },
     {
       title: 'Role',
       cell: (row) => html`<${Badge} state=${row.role !== 'admin' && viewers.includes(row) ? 'viewer' : row.role} />`,

@@ -19,6 +19,10 @@ const LABELS = Object.entries({
   protectedMb: 'Protected memory (MiB)',
 });
 
+/** @param {Api['TrustRule']} rule */
+const describeRule = ({ name, triggers, workflow }) =>
+  `${name} (${workflow ? `${workflow} on ` : ''}${triggers?.join(', ') ?? 'any trigger'})`;
+
 /** @param {{ space: string }} props */
 export function SpaceSettings({ space }) {
   /** @type {Resource<Api['SpaceShown']>} */
@@ -51,7 +55,7 @@ export function SpaceSettings({ space }) {
   const { memberGroups, viewerGroups, trustRules } = settings.data;
   if (memberGroups) facts['Member groups'] = memberGroups.join(', ');
   if (viewerGroups) facts['Viewer groups'] = viewerGroups.join(', ');
-  if (trustRules) facts['Trust rules for CI'] = trustRules.map((rule) => rule.name).join(', ');
+  if (trustRules) facts['Trust rules for CI'] = trustRules.map(describeRule).join('; ');
   return html`
     <${Card} title="Settings for ${space}" actions=${isAdmin() && editButton}><${Facts} facts=${{ Events: events, ...facts }} /><//>
   `;

@@ -12,6 +12,7 @@ import { request } from '../../lib/api.js';
 import { html } from '../../lib/html.js';
 import { pageUrl, withQuery } from '../../lib/paths.js';
 import { useResource } from '../../lib/resource.js';
+import { userName } from '../../lib/user-name.js';
 
 const ROLES = ['member', 'admin'];
 
@@ -35,7 +36,7 @@ export function UsersPage({ space, query }) {
 
   /** @type {Column<Api['User']>[]} */
   const columns = [
-    { title: 'User', cell: (user) => user.email },
+    { title: 'User', cell: userName },
     { title: 'Signs in with', cell: (user) => (user.identity ? new URL(user.identity.issuer).host : 'password') },
     { title: 'Role', cell: (user) => html`<${Badge} state=${user.state === 'active' ? user.role : user.state} />` },
     { title: 'Member of', cell: (user) => listSpaces(user).join(', ') || '–' },

@@ -39,9 +39,27 @@ pub struct SpaceSettings {
     /// The CI jobs that may act as members.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub trust_rules: Vec<TrustRule>,
+    /// The rules that limit triggers or workflows. They are stored separately, so that an older node admits none of
+    /// their jobs instead of ignoring the limits.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(ignore)]
+    pub restricted_trust_rules: Vec<TrustRule>,
     /// Fields that later versions add.
     #[serde(flatten)]
     pub rest: serde_json::Map<String, serde_json::Value>,
+}
+
+impl SpaceSettings {
+    /// The settings as the API shows them, with all rules in `trust_rules`.
+    #[must_use]
+    pub fn public(mut self) -> Self {
+        self.trust_rules.append(&mut self.restricted_trust_rules);
+        self
+    }
+
+    pub(crate) fn all_trust_rules(&self) -> impl Iterator<Item = &TrustRule> {
+        self.trust_rules.iter().chain(&self.restricted_trust_rules)
+    }
 }
 
 fn is_default(limits: &SpaceLimits) -> bool {

@@ -11,6 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{Millis, hash};
 use crate::Error;
+use crate::groups::Access;
 
 /// The prefix of users.
 pub const PREFIX: &str = "users/";
@@ -134,6 +135,9 @@ pub struct User {
     pub id: UserId,
     /// The email, as it was entered.
     pub email: String,
+    /// The name by which admins recognise the user: the name and login that the identity provider reported, or else the
+    /// email. It is not unique, and users may be able to choose it.
+    pub label: String,
     /// The role of the user.
     pub role: Role,
     /// The spaces that the user is a member of, besides their own.
@@ -199,6 +203,9 @@ pub(crate) struct Record {
     pub(crate) limits: UserLimits,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) identity: Option<Identity>,
+    /// The name and login that the identity provider reported.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) label: Option<String>,
     /// When `hearth admin recover` set the password, if passwords were off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) recovered_at_ms: Option<Millis>,
@@ -216,11 +223,32 @@ impl Record {
         }
     }
 
+    pub(crate) fn access_to(&self, space: &Space) -> Access {
+        if self.spaces.contains(space) {
+            Access::Member
+        } else if self.viewer_spaces.contains(space) {
+            Access::Viewer
+        } else {
+            Access::None
+        }
+    }
+
+    pub(crate) fn set_access(&mut self, space: &Space, access: Access) {
+        self.spaces.remove(space);
+        self.viewer_spaces.remove(space);
+        match access {
+            Access::Member => self.spaces.insert(space.clone()),
+            Access::Viewer => self.viewer_spaces.insert(space.clone()),
+            Access::None => return,
+        };
+    }
+
     /// The user as the API returns it.
     pub(crate) fn public(&self, id: &UserId) -> User {
         User {
             id: id.clone(),
             email: self.email.clone(),
+            label: self.label.as_ref().unwrap_or(&self.email).clone(),
             role: self.role,
             spaces: self.spaces.clone(),
             viewer_spaces: self.viewer_spaces.clone(),

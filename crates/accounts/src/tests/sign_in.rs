@@ -27,6 +27,7 @@ async fn sign_in(node: &Node, subject: &str, group: &str) -> Result<(User, Token
         issuer: "https://id.example.com".into(),
         subject: subject.into(),
         email: Some(EMAIL.into()),
+        label: Some("Ada".into()),
         groups: [group.to_owned()].into(),
     };
     let settings = OidcSettings {
@@ -37,11 +38,13 @@ async fn sign_in(node: &Node, subject: &str, group: &str) -> Result<(User, Token
 }
 
 #[tokio::test]
-async fn equal_email_takes_over_no_account() {
+async fn equal_email_or_label_takes_over_no_account() {
     let (node, local) = team(&store()).await;
     let (first, _) = sign_in(&node, "1", "ops").await.unwrap();
     let (second, _) = sign_in(&node, "2", "devs").await.unwrap();
     assert!(first.id != local.user && first.id != second.id);
+    assert_eq!([first.label.as_str(), second.label.as_str()], ["Ada"; 2]);
+    assert_eq!(node.accounts.user(&local.user).await.unwrap().label, EMAIL);
     assert_eq!(sign_in(&node, "1", "ops").await.unwrap().0.id, first.id);
     node.accounts.begin_delete(&first.id).await.unwrap();
     node.accounts.finish_delete(&first.id).await.unwrap();

@@ -86,9 +86,11 @@ impl Kind {
                 let viewed = value.get(accounts::backup::VIEWER_SPACES);
                 let features = secret.map(|_| Feature::ImportedAccessKey).into_iter();
                 let identity = value.get(accounts::backup::IDENTITY).map(|_| Feature::Oidc);
+                let rules = value.get(accounts::backup::RESTRICTED_TRUST_RULES);
                 features
                     .chain(viewed.map(|_| Feature::Viewers))
                     .chain(identity)
+                    .chain(rules.map(|_| Feature::TrustTriggers))
                     .collect()
             },
         }

@@ -23,6 +23,8 @@ const GITHUB_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const RULES_HINT: &str =
     "`hearth trust list` shows the rules of a space, and an admin adds one with `hearth trust add`";
+const EXPIRED_HINT: &str = "the CI service sets the token's lifetime, which on GitLab is the job's `timeout`, or 5 \
+    minutes without one; raise it, or run hearth earlier in the job";
 
 /// A CI job that can obtain an OIDC token.
 pub(crate) struct CiJob {
@@ -154,6 +156,9 @@ impl CiJob {
                     failure.exit,
                     format!("the job's OIDC token was rejected: {}", failure.message),
                 );
+                if failure.message.contains("has expired") {
+                    return refusal.hint(EXPIRED_HINT);
+                }
                 refusal
                     .hints
                     .extend(failure.message.contains("audience").then_some(hint));

@@ -50,6 +50,8 @@ struct SpaceMember {
     id: UserId,
     /// The user's email.
     email: String,
+    /// The name and login that the identity provider reported, or else the email.
+    label: String,
     /// The user's role.
     role: Role,
 }
@@ -119,6 +121,7 @@ async fn list_members(
             list.push(SpaceMember {
                 id: user.id,
                 email: user.email,
+                label: user.label,
                 role: user.role,
             });
         }

@@ -8,7 +8,7 @@ use gateway_core::{Error, GatewayState, PathParams};
 use protocol::Space;
 use protocol::api::Findings;
 
-use super::{JsonLine, issuers};
+use super::{JsonLine, issuers, trust_rules};
 
 /// Check all nodes and the cluster, and list the problems with their remedies.
 #[utoipa::path(
@@ -51,6 +51,7 @@ impl alerts::Checks for ClusterChecks<'_> {
 async fn collect(shared: &GatewayState) -> Result<Findings, Error> {
     let mut report = shared.monitor()?.findings().await;
     issuers::add_findings(shared, &mut report).await;
+    trust_rules::add_findings(shared, &mut report).await;
     if let Some(volumes) = shared.volumes.get() {
         volumes.add_findings(&mut report).await;
     }

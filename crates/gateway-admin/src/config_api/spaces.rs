@@ -24,7 +24,8 @@ struct SpaceChange {
     limits: Option<SpaceLimits>,
     /// The hosts that members may use as domains. Replaces the current list. `*.example.com` matches all subdomains.
     domains: Option<Vec<String>>,
-    /// The identity provider groups whose users become members at their next sign-in. Replaces the current list.
+    /// The identity provider groups whose users become members at their next sign-in. Replaces the current list. The
+    /// users of a removed group lose their access within 5 seconds.
     member_groups: Option<Vec<String>>,
     /// The identity provider groups whose users become viewers at their next sign-in. Replaces the current list.
     viewer_groups: Option<Vec<String>>,
@@ -53,7 +54,7 @@ pub(super) async fn read(
     State(shared): State<Arc<GatewayState>>,
     PathParams(space): PathParams<Space>,
 ) -> Result<JsonLine<SpaceView>, Error> {
-    let settings = shared.accounts()?.space(&space).await?;
+    let settings = shared.accounts()?.space(&space).await?.public();
     Ok(JsonLine(SpaceView { space, settings }))
 }
 
@@ -125,6 +126,6 @@ pub(super) async fn change(
             }
         }
     });
-    let settings = changed.await?;
+    let settings = changed.await?.public();
     Ok(JsonLine(SpaceView { space, settings }))
 }

@@ -1,17 +1,22 @@
 //! The trust rules of a space. As with membership, only admins can change them.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
-use axum::response::Response;
-use gateway_core::{AuditNote, Error, GatewayState, PathParams};
+use axum::response::{IntoResponse, Response};
+use futures_util::future::join_all;
+use gateway_core::{AuditNote, Error, GatewayState, PathParams, warnings};
 use http::StatusCode;
-use protocol::api::Errors;
+use protocol::api::{Errors, Finding, Findings, Severity};
 use protocol::{Feature, Space, TrustRule};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{JsonLine, no_content_response, read_json};
+use super::{JsonLine, issuers, no_content_response, read_json};
+
+const CHECK: &str = "trust_rules";
+const PROBES_MAX: usize = 64;
 
 /// The trust rules of a space.
 #[derive(Serialize, ToSchema)]
@@ -34,7 +39,7 @@ pub(super) async fn list(
     State(shared): State<Arc<GatewayState>>,
     PathParams(space): PathParams<Space>,
 ) -> Result<JsonLine<TrustRules>, Error> {
-    let trust_rules = shared.accounts()?.space(&space).await?.trust_rules;
+    let trust_rules = shared.accounts()?.space(&space).await?.public().trust_rules;
     Ok(JsonLine(TrustRules { trust_rules }))
 }
 
@@ -56,15 +61,25 @@ pub(super) async fn create(
     PathParams(space): PathParams<Space>,
     note: AuditNote,
     request: Request,
-) -> Result<(StatusCode, JsonLine<TrustRule>), Error> {
-    let expected = r#"{"name","issuer","audience","subject"?,"repositoryId"?,"branch"?,"tag"?,"environment"?}"#;
-    let rule: TrustRule = read_json(&shared, request, expected).await?;
+) -> Result<Response, Error> {
+    let expected = r#"{"name","issuer","audience","subject"?,"repositoryId"?,"branch"?,"tag"?,"environment"?,"triggers"?,"workflow"?}"#;
+    let mut rule: TrustRule = read_json(&shared, request, expected).await?;
     rule.check().map_err(Error::invalid)?;
     note.target(&rule.name);
     shared.catalog().require_features([Feature::Oidc])?;
+    let mut problems = Vec::new();
+    match shared.catalog().require_features([Feature::TrustTriggers]) {
+        Ok(()) => rule.apply_default_triggers(),
+        Err(error) if rule.is_restricted() => return Err(error.into()),
+        Err(_) => problems.push(
+            "the rule allows every trigger except pull requests, because some nodes cannot check triggers; add it again after the upgrade".to_owned(),
+        ),
+    }
     let rule = shared.accounts()?.add_trust_rule(&space, rule).await?;
     note.detail("rule", &rule);
-    Ok((StatusCode::CREATED, JsonLine(rule)))
+    problems.extend(probe(&shared, &rule.issuer).await);
+    let response = (StatusCode::CREATED, JsonLine(rule)).into_response();
+    Ok(warnings::attach(response, problems))
 }
 
 /// Delete a trust rule and revoke its tokens.
@@ -85,4 +100,85 @@ pub(super) async fn delete(
 ) -> Result<Response, Error> {
     shared.accounts()?.remove_trust_rule(&space, &name).await?;
     Ok(no_content_response())
+}
+
+/// Reports the rules that allow any trigger, and the rules whose issuer this node cannot reach.
+pub(super) async fn add_findings(shared: &GatewayState, report: &mut Findings) {
+    let Ok(accounts) = shared.accounts() else {
+        return;
+    };
+    let rules = accounts.find_trust_rules(|_, _| true);
+    if rules.is_empty() {
+        return;
+    }
+    let urls: BTreeSet<_> = rules.iter().map(|(_, rule)| rule.issuer.as_str()).collect();
+    let mut probes = Vec::new();
+    for url in urls.into_iter().take(PROBES_MAX) {
+        probes.push(async move { Some((url, probe(shared, url).await?)) });
+    }
+    let failures: BTreeMap<_, _> = join_all(probes).await.into_iter().flatten().collect();
+    report.checks.push(CHECK.to_owned());
+    for (space, rule) in &rules {
+        let failure = failures.get(rule.issuer.as_str()).map(String::as_str);
+        report.findings.extend(findings_of(space, rule, failure));
+    }
+}
+
+fn findings_of(space: &Space, rule: &TrustRule, issuer_failure: Option<&str>) -> Vec<Finding> {
+    let name = &rule.name;
+    let finding = |aspect: &str, problem: &str, remedy: String| Finding {
+        severity: Severity::Warning,
+        check: CHECK.to_owned(),
+        node: None,
+        space: Some(space.to_string()),
+        subject: Some(format!("trust-rule/{name}/{aspect}")),
+        problem: format!("the trust rule {name} of space {space} {problem}"),
+        remedy,
+    };
+    let mut findings = Vec::new();
+    if rule.triggers.is_none() {
+        findings.push(finding(
+            "triggers",
+            "does not limit triggers, so it may admit a job that a stranger's comment starts",
+            format!("note its values in `hearth trust list --space {space}`, remove it, and add it again with `hearth trust add`"),
+        ));
+    }
+    if let Some(failure) = issuer_failure {
+        let problem = format!("may reject its jobs: {failure}");
+        findings.push(finding(
+            "issuer",
+            &problem,
+            issuers::remedy(failure).to_owned(),
+        ));
+    }
+    findings
+}
+
+async fn probe(shared: &GatewayState, issuer: &str) -> Option<String> {
+    let error = shared.verifier.probe(issuer).await.err()?;
+    Some(format!("the keys of {issuer} cannot be fetched: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rule_gets_a_finding_for_missing_triggers_or_an_unreachable_issuer() {
+        let subjects = |rule: &TrustRule, failure| -> Vec<String> {
+            let findings = findings_of(&Space::default_space(), rule, failure);
+            findings
+                .into_iter()
+                .filter_map(|finding| finding.subject)
+                .collect()
+        };
+        let mut rule = TrustRule {
+            name: "ci".to_owned(),
+            ..TrustRule::default()
+        };
+        assert_eq!(subjects(&rule, None), ["trust-rule/ci/triggers"]);
+        rule.apply_default_triggers();
+        assert!(subjects(&rule, None).is_empty());
+        assert_eq!(subjects(&rule, Some("down")), ["trust-rule/ci/issuer"]);
+    }
 }

@@ -64,6 +64,7 @@ pub(super) async fn exchange(
                     "ref",
                     "event_name",
                     "pipeline_source",
+                    "workflow_ref",
                     "run_id",
                     "job_id",
                 ] {

@@ -197,6 +197,7 @@ async fn finish(
     };
     note.actor(actor.clone());
     note.detail("subject", &person.subject);
+    note.detail("label", &person.label);
     let (user, tokens) = accounts.sign_in(&person, provider.settings()).await?;
     note.detail("role", user.role);
     note.detail("spaces", &user.spaces);

@@ -1,0 +1,47 @@
+//! The storage of trust rules.
+
+use protocol::{Space, TrustRule};
+use serde_json::Value;
+
+use super::*;
+
+#[tokio::test]
+async fn restricted_rule_is_listed_but_hidden_from_older_nodes() {
+    let store = store();
+    let node = node(&store, settings()).await;
+    let accounts = &node.accounts;
+    let shop: Space = "shop".parse().unwrap();
+    let named = |name: &str| TrustRule {
+        name: name.to_owned(),
+        ..TrustRule::default()
+    };
+    let mut restricted = named("new");
+    restricted.apply_default_triggers();
+    accounts.add_trust_rule(&shop, restricted).await.unwrap();
+    assert!(accounts.member_spaces().contains(&shop));
+    let twice = accounts.add_trust_rule(&shop, named("new")).await;
+    assert!(matches!(twice, Err(Error::RuleExists(_))));
+    accounts.add_trust_rule(&shop, named("old")).await.unwrap();
+
+    let entry = store.get("spaces/shop").await.unwrap().unwrap();
+    let stored: Value = entry.decode().unwrap();
+    assert_eq!(stored["trustRules"].as_array().unwrap().len(), 1);
+    assert_eq!(
+        stored[crate::backup::RESTRICTED_TRUST_RULES][0]["name"],
+        "new"
+    );
+    assert_eq!(
+        accounts
+            .space(&shop)
+            .await
+            .unwrap()
+            .public()
+            .trust_rules
+            .len(),
+        2
+    );
+    for name in ["new", "old"] {
+        accounts.remove_trust_rule(&shop, name).await.unwrap();
+    }
+    assert!(accounts.find_trust_rules(|_, _| true).is_empty());
+}

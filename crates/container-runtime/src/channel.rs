@@ -1,7 +1,8 @@
 //! The messages between the node and the init process of a container.
 //!
 //! The node writes [`Prepare`], [`Mount`] and [`Start`] to the standard input of the init process, which answers each
-//! with a [`Reply`] on its standard output. After the last reply, both pipes belong to the program. Both sides are the same binary.
+//! with a [`Reply`] on its standard output. It then reports the program's user, after which both pipes belong to the
+//! program. Both sides are the same binary.
 
 use std::io::{self, ErrorKind};
 use std::os::fd::BorrowedFd;
@@ -13,8 +14,16 @@ use rustix::io::Errno;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::seccomp::Filter;
-use crate::{Cgroup, Error, Program, ReadOnlyDir, VolumeDevice, wait};
+use crate::init::parse_capabilities;
+use crate::seccomp::{Filter, Profile};
+use crate::{Cgroup, Error, ExecTarget, FirstProcess, Program, ReadOnlyDir, VolumeDevice, wait};
+
+/// The only request to the monitor of a container whose program is PID 1. [`Prepare`] follows, for its child.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Monitor {
+    pub(crate) dir: PathBuf,
+    pub(crate) cgroup: Cgroup,
+}
 
 /// The part of a container's setup that does not depend on its image.
 #[derive(Debug, Serialize, Deserialize)]
@@ -26,6 +35,7 @@ pub(crate) struct Prepare {
     pub(crate) hosts: String,
     pub(crate) resolv_conf: String,
     pub(crate) allowed_calls: Filter,
+    pub(crate) first_process: FirstProcess,
 }
 
 /// The files of a container.
@@ -46,6 +56,25 @@ pub(crate) struct Start {
     /// The program's capabilities, as bits.
     pub(crate) capabilities: u64,
     pub(crate) refused_calls: Filter,
+}
+
+impl Start {
+    pub(crate) fn new(program: Program, profile: &Profile) -> Result<Self, Error> {
+        let capabilities = parse_capabilities(&program.capabilities)?;
+        Ok(Self {
+            program,
+            capabilities: capabilities.bits(),
+            refused_calls: profile.refused(capabilities)?,
+        })
+    }
+}
+
+/// The request to run a command in a running container. It gets no reply.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Enter {
+    pub(crate) target: ExecTarget,
+    pub(crate) allowed_calls: Filter,
+    pub(crate) start: Start,
 }
 
 /// The node has mapped the IDs of the container's user namespace.
@@ -84,9 +113,13 @@ impl From<StepError> for Error {
 const TIMEOUT: Duration = Duration::from_secs(30);
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
-pub(crate) fn send(pipe: BorrowedFd<'_>, message: &impl Serialize) -> io::Result<()> {
+pub(crate) fn encode(message: &impl Serialize) -> io::Result<Vec<u8>> {
     let body = rmp_serde::to_vec(message).map_err(io::Error::other)?;
-    let frame = [&body.len().to_ne_bytes()[..], &body].concat();
+    Ok([&body.len().to_ne_bytes()[..], &body].concat())
+}
+
+pub(crate) fn send(pipe: BorrowedFd<'_>, message: &impl Serialize) -> io::Result<()> {
+    let frame = encode(message)?;
     transfer(pipe, PollFlags::OUT, frame.len(), |done| {
         rustix::io::write(pipe, &frame[done..])
     })

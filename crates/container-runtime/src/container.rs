@@ -17,14 +17,20 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Context, if_exists};
-use crate::{Cgroup, Error, wait};
+use crate::init::User;
+use crate::{Cgroup, Error, ExecTarget, wait};
 
 /// A container. Its descriptor becomes readable when it has exited. Dropping this kills and removes it, which blocks for
 /// milliseconds.
 #[derive(Debug)]
 pub struct Container {
+    /// The process that the node started: the init process, or the monitor if the program is PID 1.
     pub(crate) pid: Pid,
     pub(crate) pidfd: OwnedFd,
+    /// The process that has PID 1 inside the container.
+    pub(crate) first_pid: Pid,
+    /// The user of the program; `None` before the start, or if an earlier version started it.
+    pub(crate) user: Option<User>,
     pub(crate) address: Option<Ipv4Addr>,
     pub(crate) resources: Resources,
 }
@@ -60,6 +66,8 @@ pub struct Exit {
 #[derive(Serialize, Deserialize)]
 struct State<L> {
     pid: u32,
+    first_pid: Option<i32>,
+    user: Option<User>,
     address: Option<Ipv4Addr>,
     labels: L,
 }
@@ -90,6 +98,15 @@ impl Container {
         &self.resources.cgroup
     }
 
+    /// Identifies the container for [`crate::Runtime::exec`].
+    pub fn exec_target(&self) -> ExecTarget {
+        ExecTarget {
+            pid: self.first_pid.as_raw_pid(),
+            cgroup: self.cgroup().clone(),
+            user: self.user.clone(),
+        }
+    }
+
     /// Saves the container with these labels, so that [`crate::Runtime::recover`] returns it instead of removing it.
     ///
     /// # Errors
@@ -97,6 +114,8 @@ impl Container {
     pub fn save(&self, labels: &impl Serialize) -> Result<(), Error> {
         let state = State {
             pid: self.pid.as_raw_pid().cast_unsigned(),
+            first_pid: Some(self.first_pid.as_raw_pid()),
+            user: self.user.clone(),
             address: self.address,
             labels,
         };
@@ -125,6 +144,8 @@ impl Container {
         let container = Self {
             pid,
             pidfd,
+            first_pid: state.first_pid.and_then(Pid::from_raw).unwrap_or(pid),
+            user: state.user,
             address: state.address,
             resources,
         };

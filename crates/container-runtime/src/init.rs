@@ -1,11 +1,15 @@
 //! The first process of a container. It builds the container around itself in the steps that the node requests, drops its
 //! privileges, starts the program, forwards signals to it and reaps orphans. When it exits, the kernel kills all other processes,
 //! and frees the container's mounts and namespaces.
+//!
+//! The same entry point has two other roles: `monitor.rs` and `enter.rs`.
 
 mod command;
 mod directories;
+mod enter;
 mod extensions;
 mod kernel_mounts;
+mod monitor;
 mod mount;
 mod privileges;
 mod root;
@@ -16,8 +20,8 @@ mod volumes;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::os::fd::{AsFd, RawFd};
-use std::os::unix::process::CommandExt;
-use std::process::{Command, ExitCode, Stdio};
+use std::path::Path;
+use std::process::{Command, ExitCode};
 
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::{SigSet, Signal, kill};
@@ -25,58 +29,77 @@ use rustix::fs::Mode;
 use rustix::process::{WaitOptions, getpid, setsid, umask, wait};
 use rustix::thread::{CapabilitySet, CpuSet, sched_setaffinity};
 use serde::de::DeserializeOwned;
-use support::terminal::{Terminal, TerminalSize};
+use support::terminal::TerminalSize;
 
 pub use self::command::missing_program;
 use self::kernel_mounts::KernelMounts;
 pub(crate) use self::mount::{enter_namespace, open_read_only};
 pub(crate) use self::privileges::parse_capabilities;
-use self::user::User;
+pub(crate) use self::user::User;
 pub use self::user::resolve_owner;
 use self::volumes::Volumes;
 use crate::channel::{self, IdsMapped, Mount, Prepare, Reply, Start, StepError};
 use crate::container::EXIT_FILE;
 use crate::error::Context;
-use crate::{Error, Program};
+use crate::{Error, FirstProcess, Program};
 
 /// The exit code of shells for a program that cannot be run.
 const EXIT_CANNOT_RUN: u8 = 126;
 /// The exit code of shells for a program that is missing.
 pub const EXIT_NOT_FOUND: u8 = 127;
 
+/// The values of the second argument, which selects the role of the process.
+pub(crate) const INIT_ROLE: &str = "init";
+pub(crate) const MONITOR_ROLE: &str = "monitor";
+pub(crate) const EXEC_ROLE: &str = "exec";
+
 /// Runs the init process. The caller must have one thread and no open files that it still needs.
 pub fn main() -> ExitCode {
-    if !getpid().is_init() {
-        let _ = writeln!(io::stderr(), "hearth: only a node can start this command");
-        return ExitCode::FAILURE;
-    }
-    serve().map_or(ExitCode::FAILURE, ExitCode::from)
+    let role = std::env::args_os().nth(2).unwrap_or_default();
+    let code = match role.to_str() {
+        Some(INIT_ROLE) if getpid().is_init() => serve(),
+        Some(MONITOR_ROLE) if getpid().is_init() => monitor::serve(),
+        Some(EXEC_ROLE) => enter::serve(),
+        _ => {
+            let _ = writeln!(io::stderr(), "hearth: only a node can start this command");
+            None
+        }
+    };
+    code.map_or(ExitCode::FAILURE, ExitCode::from)
 }
 
 /// Returns the program's exit code; `None` if a step failed, or the node closed the pipe before the start.
 fn serve() -> Option<u8> {
-    let mut prepared = handle(prepare)?;
+    let prepared = handle(prepare)?;
     let (has_user_namespace, volumes) = handle(|request: Mount| {
         let volumes = Volumes::open(&request.volumes)?;
         directories::enter_root(&request)?;
         Ok((request.has_user_namespace, volumes))
     })?;
-    let (command, program) = if has_user_namespace {
+    let finish = |start: Start, user: User| {
+        let (command, program) = confine(start, &user)?;
+        Ok((command, program, user))
+    };
+    let (mut command, program, user) = if has_user_namespace {
         let (start, user) = handle(|start: Start| {
             let user = complete_files(&start.program, prepared.mounts, volumes)?;
             user_namespace::enter(&user)?;
             Ok((start, user))
         })?;
-        handle(|IdsMapped| confine(start, &user, &prepared.hostname))?
+        handle(|IdsMapped| finish(start, user))?
     } else {
         handle(|start: Start| {
             let user = complete_files(&start.program, prepared.mounts, volumes)?;
-            confine(start, &user, &prepared.hostname)
+            finish(start, user)
         })?
     };
-    let code = run(command, program);
-    // Record the exit code for a node that adopted the container, since only a parent process can read it directly.
-    let _ = write!(prepared.exit_file, "{code}");
+    channel::send(io::stdout().as_fd(), &user).ok()?;
+    let outcome = match prepared.first_process {
+        FirstProcess::Init => run(&mut command, program),
+        FirstProcess::Program => Err(command::replace_self(&mut command, program.reads_stdin)),
+    };
+    let code = outcome.unwrap_or_else(|error| report_not_run(&command, &error));
+    prepared.adoption.record_exit(code);
     Some(code)
 }
 
@@ -89,10 +112,33 @@ fn handle<R: DeserializeOwned, T>(step: impl FnOnce(R) -> Result<T, Error>) -> O
 
 struct Prepared {
     mounts: KernelMounts,
-    hostname: String,
+    first_process: FirstProcess,
+    adoption: AdoptionFiles,
+}
+
+/// The open files that let a container outlive its node.
+struct AdoptionFiles {
     exit_file: File,
     /// Readers of the output pipes. Without them, a write would kill the program while no node runs.
     _readers: [File; 2],
+}
+
+impl AdoptionFiles {
+    /// Opens the files of the container that has this directory.
+    fn open(dir: &Path) -> Result<Self, Error> {
+        let reader =
+            |fd: RawFd| File::open(format!("/proc/self/fd/{fd}")).context("opening a pipe");
+        Ok(Self {
+            exit_file: File::create(dir.join(EXIT_FILE))
+                .context("creating the file for the exit code")?,
+            _readers: [reader(1)?, reader(2)?],
+        })
+    }
+
+    /// Records the exit code for a node that adopted the container, since only a parent process can read it directly.
+    fn record_exit(mut self, code: u8) {
+        let _ = write!(self.exit_file, "{code}");
+    }
 }
 
 fn prepare(request: Prepare) -> Result<Prepared, Error> {
@@ -105,12 +151,10 @@ fn prepare(request: Prepare) -> Result<Prepared, Error> {
     rustix::system::sethostname(request.hostname.as_bytes()).context("setting the host name")?;
     std::env::set_current_dir(&request.dir).context("entering the container's directory")?;
     root::create_writable_layer(&request).context("creating the writable layer")?;
-    let reader = |fd: RawFd| File::open(format!("/proc/self/fd/{fd}")).context("opening a pipe");
     let prepared = Prepared {
         mounts: KernelMounts::prepare(&request.cgroup)?,
-        hostname: request.hostname,
-        exit_file: File::create(EXIT_FILE).context("creating the file for the exit code")?,
-        _readers: [reader(1)?, reader(2)?],
+        first_process: request.first_process,
+        adoption: AdoptionFiles::open(&request.dir)?,
     };
     request.allowed_calls.load()?;
     Ok(prepared)
@@ -149,53 +193,49 @@ fn complete_files(
     let user = User::look_up(&program.user)?;
     root::complete(program, &volumes)?;
     mounts.attach()?;
+    if let Some(size_mb) = program.shm_mb {
+        kernel_mounts::resize_shm(size_mb).context("resizing /dev/shm")?;
+    }
     volumes.check_visible()?;
     Ok(user)
 }
 
 /// Drops privileges, and finds the program.
-fn confine(start: Start, user: &User, hostname: &str) -> Result<(Command, Program), Error> {
+fn confine(start: Start, user: &User) -> Result<(Command, Program), Error> {
     let capabilities = CapabilitySet::from_bits_retain(start.capabilities);
     privileges::drop_to(user, capabilities).context("dropping privileges")?;
     start.refused_calls.load()?;
-    let command = command::build(&start.program, user, hostname)?;
+    let command = command::build(&start.program, user)?;
     Ok((command, start.program))
 }
 
-fn run(mut command: Command, program: Program) -> u8 {
+fn run(command: &mut Command, program: Program) -> io::Result<u8> {
     let reads_stdin = program.reads_stdin;
     let terminal = program.terminal;
     let extensions_api = program.extensions_api;
     // `program` contains secret values.
     drop(program);
-    let outcome = extensions_api
-        .map_or(Ok(()), |api| extensions::start(api, &command))
-        .and_then(|()| match terminal {
-            Some((rows, columns)) => run_in_terminal(&mut command, TerminalSize { rows, columns }),
-            None => supervise(command::spawn(&mut command, reads_stdin)?.id()),
-        });
-    outcome.unwrap_or_else(|error| {
-        let _ = writeln!(
-            io::stderr(),
-            "{}",
-            command::describe_failure(&command, &error)
-        );
-        match error.kind() {
-            ErrorKind::NotFound => EXIT_NOT_FOUND,
-            _ => EXIT_CANNOT_RUN,
-        }
-    })
+    if let Some(api) = extensions_api {
+        extensions::start(api, command)?;
+    }
+    match terminal {
+        Some((rows, columns)) => run_in_terminal(command, TerminalSize { rows, columns }),
+        None => supervise(command::spawn(command, reads_stdin)?.id()),
+    }
+}
+
+/// Prints why a program could not be run, and returns the exit code that a shell has for that.
+fn report_not_run(command: &Command, error: &io::Error) -> u8 {
+    let why = command::describe_failure(command, error);
+    let _ = writeln!(io::stderr(), "{why}");
+    match error.kind() {
+        ErrorKind::NotFound => EXIT_NOT_FOUND,
+        _ => EXIT_CANNOT_RUN,
+    }
 }
 
 fn run_in_terminal(command: &mut Command, size: TerminalSize) -> io::Result<u8> {
-    let terminal = Terminal::open(size)?;
-    terminal.connect(command)?;
-    let child = command.process_group(0).spawn()?;
-    // The output ends only when this process has closed the terminal too.
-    command
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null());
+    let (child, terminal) = command::spawn_in_terminal(command, size)?;
     // The threads of the relay must not take the signals.
     SigSet::all().thread_block()?;
     let input = io::stdin().as_fd().try_clone_to_owned()?;

@@ -13,6 +13,8 @@
 //! - A thread that changes its namespaces exits afterwards, so that no other work runs in them (ADR 0045).
 //! - The init process creates its user namespace last, so that the container's root user has no privileges over the
 //!   other namespaces.
+//! - The process that runs a command in a container stays outside its PID namespace, and drops its privileges before it
+//!   starts the command, so that the container never sees a process with more rights than its own (ADR 0098).
 //! - Volume files are opened only through `volume/tree.rs`, because a container controls their paths and links.
 //! - A disk never has two loop devices, because two independent mounts would corrupt it.
 //! - The ID range in `id_map.rs` never changes, because files on disk are owned by those IDs (ADR 0083).
@@ -22,6 +24,7 @@ mod channel;
 mod container;
 pub mod disk_usage;
 mod error;
+mod exec;
 pub mod id_map;
 pub mod init;
 mod network;
@@ -35,6 +38,7 @@ mod wait;
 pub use cgroup::Cgroup;
 pub use container::{Container, Exit, Output};
 pub use error::Error;
+pub use exec::{Exec, ExecTarget, receive_terminal};
 pub use network::Bridge;
 pub use network::hosts::add_hosts;
 pub use network::ipv6::is_ipv6_only;
@@ -44,4 +48,4 @@ pub use network::resolver::{
 };
 pub use runtime::Runtime;
 pub use sandbox::{Sandbox, Started};
-pub use spec::{Limits, Program, ReadOnlyDir, VolumeDevice, WritablePaths};
+pub use spec::{FirstProcess, Limits, Program, ReadOnlyDir, VolumeDevice, WritablePaths};

@@ -17,12 +17,15 @@ use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use rustix::thread::CapabilitySet;
 use serde::de::DeserializeOwned;
 
-use crate::channel::Prepare;
+use crate::channel::{self, Enter, Monitor, Prepare, Start};
 use crate::container::Resources;
 use crate::error::Context;
 use crate::network::{self, resolver};
 use crate::seccomp::Profile;
-use crate::{Bridge, Cgroup, Container, Error, Output, Program, Sandbox, Started, init};
+use crate::{
+    Bridge, Cgroup, Container, Error, Exec, ExecTarget, FirstProcess, Output, Program, Sandbox,
+    Started, init,
+};
 
 /// Creates the containers of one node.
 #[derive(Debug)]
@@ -132,6 +135,20 @@ impl Runtime {
     /// # Errors
     /// Fails if the kernel rejects a step.
     pub fn prepare(&self, bridge: Option<&Bridge>) -> Result<Sandbox, Error> {
+        self.prepare_with(bridge, None, FirstProcess::Init)
+    }
+
+    /// Like [`Runtime::prepare`], with the settings that cannot be changed later. The default host name is the beginning
+    /// of the container's ID.
+    ///
+    /// # Errors
+    /// Fails if the kernel rejects a step.
+    pub fn prepare_with(
+        &self,
+        bridge: Option<&Bridge>,
+        hostname: Option<&str>,
+        first_process: FirstProcess,
+    ) -> Result<Sandbox, Error> {
         let resources = self.resources(format!("{:0ID_LEN$x}", rand::random::<u128>()));
         fs::create_dir(&resources.dir).context("creating the container's directory")?;
         resources.cgroup.create().context("creating a cgroup")?;
@@ -139,19 +156,22 @@ impl Runtime {
             let address = network::enter_namespace(bridge)?;
             unshare(CloneFlags::CLONE_NEWPID).map_err(Error::namespaces)?;
             let mut handles = self
-                .spawn_init(resources)
+                .spawn_init(resources, first_process)
                 .context("starting the init process")?;
             handles.container.address = address;
             Ok(handles)
         })?;
-        let sandbox = Sandbox {
+        let mut sandbox = Sandbox {
             handles,
             profile: Arc::clone(&self.profile),
             has_user_namespace: false,
             volumes: Vec::new(),
         };
+        if first_process == FirstProcess::Program {
+            sandbox.handles.container.first_pid = start_monitored_init(&sandbox)?;
+        }
         let container = sandbox.container();
-        let hostname = &container.id()[..HOSTNAME_LEN];
+        let hostname = hostname.unwrap_or_else(|| &container.id()[..HOSTNAME_LEN]);
         sandbox.request(&Prepare {
             dir: container.resources.dir.clone(),
             cgroup: container.cgroup().clone(),
@@ -159,12 +179,42 @@ impl Runtime {
             hosts: resolver::hosts(hostname, container.address),
             resolv_conf: resolver::resolv_conf().unwrap_or_default(),
             allowed_calls: self.profile.allowed.clone(),
+            first_process,
         })?;
         Ok(sandbox)
     }
 
+    /// Prepares a command that runs inside a running container. Of `program`, only the arguments, variables, working
+    /// directory, user, capabilities and terminal apply. This call does not block.
+    ///
+    /// # Errors
+    /// Fails if a capability is unknown.
+    pub fn exec(&self, target: ExecTarget, program: Program) -> Result<Exec, Error> {
+        let request = channel::encode(&Enter {
+            target,
+            allowed_calls: self.profile.allowed.clone(),
+            start: Start::new(program, &self.profile)?,
+        });
+        Ok(Exec {
+            command: self.own_command(init::EXEC_ROLE),
+            request: request.context("encoding the command")?,
+        })
+    }
+
+    /// The command that runs [`init::main`] in a role.
+    fn own_command(&self, role: &str) -> Command {
+        let mut command = Command::new(format!("/proc/self/fd/{}", self.init_binary.as_raw_fd()));
+        command
+            .arg0("hearth")
+            .args([self.init_argument.as_os_str(), role.as_ref()])
+            .env_clear()
+            // Otherwise the allocator takes two huge pages, 4 MiB, for a few kilobytes.
+            .env("MIMALLOC_ARENA_EAGER_COMMIT", "0");
+        command
+    }
+
     /// The process inherits the namespaces of the calling thread, so nothing has to run between `fork` and `exec`.
-    fn spawn_init(&self, resources: Resources) -> io::Result<Started> {
+    fn spawn_init(&self, resources: Resources, first_process: FirstProcess) -> io::Result<Started> {
         let stdin = io::pipe()?;
         let stdout = io::pipe()?;
         let stderr = io::pipe()?;
@@ -174,12 +224,13 @@ impl Runtime {
             stderr: non_blocking(stderr.0.into())?,
         };
         let requests = non_blocking(stdin.1.into())?;
-        let mut child = Command::new(format!("/proc/self/fd/{}", self.init_binary.as_raw_fd()))
-            .arg0("hearth")
-            .args([self.init_argument.as_os_str(), resources.id.as_ref()])
-            .env_clear()
-            // Otherwise the allocator takes two huge pages, 4 MiB, for a few kilobytes.
-            .env("MIMALLOC_ARENA_EAGER_COMMIT", "0")
+        let role = match first_process {
+            FirstProcess::Init => init::INIT_ROLE,
+            FirstProcess::Program => init::MONITOR_ROLE,
+        };
+        let mut child = self
+            .own_command(role)
+            .arg(&resources.id)
             .stdin(stdin.0)
             .stdout(stdout.1)
             .stderr(stderr.1)
@@ -194,6 +245,8 @@ impl Runtime {
             container: Container {
                 pid,
                 pidfd,
+                first_pid: pid,
+                user: None,
                 address: None,
                 resources,
             },
@@ -216,6 +269,19 @@ impl Runtime {
             id,
         }
     }
+}
+
+/// Asks a monitor to start the init process, and returns its PID.
+fn start_monitored_init(sandbox: &Sandbox) -> Result<Pid, Error> {
+    let container = sandbox.container();
+    sandbox.request(&Monitor {
+        dir: container.dir().to_owned(),
+        cgroup: container.cgroup().clone(),
+    })?;
+    let mut processes = container.cgroup().processes().into_iter();
+    processes
+        .find(|pid| *pid != container.pid)
+        .ok_or_else(|| Error::Init("the container's init process has exited".into()))
 }
 
 /// Runs a function that changes the namespaces of its thread.

@@ -12,7 +12,6 @@ use serde::Serialize;
 
 use crate::channel::{self, IdsMapped, Mount, Reply, Start};
 use crate::error::Context;
-use crate::init::parse_capabilities;
 use crate::runtime::on_own_thread;
 use crate::seccomp::Profile;
 use crate::volume::Tree;
@@ -78,7 +77,7 @@ impl Sandbox {
     /// See [`Sandbox::mount`].
     pub fn open_image(&mut self, layers: &[PathBuf]) -> Result<Tree, Error> {
         self.mount(layers, &[], false)?;
-        let root = format!("/proc/{}/root", self.container().pid.as_raw_pid());
+        let root = format!("/proc/{}/root", self.container().first_pid.as_raw_pid());
         Tree::open(root.as_ref()).context("opening the image")
     }
 
@@ -112,7 +111,7 @@ impl Sandbox {
     ///
     /// # Errors
     /// When the image lacks the program or its user.
-    pub fn start(self, program: Program, limits: Limits) -> Result<Started, Error> {
+    pub fn start(mut self, program: Program, limits: Limits) -> Result<Started, Error> {
         self.container()
             .cgroup()
             .set_limits(limits)
@@ -121,19 +120,17 @@ impl Sandbox {
         if self.has_user_namespace {
             self.request(&IdsMapped)?;
         }
+        let user = channel::receive(self.handles.output.stdout.as_fd());
+        self.handles.container.user = Some(user.context("reading the program's user")?);
         Ok(self.handles)
     }
 
     /// In a user namespace, the program then waits for [`IdsMapped`].
     pub(crate) fn request_start(&self, program: Program) -> Result<(), Error> {
-        let capabilities = parse_capabilities(&program.capabilities)?;
-        self.request(&Start {
-            program,
-            capabilities: capabilities.bits(),
-            refused_calls: self.profile.refused(capabilities)?,
-        })?;
+        self.request(&Start::new(program, &self.profile)?)?;
         if self.has_user_namespace {
-            id_map::write(self.container().pid).context("mapping the IDs of a user namespace")?;
+            id_map::write(self.container().first_pid)
+                .context("mapping the IDs of a user namespace")?;
         }
         Ok(())
     }

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// The program of a container. `Debug` shows only its arguments, since the rest holds secrets.
-#[derive(Default, Serialize, Deserialize)]
+/// The program of a container. `Debug` shows nothing, since its arguments and variables may hold secrets.
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Program {
     /// The program's name or path, followed by its arguments.
     pub args: Vec<String>,
@@ -30,6 +30,8 @@ pub struct Program {
     pub needs_tmp: bool,
     /// Makes the root file system read-only.
     pub read_only_root: Option<WritablePaths>,
+    /// The size of `/dev/shm` in MiB, if it is not the default.
+    pub shm_mb: Option<u32>,
     /// The directory of `secret_files`, which is in memory and read-only.
     pub secrets_dir: String,
     /// The name and content of each secret file.
@@ -38,8 +40,17 @@ pub struct Program {
     pub extensions_api: Option<std::net::SocketAddr>,
 }
 
+/// What runs as PID 1 of a container.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FirstProcess {
+    /// The init process, which is the program's parent.
+    Init,
+    /// The program itself. It cannot have a terminal or Lambda extensions.
+    Program,
+}
+
 /// The paths that stay writable under a read-only root, in addition to volumes.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct WritablePaths {
     /// The size of `/tmp`, which is in memory.
     pub tmp_bytes: u64,
@@ -78,8 +89,6 @@ pub struct Limits {
 
 impl fmt::Debug for Program {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Program")
-            .field("args", &self.args)
-            .finish_non_exhaustive()
+        f.debug_struct("Program").finish_non_exhaustive()
     }
 }

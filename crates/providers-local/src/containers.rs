@@ -27,7 +27,7 @@ use blob_store::Packages;
 use config::settings::{ContainersSettings, DockerSettings};
 use protocol::function::{ContainerProvider, Contract, Provider, SECRETS_VARIABLE};
 use protocol::{Function, Generation, NodeId, Phases};
-use providers::PrivateNames;
+use providers::{PrivateNames, Secrets};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -35,7 +35,7 @@ use tokio_util::task::TaskTracker;
 use self::firewall::BlockedDestinations;
 use crate::callers::{Callers, InstanceToken};
 use crate::private_names::{self, HostEntry, NameRuntime, Names};
-use crate::{AnswerLimits, Error, Lambda, LaunchSpec, Outputs, SecretDirs};
+use crate::{AnswerLimits, Error, Lambda, Outputs, SecretDirs};
 
 pub(crate) use crate::contract::ready::micros;
 
@@ -105,7 +105,7 @@ impl Setup {
 /// How the names of all bridges begin.
 pub(crate) const BRIDGE_PREFIX: &str = "hth";
 /// The port an instance listens on when its record names none.
-pub(crate) const PORT_DEFAULT: u16 = 8080;
+pub(crate) const PORT_DEFAULT: u16 = Function::PORT_DEFAULT;
 /// Where a container finds the files of its secrets.
 pub(crate) const SECRETS_DIR: &str = "/run/secrets";
 
@@ -167,28 +167,29 @@ fn threads_of(function: &Function, default: i64, threads_max: u32) -> i64 {
 /// # Errors
 /// Fails if the function is not a container, or a secret variable is not UTF-8.
 pub(crate) fn environment(
-    spec: &LaunchSpec,
+    function: &Function,
+    secrets: &Secrets,
     contract: Contract,
     token: Option<&InstanceToken>,
     lambda_variables: &[(&'static str, String)],
 ) -> Result<Vec<String>, Error> {
-    let configured = provider(&spec.function)?.env.iter();
+    let configured = provider(function)?.env.iter();
     let mut env: Vec<String> = configured
-        .map(|(name, value)| format!("{name}={}", spec.secrets.fill(value)))
+        .map(|(name, value)| format!("{name}={}", secrets.fill(value)))
         .collect();
     let of_token = token.into_iter().flat_map(InstanceToken::variables);
     env.extend(of_token.map(|(name, value)| format!("{name}={value}")));
     match contract {
-        Contract::Http | Contract::Stdio => env.push(format!("PORT={}", port(&spec.function))),
+        Contract::Http | Contract::Stdio => env.push(format!("PORT={}", port(function))),
         Contract::Lambda => {
             let variables = lambda_variables.iter();
             env.extend(variables.map(|(name, value)| format!("{name}={value}")));
         }
     }
-    if !spec.secrets.files.is_empty() {
+    if !secrets.files.is_empty() {
         env.push(format!("{SECRETS_VARIABLE}={SECRETS_DIR}"));
     }
-    for (name, value) in &spec.secrets.env {
+    for (name, value) in &secrets.env {
         let value = std::str::from_utf8(value.expose()).map_err(|_| Error::StartFailed {
             why: format!(
                 "the secret for variable {name} is not valid UTF-8; pass it as a file instead"
@@ -248,7 +249,7 @@ pub(crate) fn start_failed(function: &Function, why: &str, tail: &str) -> Error 
             "; the container engine cannot access this node's {setting}: both must see it at the same path"
         );
     }
-    if why.starts_with("nothing listened") {
+    if why.starts_with("nothing listened") && !protocol::hint::shows_rejected_login(tail) {
         hints.push_str("; listen on 0.0.0.0:$PORT, not on 127.0.0.1 or localhost, or set the field `port` to the program's port; for a slow start, raise limits.startTimeoutSeconds");
     }
     if why.contains("exit code 0") && function.contract() == Some(Contract::Http) {

@@ -4,6 +4,7 @@ mod adopt;
 mod attach;
 mod background;
 mod disk;
+mod exec;
 mod fault;
 mod images;
 mod instance;
@@ -31,7 +32,7 @@ use parking_lot::Mutex;
 use protocol::image::StoredImage;
 use protocol::one_off::CommandExit;
 use protocol::{Failure, Function, InstanceId, Invocation, Phases, Reply};
-use providers::{Disks, InstanceUsage, Session};
+use providers::{Disks, ExecSpec, InstanceUsage, Session};
 use tokio::sync::mpsc;
 
 use self::background::blocking;
@@ -215,6 +216,15 @@ impl Launch for Native {
         session: Session,
     ) -> Result<CommandExit, Error> {
         attach::run(self, &spec, invocation, session).await
+    }
+
+    async fn exec(
+        &self,
+        id: &InstanceId,
+        spec: ExecSpec,
+        session: Session,
+    ) -> Result<CommandExit, Error> {
+        exec::run(self, id, spec, session).await
     }
 
     async fn stop(&self, id: &InstanceId) -> Result<(), Error> {

@@ -19,7 +19,7 @@ use protocol::one_off::CommandExit;
 use protocol::{
     Function, FunctionId, Generation, InstanceId, InstanceKey, Invocation, Phases, Reply, Space,
 };
-use providers::{InstanceUsage, Session};
+use providers::{ExecSpec, InstanceUsage, Session};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -83,10 +83,19 @@ struct RunningProcess {
     key: InstanceKey,
     created_at: SystemTime,
     stop_timeout: Duration,
+    environment: Arc<Environment>,
+}
+
+/// What an instance shares with the commands that enter it.
+#[derive(Debug)]
+struct Environment {
+    spec: LaunchSpec,
+    /// The variables of its contract.
+    variables: Vec<(&'static str, String)>,
     /// Lets it call the node.
-    _instance_token: Arc<InstanceToken>,
+    instance_token: InstanceToken,
     /// The files of its secrets.
-    _secrets: Option<Arc<SecretDir>>,
+    secrets: Option<SecretDir>,
 }
 
 impl Process {
@@ -151,6 +160,15 @@ impl Launch for Process {
         session: Session,
     ) -> Result<CommandExit, Error> {
         attach::run(self, &spec, invocation, session).await
+    }
+
+    async fn exec(
+        &self,
+        id: &InstanceId,
+        spec: ExecSpec,
+        session: Session,
+    ) -> Result<CommandExit, Error> {
+        attach::exec(self, id, spec, session).await
     }
 
     async fn stop(&self, id: &InstanceId) -> Result<(), Error> {

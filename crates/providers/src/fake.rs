@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_util::stream;
 use parking_lot::Mutex;
 use protocol::invocation::{Body, BodyStream};
+use protocol::one_off::{CommandExit, RunOutput};
 use protocol::{
     Failure, Function, FunctionId, Generation, InstanceId, Invocation, Phases, Reply, Space,
 };
@@ -17,7 +18,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::headers::timeout_error;
 use crate::{
-    Error, FoundInstance, Invoke, Launch, LaunchSpec, LaunchedInstance, ProviderEvent, Remote,
+    Error, ExecSpec, FoundInstance, Invoke, Launch, LaunchSpec, LaunchedInstance, ProviderEvent,
+    Remote, Session,
 };
 
 /// A scripted provider, of pooled types and of remote ones. Clones share the script and the counts.
@@ -45,6 +47,7 @@ struct Script {
     streams: VecDeque<mpsc::UnboundedReceiver<Result<Bytes, Failure>>>,
     stop_failures: VecDeque<Error>,
     freezer: FreezerScript,
+    command: CommandScript,
     up: BTreeMap<InstanceId, RunningInstance>,
     watcher: Option<mpsc::Sender<ProviderEvent>>,
     counts: Counts,
@@ -61,6 +64,17 @@ pub struct FreezerScript {
     pub fails_thaw: bool,
     /// The bytes that an instance uses after a reclaim; `None` if nothing can be reclaimed.
     pub resident_bytes: Option<u64>,
+}
+
+/// How commands inside instances behave.
+#[derive(Debug, Clone, Default)]
+pub struct CommandScript {
+    /// What each command prints first.
+    pub output: Bytes,
+    /// How long it then runs.
+    pub delay: Duration,
+    /// Its exit code.
+    pub code: i64,
 }
 
 /// What happened so far.
@@ -107,6 +121,7 @@ impl FakeProvider {
             streams: VecDeque::new(),
             stop_failures: VecDeque::new(),
             freezer: FreezerScript::default(),
+            command: CommandScript::default(),
             up: BTreeMap::new(),
             watcher: None,
             counts: Counts::default(),
@@ -118,6 +133,11 @@ impl FakeProvider {
                 held: watch::Sender::new(false),
             }),
         }
+    }
+
+    /// Sets how every later command behaves.
+    pub fn set_command(&self, command: CommandScript) {
+        self.script().command = command;
     }
 
     /// Makes every later start take `delay`.
@@ -397,6 +417,28 @@ impl Launch for FakeProvider {
         }
         self.script().counts.invocations += 1;
         (Phases::default(), self.answer(invocation).await)
+    }
+
+    async fn exec(
+        &self,
+        id: &InstanceId,
+        _spec: ExecSpec,
+        session: Session,
+    ) -> Result<CommandExit, Error> {
+        self.check_available()?;
+        let instance = self.script().up.get(id).filter(|up| !up.is_frozen).cloned();
+        let instance =
+            instance.ok_or_else(|| Error::unreachable("the instance is frozen or gone"))?;
+        let command = self.script().command.clone();
+        // The reader may have given up.
+        let _ = session.output.send(RunOutput::Stdout(command.output)).await;
+        let ran = instance
+            .death
+            .run_until_cancelled(tokio::time::sleep(command.delay));
+        Ok(CommandExit {
+            code: ran.await.map_or(128 + 9, |()| command.code),
+            reason: None,
+        })
     }
 
     async fn stop(&self, id: &InstanceId) -> Result<(), Error> {

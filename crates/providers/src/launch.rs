@@ -39,7 +39,26 @@ pub struct LaunchSpec {
     pub terminal: Option<TerminalSize>,
 }
 
-/// A user's connection to a command.
+/// A command to run inside a running instance.
+#[derive(Clone)]
+pub struct ExecSpec {
+    /// The function's record.
+    pub function: Arc<Function>,
+    /// The function's secrets, from which a provider rebuilds the variables of an instance that it has adopted.
+    pub secrets: Arc<Secrets>,
+    /// The program and its arguments, which may contain secrets.
+    pub command: Vec<String>,
+    /// The size of its terminal, if it gets one.
+    pub terminal: Option<TerminalSize>,
+}
+
+impl fmt::Debug for ExecSpec {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ExecSpec").finish_non_exhaustive()
+    }
+}
+
+/// The input and output of a command.
 #[derive(Debug)]
 pub struct Session {
     /// Closed at the end of the command's input.
@@ -118,6 +137,20 @@ pub trait Launch: Send + Sync + fmt::Debug + 'static {
         &self,
         _spec: LaunchSpec,
         _invocation: &Invocation,
+        _session: Session,
+    ) -> Result<CommandExit, Error> {
+        Err(Error::unreachable("instances of this type run no commands"))
+    }
+
+    /// Runs a command inside an instance that is not frozen, with the user, variables and restrictions of its program.
+    /// Dropping the future kills the command. A program that cannot be run exits with 126, or with 127 if it is missing.
+    ///
+    /// # Errors
+    /// Fails if the instance is gone. [`Error::EngineUnavailable`] and [`Error::NodeFault`] say nothing about the instance.
+    async fn exec(
+        &self,
+        _id: &InstanceId,
+        _spec: ExecSpec,
         _session: Session,
     ) -> Result<CommandExit, Error> {
         Err(Error::unreachable("instances of this type run no commands"))
@@ -313,7 +346,7 @@ pub trait Invoke: Send + Sync + fmt::Debug + 'static {
         false
     }
 
-    /// Where this node reaches the port of a worker, while that runs.
+    /// Where this node reaches the `port` of the instance, while that runs.
     fn private_address(&self) -> Option<SocketAddr> {
         None
     }

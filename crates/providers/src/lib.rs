@@ -28,8 +28,8 @@ pub use disks::{
 };
 pub use error::Error;
 pub use launch::{
-    FINISH_GRACE, FoundInstance, InstanceUsage, Invoke, Launch, LaunchSpec, LaunchedInstance,
-    ProviderEvent, Remote, RemoteStartGate, Session, import_failure,
+    ExecSpec, FINISH_GRACE, FoundInstance, InstanceUsage, Invoke, Launch, LaunchSpec,
+    LaunchedInstance, ProviderEvent, Remote, RemoteStartGate, Session, import_failure,
 };
 pub use output::Outputs;
 pub use private_names::{PrivateNames, private_name};

@@ -10,6 +10,7 @@ use std::process::{Child, Command, Stdio};
 use rustix::fs::{Access, access, getxattr};
 use rustix::io::Errno;
 use rustix::thread::CapabilitySet;
+use support::terminal::{Terminal, TerminalSize};
 
 use super::privileges::TOLERATED;
 use super::user::User;
@@ -25,16 +26,18 @@ pub fn missing_program(message: &str) -> Option<&str> {
     message.strip_suffix(MISSING_ADVICE)
 }
 
-pub(super) fn build(program: &Program, user: &User, hostname: &str) -> Result<Command, Error> {
+pub(super) fn build(program: &Program, user: &User) -> Result<Command, Error> {
     let Some((name, arguments)) = program.args.split_first() else {
         return Err(Error::Invalid(
             "the image has no entry point and no command: set provider.command, or ENTRYPOINT or CMD in the image".into(),
         ));
     };
+    let system = rustix::system::uname();
+    let hostname = system.nodename().to_string_lossy();
     let mut env = BTreeMap::from([
         ("PATH", PATH_DEFAULT),
         ("HOME", &user.home),
-        ("HOSTNAME", hostname),
+        ("HOSTNAME", &hostname),
     ]);
     env.extend(program.env.iter().filter_map(|entry| entry.split_once('=')));
     let mut command = Command::new(find(name, env["PATH"])?);
@@ -106,14 +109,7 @@ fn permitted_capabilities(attribute: &[u8; 24]) -> CapabilitySet {
 
 /// Starts the program. Like `execvp`, and so like Docker, this gives a script without a `#!` line to the shell.
 pub(super) fn spawn(command: &mut Command, reads_stdin: bool) -> io::Result<Child> {
-    let spawn = |command: &mut Command| {
-        let stdin = if reads_stdin {
-            Stdio::inherit()
-        } else {
-            Stdio::null()
-        };
-        command.stdin(stdin).process_group(0).spawn()
-    };
+    let spawn = |command: &mut Command| command.stdin(input(reads_stdin)).process_group(0).spawn();
     match spawn(command) {
         Err(error)
             if Errno::from_io_error(&error) == Some(Errno::NOEXEC) && !is_binary(command) =>
@@ -126,6 +122,35 @@ pub(super) fn spawn(command: &mut Command, reads_stdin: bool) -> io::Result<Chil
             spawn(shell.env_clear().envs(env))
         }
         outcome => outcome,
+    }
+}
+
+/// Starts the program in a new pseudo-terminal.
+pub(super) fn spawn_in_terminal(
+    command: &mut Command,
+    size: TerminalSize,
+) -> io::Result<(Child, Terminal)> {
+    let terminal = Terminal::open(size)?;
+    terminal.connect(command)?;
+    let child = command.process_group(0).spawn()?;
+    // The output ends only when this process has closed the terminal too.
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null());
+    Ok((child, terminal))
+}
+
+/// Replaces this process with the program. Returns only if that fails.
+pub(super) fn replace_self(command: &mut Command, reads_stdin: bool) -> io::Error {
+    command.stdin(input(reads_stdin)).exec()
+}
+
+fn input(reads_stdin: bool) -> Stdio {
+    if reads_stdin {
+        Stdio::inherit()
+    } else {
+        Stdio::null()
     }
 }
 

@@ -123,6 +123,11 @@ fn mount_dev() -> io::Result<()> {
     mount::file_system("tmpfs", "dev/shm", DATA, "mode=1777,size=64m")
 }
 
+/// Changes the size of the attached `/dev/shm`.
+pub(super) fn resize_shm(size_mb: u32) -> io::Result<()> {
+    Ok(mount_remount("/dev/shm", DATA, format!("size={size_mb}m"))?)
+}
+
 /// Gives the prepared `/dev` to the root of a user namespace, while the scratch file system still has it.
 pub(super) fn shift_dev() -> io::Result<()> {
     let dev = Path::new(ROOT).join("dev");

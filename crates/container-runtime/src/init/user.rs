@@ -4,11 +4,13 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::path::Path;
 
+use serde::{Deserialize, Serialize};
+
 use crate::Error;
 
 /// Who runs the program.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct User {
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct User {
     pub(super) uid: u32,
     pub(super) gid: u32,
     /// All groups, with `gid`.

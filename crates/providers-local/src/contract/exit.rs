@@ -3,6 +3,7 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use protocol::one_off::CommandExit;
 use tokio::sync::Notify;
 
 use super::stop_notice::StopNotice;
@@ -28,6 +29,11 @@ struct Cause {
 
 /// Signals that an engine or an operator sends to stop a function: SIGHUP, SIGINT, SIGQUIT, SIGKILL and SIGTERM.
 const SENT_SIGNALS: [i64; 5] = [1, 2, 3, 9, 15];
+
+/// The exit code of a process that SIGKILL has ended.
+pub(crate) const KILLED: i64 = 128 + 9;
+/// How long after the death of its commands the exit of an instance may be recorded.
+const COMMAND_END_DELAY: Duration = Duration::from_millis(500);
 
 impl InstanceExit {
     /// Records that the instance was lost for an external reason. The first recorded cause counts.
@@ -64,6 +70,16 @@ impl InstanceExit {
         if self.cause.set(cause).is_ok() {
             self.recorded.notify_waiters();
         }
+    }
+
+    /// The exit status of a command inside the instance. If it was killed along with the instance, this says why.
+    pub(crate) async fn command_exit(&self, code: i64) -> CommandExit {
+        let is_killed = code == KILLED;
+        if is_killed {
+            let _ = tokio::time::timeout(COMMAND_END_DELAY, self.wait()).await;
+        }
+        let reason = self.why().filter(|_| is_killed).map(str::to_owned);
+        CommandExit { code, reason }
     }
 
     /// The recorded cause.

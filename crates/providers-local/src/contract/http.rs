@@ -162,6 +162,10 @@ impl Invoke for HttpInstance {
         !self.shared.is_down.load(Ordering::Relaxed) && self.shared.end.why().is_none()
     }
 
+    fn private_address(&self) -> Option<SocketAddr> {
+        Invoke::is_listening(self).then_some(self.shared.address)
+    }
+
     fn close_idle_connections(&self) {
         self.shared.pool.clear();
     }

@@ -29,8 +29,10 @@ const RECOVERY_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(crate) struct WorkerInstance {
     end: Arc<InstanceExit>,
-    /// The worker's port, and the address at which the node reaches it.
-    port: Option<(u16, SocketAddr)>,
+    /// The address of its container.
+    address: Option<SocketAddr>,
+    /// The worker's `port`.
+    port: Option<u16>,
     /// The end of its start timeout, unless it was adopted.
     ready_by: Option<Instant>,
 }
@@ -39,6 +41,7 @@ impl WorkerInstance {
     pub(crate) fn new(end: Arc<InstanceExit>) -> Self {
         Self {
             end,
+            address: None,
             port: None,
             ready_by: None,
         }
@@ -46,9 +49,9 @@ impl WorkerInstance {
 
     /// A worker in a container, which the node reaches at this address if it has a port.
     pub(crate) fn at(function: &Function, address: SocketAddr, end: Arc<InstanceExit>) -> Self {
-        let port = function.private_port().map(|port| (port, address));
         Self {
-            port,
+            address: Some(address),
+            port: function.private_port(),
             ..Self::new(end)
         }
     }
@@ -62,7 +65,10 @@ impl WorkerInstance {
     ) -> Result<(), E> {
         self.ready_by = Some(until);
         // An engine accepts at a published port whether or not the worker listens.
-        let Some((_, address)) = self.port.filter(|(_, address)| !address.ip().is_loopback())
+        let Some(address) = self
+            .port
+            .and(self.address)
+            .filter(|address| !address.ip().is_loopback())
         else {
             return wait_until_steady(until, ended).await;
         };
@@ -73,7 +79,7 @@ impl WorkerInstance {
     }
 
     async fn check_port(&self, deadline: Instant) -> Result<(), Error> {
-        let Some((port, address)) = self.port else {
+        let Some((port, address)) = self.port.zip(self.address) else {
             return Ok(());
         };
         let until = self
@@ -121,9 +127,7 @@ pub(crate) async fn wait_until_steady<E>(
 #[boxed_async]
 impl Invoke for WorkerInstance {
     fn private_address(&self) -> Option<SocketAddr> {
-        self.port
-            .filter(|_| self.is_listening())
-            .map(|(_, address)| address)
+        self.address.filter(|_| self.is_listening())
     }
 
     /// A failed check does not stop it.

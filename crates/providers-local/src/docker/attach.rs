@@ -25,16 +25,12 @@ pub(super) async fn run(
     docker: &Docker,
     spec: &LaunchSpec,
     invocation: &Invocation,
-    mut session: Session,
+    session: Session,
 ) -> Result<CommandExit, Error> {
     let mut phases = Phases::default();
     let until = Instant::from_std(spec.deadline.instant());
     let started = timeout_at(until, run::start(docker, spec, &mut phases)).await;
     let (created, attached) = started.map_err(|_| start_timeout_error(&phases))??;
-    let AttachContainerResults {
-        mut output,
-        mut input,
-    } = attached;
     let running = Arc::new(RunningInvocations::default());
     let _run = running.enter_call(
         &invocation.id,
@@ -42,20 +38,39 @@ pub(super) async fn run(
         invocation.deadline.instant().into(),
     );
     docker.shared.instances.set_running(&created.id, &running);
+    let resize = |size| resize(docker, &created.id, size);
+    Box::pin(relay(session, spec.terminal, attached, resize)).await?;
+    let (code, is_out_of_memory) = run::read_exit(docker, &created.id).await?;
+    let reason = is_out_of_memory.then(|| out_of_memory(spec.function.limits().memory_mb));
+    let reason = reason.or_else(|| created.end.out_of_disk().map(str::to_owned));
+    Ok(CommandExit { code, reason })
+}
+
+/// Copies input and output between a session and the engine, until the output ends.
+pub(super) async fn relay<F: Future<Output = ()>>(
+    mut session: Session,
+    terminal: Option<TerminalSize>,
+    attached: AttachContainerResults,
+    resize: impl Fn(TerminalSize) -> F,
+) -> Result<(), Error> {
+    let AttachContainerResults {
+        mut output,
+        mut input,
+    } = attached;
     let write = async {
-        // Engines before 23 ignore the size with which a container is created.
-        if let Some(size) = spec.terminal {
-            resize(docker, &created.id, size).await;
+        // Engines before 23 ignore the size with which a terminal is created.
+        if let Some(size) = terminal {
+            resize(size).await;
         }
         while let Some(next) = session.input.recv().await {
             match next {
-                RunInput::Resize(size) => resize(docker, &created.id, size).await,
+                RunInput::Resize(size) => resize(size).await,
                 // A command may close its input.
                 RunInput::Stdin(bytes) => drop(input.write_all(&bytes).await),
             }
         }
         // The engine would end a terminal's output with its input.
-        if spec.terminal.is_none() {
+        if terminal.is_none() {
             let _ = input.shutdown().await;
         }
     };
@@ -74,12 +89,9 @@ pub(super) async fn run(
                 let _ = session.output.send(line(bytes.slice_ref(piece))).await;
             }
         }
-        run::read_exit(docker, &created.id).await
+        Ok(())
     };
-    let (code, is_out_of_memory) = alongside(Box::pin(read), Box::pin(write)).await?;
-    let reason = is_out_of_memory.then(|| out_of_memory(spec.function.limits().memory_mb));
-    let reason = reason.or_else(|| created.end.out_of_disk().map(str::to_owned));
-    Ok(CommandExit { code, reason })
+    alongside(Box::pin(read), Box::pin(write)).await
 }
 
 async fn resize(docker: &Docker, id: &InstanceId, size: TerminalSize) {

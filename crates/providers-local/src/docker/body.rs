@@ -10,7 +10,7 @@ use bollard::models::{
 };
 use container::ReadOnlyDir;
 use protocol::Function;
-use protocol::function::{Contract, Text};
+use protocol::function::Contract;
 
 use super::{Docker, name, reach, seconds, volumes};
 use crate::callers::InstanceToken;
@@ -34,6 +34,8 @@ pub(super) struct ContainerParameters<'a> {
     pub(super) sandbox: Option<&'a str>,
     /// Where its port is published, if it is.
     pub(super) published: Option<SocketAddr>,
+    /// Its host name, unless the engine chooses it.
+    pub(super) hostname: Option<String>,
     /// The private names of its space.
     pub(super) hosts: &'a [HostEntry],
     /// The token with which it calls the node.
@@ -62,7 +64,8 @@ pub(super) fn body(
     let container = provider(function)?;
     let port = port(function);
     let env = environment(
-        spec,
+        function,
+        &spec.secrets,
         contract,
         parameters.instance_token,
         &parameters.variables,
@@ -99,9 +102,10 @@ pub(super) fn body(
     let is_stdio = contract == Contract::Stdio;
     Ok(ContainerCreateBody {
         image: Some(parameters.image),
+        hostname: parameters.hostname,
         entrypoint: (!container.entrypoint.is_empty())
-            .then(|| Text::strings(&container.entrypoint)),
-        cmd: (!container.command.is_empty()).then(|| Text::strings(&container.command)),
+            .then(|| spec.secrets.fill_all(&container.entrypoint)),
+        cmd: (!container.command.is_empty()).then(|| spec.secrets.fill_all(&container.command)),
         working_dir: container.working_directory.clone(),
         user: function.user().map(str::to_owned),
         env: Some(env),
@@ -189,6 +193,7 @@ fn host_config(
         memory: Some(memory_bytes),
         // Equal to `memory`: no swap.
         memory_swap: Some(memory_bytes),
+        shm_size: function.shm_mb().map(|size_mb| i64::from(size_mb) << 20),
         nano_cpus: Some(nano_cpus),
         pids_limit: Some(pids_max(&docker.shared.setup, function)),
         cap_drop: Some(vec!["ALL".into()]),
@@ -200,7 +205,7 @@ fn host_config(
             .then(|| HashMap::from([("/tmp".to_owned(), temporary_files(memory_bytes))])),
         network_mode: Some(network),
         // With an init process, a function without signal handlers, like most, ends at once instead of after the grace period.
-        init: Some(true),
+        init: Some(function.has_init()),
         restart_policy: Some(RestartPolicy {
             name: Some(RestartPolicyNameEnum::NO),
             maximum_retry_count: None,

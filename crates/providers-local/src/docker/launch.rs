@@ -125,7 +125,7 @@ pub(super) async fn create(
     } else {
         Vec::new()
     };
-    let _disk_locks = Box::pin(volumes::claim(docker, spec, contract)).await?;
+    let disks = Box::pin(volumes::claim(docker, spec, contract)).await?;
     let name = name::container(&shared.setup, spec);
     let mut guard = Guard::new(docker, &name);
     let files = &spec.secrets.files;
@@ -160,9 +160,10 @@ pub(super) async fn create(
             Some(Route::Loopback) => Some(reach::free_port()?),
             Some(Route::Bridge(_)) | None => None,
         };
-        // A running sandbox cannot be given private names, or the published port that is needed without a local
+        // A running sandbox cannot be given private names, a host name, or the published port that is needed without a local
         // bridge.
-        let sandbox = if network.bridge.is_some() && hosts.is_empty() && attempt == 1 && !is_retry {
+        let is_plain = hosts.is_empty() && disks.hostname.is_none();
+        let sandbox = if network.bridge.is_some() && is_plain && attempt == 1 && !is_retry {
             shared.spares.take(&network.id, &name).await
         } else {
             None
@@ -172,6 +173,7 @@ pub(super) async fn create(
             network: network.id.clone(),
             sandbox: sandbox.as_ref().map(|sandbox| sandbox.name.as_str()),
             published,
+            hostname: disks.hostname.clone(),
             hosts: &hosts,
             instance_token: instance_token.as_ref(),
             secrets: guard.secrets.as_ref(),
@@ -202,7 +204,7 @@ pub(super) async fn create(
             }
             Err(CallError::Answered { .. }) if sandbox.is_some() => is_retry = true,
             Err(CallError::Answered { status, message }) => {
-                return Err(refusal(&spec.function, status, &message));
+                return Err(refusal(spec, status, &message));
             }
             Err(error) => return Err(error.into()),
         }
@@ -271,12 +273,13 @@ pub(super) async fn start_created(
         tracing::debug!(function = %spec.function.function_id, attempt, message, "starting a container again");
         return Ok(None);
     }
-    Err(refusal(&spec.function, status, &message))
+    Err(refusal(spec, status, &message))
 }
 
 /// The error of a container that the engine did not create or start.
-fn refusal(function: &Function, status: u16, message: &str) -> Error {
-    fault::of_node(status, message).unwrap_or_else(|| start_failed(function, message, ""))
+fn refusal(spec: &LaunchSpec, status: u16, message: &str) -> Error {
+    let message = spec.secrets.redact(message);
+    fault::of_node(status, &message).unwrap_or_else(|| start_failed(&spec.function, &message, ""))
 }
 
 /// Records the address from which a started container may call the node. One that has exited makes no calls.

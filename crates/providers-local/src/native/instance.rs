@@ -7,10 +7,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use blob_store::UnpackedPackage;
-use container::{Cgroup, Container, Exit, Output};
+use container::{Cgroup, Container, ExecTarget, Exit, Output, Program};
 use images::Image;
 use parking_lot::Mutex;
+use protocol::function::Contract;
 use protocol::{Function, InstanceId};
+use providers::Secrets;
 use tokio::net::TcpStream;
 use tokio::net::unix::pipe::Receiver;
 use tokio::time::timeout;
@@ -19,9 +21,9 @@ use tokio_util::sync::CancellationToken;
 use super::adopt::Labels;
 use super::background::blocking;
 use super::disk::DiskUse;
-use super::{Native, start_error};
+use super::{Native, program, start_error};
 use crate::callers::InstanceToken;
-use crate::containers::port;
+use crate::containers::{environment, port};
 use crate::contract::exit::out_of_memory;
 use crate::contract::{HttpInstance, InstanceExit};
 use crate::output::{InstanceLog, Pipes, RunningInvocations, Writer, now_us};
@@ -32,6 +34,9 @@ pub(super) struct Instance {
     pub(super) id: InstanceId,
     pub(super) labels: Labels,
     pub(super) cgroup: Cgroup,
+    pub(super) exec_target: ExecTarget,
+    /// Empty if an earlier run of the node started the container, because variables are never written to disk.
+    pub(super) command_template: OnceLock<Program>,
     pub(super) running: Arc<RunningInvocations>,
     pub(super) end: Arc<InstanceExit>,
     /// Kills the container. The node's end does so too, unless it has volumes.
@@ -67,6 +72,8 @@ impl Instance {
         Ok(Arc::new(Self {
             id: container.id().parse().map_err(start_error)?,
             cgroup: container.cgroup().clone(),
+            exec_target: container.exec_target(),
+            command_template: OnceLock::new(),
             running: Arc::default(),
             end: Arc::default(),
             kill: CancellationToken::new(),
@@ -103,6 +110,17 @@ impl Instance {
         if let Some(timeout) = function.stop_timeout() {
             self.stop_timeout.get_or_init(|| timeout);
         }
+    }
+
+    /// The user, variables and capabilities of a command that enters the container.
+    pub(super) fn command(&self, function: &Function, secrets: &Secrets) -> Result<Program, Error> {
+        if let Some(template) = self.command_template.get() {
+            return Ok(template.clone());
+        }
+        // Only containers with the `http` contract are adopted.
+        let token = self.token.lock();
+        let env = environment(function, secrets, Contract::Http, token.as_ref(), &[])?;
+        program::command_template(function, &self.image.config, env)
     }
 
     /// Lists it from now on, and reports its exit as a loss.

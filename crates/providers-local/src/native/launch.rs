@@ -28,6 +28,7 @@ pub(super) async fn start(native: &Native, spec: &LaunchSpec) -> Result<Launched
         package,
         volume_devices,
         token,
+        command_template,
         api,
     } = program::start(native, spec, &mut phases).await?;
     let began = Instant::now();
@@ -45,6 +46,7 @@ pub(super) async fn start(native: &Native, spec: &LaunchSpec) -> Result<Launched
         stop_timeout: function.stop_timeout().filter(|_| function.has_volumes()),
     };
     let instance = Instance::new(native, &started.container, labels, image, package)?;
+    instance.command_template.get_or_init(|| command_template);
     instance.attach(native, function, token);
     if instance.labels.is_adoptable {
         started

@@ -5,14 +5,15 @@ use std::sync::Arc;
 use blob_store::UnpackedPackage;
 use container::{Limits, Program, Started, WritablePaths};
 use images::{Config, Image};
-use protocol::function::{ContainerProvider, Contract, Text};
+use protocol::function::{ContainerProvider, Contract};
 use protocol::{Function, Phases};
+use providers::Secrets;
 use tokio::time::Instant;
 
 use super::background::{DropInBackground, blocking};
 use super::networks::Network;
 use super::spares::{self, Spare};
-use super::{Native, fault, private_names};
+use super::{Native, fault, private_names, start_error};
 use crate::callers::InstanceToken;
 use crate::containers::user::passwd_entry;
 use crate::containers::{
@@ -29,6 +30,8 @@ pub(super) struct StartedProgram {
     pub(super) package: Option<UnpackedPackage>,
     pub(super) volume_devices: Vec<u64>,
     pub(super) token: Option<InstanceToken>,
+    /// See [`command_template`].
+    pub(super) command_template: Program,
     /// The Runtime API server, for the `lambda` contract.
     pub(super) api: Option<Server>,
 }
@@ -94,7 +97,8 @@ async fn create_and_start(
         variables
     });
     let env = environment(
-        spec,
+        function,
+        &spec.secrets,
         contract,
         token.as_ref(),
         &variables.unwrap_or_default(),
@@ -104,7 +108,9 @@ async fn create_and_start(
         cpus: function.limits().cpus,
         pids_max: pids_max(setup, function).unsigned_abs(),
     };
-    let mut program = program(spec, &image.config, env, limits)?;
+    let command_template = command_template(function, &image.config, env)?;
+    let mut program = program(spec, &image.config, command_template.clone(), limits)?;
+    let secrets = Arc::clone(&spec.secrets);
     program.extensions_api = api.as_ref().map(Server::address);
     let shared = Arc::clone(&native.0);
     let started = blocking(&setup.tasks, move || {
@@ -114,8 +120,9 @@ async fn create_and_start(
             Err(container::Error::Invalid(why))
                 if contract == Contract::Lambda && why.contains("provider.command") =>
             {
-                Err(invalid_entrypoint(&why))
+                Err(invalid_entrypoint(&secrets.redact(&why)))
             }
+            Err(container::Error::Invalid(why)) => Err(start_error(secrets.redact(&why))),
             Err(error) => Err(fault::classify(&shared.runtime, &error, has_user_namespace)),
         }
     });
@@ -127,6 +134,7 @@ async fn create_and_start(
         package,
         volume_devices: spare.volume_devices,
         token,
+        command_template,
         api,
     })
 }
@@ -161,28 +169,37 @@ fn listen(native: &Native, spec: &LaunchSpec, spare: &Spare) -> Result<Server, E
     Ok(server)
 }
 
+/// The settings that the program of an instance shares with the commands that enter it.
+pub(super) fn command_template(
+    function: &Function,
+    image: &Config,
+    env: Vec<String>,
+) -> Result<Program, Error> {
+    let working_dir = provider(function)?.working_directory.as_ref();
+    let working_dir = working_dir.or_else(|| image.working_dir().as_ref());
+    let user = function.user().or_else(|| image.user().as_deref());
+    Ok(Program {
+        env: image.env().iter().flatten().cloned().chain(env).collect(),
+        working_dir: working_dir.cloned().unwrap_or_default(),
+        user: user.unwrap_or_default().to_owned(),
+        capabilities: function.sandbox().capabilities,
+        ..Program::default()
+    })
+}
+
 /// Combines the record of a function with the defaults of its image.
 fn program(
     spec: &LaunchSpec,
     image: &Config,
-    env: Vec<String>,
+    template: Program,
     limits: Limits,
 ) -> Result<Program, Error> {
     let record = provider(&spec.function)?;
     let sandbox = spec.function.sandbox();
-    let working_dir = record
-        .working_directory
-        .clone()
-        .or_else(|| image.working_dir().clone());
-    let user = spec.function.user().or_else(|| image.user().as_deref());
     let files = spec.secrets.files.iter();
     Ok(Program {
-        args: arguments(record, image),
-        env: image.env().iter().flatten().cloned().chain(env).collect(),
-        working_dir: working_dir.unwrap_or_default(),
-        user: user.unwrap_or_default().to_owned(),
+        args: arguments(record, image, &spec.secrets),
         passwd_entry: passwd_entry(&spec.function).map(str::to_owned),
-        capabilities: sandbox.capabilities,
         reads_stdin: record.contract == Some(Contract::Stdio),
         terminal: spec.terminal.map(|size| (size.rows, size.columns)),
         volumes: image.volumes().clone().unwrap_or_default(),
@@ -191,19 +208,20 @@ fn program(
             // A function that writes too much gets an error instead of being killed.
             tmp_bytes: limits.memory_bytes / 2,
         }),
-        extensions_api: None,
+        shm_mb: spec.function.shm_mb(),
         secrets_dir: SECRETS_DIR.to_owned(),
         secret_files: files
             .map(|(name, value)| (name.clone(), value.expose().to_vec()))
             .collect(),
+        ..template
     })
 }
 
 /// Docker's rules: an entry point in the record also replaces the command of the image, and `[""]` stands for none.
-fn arguments(record: &ContainerProvider, image: &Config) -> Vec<String> {
+fn arguments(record: &ContainerProvider, image: &Config, secrets: &Secrets) -> Vec<String> {
     let image_entrypoint = image.entrypoint().as_deref().unwrap_or_default();
-    let own_entrypoint = Text::strings(&record.entrypoint);
-    let own_command = Text::strings(&record.command);
+    let own_entrypoint = secrets.fill_all(&record.entrypoint);
+    let own_command = secrets.fill_all(&record.command);
     let (entrypoint, command) = match (&own_entrypoint[..], &own_command[..]) {
         ([], []) => (image_entrypoint, image.cmd().as_deref().unwrap_or_default()),
         ([], command) => (image_entrypoint, command),

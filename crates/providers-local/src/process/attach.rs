@@ -1,15 +1,16 @@
-//! Runs a user's one-off command as a process.
+//! Runs a command as a process: in a new instance, or with the environment of a running one.
 
 use std::os::fd::AsFd;
 use std::sync::Arc;
 
-use protocol::Invocation;
-use protocol::one_off::CommandExit;
-use providers::Session;
+use protocol::one_off::{CommandExit, RunCommand};
+use protocol::{InstanceId, Invocation};
+use providers::{ExecSpec, Session};
 use tokio::net::UnixStream;
 
 use super::Process;
-use super::launch::{self, Input, wait};
+use super::launch::{self, Input, Spawned, wait};
+use crate::contract::exit::KILLED;
 use crate::contract::session::relay;
 use crate::output::{Pipes, RunningInvocations};
 use crate::secrets::Readers;
@@ -35,7 +36,6 @@ pub(super) async fn run(
         invocation.deadline.instant().into(),
     );
     token.set_running(&running);
-    // Dropping the future drops the handle, which kills the command.
     let spawned = launch::spawn(
         process,
         spec,
@@ -43,6 +43,52 @@ pub(super) async fn run(
         &[],
         Input::Session,
     )?;
+    relay_to_exit(spawned, spec, session).await
+}
+
+/// Runs a command with the variables, secret files and directory of an instance, for as long as that runs.
+pub(super) async fn exec(
+    process: &Process,
+    id: &InstanceId,
+    exec: ExecSpec,
+    session: Session,
+) -> Result<CommandExit, Error> {
+    let gone = || Error::unreachable("the process is gone");
+    let found = (process.shared.instances.lock().get(id))
+        .map(|instance| (Arc::clone(&instance.environment), instance.handle.state()));
+    let (environment, mut state) = found.ok_or_else(gone)?;
+    let record = environment.spec.function.with_user_command(&RunCommand {
+        command: exec.command,
+        terminal: exec.terminal,
+        volumes: false,
+    });
+    let spec = LaunchSpec {
+        function: Arc::new(record.ok_or_else(gone)?),
+        terminal: exec.terminal,
+        ..environment.spec.clone()
+    };
+    let spawned = launch::spawn(
+        process,
+        &spec,
+        (&environment.instance_token, environment.secrets.as_ref()),
+        &environment.variables,
+        Input::Session,
+    )?;
+    tokio::select! {
+        exit = relay_to_exit(spawned, &spec, session) => exit,
+        _ = wait(&mut state, |state| state.exit_code.is_some()) => Ok(CommandExit {
+            code: KILLED,
+            reason: Some("the instance has exited".to_owned()),
+        }),
+    }
+}
+
+/// Dropping the future drops the handle, which kills the command.
+async fn relay_to_exit(
+    spawned: Spawned,
+    spec: &LaunchSpec,
+    session: Session,
+) -> Result<CommandExit, Error> {
     let socket = spawned.stdout.as_fd().try_clone_to_owned();
     let stdin = socket.and_then(|socket| UnixStream::from_std(socket.into()));
     let pipes = Pipes::new(spawned.stdout, spawned.stderr);

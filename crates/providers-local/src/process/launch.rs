@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::guard::report::{KILLED, Report, TERMINATE};
-use super::{Process, RunningProcess};
+use super::{Environment, Process, RunningProcess};
 use crate::callers::InstanceToken;
 use crate::contract::exit::BROKEN_RUNTIME;
 use crate::contract::ready::{NotReady, micros, ready_until, wait_ready};
@@ -145,8 +145,7 @@ pub(super) struct StartingInstance {
     pub(super) running: Arc<RunningInvocations>,
     pub(super) log: InstanceLog,
     output: JoinHandle<String>,
-    instance_token: InstanceToken,
-    secrets: Option<SecretDir>,
+    environment: Environment,
     phases: Phases,
 }
 
@@ -204,8 +203,12 @@ impl StartingInstance {
             running,
             log,
             output,
-            instance_token,
-            secrets,
+            environment: Environment {
+                spec: spec.clone(),
+                variables: variables.to_vec(),
+                instance_token,
+                secrets,
+            },
             phases: Phases {
                 start: Some(micros(began)),
                 ..Phases::default()
@@ -262,8 +265,7 @@ impl StartingInstance {
             key: spec.key,
             created_at: SystemTime::now(),
             stop_timeout: (spec.function.stop_timeout()).unwrap_or(process.shared.setup.stop_grace),
-            _instance_token: Arc::new(self.instance_token),
-            _secrets: self.secrets.map(Arc::new),
+            environment: Arc::new(self.environment),
         };
         let id = self.id;
         let tasks = &process.shared.setup.tasks;

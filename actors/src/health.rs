@@ -1,22 +1,28 @@
-//! Sends health checks to instances. See docs/adr/0075.
+//! Checks the health of instances, with a request or a command. See docs/adr/0075 and 0098.
+
+mod command;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use catalog::Registry;
+use catalog::registry::RegisteredFunction;
 use protocol::invocation::{Body, Call, TraceContext};
-use protocol::{Deadline, Domain, Function, Hop, Invocation, InvocationId, Reply};
-use providers::{Error, Invoke, Launch, LaunchSpec, LaunchedInstance};
+use protocol::{Deadline, Domain, Function, Hop, InstanceId, Invocation, InvocationId, Reply};
+use providers::{Error, Invoke, Launch, LaunchSpec, LaunchedInstance, Secrets};
 use support::Backoff;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-/// The timeout for checking a running instance.
-pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+use crate::secrets::SecretResolver;
 
-/// How long a new instance may return an unexpected status. 502, 503 and 504 are exempt, since they mean that it is not
-/// ready yet.
-const WRONG_STATUS_PATIENCE: Duration = Duration::from_secs(2);
+/// The timeout for checking a running instance with a request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause after a request that passed.
+pub(crate) const REQUEST_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How long a new instance may fail in a way that is unlikely to change.
+const MISCONFIGURED_PATIENCE: Duration = Duration::from_secs(2);
 
 const PAUSES: Backoff = Backoff::capped(Duration::from_millis(20), Duration::from_millis(500));
 
@@ -24,6 +30,24 @@ const EVICTED: &str =
     "it was evicted before it became ready, because another space needed capacity on the node";
 
 /// The health check of a function.
+#[derive(Debug, Clone)]
+pub(crate) enum HealthProbe {
+    Request(HealthRequest),
+    /// Runs the `healthCommand` of this record.
+    Command(Arc<Function>),
+}
+
+/// The instance that a probe checks.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ProbeTarget<'a> {
+    pub(crate) launch: &'a dyn Launch,
+    pub(crate) id: &'a InstanceId,
+    pub(crate) invoke: &'a dyn Invoke,
+    /// See [`HealthProbe::secrets`].
+    pub(crate) secrets: &'a Arc<Secrets>,
+}
+
+/// The request to a function's `health` path.
 #[derive(Debug, Clone)]
 pub(crate) struct HealthRequest {
     function: Arc<Function>,
@@ -34,12 +58,107 @@ pub(crate) struct HealthRequest {
 #[derive(Debug)]
 pub(crate) struct Unhealthy {
     pub(crate) why: String,
-    is_wrong_status: bool,
+    pub(crate) kind: UnhealthyKind,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum UnhealthyKind {
+    /// The instance may pass later.
+    NotReady,
+    /// The check itself seems to be wrong: its status is not 502, 503 or 504, or its program cannot be run.
+    Misconfigured,
+    /// The command did not exit in time.
+    TimedOut,
+    /// The node could not run the check, which says nothing about the instance.
+    Inconclusive,
+}
+
+impl HealthProbe {
+    /// `None` for a function without a health check.
+    pub(crate) fn of(function: &Arc<Function>, registry: &Registry) -> Option<Self> {
+        if function.health_command.is_empty() {
+            HealthRequest::of(function, registry).map(Self::Request)
+        } else {
+            Some(Self::Command(Arc::clone(function)))
+        }
+    }
+
+    /// The pause after a check that passed.
+    pub(crate) fn interval(&self) -> Duration {
+        match self {
+            Self::Request(_) => REQUEST_INTERVAL,
+            Self::Command(_) => command::INTERVAL,
+        }
+    }
+
+    /// Decrypts the secrets that the check needs.
+    pub(crate) async fn secrets(
+        &self,
+        resolver: &SecretResolver,
+        registered: &RegisteredFunction,
+    ) -> Result<Arc<Secrets>, Error> {
+        match self {
+            Self::Request(_) => Ok(Arc::default()),
+            Self::Command(_) => resolver.open(registered).await,
+        }
+    }
+
+    /// Checks a running instance once.
+    pub(crate) async fn check(&self, target: ProbeTarget<'_>) -> Result<(), Unhealthy> {
+        let timeout = match self {
+            Self::Request(_) => REQUEST_TIMEOUT,
+            Self::Command(_) => command::TIMEOUT,
+        };
+        self.check_until(target, Instant::now() + timeout).await
+    }
+
+    async fn check_until(&self, target: ProbeTarget<'_>, until: Instant) -> Result<(), Unhealthy> {
+        match self {
+            Self::Request(request) => request.send(target.invoke, until).await,
+            Self::Command(function) => command::run(function, target, until).await,
+        }
+    }
+
+    /// Repeats the check until a new instance passes.
+    pub(crate) async fn wait_until_passed(
+        &self,
+        target: ProbeTarget<'_>,
+        mut until: Instant,
+    ) -> Result<(), String> {
+        let deadline = until;
+        let mut pauses = PAUSES;
+        let mut last = None;
+        loop {
+            let Err(unhealthy) = self.check_until(target, deadline).await else {
+                return Ok(());
+            };
+            if unhealthy.kind == UnhealthyKind::Misconfigured {
+                until = until.min(Instant::now() + MISCONFIGURED_PATIENCE);
+            }
+            // A command that the deadline or the instance's exit has cut short explains less than the one before it.
+            let has_stopped = !target.invoke.is_listening();
+            let is_late = unhealthy.kind == UnhealthyKind::TimedOut && Instant::now() >= deadline;
+            let is_command = matches!(self, Self::Command(_));
+            let mut why = match last {
+                Some(last) if is_late || (has_stopped && is_command) => last,
+                _ => unhealthy.why,
+            };
+            if has_stopped && is_command {
+                why.insert_str(0, "the instance exited before it became healthy; ");
+            }
+            let next = Instant::now() + pauses.next_pause();
+            if next + PAUSES.exact_pause_at(u32::MAX) >= until || has_stopped {
+                return Err(why);
+            }
+            last = Some(why);
+            sleep_until(next).await;
+        }
+    }
 }
 
 impl HealthRequest {
     /// `None` for a function without `health`.
-    pub(crate) fn of(function: &Arc<Function>, registry: &Registry) -> Option<Self> {
+    fn of(function: &Arc<Function>, registry: &Registry) -> Option<Self> {
         let path = function.health.as_deref()?;
         let of_domain = || {
             let domains = registry.table::<Domain>().of_space(function.space.as_str());
@@ -54,11 +173,7 @@ impl HealthRequest {
     }
 
     /// Sends one request.
-    pub(crate) async fn send(
-        &self,
-        instance: &dyn Invoke,
-        until: Instant,
-    ) -> Result<(), Unhealthy> {
+    async fn send(&self, instance: &dyn Invoke, until: Instant) -> Result<(), Unhealthy> {
         let invocation = Invocation {
             id: InvocationId::random(),
             space: self.function.space.clone(),
@@ -84,10 +199,12 @@ impl HealthRequest {
                 }
                 Ok(Err(error)) => (format!("GET {path} failed: {error}"), false),
             };
-        Err(Unhealthy {
-            why,
-            is_wrong_status,
-        })
+        let kind = if is_wrong_status {
+            UnhealthyKind::Misconfigured
+        } else {
+            UnhealthyKind::NotReady
+        };
+        Err(Unhealthy { why, kind })
     }
 
     fn describe_wrong_status(&self, reply: &Reply) -> String {
@@ -102,29 +219,6 @@ impl HealthRequest {
         }
         why
     }
-
-    /// Repeats the request until a new instance passes.
-    async fn wait_until_passed(
-        &self,
-        instance: &dyn Invoke,
-        mut until: Instant,
-    ) -> Result<(), String> {
-        let deadline = until;
-        let mut pauses = PAUSES;
-        loop {
-            let Err(unhealthy) = self.send(instance, deadline).await else {
-                return Ok(());
-            };
-            if unhealthy.is_wrong_status {
-                until = until.min(Instant::now() + WRONG_STATUS_PATIENCE);
-            }
-            let next = Instant::now() + pauses.next_pause();
-            if next + PAUSES.exact_pause_at(u32::MAX) >= until || !instance.is_listening() {
-                return Err(unhealthy.why);
-            }
-            sleep_until(next).await;
-        }
-    }
 }
 
 /// Starts an instance and waits `until` a deadline for its health check to pass, if it has one. `cancel` evicts the
@@ -135,11 +229,12 @@ impl HealthRequest {
 pub(crate) async fn start_healthy(
     launch: &dyn Launch,
     spec: LaunchSpec,
-    health: Option<HealthRequest>,
+    health: Option<HealthProbe>,
     until: Instant,
     cancel: &CancellationToken,
     on_listening: impl FnOnce(),
 ) -> Result<LaunchedInstance, (Error, Option<Box<LaunchedInstance>>)> {
+    let secrets = Arc::clone(&spec.secrets);
     let Some(started) = cancel.run_until_cancelled(launch.start(spec)).await else {
         let why = EVICTED.to_owned();
         return Err((Error::StartFailed { why }, None));
@@ -150,8 +245,14 @@ pub(crate) async fn start_healthy(
     };
     on_listening();
     let began = Instant::now();
+    let target = ProbeTarget {
+        launch,
+        id: &launched.id,
+        invoke: &*launched.invoke,
+        secrets: &secrets,
+    };
     let passed = cancel
-        .run_until_cancelled(health.wait_until_passed(&*launched.invoke, until))
+        .run_until_cancelled(health.wait_until_passed(target, until))
         .await;
     if let Err(why) = passed.unwrap_or_else(|| Err(EVICTED.to_owned())) {
         return Err((

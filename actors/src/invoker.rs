@@ -27,6 +27,7 @@ mod attempt;
 mod choose;
 mod decline;
 mod detach;
+mod exec;
 mod explain;
 mod forward;
 mod job;

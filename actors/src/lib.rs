@@ -16,7 +16,7 @@
 //! - Health: `health.rs` checks a new instance, and `instances/pool/health.rs` schedules later checks.
 //! - Outages: `availability.rs` times how long a function has lacked instances, for `hearth doctor`.
 //! - Volumes: `invoker/volumes.rs` routes and holds calls, and `volumes/confirm.rs` verifies ownership before a start.
-//! - `hearth run` and secret checks: `invoker/one_off.rs` and `invoker/session.rs`.
+//! - `hearth run`, `hearth exec` and secret checks: `invoker/one_off.rs`, `invoker/exec.rs` and `invoker/session.rs`.
 //! - Sticky sessions: `invoker/affinity.rs`. Connections to `NAME.internal`: `private_names.rs`.
 //!
 //! # Invariants

@@ -1,4 +1,4 @@
-//! Checks of `hearth run` that every runtime must pass.
+//! Checks of `hearth run` and `hearth exec` that every runtime must pass.
 
 use std::io::Write;
 use std::process::{Output, Stdio};
@@ -27,11 +27,11 @@ pub fn run_with_input(node: &Node, words: &[&str], input: &[u8]) -> Output {
     })
 }
 
-/// Checks the input, output, exit code and terminal handling of `hearth run`. The function must have a shell and the
-/// variable `RELEASE=one`.
-pub async fn check(node: &Node, id: &str) {
+/// Checks the input, output, exit code and terminal handling of `verb`, which is `run` or `exec`. The function must have a
+/// shell and the variable `RELEASE=one`.
+pub async fn check(node: &Node, verb: &str, id: &str) {
     let shell = |script: &str, input: &[u8]| {
-        run_with_input(node, &["run", id, "--", "sh", "-c", script], input)
+        run_with_input(node, &[verb, id, "--", "sh", "-c", script], input)
     };
     let large: Vec<u8> = (0..=u8::MAX).cycle().take(1 << 20).collect();
     let ended = shell("cat; echo $RELEASE >&2; exit 3", &large);
@@ -52,24 +52,27 @@ pub async fn check(node: &Node, id: &str) {
         "{unread:?}"
     );
 
-    let missing = run_with_input(node, &["run", id, "--", "no-such-program"], b"");
-    let error = String::from_utf8_lossy(&missing.stderr);
+    let missing = run_with_input(node, &[verb, id, "--", "no-such-program"], b"");
+    // An engine reports this on standard output if the instance is already running.
+    let printed = [&missing.stdout[..], &missing.stderr].concat();
+    let error = String::from_utf8_lossy(&printed);
     assert!(
         missing.status.code() == Some(127) && error.contains("no-such-program"),
         "{missing:?}"
     );
 
-    check_terminal(node, id, None, "10 20").await;
+    let path = format!("/v1/spaces/default/functions/{id}/{verb}");
+    check_terminal(node, &path, None, "10 20").await;
     check_terminal(
         node,
-        id,
+        &path,
         Some(json!({"resize": {"rows": 30, "columns": 100}})),
         "30 100",
     )
     .await;
 }
 
-async fn check_terminal(node: &Node, id: &str, resize: Option<Value>, size: &str) {
+async fn check_terminal(node: &Node, path: &str, resize: Option<Value>, size: &str) {
     let script = "read line </dev/tty; echo got-$line $TERM $(stty size); exit 4";
     let lines = [
         json!({"command": ["sh", "-c", script], "terminal": {"rows": 10, "columns": 20}})
@@ -77,7 +80,7 @@ async fn check_terminal(node: &Node, id: &str, resize: Option<Value>, size: &str
         resize.map(|line| line.to_string()).unwrap_or_default(),
         json!({"stdin": STANDARD.encode("key\r")}).to_string(),
     ];
-    let url = node.config_url(&format!("/v1/spaces/default/functions/{id}/run"));
+    let url = node.config_url(path);
     let body = lines.join("\n");
     let response = node
         .client()

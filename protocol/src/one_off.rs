@@ -1,4 +1,5 @@
-//! One-off instances, which run outside a function's pool, and the line protocol of `POST …/run`. See docs/adr/0077.
+//! One-off instances, which run outside a function's pool, and the line protocol of `POST …/run` and `POST …/exec`. See
+//! docs/adr/0077 and 0098.
 
 use std::time::Duration;
 
@@ -15,18 +16,20 @@ pub const LINE_BYTES_MAX: usize = 128 * 1024;
 /// How long a command may run.
 pub const DURATION_MAX: Duration = Duration::from_secs(86_400);
 
-/// What a one-off instance is for.
+/// What a call does instead of invoking its function.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OneOff {
-    /// Runs a command. The request streams [`RunInput`] lines, and the response streams [`RunOutput`] lines.
+    /// Runs a command in a new instance. The request streams [`RunInput`] lines, and the response streams [`RunOutput`] lines.
     Command(RunCommand),
     /// Starts with new secret values, and must pass the function's health check. The values travel in the payload as a
     /// JSON array of [`crate::SecretRecord`], because they may not fit in the head of a peer message.
     CheckSecrets,
+    /// Like [`OneOff::Command`], inside an instance that is already running.
+    Exec(ExecCommand),
 }
 
-/// The first line of the request.
+/// The first line of a request to run a command in a new instance.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RunCommand {
     /// The program and its arguments.
@@ -37,6 +40,22 @@ pub struct RunCommand {
     /// Mounts the function's volumes. The function's instance is stopped until the command exits.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub volumes: bool,
+}
+
+/// The first line of a request to run a command inside a running instance.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ExecCommand {
+    /// The program and its arguments.
+    pub command: Vec<String>,
+    /// Allocates a terminal of this size, which merges stdout and stderr.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub terminal: Option<TerminalSize>,
+    /// The ID of the instance to enter, or a unique prefix of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub instance: Option<String>,
+    /// The name of the node whose instance to enter.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
 }
 
 /// The size of a terminal, in characters.

@@ -8,6 +8,7 @@ use serde_json::json;
 
 use crate::fixtures::{TestNode, function, heartbeats_of, instance_id, node_id, until};
 
+mod commands;
 mod freeze;
 mod memory;
 

@@ -22,6 +22,7 @@ mod affinity;
 mod checkout;
 mod connections;
 mod drain;
+mod exec;
 mod freeze;
 mod health;
 mod rolling;

@@ -7,18 +7,19 @@ use std::time::Duration;
 use catalog::Versioned;
 use catalog::registry::RegisteredFunction;
 use protocol::invocation::Body;
-use protocol::one_off::OneOff;
+use protocol::one_off::{CommandExit, OneOff};
 use protocol::{
     Component, Deadline, Effect, ErrorCode, Failure, Feature, Function, InstanceKey, Invocation,
     NodeId, Reply, SecretRecord, Workload,
 };
-use providers::{Launch, LaunchSpec};
+use providers::{Launch, LaunchSpec, Session};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::choose::{Detail, shed};
+use super::exec::with_instance;
 use super::{Attempt, AttemptOutcome, Invoker, Mode, Request, refusal, session};
-use crate::health::{HealthRequest, start_healthy};
+use crate::health::{HealthProbe, start_healthy};
 use crate::instances::Kind;
 use crate::instances::budget::one_off::{
     OneOffRefusal, OneOffRequest, OneOffReservation, PER_SPACE_MAX,
@@ -29,15 +30,27 @@ use crate::volumes::VolumeHold;
 /// Added to the start timeout when waiting for a peer.
 const REPLY_MARGIN: Duration = Duration::from_secs(5);
 
-const NO_VOLUMES: &str = "note: the function's volumes are not mounted; `hearth run --volumes` stops its instance and mounts them";
+const NO_VOLUMES: &str = "note: the function's volumes are not mounted; `hearth exec` runs a command in the instance that has them";
+const STOPS_INSTANCE: &str = "note: the function's instance is stopped until this command exits; `hearth exec` leaves it running";
 
 /// Everything needed to start a one-off instance.
-pub(super) struct OneOffLaunch {
-    pub(super) launch: Arc<dyn Launch>,
-    pub(super) spec: LaunchSpec,
-    pub(super) reservation: OneOffReservation,
+struct OneOffLaunch {
+    launch: Arc<dyn Launch>,
+    spec: LaunchSpec,
+    reservation: OneOffReservation,
     /// Keeps the function's instance stopped while the command uses its volumes.
-    pub(super) hold: Option<VolumeHold>,
+    hold: Option<VolumeHold>,
+}
+
+impl OneOffLaunch {
+    async fn attach(
+        self,
+        invocation: Invocation,
+        session: Session,
+    ) -> Result<CommandExit, providers::Error> {
+        let _held = (self.reservation, self.hold);
+        self.launch.attach(self.spec, &invocation, session).await
+    }
 }
 
 impl Invoker {
@@ -56,11 +69,15 @@ impl Invoker {
         let mut invocation = request.into_invocation(attempt.begun);
         let mut limit = registered.function.start_timeout(self.parts.start_timeout) + REPLY_MARGIN;
         let mut last = shed(ShedReason::NoSite, &registered);
-        let one_off = invocation
-            .call
-            .as_ref()
-            .and_then(|call| call.one_off.as_deref());
-        let nodes = if matches!(one_off, Some(OneOff::Command(command)) if command.volumes) {
+        let call = invocation.call.clone();
+        let one_off = call.as_ref().and_then(|call| call.one_off.as_deref());
+        let nodes = if let Some(OneOff::Exec(command)) = one_off {
+            let (node, instance) = self.find_instance(&registered, command).await?;
+            invocation.call = call
+                .as_deref()
+                .map(|call| with_instance(call, command, instance));
+            vec![node]
+        } else if matches!(one_off, Some(OneOff::Command(command)) if command.volumes) {
             limit += registered.function.stop_timeout().unwrap_or_default();
             vec![self.node_with_volumes(&registered)?]
         } else {
@@ -145,7 +162,7 @@ impl Invoker {
         Ok(sites.into_iter().map(|(node, _)| node).collect())
     }
 
-    /// Starts the instance on this node.
+    /// Runs the command or check on this node.
     pub(super) async fn start_one_off(
         &self,
         registered: &RegisteredFunction,
@@ -165,6 +182,9 @@ impl Invoker {
                 self.check_secrets(registered, &secrets).await?;
                 Body::default()
             }
+            OneOff::Exec(command) => {
+                Body::Stream(self.exec_here(registered, invocation, command).await?)
+            }
             OneOff::Command(command) => {
                 let record = registered.function.with_user_command(command).ok_or_else(|| {
                     invalid("the function is neither a container with an image nor a process, so it cannot run a command")
@@ -174,12 +194,18 @@ impl Invoker {
                     let until = invocation.deadline.instant().into();
                     hold = Some(self.hold_for_command(&record, until).await?);
                 }
-                let lacks_volumes =
-                    Workload::of(&registered.function).is_pinned() && hold.is_none();
+                let notice = match hold {
+                    Some(_) => Some(STOPS_INSTANCE),
+                    None => Workload::of(&registered.function)
+                        .is_pinned()
+                        .then_some(NO_VOLUMES),
+                };
+                let line_end = command.terminal.map_or("\n", |_| "\r\n");
+                let notice = notice.map(|notice| format!("{notice}{line_end}"));
                 let mut prepared = self.prepare(registered, Arc::new(record), false).await?;
                 (prepared.spec.terminal, prepared.hold) = (command.terminal, hold);
-                let notice = lacks_volumes.then_some(NO_VOLUMES);
-                Body::Stream(session::start(prepared, invocation.clone(), notice))
+                let attach = move |invocation, session| prepared.attach(invocation, session);
+                Body::Stream(session::start(invocation.clone(), notice, attach))
             }
         };
         Ok(Reply {
@@ -208,7 +234,7 @@ impl Invoker {
             reservation,
             ..
         } = self.prepare(&candidate, Arc::clone(function), true).await?;
-        let health = HealthRequest::of(function, &self.parts.registry.load());
+        let health = HealthProbe::of(function, &self.parts.registry.load());
         let until = Instant::from_std(spec.deadline.instant());
         let never = CancellationToken::new();
         let started = start_healthy(&*launch, spec, health, until, &never, || ()).await;

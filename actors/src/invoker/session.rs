@@ -6,14 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use protocol::invocation::{BodyStream, RequestChunks, RequestStream};
-use protocol::one_off::{DURATION_MAX, JsonLines, RunInput, RunOutput, json_line};
+use protocol::one_off::{CommandExit, DURATION_MAX, JsonLines, RunInput, RunOutput, json_line};
 use protocol::{Deadline, Invocation};
 use providers::Session;
 use tokio::sync::mpsc;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until, timeout};
-
-use super::one_off::OneOffLaunch;
 
 /// An empty line is sent after this much silence, to keep proxies from closing the connection and to detect dead
 /// clients.
@@ -22,19 +20,21 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// How long input is read after the last line, at most. A connection that closes with unread input can lose its last output.
 const LINGER: Duration = Duration::from_secs(10);
 
-/// The command runs while the stream is read. The `notice` is its first line on standard error.
-pub(super) fn start(
-    prepared: OneOffLaunch,
+/// Streams a command, which runs while the stream is read. The `notice` is its first output on standard error.
+pub(super) fn start<F>(
     mut invocation: Invocation,
-    notice: Option<&str>,
-) -> BodyStream {
+    notice: Option<String>,
+    command: impl FnOnce(Invocation, Session) -> F + Send + 'static,
+) -> BodyStream
+where
+    F: Future<Output = Result<CommandExit, providers::Error>> + Send + 'static,
+{
     let deadline = Deadline::at((Instant::now() + DURATION_MAX + 2 * LINGER).into_std());
     invocation.deadline = deadline;
     let (output, printed) = mpsc::channel(4);
     if let Some(notice) = notice {
-        let end = prepared.spec.terminal.map_or("\n", |_| "\r\n");
         // This cannot fail, because the channel is empty.
-        let _ = output.try_send(RunOutput::Stderr(format!("{notice}{end}").into()));
+        let _ = output.try_send(RunOutput::Stderr(notice.into()));
     }
     let lines = stream::unfold(printed, |mut printed| async move {
         // Encoding a large dump must not keep this thread from the node's other work, such as its peers' probes.
@@ -46,17 +46,17 @@ pub(super) fn start(
         Some((Ok(line), printed))
     });
     let running =
-        stream::once(Box::pin(run(prepared, invocation, output))).filter_map(async |()| None);
+        stream::once(Box::pin(run(invocation, output, command))).filter_map(async |()| None);
     BodyStream::new(None, deadline, stream::select(lines, running))
 }
 
-async fn run(prepared: OneOffLaunch, invocation: Invocation, output: mpsc::Sender<RunOutput>) {
-    let OneOffLaunch {
-        launch,
-        spec,
-        reservation,
-        hold,
-    } = prepared;
+async fn run<F>(
+    invocation: Invocation,
+    output: mpsc::Sender<RunOutput>,
+    command: impl FnOnce(Invocation, Session) -> F,
+) where
+    F: Future<Output = Result<CommandExit, providers::Error>>,
+{
     let pieces = invocation.request_stream().and_then(RequestStream::take);
     let (sender, input) = mpsc::channel(4);
     let mut reading = pin!(read_input(
@@ -69,7 +69,7 @@ async fn run(prepared: OneOffLaunch, invocation: Invocation, output: mpsc::Sende
         input,
         output: output.clone(),
     };
-    let mut command = launch.attach(spec, &invocation, session);
+    let mut command = Box::pin(command(invocation, session));
     let last = loop {
         tokio::select! {
             ended = &mut command => break ended.map_or_else(|error| RunOutput::Error(error.to_string()), RunOutput::Exit),
@@ -82,7 +82,7 @@ async fn run(prepared: OneOffLaunch, invocation: Invocation, output: mpsc::Sende
             }
         }
     };
-    drop((command, reservation, hold));
+    drop(command);
     // The receiver is dropped only with this future.
     let _ = output.send(last).await;
     if !is_read {

@@ -160,9 +160,11 @@ async fn schemathesis_finds_no_undocumented_response() {
         // It would create directories anywhere on the machine.
         "--exclude-operation-id",
         "schedule_backups",
-        // It would run random programs on the machine.
+        // They would run random programs on the machine.
         "--exclude-operation-id",
         "run_command",
+        "--exclude-operation-id",
+        "exec_command",
         // It would end the token of the other requests.
         "--exclude-operation-id",
         "rotate_keys",

@@ -44,7 +44,7 @@ use crate::options::Options;
 use crate::output::{OutputFormat, YamlWriter};
 use crate::project_space;
 use crate::ready::{self, ReadyArgs};
-use crate::run::RunArgs;
+use crate::run::{ExecArgs, RunArgs};
 use crate::schedule::{self, ScheduleCommand};
 use crate::secret::{self, SecretCommand};
 use crate::simulate::{self, SimulateArgs};
@@ -62,7 +62,7 @@ pub enum Command {
     /// Create a function from a template: code, test and Dockerfile
     New(NewArgs),
 
-    /// Create a hearth.toml for a project with a Dockerfile
+    /// Create a hearth.toml from Dockerfiles or a Compose file
     Init(InitArgs),
 
     /// Build and deploy the application or function in a directory
@@ -162,6 +162,9 @@ pub enum Command {
 
     /// Run a one-off command with a function's image and secrets
     Run(RunArgs),
+
+    /// Run a command inside a running instance of a function
+    Exec(ExecArgs),
 
     /// Manage secrets; functions can read their values, users cannot
     #[command(subcommand, after_help = EXIT_CODES)]
@@ -469,6 +472,7 @@ async fn perform(
         Command::EventType(command) => event_type::run(options, command, console).await,
         Command::Execution(command) => execution::run(options, command, console).await,
         Command::Schedule(command) => schedule::run(options, command, console).await,
+        Command::Exec(args) => Box::pin(crate::run::exec(options, args, console)).await,
         Command::Run(args) => Box::pin(crate::run::run(options, args, console)).await,
         Command::Secret(command) => secret::run(options, command, console).await,
         Command::Certificate(command) => certificate::run(options, command, console).await,

@@ -14,6 +14,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "list",
             "logs",
             "run",
+            "exec",
             "calls",
             "delete",
             "function",

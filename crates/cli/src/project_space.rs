@@ -64,7 +64,9 @@ pub(crate) fn select(
     if options.selected_space.is_none() && follows_manifest(command) {
         return match Project::read(dir, None, console) {
             Ok(Project::Application(application)) => application.select_space(&options),
-            Err(failure) if is_destructive || matches!(command, Command::Run(_)) => {
+            Err(failure)
+                if is_destructive || matches!(command, Command::Run(_) | Command::Exec(_)) =>
+            {
                 Err(failure.hint(INVALID_FILE_HINT))
             }
             // Commands that only read must work while the file is being edited.
@@ -132,7 +134,11 @@ fn may_use_all_spaces(options: &Options, command: &Command) -> bool {
 fn follows_manifest(command: &Command) -> bool {
     matches!(
         command,
-        Command::Logs(_) | Command::Calls(_) | Command::Secret(_) | Command::Run(_)
+        Command::Logs(_)
+            | Command::Calls(_)
+            | Command::Secret(_)
+            | Command::Run(_)
+            | Command::Exec(_)
     )
 }
 
@@ -144,6 +150,7 @@ fn uses_default_space(command: &Command) -> bool {
         }
         Command::Calls(args) => args.environment.is_none(),
         Command::Run(args) => args.environment.is_none(),
+        Command::Exec(args) => args.environment.is_none(),
         Command::Releases(args) => !args.reads_manifest(),
         Command::Rollback(args) => !args.reads_manifest(),
         Command::Audit(args) => !args.all,

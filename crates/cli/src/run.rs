@@ -1,4 +1,4 @@
-//! `hearth run`: runs a command in a new instance of a function, with the user's input and terminal.
+//! `hearth run` and `hearth exec`: run a command in a new or a running instance of a function, with the user's input and terminal.
 
 use std::io::{self, Read};
 use std::time::Duration;
@@ -7,14 +7,14 @@ use bytes::Bytes;
 use clap::Args;
 use futures_util::{Stream, StreamExt, stream};
 use protocol::one_off::{
-    CommandExit, JsonLines, RunCommand, RunInput, RunOutput, TerminalSize, json_line,
+    CommandExit, ExecCommand, JsonLines, RunCommand, RunInput, RunOutput, TerminalSize, json_line,
 };
 use protocol::{Feature, FunctionId};
 use support::terminal::{self, RawMode};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
-use crate::api::{Api, paths};
+use crate::api::{Api, ApiPath, paths};
 use crate::app::select_environment;
 use crate::capabilities;
 use crate::console::Console;
@@ -28,6 +28,19 @@ input and output are terminals. It is killed when `hearth run` exits, or after 2
 Examples:
   hearth run web -- python manage.py shell
   hearth run web -- sh -c 'psql \"$DATABASE_URL\"' < query.sql
+
+Exit codes:
+  The command's own exit code. If it did not finish:
+  1 rejected or failed, 64 invalid usage, 69 no response, 77 not authorised";
+
+const EXEC_EXAMPLES: &str = "\
+The command runs inside an instance of the live version, on any node, with that instance's user, variables, files and \
+limits. It gets a terminal if both standard input and output are terminals. It is killed when `hearth exec` exits, when the \
+instance stops, or after 24 hours.
+
+Examples:
+  hearth exec db -- psql -U postgres
+  hearth exec web --node n2 -- sh
 
 Exit codes:
   The command's own exit code. If it did not finish:
@@ -51,7 +64,7 @@ pub struct RunArgs {
     #[arg(value_name = "COMMAND", last = true, required = true)]
     command: Vec<String>,
 
-    /// Mount the function's volumes; this stops its instance until the command exits
+    /// Mount the function's volumes; this stops its instance until the command exits, unlike `hearth exec`
     #[arg(long)]
     volumes: bool,
 
@@ -60,7 +73,31 @@ pub struct RunArgs {
     pub(crate) environment: Option<String>,
 }
 
-/// Runs the command until it ends.
+#[derive(Debug, Clone, Args)]
+#[command(after_help = EXEC_EXAMPLES)]
+pub struct ExecArgs {
+    /// ID of the function
+    #[arg(value_name = "FUNCTION")]
+    function: FunctionId,
+
+    /// Program and arguments to run
+    #[arg(value_name = "COMMAND", last = true, required = true)]
+    command: Vec<String>,
+
+    /// Enter this instance; `hearth function scaling` lists the IDs, and a unique prefix is enough
+    #[arg(long, value_name = "ID")]
+    instance: Option<String>,
+
+    /// Enter an instance on this node
+    #[arg(long, value_name = "NAME")]
+    node: Option<String>,
+
+    /// Use the space of this environment from ./hearth.toml
+    #[arg(long, value_name = "NAME")]
+    pub(crate) environment: Option<String>,
+}
+
+/// Runs the command in a new instance until it ends.
 ///
 /// # Errors
 /// When it does not run, or its exit code is not 0.
@@ -71,19 +108,67 @@ pub(crate) async fn run(
 ) -> Result<(), Failure> {
     let options = &select_environment(options, args.environment.as_deref(), console)?;
     let terminal = terminal::own_size().filter(|_| console.is_terminal);
-    let first = json_line(&RunCommand {
-        command: args.command.clone(),
+    let request = Request {
+        path: paths::run_command(&options.space, &args.function),
+        first_line: json_line(&RunCommand {
+            command: args.command.clone(),
+            terminal,
+            volumes: args.volumes,
+        }),
         terminal,
-        volumes: args.volumes,
-    });
-    let lines = stream::iter([first]).chain(input_lines(terminal)?);
+        feature: Feature::OneOffInstances,
+    };
+    attach(options, request, console).await
+}
+
+/// Runs the command inside a running instance until it ends.
+///
+/// # Errors
+/// When it does not run, or its exit code is not 0.
+pub(crate) async fn exec(
+    options: &Options,
+    args: &ExecArgs,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let options = &select_environment(options, args.environment.as_deref(), console)?;
+    let terminal = terminal::own_size().filter(|_| console.is_terminal);
+    let request = Request {
+        path: paths::exec_command(&options.space, &args.function),
+        first_line: json_line(&ExecCommand {
+            command: args.command.clone(),
+            terminal,
+            instance: args.instance.clone(),
+            node: args.node.clone(),
+        }),
+        terminal,
+        feature: Feature::Exec,
+    };
+    attach(options, request, console).await
+}
+
+/// The request that starts a command.
+struct Request {
+    path: ApiPath,
+    first_line: Bytes,
+    terminal: Option<TerminalSize>,
+    /// What the nodes must support.
+    feature: Feature,
+}
+
+/// Sends the request, and connects the command with the user's input and output.
+async fn attach(
+    options: &Options,
+    request: Request,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let terminal = request.terminal;
+    let lines = stream::iter([request.first_line]).chain(input_lines(terminal)?);
     let body = reqwest::Body::wrap_stream(lines.map(Ok::<_, io::Error>));
-    let path = paths::run_command(&options.space, &args.function);
     let api = Api::config(options)?;
-    let call = path.post().body("application/x-ndjson", body);
+    let call = request.path.post().body("application/x-ndjson", body);
     let response = match api.open(call).await {
         Ok(response) => response,
-        Err(failure) => return Err(hint_at_old_node(options, failure).await),
+        Err(failure) => return Err(hint_at_old_node(options, request.feature, failure).await),
     };
     let _raw = terminal.map(|_| RawMode::enter()).transpose()?;
     let CommandExit { code, reason } = print_output(&api, response, console).await?;
@@ -94,15 +179,15 @@ pub(crate) async fn run(
     Err(Failure::new(exit, reason.unwrap_or_default()))
 }
 
-/// Adds a hint if any node is too old to run one-off commands.
-async fn hint_at_old_node(options: &Options, failure: Failure) -> Failure {
-    let wanted = Feature::OneOffInstances.name();
+/// Adds a hint if any node is too old for this kind of command.
+async fn hint_at_old_node(options: &Options, feature: Feature, failure: Failure) -> Failure {
+    let wanted = feature.name();
     if failure.exit == Exit::Failed
         && let Ok(capabilities) = capabilities::read(options).await
         && !capabilities.features.iter().any(|name| name == wanted)
     {
         return failure
-            .hint("a node runs an earlier version that does not support `hearth run`; see `hearth cluster`");
+            .hint("a node runs an earlier version that does not support this command; see `hearth cluster`");
     }
     failure
 }

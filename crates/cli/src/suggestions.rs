@@ -14,7 +14,7 @@ const HINTS: [(&[&str], &str); 11] = [
     (&["scale"], "set scaling.min and scaling.max in hearth.toml, then run `hearth up`; `hearth function scaling ID` shows the instances"),
     (&["job", "jobs"], "`hearth invoke ID --async` queues a job, `hearth execution list` shows jobs, and `hearth schedule list` their schedules"),
     (&["workflow", "workflows"], "`hearth execution list` shows workflows, and `hearth new --lang python --workflow NAME` creates one"),
-    (&["exec", "shell", "ssh"], "`hearth run ID -- sh` runs a command in a new instance of a function"),
+    (&["shell", "ssh"], "`hearth exec ID -- sh` enters a running instance of a function, and `hearth run ID -- sh` a new one"),
     (&["down", "destroy", "rm"], "`hearth app delete NAME` deletes an application, and `hearth delete ID` a function"),
     (&["space create", "space add", "space new"], "spaces are created on first use: `hearth up --space NAME` deploys to one, and an admin adds members with `hearth admin join EMAIL --space NAME`"),
 ];

@@ -209,6 +209,7 @@ fn all_records() -> OpenApiRouter<Arc<GatewayState>> {
         .merge(records::routes::<Domain>())
         .merge(records::routes::<ScheduleRecord>())
         .routes(routes!(run::run))
+        .routes(routes!(run::exec))
         .routes(routes!(secrets::list, secrets::set_several))
         .routes(routes!(secrets::set, secrets::delete))
 }

@@ -80,7 +80,7 @@ pub(super) fn decide(workload: Workload, view: &PoolView) -> Decision {
     } else if needs_volumes {
         volumes_denied.or_else(|| view.is_hung.then_some(HUNG))
     } else {
-        None
+        (is_exclusive && view.is_hung).then_some(HUNG)
     };
     let start = if needs_volumes && (view.has_open_instance || volumes_denied.is_some()) {
         StartRule::Forbidden
@@ -155,8 +155,8 @@ mod tests {
             ("open in-use replica withdrawn", [""; 6]),
             ("displaced", ["", "", DISPLACED, DISPLACED, "", DISPLACED]),
             ("leaving", ["", "", "", NODE_LEAVES, "", ""]),
-            ("hung", ["", "", "", "", HUNG, HUNG]),
-            ("held hung", ["", "", "", "", "held", "held"]),
+            ("hung", ["", "", "", HUNG, HUNG, HUNG]),
+            ("held hung", ["", "", "", HUNG, "held", "held"]),
             ("drained held", ["", "", "", "", NODE_DRAINED, NODE_DRAINED]),
             (
                 "lost drained",

@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use protocol::InstanceId;
-use providers::Invoke;
+use providers::{Invoke, Secrets};
+use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use super::{Pool, PooledInstanceState};
+use crate::health::REQUEST_INTERVAL;
 
-/// The pause after a check that passed, and after one that failed.
-const INTERVAL: Duration = Duration::from_secs(5);
+/// The pause after a check that failed, until the instance counts as unhealthy.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// An instance is unhealthy after this many consecutive failed checks.
@@ -28,6 +29,7 @@ pub(super) struct Health {
     failures: u32,
     /// Whether a request has timed out since the last check that passed.
     has_timed_out: bool,
+    secrets: Arc<OnceCell<Arc<Secrets>>>,
 }
 
 /// A check that is due. It takes no slot, and does not count as a call.
@@ -36,16 +38,25 @@ pub(crate) struct HealthCheck {
     pool: Arc<Pool>,
     pub(crate) id: InstanceId,
     pub(crate) invoke: Arc<dyn Invoke>,
+    /// The secrets of the instance's first check. Its command keeps getting these values after a secret has changed.
+    pub(crate) secrets: Arc<OnceCell<Arc<Secrets>>>,
+    /// The pause before the next check, unless this one raises a doubt.
+    pub(crate) interval: Duration,
 }
 
 impl Health {
     /// An adopted instance is checked at once.
     pub(super) fn new(has_passed: bool) -> Self {
-        let pause = if has_passed { INTERVAL } else { Duration::ZERO };
+        let pause = if has_passed {
+            REQUEST_INTERVAL
+        } else {
+            Duration::ZERO
+        };
         Self {
             due: Some(Instant::now() + pause),
             failures: 0,
             has_timed_out: false,
+            secrets: Arc::default(),
         }
     }
 
@@ -71,6 +82,8 @@ impl Pool {
                 pool: Arc::clone(self),
                 id: instance.id.clone(),
                 invoke: Arc::clone(&instance.invoke),
+                secrets: Arc::clone(&instance.health.secrets),
+                interval: REQUEST_INTERVAL,
             })
         });
         due.collect()
@@ -83,7 +96,7 @@ impl Pool {
         }
     }
 
-    /// Resets all failure counts, for a function that no longer has `health`.
+    /// Resets all failure counts, for a function that no longer has a health check.
     pub(crate) fn clear_health(&self) {
         for instance in &mut self.slots.lock().instances {
             instance.health.failures = 0;
@@ -131,6 +144,13 @@ impl Pool {
 }
 
 impl HealthCheck {
+    /// Schedules the next check without recording a result.
+    pub(crate) fn skip(self) {
+        if let Some(instance) = self.pool.slots.lock().find(&self.id) {
+            instance.health.due = Some(Instant::now() + self.interval);
+        }
+    }
+
     /// Records the result, and returns whether the instance became healthy or unhealthy.
     pub(crate) fn finish(self, has_passed: bool) -> bool {
         let mut slots = self.pool.slots.lock();
@@ -152,7 +172,7 @@ impl HealthCheck {
                 + if is_in_doubt {
                     RETRY_INTERVAL
                 } else {
-                    INTERVAL
+                    self.interval
                 },
         );
         let has_changed = health.is_failing() != was_failing;

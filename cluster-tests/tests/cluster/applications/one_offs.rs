@@ -1,4 +1,4 @@
-//! Instances outside a function's pool: the commands of `hearth run`, and the trial of a new secret.
+//! Instances outside a function's pool: the commands of `hearth run` and `hearth exec`, and the trial of a new secret.
 
 use std::process::{Command, Output, Stdio};
 
@@ -35,8 +35,9 @@ async fn command_runs_here_or_on_a_peer_and_ends_with_its_client() {
     assert_eq!(made.status, 201, "{made:?}");
     sandbox.wait_known("web").await;
     for node in [&own, &other] {
-        commands::check(node, "web").await;
+        commands::check(node, "run", "web").await;
     }
+    check_exec_on_peer(&sandbox).await;
 
     let mut client = hearth();
     client.args([
@@ -96,6 +97,24 @@ async fn start_impatient_nodes() -> Sandbox {
 }
 
 /// Runs a pipeline against both nodes at once, and checks the byte count that it prints. `run` stands for
+/// Enters a process on the labelled node, through the other node.
+async fn check_exec_on_peer(sandbox: &Sandbox) {
+    let node = sandbox.node(0);
+    let record = Record::process("hello", "hello").env("RELEASE", "one");
+    let mut record = sandbox.record(&record.on_nodes_with("disk", "ssd"));
+    record["healthCommand"] = json!(["sh", "-c", "test $PORT"]);
+    let path = "/v1/spaces/default/functions";
+    let made = node.config(Method::POST, path, Some(&record)).await;
+    assert_eq!(made.status, 201, "{made:?}");
+    sandbox.wait_known("hello").await;
+    let early = run_with_input(&node, &["exec", "hello", "--", "true"], b"");
+    let error = String::from_utf8_lossy(&early.stderr);
+    assert!(error.contains("has no running instance"), "{early:?}");
+    let answer = node.invoke("hello", json!({})).await;
+    assert!(answer.is_ok(), "{answer:?}");
+    commands::check(&node, "exec", "hello").await;
+}
+
 /// `hearth run web --`.
 fn check_pipeline(sandbox: &Sandbox, pipeline: &str, bytes: u32) {
     let script = format!(r#"run() {{ "$program" --api "$api" run web -- "$@"; }}; {pipeline}"#);

@@ -74,8 +74,13 @@ pub(crate) async fn commands_get_input_and_a_terminal(host: &Host) {
         .await;
     host.register(
         "web",
-        json!({"provider": {"image": image, "env": {"RELEASE": "one"}}}),
+        json!({
+            "provider": {"image": image, "port": 80, "env": {"RELEASE": "one"}},
+            "scaling": {"min": 1, "freeze": true},
+        }),
     )
     .await;
-    cluster_tests::commands::check(&host.node, "web").await;
+    cluster_tests::commands::check(&host.node, "run", "web").await;
+    host.wait_for("web", "scaling", r#""state":"frozen""#).await;
+    cluster_tests::commands::check(&host.node, "exec", "web").await;
 }

@@ -105,6 +105,7 @@ paths! {
     pause_function(space: &Space, id: &FunctionId) = function(space, id) / "pause";
     resume_function(space: &Space, id: &FunctionId) = function(space, id) / "resume";
     run_command(space: &Space, id: &FunctionId) = function(space, id) / "run";
+    exec_command(space: &Space, id: &FunctionId) = function(space, id) / "exec";
     versions(space: &Space, id: &FunctionId) -> types::VersionList = function(space, id) / "versions";
     new_version(space: &Space, id: &FunctionId) -> types::VersionSummary = versions(space, id);
     version(space: &Space, id: &FunctionId, number: impl std::fmt::Display) = versions(space, id) / number;

@@ -43,7 +43,7 @@ pub(crate) fn line(command: &str) -> String {
         "certificate acme enable" => "--email ada@example.com",
         "secret set" => "s --file -",
         "secret import" => "-",
-        "run" => "f -- true",
+        "run" | "exec" => "f -- true",
         "key create" => "k --scope read",
         "trust add" => "ci --issuer github --subject s",
         "space set" => "--rate 1",

@@ -1,4 +1,4 @@
-//! Runs a user's command with the image, variables and secrets of a function. See docs/adr/0077.
+//! Runs a user's command in a new or a running instance of a function. See docs/adr/0077 and 0098.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -18,10 +18,15 @@ use gateway_core::{AuditNote, Error, GatewayState, PathParams, ReadDeadline};
 use http::header;
 use http1::server::FullDuplex;
 use protocol::api::Errors;
+use protocol::application::Application;
+use protocol::function::Contract;
 use protocol::id::InvalidId;
 use protocol::invocation::{self, Call, RequestStream, StreamKind, TraceContext};
-use protocol::one_off::{DURATION_MAX, JsonLines, OneOff, RunCommand, RunOutput, json_line};
-use protocol::{Failure, Function, FunctionId, InvocationId, Space};
+use protocol::one_off::{
+    DURATION_MAX, ExecCommand, JsonLines, OneOff, RunCommand, RunOutput, json_line,
+};
+use protocol::{Component, Effect, ErrorCode, Failure, Function, FunctionId, InvocationId, Space};
+use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 const FIRST_LINE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -56,32 +61,119 @@ pub(super) async fn run(
     Extension(caller): Extension<Caller>,
     request: Request,
 ) -> Result<Response, Error> {
-    let not_found = |_: InvalidId| Error::function_not_found(&id);
-    let space = space.parse().map_err(not_found)?;
-    let function_id = id.parse().map_err(not_found)?;
     let mut body = request.into_body().into_data_stream();
-    let read = tokio::time::timeout(FIRST_LINE_TIMEOUT, read_command(&mut body)).await;
-    let (command, rest) = read.map_err(|_| Error::body_slow(FIRST_LINE_TIMEOUT))??;
-    // Record only the program, because the arguments may contain secrets.
-    note.detail("program", command.command.first());
-    let function = shared
-        .node
-        .registry()
-        .in_service(&space, &function_id)
-        .map(|registered| Arc::clone(&registered.function));
-    let function = function.ok_or_else(|| Error::function_not_found(&id))?;
-    authorize(&shared, &caller, &function)?;
+    let (command, rest) = read_first_line::<RunCommand>(&mut body).await?;
+    let function = admit(&shared, &note, &caller, (&space, &id), &command.command)?;
     if function.with_user_command(&command).is_none() {
         return Err(Error::invalid(format!(
             "function {id} cannot run a command, expected a function with an image or of type process"
         )));
     }
+    relay(
+        shared,
+        &note,
+        function,
+        OneOff::Command(command),
+        (rest, body),
+    )
+    .await
+}
+
+/// Run a command inside a running instance of the live version.
+///
+/// The request and response are JSON Lines, as for a command in a new instance. The command has the user, variables,
+/// files and limits of the instance. Closing the connection kills the command.
+#[utoipa::path(
+    post,
+    operation_id = "exec_command",
+    path = "/v1/spaces/{space}/functions/{id}/exec",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function's id")),
+    request_body(content = ExecCommand, description = "The first line"),
+    responses(
+        (status = 200, description = "The command's output and exit status", content_type = "application/x-ndjson", body = String),
+        (status = 400, description = "The first line is not valid, or the function has no instances that keep running", body = Errors),
+        (status = 404, description = "There is no such function", body = Errors),
+        (status = 409, description = "No running instance matches the request", body = Errors),
+    ),
+)]
+pub(super) async fn exec(
+    State(shared): State<Arc<GatewayState>>,
+    note: AuditNote,
+    PathParams((space, id)): PathParams<(String, String)>,
+    Extension(caller): Extension<Caller>,
+    request: Request,
+) -> Result<Response, Error> {
+    let mut body = request.into_body().into_data_stream();
+    let (command, rest) = read_first_line::<ExecCommand>(&mut body).await?;
+    let function = admit(&shared, &note, &caller, (&space, &id), &command.command)?;
+    if !matches!(function.contract(), Some(Contract::Http | Contract::Lambda)) {
+        return Err(Error::invalid(format!(
+            "function {id} has no instances to enter, expected a container or process with the http or lambda contract"
+        )));
+    }
+    relay(shared, &note, function, OneOff::Exec(command), (rest, body)).await
+}
+
+/// Audits and authorises a command, and returns the function's record in service.
+fn admit(
+    shared: &GatewayState,
+    note: &AuditNote,
+    caller: &Caller,
+    (space, id): (&str, &str),
+    command: &[String],
+) -> Result<Arc<Function>, Error> {
+    let not_found = |_: InvalidId| Error::function_not_found(id);
+    let space: Space = space.parse().map_err(not_found)?;
+    let function_id = id.parse().map_err(not_found)?;
+    check_command(command)?;
+    // Record only the program, because the arguments may contain secrets.
+    note.detail("program", command.first());
+    let registry = shared.node.registry();
+    let Some(registered) = registry.in_service(&space, &function_id) else {
+        let applications = registry.table::<Application>().of_space(space.as_str());
+        let mut applications = applications.map(|stored| &stored.record);
+        return Err(
+            match applications.find(|application| application.live.is_none()) {
+                Some(application) => not_released(id, application),
+                None => Error::function_not_found(id),
+            },
+        );
+    };
+    authorize(shared, caller, &registered.function)?;
+    Ok(Arc::clone(&registered.function))
+}
+
+/// A failed first release removes its functions, which users still expect to find.
+fn not_released(id: &str, application: &Application) -> Error {
+    let name = &application.name;
+    let message = format!(
+        "function {id} is not in service: application {name} has no functions until its first release succeeds; \
+         `hearth releases {name}` shows the state of that release"
+    );
+    let failure = Failure::new(
+        ErrorCode::NotFound,
+        Component::Gateway,
+        Effect::Refused,
+        message,
+    );
+    failure.into()
+}
+
+/// Runs a command whose input is `rest` followed by `body`, and streams its output.
+async fn relay(
+    shared: Arc<GatewayState>,
+    note: &AuditNote,
+    function: Arc<Function>,
+    command: OneOff,
+    (rest, body): (Bytes, BodyDataStream),
+) -> Result<Response, Error> {
     let pieces = body.map_err(|error| Error::body_broken(&error).into_failure());
     let input = RequestStream::new(
         StreamKind::Chunked,
         stream::iter([Ok(rest)]).chain(pieces).boxed(),
     );
-    let request = one_off_request(&function, OneOff::Command(command), Some(input));
+    let request = one_off_request(&function, command, Some(input));
     let invocation::Body::Stream(output) = shared.node.run_one_off(request).await?.body else {
         return Err(Error::lost());
     };
@@ -142,36 +234,43 @@ pub(super) fn one_off_request(
 }
 
 /// Returns the first line, and the bytes that were read after it.
-async fn read_command(body: &mut BodyDataStream) -> Result<(RunCommand, Bytes), Error> {
-    let invalid = |why: &str| {
-        Error::invalid(format!(
-            r#"the first line cannot be read, expected {{"command": ["PROGRAM", "ARGUMENT"]}}: {why}"#
-        ))
-    };
+async fn read_first_line<T: DeserializeOwned>(
+    body: &mut BodyDataStream,
+) -> Result<(T, Bytes), Error> {
+    let until = Instant::now() + FIRST_LINE_TIMEOUT;
     let mut lines = JsonLines::default();
-    let run: RunCommand = loop {
-        let piece = body
-            .try_next()
+    loop {
+        let piece = tokio::time::timeout_at(until, body.try_next())
             .await
+            .map_err(|_| Error::body_slow(FIRST_LINE_TIMEOUT))?
             .map_err(|error| Error::body_broken(&error))?;
         lines.push(piece.as_deref().unwrap_or(b"\n"));
-        match lines.take().map_err(|why| invalid(&why))? {
-            Some(run) => break run,
-            None if piece.is_none() => return Err(invalid("the body is empty")),
+        match lines.take().map_err(|why| invalid_line(&why))? {
+            Some(first) => return Ok((first, lines.into_rest())),
+            None if piece.is_none() => return Err(invalid_line("the body is empty")),
             None => {}
         }
-    };
-    if run.command.first().is_none_or(String::is_empty) {
-        return Err(invalid("command names no program"));
     }
-    if run.command.iter().any(|word| word.contains('\0')) {
-        return Err(invalid("command has a NUL character"));
+}
+
+fn check_command(command: &[String]) -> Result<(), Error> {
+    if command.first().is_none_or(String::is_empty) {
+        return Err(invalid_line("command names no program"));
     }
-    let bytes: usize = run.command.iter().map(|word| word.len() + 1).sum();
+    if command.iter().any(|word| word.contains('\0')) {
+        return Err(invalid_line("command has a NUL character"));
+    }
+    let bytes: usize = command.iter().map(|word| word.len() + 1).sum();
     if bytes > COMMAND_BYTES_MAX {
-        return Err(invalid(&format!(
+        return Err(invalid_line(&format!(
             "command has {bytes} bytes, the limit is {COMMAND_BYTES_MAX}"
         )));
     }
-    Ok((run, lines.into_rest()))
+    Ok(())
+}
+
+fn invalid_line(why: &str) -> Error {
+    Error::invalid(format!(
+        r#"the first line cannot be read, expected {{"command": ["PROGRAM", "ARGUMENT"]}}: {why}"#
+    ))
 }

@@ -260,7 +260,7 @@ impl PoolEntry {
 
     pub(crate) fn begin_health_checks(&self, now: Instant) -> Option<Action> {
         let pool = self.pool()?;
-        if self.function().health.is_none() {
+        if !self.function().has_health_check() {
             pool.clear_health();
             return None;
         }
@@ -295,8 +295,8 @@ impl PoolEntry {
         let Some(pool) = self.pool.pool() else {
             return;
         };
-        view.is_hung =
-            self.is_pinned() && self.stop_first.poll_hung(pool.status().failing > 0, now);
+        view.is_hung = self.workload().stops_first()
+            && self.stop_first.poll_hung(pool.status().failing > 0, now);
         if let Some(reason) = rollout::decide(self.workload(), &view).drain {
             drain_all(pool, reason);
         }

@@ -15,7 +15,7 @@ use tracing::Instrument;
 use super::{Incarnation, Kind, Message, StartId, budget, state};
 use crate::failures::FailureKind;
 use crate::function_log;
-use crate::health::{HealthRequest, start_healthy};
+use crate::health::{HealthProbe, start_healthy};
 use crate::router::RouteTable;
 
 /// How long a peer, which may be overloaded, has to report its replicas of a worker.
@@ -55,8 +55,9 @@ impl Incarnation {
             }
             let now = Instant::now();
             let listens_within = record.own_start_timeout().unwrap_or(start_timeout);
+            let listens_within = listens_within.max(registered.start_timeout_min());
             let deadline = Deadline::at((now + start_limit(listens_within)).into_std());
-            let ready_by = now + start_limit(record.start_timeout(start_timeout));
+            let ready_by = now + start_limit(registered.start_timeout(start_timeout));
             let started = async {
                 let launch = launch.ok_or_else(|| ProviderError::EngineUnavailable {
                     why: "this node has no provider for the function's type".into(),
@@ -70,7 +71,7 @@ impl Incarnation {
                     terminal: None,
                     volumes: volumes.mounts(&registered, &record, deadline).await?,
                 };
-                let health = HealthRequest::of(&record, &registry.load());
+                let health = HealthProbe::of(&record, &registry.load());
                 let on_listening = || {
                     actor.cast(Message::InstanceListens(id));
                 };
@@ -91,6 +92,7 @@ impl Incarnation {
                 Ok(launched) => {
                     tracing::info!(%space, %function, instance = %launched.id, phases = ?launched.phases, "instance started");
                     condition.pool_failures().clear(id.key());
+                    Box::pin(volumes.finish_first_start(&registered)).await;
                 }
                 Err(error) => {
                     tracing::warn!(%space, %function, %error, "instance did not start");

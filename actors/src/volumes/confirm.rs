@@ -5,8 +5,8 @@ use std::io;
 use std::path::PathBuf;
 
 use catalog::registry::RegisteredFunction;
-use config::store::retry::STORE_TIMEOUT;
-use config::store::{Entry, Precondition};
+use config::store::retry::{Attempts, STORE_TIMEOUT};
+use config::store::{Error as StoreError, Precondition};
 use protocol::{Deadline, DiskId, Function, Record, Volume};
 use providers::{Error, VolumeMount};
 use tokio::fs;
@@ -50,6 +50,24 @@ impl LocalVolumes {
         Ok(mounts)
     }
 
+    /// Records that an instance has become ready on new volumes, so that later starts have the usual time limit.
+    pub(crate) async fn finish_first_start(&self, registered: &RegisteredFunction) {
+        let id = &registered.function.function_id;
+        let note = async {
+            for volume in &registered.volumes {
+                if volume.record.first_starts.contains(id) {
+                    self.update(&volume.record, |stored| stored.first_starts.remove(id))
+                        .await?;
+                }
+            }
+            Ok::<_, String>(())
+        };
+        let noted = tokio::time::timeout(STORE_TIMEOUT, note).await;
+        if let Err(error) = noted.unwrap_or_else(|elapsed| Err(elapsed.to_string())) {
+            tracing::debug!(function = %id, %error, "first start not stored; the next start gets as much time");
+        }
+    }
+
     /// Deletes a disk's confirmation, so that nothing starts on it while the store is unavailable.
     ///
     /// # Errors
@@ -86,13 +104,13 @@ impl LocalVolumes {
                 ));
             }
         };
-        let stored = entry.and_then(|entry| Some((entry.decode::<Volume>().ok()?, entry)));
+        let stored = entry.and_then(|entry| entry.decode::<Volume>().ok());
         let is_own = |volume: &Volume| {
             volume.node_id == self.parts.node_id
                 && volume.disk == known.disk
-                && volume.function_id == known.function_id
+                && volume.has_user(&function.function_id)
         };
-        let Some((stored, entry)) = stored.filter(|(volume, _)| is_own(volume)) else {
+        let Some(stored) = stored.filter(is_own) else {
             self.revoke(&known.disk)
                 .await
                 .map_err(|error| error.to_string())?;
@@ -100,7 +118,7 @@ impl LocalVolumes {
         };
         mount.volume = stored;
         if !mount.volume.is_initialized {
-            self.initialize(&mut mount, function, &entry).await?;
+            self.initialize(&mut mount, function).await?;
         }
         if let Err(error) = self.note_confirmed(&known.disk).await {
             tracing::debug!(volume = %known.name, %error, "confirmation of volume not noted; its next start needs the store");
@@ -109,12 +127,7 @@ impl LocalVolumes {
     }
 
     /// The store learns of the disk before anything writes to it, so a disk that is lost later is never replaced by an empty one.
-    async fn initialize(
-        &self,
-        mount: &mut VolumeMount,
-        function: &Function,
-        entry: &Entry,
-    ) -> Result<(), String> {
+    async fn initialize(&self, mount: &mut VolumeMount, function: &Function) -> Result<(), String> {
         let disks = self
             .disks()
             .ok_or("the node's container runtime does not support volumes")?;
@@ -126,19 +139,38 @@ impl LocalVolumes {
                 Error::StartFailed { why } => why,
                 error => error.to_string(),
             })?;
-        let value = protocol::stored::rewrite(&entry.value, &mount.volume);
-        let stored = self
-            .parts
-            .store
-            .put(
-                &entry.key,
-                value.into(),
-                Some(Precondition::At(entry.revision)),
-            )
-            .await;
-        stored
-            .map(drop)
+        let mark = |stored: &mut Volume| !std::mem::replace(&mut stored.is_initialized, true);
+        self.update(&mount.volume, mark)
+            .await
             .map_err(|error| format!("its creation was not stored: {error}"))
+    }
+
+    /// Changes the record of a disk, which other functions may be changing too. `change` returns whether it did anything.
+    async fn update(
+        &self,
+        known: &Volume,
+        change: impl Fn(&mut Volume) -> bool,
+    ) -> Result<(), String> {
+        let store = &self.parts.store;
+        let key = known.key();
+        let mut attempts = Attempts::default();
+        while attempts.begin().await {
+            let entry = store.get(&key).await.map_err(|error| error.to_string())?;
+            let (mut volume, entry) = entry
+                .and_then(|entry| Some((entry.decode::<Volume>().ok()?, entry)))
+                .filter(|(volume, _)| volume.disk == known.disk)
+                .ok_or("it was moved, restored or deleted")?;
+            if !change(&mut volume) {
+                return Ok(());
+            }
+            let value = protocol::stored::rewrite(&entry.value, &volume);
+            let unchanged = Some(Precondition::At(entry.revision));
+            match store.put(&key, value.into(), unchanged).await {
+                Err(StoreError::Precondition { .. }) => {}
+                stored => return stored.map(drop).map_err(|error| error.to_string()),
+            }
+        }
+        Err("its record keeps changing".to_owned())
     }
 
     async fn is_confirmed(&self, disk: &DiskId) -> bool {

@@ -54,7 +54,7 @@ impl LocalVolumes {
 }
 
 impl VolumeHold {
-    /// Waits until no container uses the function's volumes and none is starting. The caller must apply a timeout.
+    /// Waits until no container of the function uses its volumes and none is starting. The caller must apply a timeout.
     pub async fn stopped(&self) {
         while self.has_instance() || self.has_container().await {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -73,17 +73,13 @@ impl VolumeHold {
         })
     }
 
-    /// Whether a container uses the volumes, even one from before a node restart. Disks that cannot be listed count as
+    /// Whether a container of the function uses the volumes, even one from before a node restart. Disks that cannot be listed count as
     /// in use.
     async fn has_container(&self) -> bool {
         let (Some(disks), (space, id)) = (self.volumes.disks(), &self.function) else {
             return false;
         };
-        let is_used = |disk: &DiskStatus| {
-            disk.is_in_use
-                && disk.volume.space == *space
-                && disk.volume.function_id.as_ref() == Some(id)
-        };
+        let is_used = |disk: &DiskStatus| disk.volume.space == *space && disk.users.contains(id);
         disks
             .list()
             .await

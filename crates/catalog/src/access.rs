@@ -251,19 +251,24 @@ impl Catalog {
         let mut users = registry.functions.naming(space.as_str(), name.as_str());
         users.extend(registry.versions.naming(space.as_str(), name.as_str()));
         let mut functions = users.into_iter().map(|found| &*found.function);
-        let privileged = functions.find(|function| self.access.is_privileged(function));
-        self.require_admin_for(privileged.map(|function| Privilege::Secret {
-            name: name.clone(),
-            function: function.function_id.clone(),
+        self.require_admin_for(functions.find_map(|function| {
+            if !self.access.is_privileged(function) {
+                return self.volumes().shared_privilege(function);
+            }
+            Some(Privilege::Secret {
+                name: name.clone(),
+                function: function.function_id.clone(),
+            })
         }))
     }
 
     /// Checks that the caller may run arbitrary code with the privileges of a function.
     ///
     /// # Errors
-    /// Fails if the function is privileged and the caller is not an admin.
+    /// Fails if the function is privileged or shares a volume with a privileged one, and the caller is not an admin.
     pub fn authorize_command(&self, function: &Function) -> Result<(), Error> {
-        self.require_admin_for(function.grants(None, &self.access))
+        self.require_admin_for(function.grants(None, &self.access))?;
+        self.require_admin_for(self.volumes().shared_privilege(function))
     }
 
     /// Whether the caller is an admin, or auth is off.

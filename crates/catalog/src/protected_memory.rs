@@ -102,10 +102,12 @@ impl ProtectedMemory<'_> {
         .await
     }
 
-    /// The nodes on which the instances with volumes leave too little memory for this function.
-    pub(crate) fn nodes_too_full_for(self, function: &Function) -> Vec<NodeId> {
-        let others = self.in_service(&function.space, &[&function.function_id].into());
-        let needed_mb = u64::from(function.limits().memory_mb);
+    /// The nodes on which the instances with volumes leave too little memory for these functions of one space.
+    pub(crate) fn nodes_too_full_for(self, functions: &[&Function]) -> Vec<NodeId> {
+        let ids = functions.iter().map(|function| &function.function_id);
+        let others = self.in_service(&functions[0].space, &ids.collect());
+        let sizes = functions.iter().map(|function| function.limits().memory_mb);
+        let needed_mb: u64 = sizes.map(u64::from).sum();
         let nodes = self.catalog.cluster.node_capacities().into_iter();
         nodes
             .filter(|node| pinned_mb(&others, &node.id) + needed_mb > node.memory_mb)

@@ -1,15 +1,19 @@
 //! Volume records. A volume is created and placed when a function first mounts it, and is only deleted on request. See
-//! docs/adr/0085.
+//! docs/adr/0085 and 0100.
 
 mod claim;
 mod room;
+mod sharing;
+
+use std::collections::BTreeSet;
 
 use config::store::Transaction;
 use protocol::application::{Application, Release};
 use protocol::{ErrorCode, Function, FunctionId, Record, Space, Volume};
 
-pub(crate) use self::claim::Resize;
+pub(crate) use self::claim::Claimant;
 pub use self::room::restore_reserve_mb;
+pub(crate) use self::sharing::shares;
 use crate::error::refused;
 use crate::registry::{Indexed, Registry};
 use crate::{Catalog, Change, Error, Guarded, Index, Previous, Rules, Versioned, guards};
@@ -30,7 +34,7 @@ impl Indexed for Volume {
     }
 
     fn references(&self) -> Vec<&str> {
-        self.function_id.iter().map(FunctionId::as_str).collect()
+        self.users().map(FunctionId::as_str).collect()
     }
 }
 
@@ -59,7 +63,7 @@ impl Rules for Volume {
         catalog: &Catalog,
     ) -> Result<(), Error> {
         if let Some(volume) = catalog.read::<Self>(space, name).await?
-            && let Some(id) = catalog.volumes().user_of(&volume).await?
+            && let Some(id) = catalog.volumes().users_of(&volume).await?.first()
         {
             return Err(Error::in_use::<Self>(format!(
                 "Volume {name} cannot be deleted because function {id} uses it: remove it from the function first."
@@ -76,34 +80,36 @@ pub struct VolumeRecords<'a> {
 }
 
 impl VolumeRecords<'_> {
-    /// Finds the function that mounts a volume, in its current record or in a release in progress. The volume's record
-    /// changes whenever a function starts using it.
+    /// Finds the functions that mount a volume, in their current records or in a release in progress. The volume's
+    /// record changes whenever a function starts using it.
     ///
     /// # Errors
     /// Fails if the store is unavailable.
-    pub async fn user_of(self, volume: &Volume) -> Result<Option<FunctionId>, Error> {
-        let mut records = self.records_with_volume(volume).await?;
-        Ok(records.pop().map(|record| record.function_id))
+    pub async fn users_of(self, volume: &Volume) -> Result<BTreeSet<FunctionId>, Error> {
+        let records = self.records_with_volume(volume).await?.into_iter();
+        Ok(records.map(|record| record.function_id).collect())
     }
 
-    /// The function records that mount the volume. See [`Self::user_of`].
+    /// The function records that mount the volume. See [`Self::users_of`].
     pub(crate) async fn records_with_volume(self, volume: &Volume) -> Result<Vec<Function>, Error> {
-        let Some(id) = &volume.function_id else {
+        if volume.function_id.is_none() {
             return Ok(Vec::new());
-        };
+        }
         let space = volume.space.as_str();
         let mut records = Vec::new();
         // Read releases first, because a concurrent switch moves the mount from the release to the current record.
         for application in self.catalog.list_stored::<Application>(space).await? {
             if let Some(number) = application.record.checking() {
                 let release = Release::id_of(application.record.name.as_str(), number);
-                let release = self.catalog.read::<Release>(space, &release).await?;
-                records.extend(
-                    release.and_then(|mut release| Some(release.functions.remove(id)?.record)),
-                );
+                if let Some(mut release) = self.catalog.read::<Release>(space, &release).await? {
+                    let wanted = volume.users().filter_map(|id| release.functions.remove(id));
+                    records.extend(wanted.map(|wanted| wanted.record));
+                }
             }
         }
-        records.extend(self.catalog.read::<Function>(space, id.as_str()).await?);
+        for id in volume.users() {
+            records.extend(self.catalog.read::<Function>(space, id.as_str()).await?);
+        }
         records.retain(|record| record.volumes.contains_key(&volume.name));
         Ok(records)
     }
@@ -190,10 +196,7 @@ impl VolumeRecords<'_> {
                     "function {id} has published versions, which would run without its volumes: delete them first"
                 )));
             }
-            return self
-                .claim(function, before, Resize::Exact, change)
-                .await
-                .map(drop);
+            return self.claim(function, before, change).await;
         };
         // The only instance runs the release's version, so this update would have no effect.
         let key = |record: &Function| record.instance_key(|_| None);

@@ -6,7 +6,7 @@ use std::{fmt, io};
 use boxed_async::boxed_async;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
-use protocol::{DiskId, Function, Volume};
+use protocol::{DiskId, Function, FunctionId, Volume};
 use serde::{Deserialize, Serialize};
 
 use crate::Error;
@@ -14,8 +14,8 @@ use crate::Error;
 /// A tar archive of a disk: relative paths in a stable order, and owners as containers see them. An incomplete one ends in an error.
 pub type DiskArchive = BoxStream<'static, io::Result<Bytes>>;
 
-/// A disk to mount in a container. The start waits until no other container uses the disk, and fails if the disk is
-/// missing or its record has a later generation.
+/// A disk to mount in a container. The start waits until the only containers on the disk are those of the other
+/// functions that the record names. It fails if the disk is missing or its record has a later generation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeMount {
     /// Identifies the disk, and the size to apply before the start.
@@ -33,6 +33,9 @@ pub struct DiskStatus {
     pub used_bytes: u64,
     /// Whether a container is using the disk.
     pub is_in_use: bool,
+    /// The functions whose containers are using the disk.
+    #[serde(default)]
+    pub users: Vec<FunctionId>,
     /// `None` unless the disk has a file system of its own.
     #[serde(default)]
     pub inodes: Option<InodeUsage>,
@@ -83,7 +86,7 @@ pub trait Disks: Send + Sync + fmt::Debug + 'static {
     /// behind.
     async fn import(&self, volume: &Volume, archive: DiskArchive) -> Result<(), Error>;
 
-    /// Takes a point-in-time snapshot of one function's disks, whether or not a container is using them.
+    /// Takes a point-in-time snapshot of some disks, and pauses all containers that are using them.
     ///
     /// # Errors
     /// Fails if a disk is missing, or the node lacks the disk space for a copy.

@@ -22,8 +22,14 @@ pub struct VolumeView {
     pub space: Space,
     /// The volume's name.
     pub name: VolumeName,
-    /// The function that most recently declared the volume.
+    /// The function that mounts the volume, or the first of those that share it.
     pub function_id: Option<FunctionId>,
+    /// The other functions that mount the volume.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shared_with: Vec<FunctionId>,
+    /// The other volumes that are backed up, restored and moved with this one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub grouped_with: Vec<VolumeName>,
     /// The name of the node that stores the volume's data.
     pub node: String,
     /// The state that the volume's node reports.
@@ -85,7 +91,7 @@ pub struct VolumeBackups {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct VolumeBackup {
-    /// The backup number, which all volumes of a function share.
+    /// The backup number, which is the same for all volumes that were backed up together.
     pub number: u64,
     /// When the snapshot was taken, in milliseconds since 1970.
     pub taken_at: u64,
@@ -147,6 +153,9 @@ pub struct VolumeRestore {
     /// `s3://BUCKET/PREFIX`. It may be read-only. Admins only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
+    /// Confirms that the restore may replace unshared volumes of other functions, which a shared volume ties to this one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replace_others: bool,
 }
 
 /// A request to move a volume.

@@ -8,7 +8,11 @@ use utoipa::ToSchema;
 use super::parse::check_range;
 use super::{Contract, Function, Invalid};
 
-const VOLUMES_MAX: usize = 4;
+const VOLUMES_MAX: usize = 16;
+/// The limit of the versions of Hearth that do not support nested volumes either.
+const PLAIN_VOLUMES_MAX: usize = 4;
+/// The longest label of a DNS name.
+const HOSTNAME_BYTES_MAX: usize = 63;
 const PATH_BYTES_MAX: usize = 255;
 /// In a smaller file system, the journal leaves hardly any usable space.
 const SIZE_MB_MIN: u32 = 16;
@@ -34,7 +38,7 @@ pub struct VolumeSpec {
     pub path: String,
     /// The capacity in MiB, at least 16.
     pub size_mb: u32,
-    /// Whether other functions of the application may mount the volume too. Each of them must set this.
+    /// Whether other functions of the application may mount the volume too. Each of them must set this, and the same size.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub shared: bool,
 }
@@ -48,6 +52,26 @@ impl Function {
     /// Whether other functions may mount one of the function's volumes.
     pub fn has_shared_volumes(&self) -> bool {
         self.volumes.values().any(|volume| volume.shared)
+    }
+
+    /// Whether the function has more than four volumes, or one below another.
+    pub fn has_complex_volumes(&self) -> bool {
+        let paths = || self.volumes.values().map(|volume| Path::new(&volume.path));
+        self.volumes.len() > PLAIN_VOLUMES_MAX
+            || paths().any(|inner| paths().any(|outer| inner != outer && inner.starts_with(outer)))
+    }
+
+    /// The host name of a function with volumes, unless it keeps one from [`crate::Volume::hostnames`]. Programs store
+    /// data under this name, so the rule must never change.
+    pub fn default_hostname(&self) -> String {
+        let id = self.function_id.as_str().to_ascii_lowercase();
+        let mut name = id.replace(['.', '_'], "-");
+        // Resolvers would take a number for an address.
+        if !name.starts_with(|first: char| first.is_ascii_alphabetic()) {
+            name.insert_str(0, "fn-");
+        }
+        name.truncate(HOSTNAME_BYTES_MAX);
+        name.trim_end_matches('-').to_owned()
     }
 
     pub(super) fn check_volumes(&self) -> Result<(), Invalid> {
@@ -90,11 +114,15 @@ impl Function {
                     "volumes.{name}.path is {path:?}, expected an absolute path such as /data, of at most {PATH_BYTES_MAX} bytes and without \"..\" or \":\""
                 ));
             }
-            let others = self.volumes.iter().filter(|(other, _)| *other != name);
-            let mut taken = others
-                .map(|(_, other)| other.path.as_str())
-                .chain(RESERVED_PATHS);
-            if let Some(other) = taken.find(|other| overlaps(path, other)) {
+            let mut others = self.volumes.iter().filter(|(other, _)| *other != name);
+            if let Some((other, _)) =
+                others.find(|(_, other)| Path::new(&other.path) == Path::new(path))
+            {
+                return refuse(format!(
+                    "volumes.{name}.path is {path:?}, expected another path than volumes.{other} has"
+                ));
+            }
+            if let Some(other) = RESERVED_PATHS.iter().find(|other| overlaps(path, other)) {
                 return refuse(format!(
                     "volumes.{name}.path is {path:?}, expected a path that neither contains {other} nor is below it"
                 ));
@@ -136,6 +164,42 @@ mod tests {
         assert_eq!((scaling.min, scaling.max), (1, 1));
     }
 
+    fn numbered(count: usize) -> Value {
+        let volume = |index| {
+            (
+                format!("v{index}"),
+                json!({"path": format!("/v{index}"), "sizeMb": 64}),
+            )
+        };
+        json!({"volumes": (0..count).map(volume).collect::<serde_json::Map<_, _>>()})
+    }
+
+    #[test]
+    fn many_and_nested_volumes_are_valid_but_need_upgraded_nodes() {
+        let nested = json!({"volumes": {"a": {"path": "/d/b", "sizeMb": 64}, "b": {"path": "/d", "sizeMb": 64}}});
+        for (fields, expected) in [(numbered(4), false), (numbered(16), true), (nested, true)] {
+            assert_eq!(
+                parse(&fields).unwrap().has_complex_volumes(),
+                expected,
+                "{fields}"
+            );
+        }
+    }
+
+    #[test]
+    fn default_hostname_is_one_dns_label() {
+        let mut function = parse(&json!({})).unwrap();
+        for (id, expected) in [
+            ("rabbitmq".to_owned(), "rabbitmq".to_owned()),
+            ("My_Broker.v2_".to_owned(), "my-broker-v2".to_owned()),
+            ("42".to_owned(), "fn-42".to_owned()),
+            ("a".repeat(64), "a".repeat(63)),
+        ] {
+            function.function_id = id.parse().unwrap();
+            assert_eq!(function.default_hostname(), expected);
+        }
+    }
+
     #[test]
     fn invalid_volumes_name_their_field() {
         let at = |path: &str| json!({"volumes": {"data": {"path": path, "sizeMb": 64}}});
@@ -161,9 +225,10 @@ mod tests {
                 "a volume's name",
             ),
             (
-                json!({"volumes": {"a": {"path": "/d", "sizeMb": 64}, "b": {"path": "/d/b", "sizeMb": 64}}}),
-                "contains /d/b",
+                json!({"volumes": {"a": {"path": "/d", "sizeMb": 64}, "b": {"path": "/d/", "sizeMb": 64}}}),
+                "another path than volumes.b has",
             ),
+            (numbered(17), "volumes has 17 entries, expected at most 16"),
             (at("data"), "expected an absolute path"),
             (at("/data/../proc"), "expected an absolute path"),
             (at("/"), "contains /proc"),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use protocol::{DiskId, Function, NodeId, Volume};
+use protocol::{DiskId, Function, NodeId, Volume, VolumeName};
 
 use super::sum_mb;
 use crate::{Registry, VolumeNode};
@@ -11,16 +11,25 @@ const MIB: u64 = 1 << 20;
 /// Covers the fixed overhead of two disks: a volume's own, and the one that a restore creates.
 const OVERHEAD_MB: u64 = 16;
 
-/// Returns the disk space that a node with these volumes must keep free. A backup copies all volumes of one function,
-/// and a restore creates them beside the existing ones, so the largest such group decides.
+/// Returns the disk space that a node with these volumes must keep free. A backup copies all volumes of a
+/// [group](Volume::group), and a restore creates them beside the existing ones, so the largest group decides.
 pub fn restore_reserve_mb<'a>(volumes: impl IntoIterator<Item = &'a Volume>) -> u64 {
-    let mut groups = BTreeMap::new();
+    let mut spaces = BTreeMap::<_, Vec<_>>::new();
     for volume in volumes {
-        // An unattached volume is restored alone.
-        let group = volume.function_id.as_ref().ok_or(&volume.name);
-        *groups.entry((&volume.space, group)).or_default() += u64::from(volume.size_mb);
+        spaces.entry(&volume.space).or_default().push(volume);
     }
-    groups.into_values().max().unwrap_or(0)
+    let groups = spaces.values().flat_map(|of_space| {
+        of_space
+            .iter()
+            .map(|volume| volume.group(of_space.iter().copied()))
+    });
+    groups.map(sum_mb).max().unwrap_or(0)
+}
+
+/// The volumes of these functions, each with its `sizeMb`.
+pub(super) fn declared_sizes<'a>(functions: &[&'a Function]) -> BTreeMap<&'a VolumeName, u32> {
+    let volumes = functions.iter().flat_map(|function| &function.volumes);
+    volumes.map(|(name, spec)| (name, spec.size_mb)).collect()
 }
 
 /// The disks of the reachable nodes, and the records that name disks.
@@ -53,25 +62,25 @@ impl DiskInventory {
         Self { avoided, ..self }
     }
 
-    /// Returns the ID and name of the node for a function's volumes. This is the node of the `existing` volumes, which
+    /// Returns the ID and name of the node for the volumes of some functions. This is the node of the `existing` volumes, which
     /// are resized to `size_mb`, or else the node with the most free disk space.
     pub(super) fn place(
         &self,
-        function: &Function,
+        functions: &[&Function],
         existing: &[Volume],
         size_mb: impl Fn(&Volume) -> u32,
     ) -> Result<(NodeId, String), String> {
         let mut needed_mb = 0;
         let mut restore_mb = 0;
-        for (name, spec) in &function.volumes {
+        for (name, declared_mb) in declared_sizes(functions) {
             let (old_mb, new_mb) = match existing.iter().find(|volume| volume.name == *name) {
                 Some(volume) => {
                     self.check_content(volume, size_mb(volume))?;
                     (volume.size_mb, size_mb(volume))
                 }
                 None => {
-                    self.require_no_data(function, name.as_str())?;
-                    (0, spec.size_mb)
+                    self.require_no_data(functions[0], name.as_str())?;
+                    (0, declared_mb)
                 }
             };
             needed_mb += u64::from(new_mb.saturating_sub(old_mb));
@@ -84,7 +93,7 @@ impl DiskInventory {
             .iter()
             .filter(|node| existing.iter().all(|volume| volume.node_id == node.id))
         {
-            match self.available_mb(node, function, needed_mb, restore_mb) {
+            match self.available_mb(node, functions, needed_mb, restore_mb) {
                 Ok(available_mb) => fitting.push((available_mb, node)),
                 Err(why) => reasons.push(format!("node {}: {why}", node.name)),
             }
@@ -112,12 +121,18 @@ impl DiskInventory {
     fn available_mb(
         &self,
         node: &VolumeNode,
-        function: &Function,
+        functions: &[&Function],
         needed_mb: u64,
         restore_mb: u64,
     ) -> Result<u64, String> {
-        if !function.may_run_on(&node.labels) {
-            return Err("its labels do not match the function's placement".to_owned());
+        if let Some(function) = functions
+            .iter()
+            .find(|function| !function.may_run_on(&node.labels))
+        {
+            return Err(format!(
+                "its labels do not match the placement of function {}",
+                function.function_id
+            ));
         }
         if needed_mb == 0 {
             return Ok(0);
@@ -126,7 +141,7 @@ impl DiskInventory {
         let volumes = volumes.filter(|volume| volume.node_id == node.id);
         let promised_mb = sum_mb(volumes.clone().filter(|volume| !volume.is_initialized));
         let reserve_mb = restore_reserve_mb(volumes).max(restore_mb)
-            + OVERHEAD_MB * function.volumes.len() as u64;
+            + OVERHEAD_MB * declared_sizes(functions).len() as u64;
         let available_mb = (node.available_bytes.clone()? / MIB).saturating_sub(promised_mb);
         if available_mb < needed_mb + reserve_mb {
             return Err(format!(
@@ -212,7 +227,7 @@ mod tests {
             .collect();
         let inventory = DiskInventory::new(nodes.to_vec(), &Registry::default(), stored);
         inventory
-            .place(&function(size_mb), &own, |_| size_mb)
+            .place(&[&function(size_mb)], &own, |_| size_mb)
             .map(|(_, name)| name)
     }
 
@@ -235,7 +250,7 @@ mod tests {
             .avoiding(vec!["a".parse().unwrap()]);
         for (size_mb, expected) in [(64, "b"), (220, "a")] {
             let (_, name) = inventory
-                .place(&function(size_mb), &[], |_| size_mb)
+                .place(&[&function(size_mb)], &[], |_| size_mb)
                 .unwrap();
             assert_eq!(name, expected);
         }

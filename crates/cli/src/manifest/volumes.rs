@@ -17,7 +17,7 @@ use crate::failure::Failure;
     expecting = "a table with path and sizeMb"
 )]
 pub(super) struct Volume {
-    path: String,
+    pub(super) path: String,
     size_mb: u32,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     shared: bool,
@@ -57,7 +57,7 @@ impl Manifest {
         let mut lacking: Vec<_> = volumes
             .map(|(name, volume)| format!("has no volume {name} at {}", volume.path))
             .collect();
-        if file.worker && file.port.is_some() {
+        if (file.worker && file.port.is_some()) || !file.ports.is_empty() {
             lacking.push(format!("is not reachable as {id}.internal"));
         }
         for needed in &file.needs {
@@ -80,17 +80,26 @@ impl Manifest {
     }
 }
 
-/// Rejects a volume name that two functions use.
+/// Rejects a volume name that two functions use, unless both share the volume and agree on its size.
 pub(super) fn check_names(functions: &[Manifest]) -> Result<(), Failure> {
     let mut users = BTreeMap::new();
     for function in functions {
-        for name in function.file.volumes.keys() {
-            if let Some(other) = users.insert(name, &function.id) {
+        for (name, own) in &function.file.volumes {
+            let Some((other, theirs)) = users.insert(name, (&function.id, own)) else {
+                continue;
+            };
+            if !own.shared || !theirs.shared {
                 let message = format!(
                     "volumes.{name} is also a volume of function {other}, expected a unique name"
                 );
-                let hint = "functions cannot share a volume, and volume names are unique within a space: rename the one that has no data yet";
+                let hint = "to share the volume, set `shared = true` in both functions; otherwise rename the one that has no data yet";
                 return Err(function.error(&message).hint(hint));
+            }
+            if own.size_mb != theirs.size_mb {
+                return Err(function.error(&format!(
+                    "volumes.{name}.sizeMb is {}, expected {} as in function {other}, which shares the volume",
+                    own.size_mb, theirs.size_mb
+                )));
             }
         }
     }

@@ -233,3 +233,71 @@ async fn member_cannot_roll_back_the_user_namespace_of_a_privileged_function() {
     let back = request(ReleaseSource::Rollback(None));
     assert_forbidden(release(&member, back).await, "sandbox.userNamespace");
 }
+
+/// The privileged `vpn` shares `data` with `web`, which shares `cache` with `tasks`. `other` shares nothing.
+fn sharing() -> Value {
+    let shared = |name: &str| json!({"path": format!("/{name}"), "sizeMb": 16, "shared": true});
+    let mut vpn = with(plain(), "volumes", json!({"data": shared("data")}));
+    vpn["sandbox"] = json!({"capabilities": ["SYS_PTRACE"]});
+    let both = json!({"data": shared("data"), "cache": shared("cache")});
+    let mut tasks = with(plain(), "volumes", json!({"cache": shared("cache")}));
+    tasks["provider"]["secrets"] = json!([{"name": "key"}]);
+    json!({
+        "vpn": {"function": vpn},
+        "web": {"function": with(plain(), "volumes", both)},
+        "tasks": {"function": tasks},
+        "other": container("one"),
+    })
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_cannot_reach_a_privileged_function_through_shared_volumes() {
+    const ANY: &str = "holds files of a privileged function";
+    let (shop, admin, member) = start();
+    let space = Space::default_space();
+    let set_key = async |catalog: &Catalog| {
+        let name = "key".parse().unwrap();
+        let value = b"value".to_vec().into();
+        catalog.set_secret(&space, &name, &value).await.map(drop)
+    };
+    set_key(&member).await.unwrap();
+    shop.apply(deploy(sharing())).await;
+    let changed = |pointer: &str, field: &str, value: Value| {
+        let mut functions = sharing();
+        functions.pointer_mut(pointer).unwrap()[field] = value;
+        deploy(functions)
+    };
+    for request in [
+        changed("/web/function/provider", "command", json!(["mine"])),
+        changed("/tasks/function/provider", "command", json!(["mine"])),
+        changed("/web", "release", json!(["mine"])),
+        changed("", "mine", sharing()["tasks"].clone()),
+    ] {
+        assert_forbidden(release(&member, request).await, ANY);
+    }
+    let tasks = admin.get::<Function>("default", "tasks").await.unwrap();
+    assert_forbidden(member.authorize_command(&tasks.record), ANY);
+    assert_forbidden(set_key(&member).await, ANY);
+    let cache = "cache".parse().unwrap();
+    assert_forbidden(member.volumes().authorize(&space, &cache).await, ANY);
+
+    for request in [
+        changed("", "other", container("two")),
+        changed("/web/function", "limits", json!({"memoryMb": 64})),
+    ] {
+        release(&member, request).await.unwrap();
+    }
+
+    // An admin may deploy `vpn` again, so only an admin's release ends the protection.
+    let mut rest = sharing();
+    rest.as_object_mut().unwrap().remove("vpn");
+    for _ in 0..2 {
+        release(&member, deploy(rest.clone())).await.unwrap();
+        assert_forbidden(authorize_data(&member).await, PROTECTED);
+        assert_forbidden(member.authorize_command(&tasks.record), ANY);
+        rest["other"] = container("three");
+    }
+    rest["other"] = container("four");
+    shop.apply(deploy(rest)).await;
+    authorize_data(&member).await.unwrap();
+}

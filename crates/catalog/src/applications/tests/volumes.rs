@@ -1,5 +1,7 @@
 //! Volumes and `needs` in releases.
 
+use std::time::Duration;
+
 use protocol::Volume;
 
 use super::*;
@@ -240,4 +242,167 @@ async fn secret_is_not_tried_on_workloads_with_volumes() {
         .map(|function| function.function_id.as_str())
         .collect();
     assert_eq!(ids, ["stateless"]);
+}
+
+fn sharer(program: &str, size_mb: u32) -> Value {
+    let mut spec = database(program, size_mb);
+    spec["function"]["volumes"]["data"]["shared"] = json!(true);
+    spec
+}
+
+impl Shop {
+    /// The functions that mount the volume `data`.
+    async fn users(&self) -> String {
+        let volumes = self.node.catalog.volumes();
+        let users = volumes.users_of(&*self.volume().await).await.unwrap();
+        Vec::from_iter(users.iter().map(FunctionId::as_str)).join(" ")
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn functions_that_disagree_on_a_shared_volume_store_nothing() {
+    let shop = Shop::with_images(Arc::default());
+    let with = |field: &str, value: Value| {
+        let mut spec = sharer("b", 64);
+        spec["function"][field] = value;
+        spec
+    };
+    for (second, expected) in [
+        (database("b", 64), "set shared = true in both"),
+        (
+            sharer("b", 80),
+            "sizeMb is 80, expected 64 as in function a",
+        ),
+        (
+            with("sandbox", json!({"userNamespace": false})),
+            "sandbox.userNamespace is false, expected true",
+        ),
+        (
+            with("placement", json!({"disk": "ssd"})),
+            "the placement of function b",
+        ),
+    ] {
+        let functions = json!({"a": sharer("a", 64), "b": second});
+        let why = shop.refusal(deploy(functions)).await;
+        assert!(why.contains(expected), "{why}");
+    }
+    let mut functions = json!({});
+    for id in ["a", "b", "c"] {
+        functions[id] = sharer(id, 16);
+        for index in 0..11 {
+            functions[id]["function"]["volumes"][format!("{id}{index}")] =
+                json!({"path": format!("/{index}"), "sizeMb": 16});
+        }
+    }
+    let why = shop.refusal(deploy(functions)).await;
+    assert!(
+        why.contains("34 volumes to one node, expected at most 32"),
+        "{why}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn volume_becomes_shared_and_unshared_without_losing_its_disk() {
+    let shop = Shop::with_images(Arc::default());
+    shop.apply(deploy(json!({"web": database("web", 64)})))
+        .await;
+    let disk = shop.volume().await.disk.clone();
+    let with = |tasks| json!({"tasks": sharer(tasks, 64), "web": sharer("web", 64)});
+    shop.apply(deploy(with("broken"))).await;
+    assert_eq!(shop.users().await, "web");
+    shop.apply(deploy(with("tasks"))).await;
+    assert_eq!(shop.users().await, "tasks web");
+
+    let rollback = shop.apply(request(ReleaseSource::Rollback(None))).await;
+    assert_eq!(rollback.status, ReleaseStatus::Live);
+    assert_eq!(shop.users().await, "web");
+    shop.apply(deploy(with("tasks"))).await;
+    shop.take_runs();
+
+    // A function that joins or leaves does not restart the others.
+    let mut more = with("tasks");
+    more["thumbnails"] = sharer("thumbnails", 64);
+    shop.apply(deploy(more)).await;
+    assert_eq!(shop.take_runs(), "check thumbnails");
+    shop.apply(deploy(json!({"tasks": sharer("tasks", 64)})))
+        .await;
+    assert_eq!(shop.take_runs(), "");
+    assert_eq!(shop.users().await, "tasks");
+    assert_eq!(shop.volume().await.disk, disk);
+    let deleted = shop.node.catalog.delete::<Volume>("default", "data", None);
+    let error = Box::pin(deleted).await.unwrap_err();
+    assert!(
+        error.to_string().contains("function tasks uses it"),
+        "{error}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_functions_of_one_application_share_a_volume() {
+    let shop = Shop::with_images(Arc::default());
+    let catalog = &shop.node.catalog;
+    let create = async |id| {
+        let record = sharer("other", 64)["function"].to_string();
+        let function = Function::parse("default", Some(id), record.as_bytes()).unwrap();
+        Box::pin(catalog.create(function)).await
+    };
+    let expected = "only functions of one application can share";
+    let web = || deploy(json!({"web": sharer("web", 64)}));
+    create("other").await.unwrap();
+    assert!(shop.refusal(web()).await.contains(expected));
+    Box::pin(catalog.delete::<Function>("default", "other", None))
+        .await
+        .unwrap();
+    shop.apply(web()).await;
+    let error = create("other").await.unwrap_err();
+    assert!(error.to_string().contains(expected), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn resize_of_a_shared_volume_replaces_the_instances_of_all_its_functions() {
+    let shop = Shop::with_images(Arc::default());
+    let sized = |size_mb| deploy(json!({"a": sharer("a", size_mb), "b": sharer("b", size_mb)}));
+    let keys = || {
+        let registry = shop.node.catalog.registry.get();
+        let space = Space::default_space();
+        ["a", "b"].map(|id| {
+            registry
+                .in_service(&space, &id.parse().unwrap())
+                .unwrap()
+                .key
+        })
+    };
+    shop.apply(sized(64)).await;
+    let before = keys();
+    let (_, begun) = shop.begin(sized(128)).await.unwrap();
+    support::testing::until("the live versions have new keys", || {
+        keys().iter().all(|key| !before.contains(key))
+    })
+    .await;
+    begun.unwrap().run(&shop.runs).await.unwrap();
+    shop.apply(request(ReleaseSource::Rollback(None))).await;
+    let volume = shop.volume().await;
+    assert_eq!((volume.size_mb, volume.shared_resizes), (128, Some(1)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn start_gets_five_minutes_until_one_has_succeeded() {
+    let shop = Shop::with_images(Arc::default());
+    let mut db = database("one", 64);
+    db["function"]["limits"] = json!({"startTimeoutSeconds": 6});
+    shop.apply(deploy(json!({"db": db}))).await;
+    let seconds = || {
+        let registry = shop.node.catalog.registry.get();
+        let db = registry.in_service(&Space::default_space(), &"db".parse().unwrap());
+        db.unwrap().start_timeout(Duration::from_secs(30)).as_secs()
+    };
+    assert_eq!(seconds(), 300);
+    let mut volume = Volume::clone(&*shop.volume().await);
+    volume.first_starts.clear();
+    let value = protocol::stored::encode(&volume);
+    shop.store
+        .put(&volume.key(), value.into(), None)
+        .await
+        .unwrap();
+    support::testing::until("the usual limit applies", || seconds() == 6).await;
 }

@@ -57,6 +57,15 @@ impl Cgroup {
         dirs.iter().all(|dir| dir.to_string_lossy().contains(part))
     }
 
+    /// The last part of the cgroup's path, which for a container is its ID.
+    pub fn name(&self) -> Option<&str> {
+        let dir = match self {
+            Self::V1(dirs) => dirs.values().next()?,
+            Self::V2(dir) => dir,
+        };
+        dir.file_name()?.to_str()
+    }
+
     /// The file that reports peak memory usage. On cgroup v2, it requires Linux 5.19.
     pub fn memory_peak_file(&self) -> PathBuf {
         self.file(match self {

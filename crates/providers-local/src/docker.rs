@@ -10,6 +10,7 @@ mod diagnostics;
 mod discovery;
 mod disk;
 pub(crate) mod engine;
+mod exec;
 mod extensions;
 mod fault;
 mod freeze;
@@ -46,7 +47,7 @@ use futures_util::stream::BoxStream;
 use protocol::image::StoredImage;
 use protocol::one_off::CommandExit;
 use protocol::{Failure, Function, Generation, InstanceId, Invocation, Phases, Reply};
-use providers::{Disks, InstanceUsage, Session};
+use providers::{Disks, ExecSpec, InstanceUsage, Session};
 use tokio::sync::mpsc;
 
 use self::engine::{CallError, Engine};
@@ -226,6 +227,15 @@ impl Launch for Docker {
         attach::run(self, &spec, invocation, session).await
     }
 
+    async fn exec(
+        &self,
+        id: &InstanceId,
+        spec: ExecSpec,
+        session: Session,
+    ) -> Result<CommandExit, Error> {
+        exec::run(self, id, spec, session).await
+    }
+
     async fn stop(&self, id: &InstanceId) -> Result<(), Error> {
         lambda::shut_down_extensions(self, id).await;
         // From here on its exit is expected, so the watcher does not report it. `up` keeps its secret files until it has exited.
@@ -292,6 +302,8 @@ impl Launch for Docker {
 
     /// Omits containers whose `start` or `run` is in progress in this process: that removes them itself if it fails.
     async fn list(&self) -> Result<Vec<FoundInstance>, Error> {
+        // The caller may remove the containers that it finds.
+        crate::containers::volumes::keep_hostnames(self).await;
         let setup = &self.shared.setup;
         let secrets = setup.secrets.names();
         let mut starting = self.shared.instances.starting.lock().clone();

@@ -3,7 +3,7 @@
 use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::Path;
 
 use rustix::fs::CWD;
@@ -32,6 +32,9 @@ impl Volumes {
             unmount(STAGE, UnmountFlags::DETACH)?;
             Ok((device.clone(), tree))
         };
+        // A volume must be mounted before those below it.
+        let mut devices = devices.to_vec();
+        devices.sort_by_key(|device| Path::new(&device.target).components().count());
         let opened: io::Result<_> = devices.iter().map(open).collect();
         opened.map(Self).context("opening a volume")
     }
@@ -40,10 +43,29 @@ impl Volumes {
         self.0
             .iter()
             .try_for_each(|(VolumeDevice { target, .. }, tree)| {
-                attach_tree(tree, target, FLAGS).map_err(|error| {
-                    Error::Invalid(format!("mounting the volume at {target}: {error}"))
-                })
+                let created = self.create_in_volume(Path::new(target));
+                created
+                    .and_then(|()| attach_tree(tree, target, FLAGS))
+                    .map_err(|error| {
+                        Error::Invalid(format!("mounting the volume at {target}: {error}"))
+                    })
             })
+    }
+
+    /// Creates the missing directories of a path that lies in a volume, with the owner of their parent. They would
+    /// otherwise belong to the machine's root, and the program could not write to them.
+    fn create_in_volume(&self, path: &Path) -> io::Result<()> {
+        let Some(parent) = path.parent().filter(|_| !path.exists()) else {
+            return Ok(());
+        };
+        self.create_in_volume(parent)?;
+        let is_in_volume =
+            |dir: &fs::Metadata| self.0.iter().any(|(device, _)| device.number == dir.dev());
+        if let Some(dir) = fs::metadata(parent).ok().filter(is_in_volume) {
+            fs::create_dir_all(path)?;
+            lchown(path, Some(dir.uid()), Some(dir.gid()))?;
+        }
+        Ok(())
     }
 
     /// Checks that no later mount hides a volume, which symbolic links in the image can cause. Data written there would

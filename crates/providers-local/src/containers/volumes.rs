@@ -1,5 +1,6 @@
 //! Disk management for volumes, shared by both runtimes. See docs/adr/0086.
 
+mod hostname;
 pub(crate) mod snapshot;
 pub(crate) mod store;
 pub(crate) mod stream;
@@ -8,13 +9,14 @@ use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use boxed_async::boxed_async;
-use protocol::{DiskId, Function, Volume};
+use protocol::{DiskId, Function, FunctionId, Volume};
 use providers::{
     DiskArchive, DiskDamage, DiskSnapshot, DiskStatus, Disks, InodeUsage, VolumeMount,
 };
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::hostname::{hostname_for, keep_hostnames};
 use self::store::{DiskLock, DiskState, DiskStore};
 use crate::contract::ready::ready_until;
 use crate::{Error, LaunchSpec};
@@ -35,8 +37,13 @@ pub(crate) trait Storage: Clone + std::fmt::Debug + Send + Sync + 'static {
     /// Frees what a disk has outside of its directory.
     async fn discard(&self, disk: &DiskId) -> io::Result<()>;
 
-    /// Whether a container is using the disk. No container can acquire the disk without its lock.
-    async fn is_in_use(&self, state: &DiskState) -> io::Result<bool>;
+    /// The function of each container that is using the disk, if it is known. No container can acquire the disk without
+    /// its lock.
+    async fn users(&self, state: &DiskState) -> io::Result<Vec<Option<FunctionId>>>;
+
+    /// The random host name of the last container that an earlier version of Hearth started on the disk, if it is still
+    /// known.
+    async fn random_hostname(&self, state: &DiskState) -> io::Result<Option<String>>;
 
     /// Whether the disk's content is known to be gone, as after `docker volume prune`.
     async fn is_lost(&self, disk: &DiskId) -> bool;
@@ -74,17 +81,18 @@ pub(crate) struct NodeDisks<S>(pub(crate) S);
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 impl<S: Storage> NodeDisks<S> {
-    /// Waits until no container has the disks of a start, and returns them locked, in the order of `spec.volumes`. The caller saves
-    /// each state, and keeps the locks until its container counts as their user.
+    /// Waits until the disks of a start are free for its function, and returns them locked, in the order of `spec.volumes`. The caller
+    /// saves each state, and keeps the locks until its container counts as their user. `hostname` is from [`hostname_for`].
     pub(crate) async fn claim(
         &self,
         spec: &LaunchSpec,
+        hostname: &str,
     ) -> Result<Vec<(DiskLock, DiskState)>, Error> {
         let until = ready_until(Instant::from_std(spec.deadline.instant()));
         loop {
             let mut claimed = Vec::new();
             for VolumeMount { volume, .. } in &spec.volumes {
-                match self.try_claim(volume).await {
+                match self.try_claim(volume, &spec.function, hostname).await {
                     Err(error)
                         if error.kind() == ErrorKind::ResourceBusy && Instant::now() < until =>
                     {
@@ -115,7 +123,12 @@ impl<S: Storage> NodeDisks<S> {
         }
     }
 
-    async fn try_claim(&self, volume: &Volume) -> io::Result<(DiskLock, DiskState)> {
+    async fn try_claim(
+        &self,
+        volume: &Volume,
+        function: &Function,
+        hostname: &str,
+    ) -> io::Result<(DiskLock, DiskState)> {
         let lock = self.0.store().try_lock(&volume.disk)?;
         let mut state = self.0.store().load_own(&volume.disk)?;
         if volume.generation < state.volume.generation {
@@ -123,14 +136,32 @@ impl<S: Storage> NodeDisks<S> {
                 "a move or a restore has replaced this disk, and the store has an older record",
             ));
         }
-        self.require_unused(&state).await?;
-        state.volume = volume.clone();
+        // All functions of a shared volume restart after a resize, and the first of them applies it.
+        let is_resized = volume.shared_resizes > state.volume.shared_resizes;
+        let may_stay =
+            |id: &FunctionId| !is_resized && *id != function.function_id && volume.has_user(id);
+        self.require_only(&state, may_stay).await?;
+        state.set_volume(volume);
+        // The function keeps an inherited name even if it later drops the volume that the name came from.
+        if hostname != function.default_hostname() {
+            let hostnames = &mut state.volume.hostnames;
+            hostnames.insert(function.function_id.clone(), hostname.to_owned());
+        }
         state.mounts += 1;
         Ok((lock, state))
     }
 
-    async fn require_unused(&self, state: &DiskState) -> io::Result<()> {
-        if self.0.is_in_use(state).await? {
+    /// Fails if a container is using the disk, unless its function `may_stay`.
+    async fn require_only(
+        &self,
+        state: &DiskState,
+        may_stay: impl Fn(&FunctionId) -> bool,
+    ) -> io::Result<()> {
+        let users = self.0.users(state).await?;
+        if !users
+            .iter()
+            .all(|user| user.as_ref().is_some_and(&may_stay))
+        {
             return Err(io::Error::new(
                 ErrorKind::ResourceBusy,
                 "a container is still using it",
@@ -248,10 +279,8 @@ impl<S: Storage> Disks for NodeDisks<S> {
         let store = self.0.store();
         let relabelled = async {
             let lock = store.lock(&volume.disk).await?;
-            let state = DiskState {
-                volume: volume.clone(),
-                ..store.load(&volume.disk)?
-            };
+            let mut state = store.load(&volume.disk)?;
+            state.set_volume(volume);
             store.with_lock(&lock, move |lock| lock.save(&state)).await
         };
         relabelled.await.map_err(failed(volume, "changed"))
@@ -270,7 +299,7 @@ impl<S: Storage> Disks for NodeDisks<S> {
             state => state.map_err(volume_error)?,
         };
         let deleted = async {
-            self.require_unused(&state).await?;
+            self.require_only(&state, |_| false).await?;
             store.with_lock(&lock, DiskLock::mark_deleted).await?;
             self.remove(&lock).await
         };
@@ -278,12 +307,19 @@ impl<S: Storage> Disks for NodeDisks<S> {
     }
 
     async fn list(&self) -> Result<Vec<DiskStatus>, Error> {
+        keep_hostnames(&self.0).await;
         let mut listed = Vec::new();
         for state in self.0.store().states().map_err(volume_error)? {
             let is_own = self.0.store().is_own(&state);
             let disk = &state.volume.disk;
-            // If the engine does not respond, assume that its containers are still running.
-            let is_in_use = is_own && self.0.is_in_use(&state).await.unwrap_or(true);
+            let containers = if is_own {
+                // If the engine does not respond, assume that its containers are still running.
+                self.0.users(&state).await.unwrap_or_else(|_| vec![None])
+            } else {
+                Vec::new()
+            };
+            let is_in_use = !containers.is_empty();
+            let users = containers.into_iter().collect::<Option<Vec<_>>>();
             if is_own && !is_in_use && self.0.is_lost(disk).await {
                 continue;
             }
@@ -296,6 +332,7 @@ impl<S: Storage> Disks for NodeDisks<S> {
                 inodes: self.0.inodes(disk),
                 damage: is_in_use.then(|| self.0.damage(disk)).flatten(),
                 is_in_use,
+                users: users.unwrap_or_else(|| state.volume.users().cloned().collect()),
                 volume: Volume {
                     size_mb: state.size_mb,
                     ..state.volume

@@ -12,7 +12,7 @@ use std::path::Path;
 
 use boxed_async::boxed_async;
 use protocol::function::Contract;
-use protocol::{DiskId, Function, InstanceId};
+use protocol::{DiskId, Function, FunctionId, InstanceId};
 use providers::{DiskDamage, DiskSnapshot, InodeUsage};
 use support::Disk;
 use tokio_util::sync::CancellationToken;
@@ -21,8 +21,16 @@ pub(super) use self::named::{is_disk, mount};
 pub(super) use self::usage::Usage;
 use super::Docker;
 use crate::containers::volumes::store::{DiskLock, DiskState, DiskStore};
-use crate::containers::volumes::{Content, NodeDisks, Storage, failed, volume_error};
+use crate::containers::volumes::{Content, NodeDisks, Storage, failed, hostname_for, volume_error};
 use crate::{Error, LaunchSpec};
+
+/// The disks of a start. The caller keeps this until the engine has created the container.
+#[derive(Default)]
+pub(super) struct ClaimedDisks {
+    /// `None` for a start without volumes.
+    pub(super) hostname: Option<String>,
+    _locks: Vec<DiskLock>,
+}
 
 /// Cleans up after the previous run, and then enforces the sizes for ever.
 pub(super) async fn maintain(docker: Docker) {
@@ -31,21 +39,28 @@ pub(super) async fn maintain(docker: Docker) {
     usage::enforce(&docker).await;
 }
 
-/// Waits for the disks of a start. The caller keeps their locks until the engine has created its container.
+/// Waits for the disks of a start.
 pub(super) async fn claim(
     docker: &Docker,
     spec: &LaunchSpec,
     contract: Contract,
-) -> Result<Vec<DiskLock>, Error> {
+) -> Result<ClaimedDisks, Error> {
+    if spec.volumes.is_empty() {
+        return Ok(ClaimedDisks::default());
+    }
+    let hostname = hostname_for(docker, spec).await?;
     let mut locks = Vec::new();
-    for (lock, state) in NodeDisks(docker.clone()).claim(spec).await? {
+    for (lock, state) in NodeDisks(docker.clone()).claim(spec, &hostname).await? {
         let failed = failed(&state.volume, "mounted");
         prepare(docker, &lock, state, &spec.function, contract)
             .await
             .map_err(failed)?;
         locks.push(lock);
     }
-    Ok(locks)
+    Ok(ClaimedDisks {
+        hostname: Some(hostname),
+        _locks: locks,
+    })
 }
 
 /// Checks that a created container will write to its disks. The engine replaces a missing volume with an empty one, and
@@ -143,8 +158,13 @@ impl Storage for Docker {
         named::remove(self, disk).await
     }
 
-    async fn is_in_use(&self, state: &DiskState) -> io::Result<bool> {
-        Ok(!named::writers(self, &state.volume.disk).await?.is_empty())
+    async fn users(&self, state: &DiskState) -> io::Result<Vec<Option<FunctionId>>> {
+        let writers = named::writers(self, &state.volume.disk).await?.into_iter();
+        Ok(writers.map(|writer| writer.function_id).collect())
+    }
+
+    async fn random_hostname(&self, state: &DiskState) -> io::Result<Option<String>> {
+        named::last_hostname(self, &state.volume.disk).await
     }
 
     async fn is_lost(&self, disk: &DiskId) -> bool {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blob_store::UnpackedPackage;
-use container::{Bridge, Sandbox};
+use container::{Bridge, FirstProcess, Sandbox};
 use images::Image;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -17,6 +17,7 @@ use super::background::{DropInBackground, blocking};
 use super::networks::Network;
 use super::{Native, fault, volumes};
 use crate::containers::package::mounts;
+use crate::containers::volumes::hostname_for;
 use crate::{Error, LaunchSpec};
 
 #[derive(Debug, Default)]
@@ -112,7 +113,12 @@ impl Spare {
         !self.sandbox.container().has_exited() && self.bridge.iter().all(|bridge| bridge.exists())
     }
 
-    async fn prepare(native: &Native, network: Network) -> Result<Self, Error> {
+    async fn prepare(
+        native: &Native,
+        network: Network,
+        hostname: Option<String>,
+        first_process: FirstProcess,
+    ) -> Result<Self, Error> {
         let is_ipv6_only = container::is_ipv6_only();
         let bridge = native.0.networks.bridge(network).await?;
         let shared = Arc::clone(&native.0);
@@ -120,7 +126,7 @@ impl Spare {
             // No step of this depends on a function.
             let sandbox = shared
                 .runtime
-                .prepare(bridge.as_deref())
+                .prepare_with(bridge.as_deref(), hostname.as_deref(), first_process)
                 .map_err(Error::node_fault)?;
             Ok(Self {
                 sandbox: DropInBackground::new(sandbox, &shared.setup.tasks),
@@ -189,13 +195,25 @@ pub(super) async fn take(
         shifted_layers,
         package,
     };
+    let first_process = if spec.function.has_init() {
+        FirstProcess::Init
+    } else {
+        FirstProcess::Program
+    };
+    if first_process == FirstProcess::Program && spec.volumes.is_empty() {
+        let spare = Spare::prepare(native, network, None, first_process).await?;
+        return spare.mount(native, mounted).await;
+    }
     if !spec.volumes.is_empty() {
-        let mut spare = Spare::prepare(native, network).await?;
+        let hostname = Box::pin(hostname_for(native, spec)).await?;
+        let mut spare =
+            Spare::prepare(native, network, Some(hostname.clone()), first_process).await?;
         let has_user_namespace = mounted.shifted_layers.is_some();
         spare.volume_devices = Box::pin(volumes::give_to(
             native,
             spec,
             &mut spare.sandbox,
+            &hostname,
             has_user_namespace,
         ))
         .await?;
@@ -214,7 +232,7 @@ pub(super) async fn take(
     let spare = match found.filter(|spare| spare.is_ipv6_only == container::is_ipv6_only()) {
         Some(spare) if spare.kind == mounted => return Ok(spare),
         Some(spare) => spare,
-        None => Spare::prepare(native, network).await?,
+        None => Spare::prepare(native, network, None, FirstProcess::Init).await?,
     };
     spare.mount(native, mounted).await
 }
@@ -249,7 +267,7 @@ async fn refill(native: &Native) -> Result<(), Error> {
             .next_missing(native.0.setup.containers.spare_sandboxes)
     };
     while let Some(kind) = next_missing() {
-        let spare = Spare::prepare(native, kind.network).await?;
+        let spare = Spare::prepare(native, kind.network, None, FirstProcess::Init).await?;
         let spare = spare.mount(native, kind).await?;
         state.lock().ready.push(spare);
     }

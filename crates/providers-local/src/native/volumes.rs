@@ -8,10 +8,10 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{PermissionsExt, chown};
 
 use boxed_async::boxed_async;
+use container::Sandbox;
 use container::init::resolve_owner;
 use container::volume::{FileSystem, Owners, Tree, unpack};
-use container::{Cgroup, Sandbox};
-use protocol::{DiskId, Function};
+use protocol::{DiskId, Function, FunctionId};
 use providers::{DiskDamage, DiskSnapshot, InodeUsage};
 use tokio_util::sync::CancellationToken;
 
@@ -25,11 +25,15 @@ use crate::containers::volumes::stream::ArchiveReader;
 use crate::containers::volumes::{Content, NodeDisks, Storage, failed};
 use crate::{Error, LaunchSpec};
 
+/// How much of its ID an earlier version of Hearth gave each container as its host name.
+const RANDOM_HOSTNAME_LEN: usize = 12;
+
 /// Waits for the disks of a start, and gives them to a sandbox whose image is not mounted yet. Returns the numbers of their devices.
 pub(super) async fn give_to(
     native: &Native,
     spec: &LaunchSpec,
     sandbox: &mut Sandbox,
+    hostname: &str,
     has_user_namespace: bool,
 ) -> Result<Vec<u64>, Error> {
     let owners = if has_user_namespace {
@@ -37,7 +41,7 @@ pub(super) async fn give_to(
     } else {
         Owners::Plain
     };
-    let claimed = NodeDisks(native.clone()).claim(spec).await?;
+    let claimed = NodeDisks(native.clone()).claim(spec, hostname).await?;
     let mut devices = Vec::new();
     for ((lock, state), mount) in claimed.into_iter().zip(&spec.volumes) {
         let shared = native.0.clone();
@@ -103,8 +107,16 @@ impl Storage for Native {
         Ok(())
     }
 
-    async fn is_in_use(&self, state: &DiskState) -> io::Result<bool> {
-        Ok(state.holder.as_ref().is_some_and(Cgroup::is_populated))
+    async fn users(&self, state: &DiskState) -> io::Result<Vec<Option<FunctionId>>> {
+        let holders = state.running_holders();
+        Ok(holders.map(|holder| holder.function_id.clone()).collect())
+    }
+
+    async fn random_hostname(&self, state: &DiskState) -> io::Result<Option<String>> {
+        let id = state.last_holder().and_then(|cgroup| cgroup.name());
+        Ok(id
+            .and_then(|id| id.get(..RANDOM_HOSTNAME_LEN))
+            .map(str::to_owned))
     }
 
     async fn is_lost(&self, disk: &DiskId) -> bool {

@@ -114,7 +114,7 @@ pub(crate) async fn lacks_room(storage: &impl Storage, states: &[DiskState]) -> 
         return Ok(false);
     }
     for (_lock, state) in lock_all(storage.store(), states).await? {
-        if storage.is_in_use(&state).await? {
+        if !storage.users(&state).await?.is_empty() {
             return Err(io::Error::other(format!(
                 "the copy needs {} MiB, but node.data_dir has {} MiB free beyond containers.disk_reserve",
                 needed.div_ceil(1 << 20),
@@ -170,12 +170,17 @@ pub(crate) async fn lock_all(
 
 /// Runs a blocking function while containers are frozen, and returns for how long they were.
 pub(crate) fn while_paused(
-    mut writers: Vec<Cgroup>,
+    writers: Vec<Cgroup>,
     work: impl FnOnce() -> io::Result<()>,
 ) -> io::Result<Duration> {
-    writers.dedup();
     let began = (!writers.is_empty()).then(Instant::now);
-    let pauses: Vec<_> = writers
+    let mut distinct = Vec::new();
+    for writer in writers {
+        if !distinct.contains(&writer) {
+            distinct.push(writer);
+        }
+    }
+    let pauses: Vec<_> = distinct
         .into_iter()
         .map(Pause::begin)
         .collect::<io::Result<_>>()?;

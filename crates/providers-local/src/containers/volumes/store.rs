@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use container::Cgroup;
 use container::volume::Owners;
-use protocol::{DiskId, Function, Volume};
+use protocol::{DiskId, Function, FunctionId, Volume};
 use serde::{Deserialize, Serialize};
 use support::data_dir::create_private;
 use support::{Backoff, Disk, files};
@@ -41,10 +41,24 @@ pub(crate) struct DiskState {
     pub(crate) size_mb: u32,
     /// The number of times the disk was assigned to a container.
     pub(crate) mounts: u64,
-    /// Native runtime only: the cgroup of the last container. The disk is in use while that cgroup has processes.
-    pub(crate) holder: Option<Cgroup>,
+    /// Native runtime only: the cgroup of the last container. Earlier versions of Hearth know no other.
+    holder: Option<Cgroup>,
+    /// Native runtime only: the containers that may be using the disk, including the last one.
+    #[serde(default)]
+    holders: Vec<Holder>,
+    /// False if an earlier version of Hearth, whose containers had random host names, has saved this state.
+    #[serde(default)]
+    pub(super) has_stable_hostname: bool,
     /// Native: `None` while the owners are being converted.
     pub(crate) owners: Option<Owners>,
+}
+
+/// A container of the native runtime. It uses its disks while its cgroup has processes.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Holder {
+    pub(crate) function_id: Option<FunctionId>,
+    pub(crate) cgroup: Cgroup,
 }
 
 /// The right to change a disk or give it to a container, until all clones are dropped. Its methods block.
@@ -212,7 +226,7 @@ impl DiskStore {
     pub(super) fn load(&self, disk: &DiskId) -> io::Result<DiskState> {
         let path = self.dir_of(disk).join(STATE_FILE);
         let json = fs::read(&path).map_err(|error| explain_missing(disk, error))?;
-        serde_json::from_slice(&json).or_else(|error| {
+        let mut state: DiskState = serde_json::from_slice(&json).or_else(|error| {
             let copy = fs::read(path.with_file_name(STATE_COPY_FILE)).unwrap_or_default();
             serde_json::from_slice(&copy).map_err(|_| {
                 io::Error::new(
@@ -220,7 +234,14 @@ impl DiskStore {
                     format!("{}: {error}", path.display()),
                 )
             })
-        })
+        })?;
+        if let (Some(cgroup), []) = (&state.holder, state.holders.as_slice()) {
+            state.holders = vec![Holder {
+                function_id: state.volume.function_id.clone(),
+                cgroup: cgroup.clone(),
+            }];
+        }
+        Ok(state)
     }
 
     pub(super) fn ids(&self) -> io::Result<Vec<DiskId>> {
@@ -243,6 +264,8 @@ impl DiskStore {
             size_mb: volume.size_mb,
             mounts: 0,
             holder: None,
+            holders: Vec::new(),
+            has_stable_hostname: true,
             owners: None,
             volume,
         }
@@ -266,6 +289,34 @@ impl DiskStore {
         })
         .await?;
         Ok(Some(lock))
+    }
+}
+
+impl DiskState {
+    /// Replaces the record. The disk's own host names stay, because the store may not have them yet.
+    pub(super) fn set_volume(&mut self, volume: &Volume) {
+        let previous = std::mem::replace(&mut self.volume, volume.clone());
+        self.volume.hostnames.extend(previous.hostnames);
+    }
+
+    /// The containers of the native runtime that are using the disk.
+    pub(crate) fn running_holders(&self) -> impl Iterator<Item = &Holder> {
+        let holders = self.holders.iter();
+        holders.filter(|holder| holder.cgroup.is_populated())
+    }
+
+    /// The cgroup of the last container of the native runtime, even if it has exited.
+    pub(crate) fn last_holder(&self) -> Option<&Cgroup> {
+        self.holder.as_ref()
+    }
+
+    pub(crate) fn add_holder(&mut self, function_id: FunctionId, cgroup: Cgroup) {
+        self.holders.retain(|holder| holder.cgroup.is_populated());
+        self.holder = Some(cgroup.clone());
+        self.holders.push(Holder {
+            function_id: Some(function_id),
+            cgroup,
+        });
     }
 }
 

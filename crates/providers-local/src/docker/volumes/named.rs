@@ -9,7 +9,7 @@ use bollard::models::{
 };
 use bollard::query_parameters::{ListContainersOptionsBuilder, RemoveVolumeOptions};
 use container::volume::Tree;
-use protocol::{DiskId, InstanceId, Volume};
+use protocol::{DiskId, FunctionId, InstanceId, Volume};
 use tokio::time::{Instant, sleep};
 
 use crate::containers::volumes::POLL_INTERVAL;
@@ -18,6 +18,13 @@ use crate::docker::engine::CallError;
 use crate::docker::name::labels;
 
 const PREFIX: &str = "hearth-disk-";
+
+/// A container that writes to a disk or is about to.
+pub(super) struct Writer {
+    pub(super) id: InstanceId,
+    pub(super) function_id: Option<FunctionId>,
+    pub(super) has_started: bool,
+}
 
 /// Mounts a disk in a container.
 pub(in crate::docker) fn mount(disk: &DiskId, path: &str) -> Mount {
@@ -121,8 +128,8 @@ pub(super) async fn remove(docker: &Docker, disk: &DiskId) -> io::Result<()> {
     }
 }
 
-/// The containers that write to a disk or are about to, whoever started them. Each comes with whether it has started.
-pub(super) async fn writers(docker: &Docker, disk: &DiskId) -> io::Result<Vec<(InstanceId, bool)>> {
+/// The containers that write to a disk or are about to, whoever started them.
+pub(super) async fn writers(docker: &Docker, disk: &DiskId) -> io::Result<Vec<Writer>> {
     let writer = |user: ContainerSummary| {
         // An image can add labels, but cannot remove the instance label.
         let is_helper =
@@ -131,17 +138,29 @@ pub(super) async fn writers(docker: &Docker, disk: &DiskId) -> io::Result<Vec<(I
             user.state,
             Some(State::EXITED | State::REMOVING | State::DEAD)
         );
-        let id = user.id.filter(|_| !is_helper && !has_ended)?.parse().ok()?;
-        Some((
-            id,
-            matches!(user.state, Some(State::RUNNING | State::PAUSED)),
-        ))
+        Some(Writer {
+            function_id: label(&user, labels::FUNCTION).and_then(|id| id.parse().ok()),
+            has_started: matches!(user.state, Some(State::RUNNING | State::PAUSED)),
+            id: user.id.filter(|_| !is_helper && !has_ended)?.parse().ok()?,
+        })
     };
     Ok(users(docker, disk)
         .await?
         .into_iter()
         .filter_map(writer)
         .collect())
+}
+
+/// The host name of the newest instance that has mounted a disk, if the engine still has its container.
+pub(super) async fn last_hostname(docker: &Docker, disk: &DiskId) -> io::Result<Option<String>> {
+    let mut instances = users(docker, disk).await?;
+    instances.retain(|user| label(user, labels::NODE).is_some());
+    let newest = instances.into_iter().max_by_key(|user| user.created);
+    let Some(id) = newest.and_then(|user| user.id) else {
+        return Ok(None);
+    };
+    let inspected = docker.shared.engine.inspect(&id).await?;
+    Ok(inspected.config.and_then(|config| config.hostname))
 }
 
 async fn users(docker: &Docker, disk: &DiskId) -> Result<Vec<ContainerSummary>, CallError> {

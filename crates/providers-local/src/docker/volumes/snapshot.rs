@@ -50,7 +50,7 @@ pub(super) async fn take(
         .await
 }
 
-/// Has the engine read all files while their container is paused.
+/// Has the engine read all files while their containers are paused.
 async fn download(
     docker: &Docker,
     states: &[DiskState],
@@ -82,52 +82,57 @@ async fn download(
         }
         Ok(saved)
     };
-    match &writers(docker, states).await?[..] {
-        [] => Ok(DiskSnapshot {
+    let writers = writers(docker, states).await?;
+    if writers.is_empty() {
+        return Ok(DiskSnapshot {
             archives: saving.await?,
             pause: Duration::ZERO,
-        }),
-        [id] => while_paused(docker, id, saving).await,
-        _ => Err(io::Error::other(
-            "more than one container is using the volume",
-        )),
+        });
     }
+    while_paused(docker, &writers, saving).await
 }
 
 async fn while_paused(
     docker: &Docker,
-    id: &InstanceId,
+    ids: &[InstanceId],
     saving: impl Future<Output = io::Result<Vec<DiskArchive>>>,
 ) -> io::Result<DiskSnapshot> {
     let engine = &docker.shared.engine;
     let instances = &docker.shared.instances;
-    let (freezer, end) = instances
-        .freezer(id)
-        .ok()
-        .zip(instances.end(id))
-        .ok_or_else(changed)?;
+    let mut writers = Vec::new();
+    for id in ids {
+        let found = instances.freezer(id).ok().zip(instances.end(id));
+        let (freezer, end) = found.ok_or_else(changed)?;
+        writers.push((id, freezer, end));
+    }
     let began = Instant::now();
-    let saved = match freezer.freeze(engine, id).await {
-        Ok(()) => timeout(PAUSE_MAX, saving)
+    let saved = async {
+        for (id, freezer, _) in &writers {
+            freezer.freeze(engine, id).await.map_err(io::Error::other)?;
+        }
+        timeout(PAUSE_MAX, saving)
             .await
-            .unwrap_or_else(|_| Err(pause_too_long())),
-        Err(error) => Err(io::Error::other(error)),
+            .unwrap_or_else(|_| Err(pause_too_long()))
     };
-    // A stop, a kill and an adoption thaw it.
-    let is_same =
-        || end.why().is_none() && instances.end(id).is_some_and(|now| Arc::ptr_eq(&now, &end));
-    let was_frozen = is_same();
-    while freezer.thaw(engine, id).await.is_err()
-        && is_same()
-        && !docker.shared.setup.stop.is_cancelled()
-    {
-        sleep(THAW_INTERVAL).await;
+    let saved = saved.await;
+    let mut were_frozen = true;
+    for (id, freezer, end) in &writers {
+        // A stop, a kill and an adoption thaw it.
+        let is_same =
+            || end.why().is_none() && instances.end(id).is_some_and(|now| Arc::ptr_eq(&now, end));
+        were_frozen &= is_same();
+        while freezer.thaw(engine, id).await.is_err()
+            && is_same()
+            && !docker.shared.setup.stop.is_cancelled()
+        {
+            sleep(THAW_INTERVAL).await;
+        }
     }
     let snapshot = DiskSnapshot {
         archives: saved?,
         pause: began.elapsed(),
     };
-    was_frozen.then_some(snapshot).ok_or_else(changed)
+    were_frozen.then_some(snapshot).ok_or_else(changed)
 }
 
 /// Writes an archive to a temporary file, and returns the stream of that file.
@@ -179,7 +184,10 @@ async fn writers(docker: &Docker, states: &[DiskState]) -> io::Result<Vec<Instan
     while Instant::now() < until {
         let mut writers = BTreeSet::new();
         for state in states {
-            writers.extend(named::writers(docker, &state.volume.disk).await?);
+            let found = named::writers(docker, &state.volume.disk)
+                .await?
+                .into_iter();
+            writers.extend(found.map(|writer| (writer.id, writer.has_started)));
         }
         if writers.iter().all(|(_, has_started)| *has_started) {
             return Ok(writers.into_iter().map(|(id, _)| id).collect());

@@ -54,7 +54,9 @@ pub(super) async fn enforce(docker: &Docker) {
                     state.volume.name,
                     describe_full(&state)
                 ));
-                for (id, _) in named::writers(docker, &disk).await.unwrap_or_default() {
+                for named::Writer { id, .. } in
+                    named::writers(docker, &disk).await.unwrap_or_default()
+                {
                     tracing::warn!(instance = %id, why, "instance stopped for its disk use");
                     disk::kill(docker, &id, &why).await;
                 }

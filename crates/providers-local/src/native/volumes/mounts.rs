@@ -49,8 +49,12 @@ impl Mounts {
         }
         // A killed node may have left it.
         let _ = fs::remove_file(lock.dir.join(RESIZED_FILE));
-        let holder = self.store.load_own(&lock.disk)?.holder;
-        let is_in_use = holder.is_some_and(|holder| holder.is_populated());
+        let is_in_use = self
+            .store
+            .load_own(&lock.disk)?
+            .running_holders()
+            .next()
+            .is_some();
         let mounted = Mounted {
             file_system: Arc::new(FileSystem::mount(
                 &lock.dir.join(IMAGE_FILE),
@@ -72,7 +76,7 @@ impl Mounts {
         }
     }
 
-    /// Gives a disk that is not in use its size and owners, and then to a container.
+    /// Gives a disk to a container. If no other function is using the disk, it first gets its size and owners.
     pub(super) fn prepare(
         &self,
         lock: &DiskLock,
@@ -81,15 +85,31 @@ impl Mounts {
         owners: Owners,
         holder: Cgroup,
     ) -> io::Result<Mounted> {
+        let is_in_use = state.running_holders().next().is_some();
+        if is_in_use && state.owners != Some(owners) {
+            return Err(io::Error::other(
+                "a function with another sandbox.userNamespace is using it",
+            ));
+        }
         if self
             .find(&lock.disk)
             .is_some_and(|mounted| !mounted.file_system.is_intact())
         {
+            if is_in_use {
+                return Err(io::Error::other(
+                    "its file system is damaged, and can only be checked once all functions that share it have stopped",
+                ));
+            }
             self.release(&lock.disk);
         }
         let size_mb = state.volume.size_mb;
         if size_mb != state.size_mb {
-            match self.resize(lock, state.size_mb, size_mb) {
+            let resized = if is_in_use {
+                Err(io::Error::other("another function is using it"))
+            } else {
+                self.resize(lock, state.size_mb, size_mb)
+            };
+            match resized {
                 Ok(()) => state.size_mb = size_mb,
                 Err(error) => self.store.log_kept_size(function, &state, &error),
             }
@@ -99,7 +119,8 @@ impl Mounts {
             lock.save(&state)?;
             mounted.file_system.data()?.convert_owners(owners)?;
         }
-        (state.owners, state.holder) = (Some(owners), Some(holder));
+        state.owners = Some(owners);
+        state.add_holder(function.function_id.clone(), holder);
         lock.save(&state)?;
         Ok(mounted)
     }

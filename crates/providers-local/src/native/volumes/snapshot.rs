@@ -85,6 +85,6 @@ fn clone_images(
 }
 
 fn writers(locked: &[(DiskLock, DiskState)]) -> Vec<Cgroup> {
-    let holders = locked.iter().filter_map(|(_, state)| state.holder.clone());
-    holders.filter(Cgroup::is_populated).collect()
+    let holders = locked.iter().flat_map(|(_, state)| state.running_holders());
+    holders.map(|holder| holder.cgroup.clone()).collect()
 }

@@ -1,6 +1,7 @@
 //! One conformance suite for the disks of both runtimes.
 
 mod fixture;
+mod sharing;
 
 use std::time::Duration;
 
@@ -68,6 +69,21 @@ async fn native_disk_reports_damage_while_it_is_in_use() {
     .await;
     node.disks.delete(&data.volume.disk).await.unwrap();
     node.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn native_disks_are_shared_and_named() {
+    Box::pin(sharing::conform(Kind::Native)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn engine_disks_are_shared_and_named() {
+    Box::pin(sharing::conform(Kind::Engine)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_remote_engine_disks_are_shared_and_named() {
+    Box::pin(sharing::conform(Kind::RemoteEngine)).await;
 }
 
 async fn conform(kind: Kind) {

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use protocol::VolumeName;
-use protocol::api::{VolumePassword, VolumeRestore, VolumeState};
+use protocol::api::{VolumeList, VolumePassword, VolumeRestore, VolumeState, VolumeView};
 use serde_json::json;
 
 use crate::api::{Api, paths};
@@ -29,7 +29,7 @@ pub enum VolumeCommand {
         #[arg(long)]
         all: bool,
     },
-    /// Back up a volume and its function's other volumes to the destination set by `hearth cluster backup schedule`
+    /// Back up a volume and its functions' other volumes to the destination set by `hearth cluster backup schedule`
     Backup {
         /// Name of the volume
         name: VolumeName,
@@ -42,9 +42,9 @@ pub enum VolumeCommand {
         #[arg(long, value_name = "LOCATION")]
         from: Option<String>,
     },
-    /// Restore a volume and its function's other volumes; the replaced data is kept under another name
+    /// Restore a volume and its functions' other volumes; the replaced data is kept under another name
     Restore(RestoreArgs),
-    /// Move a volume and its function's other volumes to another node; the function is unavailable during the copy
+    /// Move a volume and its functions' other volumes to another node; the functions are unavailable during the copy
     Move {
         /// Name of the volume
         name: VolumeName,
@@ -96,6 +96,9 @@ pub struct RestoreArgs {
     /// Read a copy of the backups instead of the scheduled destination: a directory on the nodes, or s3://BUCKET/PREFIX
     #[arg(long, value_name = "LOCATION")]
     from: Option<String>,
+    /// Confirm that unshared volumes of other functions are replaced too, if a shared volume ties them to this one
+    #[arg(long)]
+    yes: bool,
 }
 
 pub(crate) async fn run(
@@ -161,7 +164,8 @@ async fn restore(
         new_name,
         node,
         node_is_off,
-        from
+        from,
+        replace_others: args.yes || args.all,
     });
     if let Some(name) = &name {
         let space = &options.space;
@@ -170,10 +174,13 @@ async fn restore(
                 console.err,
                 "restoring volume {name} in space {space} as {copy}"
             )?,
-            None => writeln!(
-                console.err,
-                "restoring volume {name} in space {space}, with any other volumes of its function"
-            )?,
+            None => {
+                let others = describe_group(options, name).await?;
+                writeln!(
+                    console.err,
+                    "restoring volume {name} in space {space}{others}"
+                )?;
+            }
         }
         let call = paths::restore_volume(space, name).post().json(&body);
         return operation::run(options, space, call, console).await;
@@ -194,20 +201,22 @@ async fn restore(
         )
         .hint("run `hearth volume list --all` to see which node stores each volume"));
     }
-    // Restore attached volumes first, and only one per function, because that restores its other volumes too.
+    // Restore attached volumes first, and only one per group, because that restores the others too.
     lost.sort_by_key(|volume| {
         (
             volume.function_id.is_none(),
+            volume.last_backup.is_none(),
             volume.space.clone(),
             volume.function_id.clone(),
-            volume.last_backup.is_none(),
         )
     });
-    lost.dedup_by(|a, b| {
-        a.function_id.is_some() && (&a.space, &a.function_id) == (&b.space, &b.function_id)
-    });
     let mut failed = Vec::new();
+    let mut restored: Vec<&VolumeView> = Vec::new();
     for volume in &lost {
+        if restored.iter().any(|other| is_same_group(volume, other)) {
+            continue;
+        }
+        restored.push(volume);
         let name = format!("{}/{}", volume.space, volume.name);
         if !options.json {
             console.text(&format!("{name}:"))?;
@@ -227,6 +236,30 @@ async fn restore(
         Exit::Failed,
         format!("not restored: {}", failed.join(", ")),
     ))
+}
+
+/// Names the other volumes that a restore replaces, as the end of a sentence.
+async fn describe_group(options: &Options, name: &VolumeName) -> Result<String, Failure> {
+    let call = paths::volumes(&options.space).get();
+    let VolumeList { volumes } = Api::config(options)?.fetch(call).await?;
+    let Some(named) = volumes.iter().find(|volume| volume.name == *name) else {
+        return Ok(String::new());
+    };
+    let others: Vec<_> = volumes
+        .iter()
+        .filter(|other| other.name != *name && is_same_group(named, other))
+        .map(|other| other.name.as_str())
+        .collect();
+    if others.is_empty() {
+        return Ok(String::new());
+    }
+    Ok(format!(", together with {}", others.join(", ")))
+}
+
+/// Whether two volumes are restored together. Older nodes do not report groups, and have no shared volumes.
+fn is_same_group(first: &VolumeView, second: &VolumeView) -> bool {
+    let is_same_function = first.function_id.is_some() && first.function_id == second.function_id;
+    first.space == second.space && (is_same_function || first.grouped_with.contains(&second.name))
 }
 
 async fn show_password(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {

@@ -9,7 +9,7 @@ use crate::records::Records;
 use crate::{Error, Volumes};
 
 impl Volumes {
-    /// Starts a backup of a volume and its function's other volumes.
+    /// Starts a backup of a volume and the rest of its [group](Volume::group).
     ///
     /// # Errors
     /// Fails if no backups are scheduled, the volume is unknown, or its node is down.
@@ -34,7 +34,7 @@ impl Volumes {
         .await
     }
 
-    /// Starts to move a volume and its function's other volumes.
+    /// Starts to move a volume and the rest of its [group](Volume::group).
     ///
     /// # Errors
     /// Fails if the volume is unknown or its node is down.

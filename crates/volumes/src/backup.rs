@@ -1,4 +1,4 @@
-//! Backs up a function's volumes. Runs on the node that stores them.
+//! Backs up a group of volumes. Runs on the node that stores them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ const DELETED_MAX: usize = 16;
 /// The number of peers that check whether they can read a new backup.
 const WITNESSES_MAX: usize = 4;
 
-/// One backup of a function's volumes.
+/// One backup of a group of volumes.
 struct GroupBackup<'a> {
     volumes: &'a Volumes,
     operation: &'a Arc<Operation>,

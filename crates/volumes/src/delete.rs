@@ -59,7 +59,14 @@ impl Volumes {
         retry_on_conflict!("the volumes", {
             let mut records = Records::read(store).await?;
             let volume = records.require(space, name)?.clone();
-            if let Some(function) = self.args.control.catalog.volumes().user_of(&volume).await? {
+            let users = self
+                .args
+                .control
+                .catalog
+                .volumes()
+                .users_of(&volume)
+                .await?;
+            if let Some(function) = users.first() {
                 return Err(Error::Conflict(format!(
                     "function {function} uses volume {name}: remove it from the function first"
                 )));

@@ -1,5 +1,5 @@
-//! Finds the volumes that one function currently mounts. The records alone are not enough, because a record keeps its
-//! `function_id` after the function drops the volume.
+//! Finds the volumes that are currently tied together by the functions that mount them. The records alone are not enough,
+//! because a record keeps a function after the function drops the volume.
 
 use config::retry_on_conflict;
 use protocol::Volume;
@@ -9,55 +9,48 @@ use crate::records::Records;
 use crate::{Error, Volumes};
 
 impl Volumes {
-    /// A volume, followed by the others that its function uses.
+    /// A volume, followed by the others that its functions use, and so on through every shared volume.
     pub(crate) async fn mounted_group(
         &self,
         records: &Records,
         volume: &Volume,
     ) -> Result<Vec<Volume>, Error> {
         let mut group = records.group(volume);
-        let unused = self.unused(&group).await?;
-        group.retain(|other| {
-            other == volume || !(unused.contains(volume) || unused.contains(other))
-        });
+        let current = self.with_current_users(&group).await?;
+        let mounted = current[0].group(&current);
+        group.retain(|volume| mounted.iter().any(|other| other.name == volume.name));
         Ok(group)
     }
 
-    /// Reads the records for a switch. Dropped volumes are first detached from their function, so that the switch fails
-    /// if the function mounts one of them again.
+    /// Reads the records for a switch. Functions that dropped a volume are first removed from its record, so that the
+    /// switch fails if they mount it again.
     pub(crate) async fn detach_unused(&self, operation: &Operation) -> Result<Records, Error> {
         let store = &*self.args.store;
         retry_on_conflict!("the volumes", {
             let mut records = Records::read(store).await?;
             let volume = records.find(&operation.space, &operation.name);
-            let unused = self
-                .unused(
-                    &volume
-                        .map(|volume| records.group(volume))
-                        .unwrap_or_default(),
-                )
-                .await?;
-            if unused.is_empty() {
+            let group = volume
+                .map(|volume| records.group(volume))
+                .unwrap_or_default();
+            let mut changed = self.with_current_users(&group).await?;
+            changed.retain(|volume| !group.contains(volume));
+            if changed.is_empty() {
                 return Ok(records);
             }
-            for volume in unused {
-                records.put(&Volume {
-                    function_id: None,
-                    ..volume
-                });
+            for volume in &changed {
+                records.put(volume);
             }
             records.commit(store).await?;
         })
     }
 
-    async fn unused(&self, group: &[Volume]) -> Result<Vec<Volume>, Error> {
+    async fn with_current_users(&self, group: &[Volume]) -> Result<Vec<Volume>, Error> {
         let catalog = &self.args.control.catalog;
-        let mut unused = Vec::new();
-        for volume in group {
-            if catalog.volumes().user_of(volume).await? != volume.function_id {
-                unused.push(volume.clone());
-            }
+        let mut volumes = group.to_vec();
+        for volume in &mut volumes {
+            let users = catalog.volumes().users_of(volume).await?;
+            volume.set_users(users);
         }
-        Ok(unused)
+        Ok(volumes)
     }
 }

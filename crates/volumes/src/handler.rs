@@ -63,7 +63,7 @@ impl Volumes {
                 encode(&self.password_files.find(&fingerprint).await?)
             }
             Request::FetchImage { volume, operation } => {
-                encode(&self.fetch_image(&volume, operation).await?)
+                encode(&self.fetch_image(&volume, &operation).await?)
             }
             Request::Import { label, operation } => encode(&self.import(&label, operation).await?),
             Request::Read { disk, offset } => self.transfers.read_chunk(&disk, offset).await?,

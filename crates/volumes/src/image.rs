@@ -1,4 +1,6 @@
-//! Pulls the function's image on the target node of a move or restore, while the function is still running.
+//! Pulls the functions' images on the target node of a move or restore, while the functions are still running.
+
+use std::collections::BTreeSet;
 
 use protocol::Volume;
 use providers::VolumeMount;
@@ -32,30 +34,35 @@ impl Volumes {
             format!("fetching the image on node {}", volume.node_name),
             0,
         );
-        let request = Request::FetchImage {
-            volume: volume.clone(),
-            operation: operation.view().id,
-        };
-        self.ask(&volume.node_id, &request).await
+        let mut fetched = BTreeSet::new();
+        for volume in &switch.after {
+            if volume.users().all(|id| fetched.contains(id)) {
+                continue;
+            }
+            fetched.extend(volume.users());
+            let request = Request::FetchImage {
+                volume: volume.clone(),
+                operation: operation.view().id,
+            };
+            self.ask::<()>(&volume.node_id, &request).await?;
+        }
+        Ok(())
     }
 
-    /// Pulls and unpacks the image by creating the volume's disk from it, then deletes that disk to make way for the
+    /// Pulls and unpacks the image of each of a volume's functions by creating the volume's disk from it, then deletes that disk to make way for the
     /// import.
-    pub(crate) async fn fetch_image(
-        &self,
-        volume: &Volume,
-        operation: String,
-    ) -> Result<(), Error> {
-        let Some(function) = self.function_of(volume) else {
-            return Ok(());
-        };
-        let mount = VolumeMount {
-            volume: copy_label(volume),
-            path: function.volumes[&volume.name].path.clone(),
-        };
-        let disks = self.disks()?;
-        self.transfers.begin_import(volume.disk.clone(), operation);
-        disks.create(&mount, &function).await?;
-        Ok(disks.delete(&volume.disk).await?)
+    pub(crate) async fn fetch_image(&self, volume: &Volume, operation: &str) -> Result<(), Error> {
+        for function in self.functions_of(std::slice::from_ref(volume)) {
+            let mount = VolumeMount {
+                volume: copy_label(volume),
+                path: function.volumes[&volume.name].path.clone(),
+            };
+            let disks = self.disks()?;
+            self.transfers
+                .begin_import(volume.disk.clone(), operation.to_owned());
+            disks.create(&mount, &function).await?;
+            disks.delete(&volume.disk).await?;
+        }
+        Ok(())
     }
 }

@@ -69,7 +69,7 @@ impl Volumes {
             let audit = self.find_incomplete(&own, &statuses, &mut incomplete);
             let _ = timeout(PROBE_TIMEOUT, Box::pin(audit)).await;
         }
-        own.sort_by_key(|volume| self.function_of(volume).is_none());
+        own.sort_by_key(|volume| self.functions_of(std::slice::from_ref(volume)).is_empty());
         for volume in own {
             let key = BackupState::key(&volume);
             let status = statuses.remove(&key).unwrap_or_default();

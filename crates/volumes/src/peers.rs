@@ -51,7 +51,7 @@ pub(crate) enum Request {
     Password {
         fingerprint: String,
     },
-    /// Pulls the image of the function that will mount this volume.
+    /// Pulls the images of the functions that will mount this volume.
     FetchImage {
         volume: Volume,
         operation: String,

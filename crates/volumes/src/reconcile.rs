@@ -52,6 +52,12 @@ impl Volumes {
                     self.transfers.finish_import(disk);
                     return Ok(self.disks()?.relabel(record).await?);
                 }
+                // Moves and backups take the host names from the record.
+                (Some(record), Some(label)) if lacks_hostnames(record, label) => {
+                    let mut record = record.clone();
+                    record.hostnames.extend(label.hostnames.clone());
+                    records.put(&record);
+                }
                 (Some(_), _) => return Ok(()),
                 (None, _) if is_deleted == Some(true) => {
                     self.args.control.volumes.revoke(disk).await?;
@@ -104,8 +110,15 @@ impl Volumes {
 
 pub(crate) fn is_reconciled(disk: &DiskStatus, volumes: &[Volume]) -> bool {
     volumes.iter().any(|volume| {
-        volume.disk == disk.volume.disk && volume.generation <= disk.volume.generation
+        volume.disk == disk.volume.disk
+            && volume.generation <= disk.volume.generation
+            && !lacks_hostnames(volume, &disk.volume)
     })
+}
+
+fn lacks_hostnames(record: &Volume, label: &Volume) -> bool {
+    let mut hostnames = label.hostnames.iter();
+    hostnames.any(|(id, hostname)| record.hostnames.get(id) != Some(hostname))
 }
 
 /// Builds the record for an unregistered disk. The disk keeps its volume name unless it is outdated, or newer or
@@ -149,6 +162,10 @@ mod tests {
             space: Space::default_space(),
             name: "d".repeat(64).parse().unwrap(),
             function_id: "db".parse().ok(),
+            shared_with: BTreeSet::new(),
+            first_starts: BTreeSet::new(),
+            hostnames: std::collections::BTreeMap::new(),
+            shared_resizes: None,
             size_mb: 16,
             node_id: NodeId::random(),
             node_name: "n1".into(),

@@ -1,6 +1,6 @@
 //! Reads volume records from the store, and changes them atomically.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use config::Store;
 use config::store::{Entry, Precondition, Transaction, Write};
@@ -125,15 +125,9 @@ impl Records {
         self.volumes.iter().find(|volume| volume.disk == *disk)
     }
 
-    /// A volume, followed by the others of its function on its node.
+    /// See [`Volume::group`].
     pub(crate) fn group(&self, volume: &Volume) -> Vec<Volume> {
-        let others = self.volumes.iter().filter(|other| {
-            other.function_id.is_some()
-                && other.name != volume.name
-                && (&other.space, &other.function_id, &other.node_id)
-                    == (&volume.space, &volume.function_id, &volume.node_id)
-        });
-        std::iter::once(volume).chain(others).cloned().collect()
+        volume.group(&self.volumes).into_iter().cloned().collect()
     }
 
     pub(crate) fn put(&mut self, volume: &Volume) {
@@ -255,6 +249,8 @@ pub(crate) fn set_aside(volume: &Volume, why: &str) -> Volume {
             .parse()
             .expect("the name has only valid characters, and at most 64"),
         function_id: None,
+        shared_with: BTreeSet::new(),
+        first_starts: BTreeSet::new(),
         generation: next_generation(volume),
         created_at_ms: support::clock::now_ms(),
         ..volume.clone()

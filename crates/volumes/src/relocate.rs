@@ -1,4 +1,4 @@
-//! Moves the volumes of a function from this node to another.
+//! Moves a group of volumes from this node to another.
 
 use std::sync::Arc;
 
@@ -40,17 +40,17 @@ impl Volumes {
             before: group,
             checks_quota: false,
         };
-        let mut hold = None;
+        let mut holds = Vec::new();
         let prepare = async {
             self.fetch_image_on_target(operation, &switch).await?;
-            hold = self
-                .stop_writer(operation, &switch.before, "its volume is being moved")
+            holds = self
+                .stop_writers(operation, &switch.before, "its volume is being moved")
                 .await?;
             self.copy_disks(operation, &mut switch).await
         };
         let prepared = Box::pin(prepare).await;
         self.finish_switch(operation, &switch, prepared).await?;
-        drop(hold);
+        drop(holds);
         for volume in &switch.after {
             operation.note(format!(
                 "moved volume {} from node {} to node {node}",

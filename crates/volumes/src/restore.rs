@@ -1,11 +1,12 @@
-//! Restores a function's volumes, or one volume under a new name. Runs on the volumes' node unless it is down.
+//! Restores a group of volumes, or one volume under a new name. Runs on the volumes' node unless it is down.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use backups::Location;
 use protocol::api::VolumeRestore;
-use protocol::{Failure, Volume};
+use protocol::{Failure, FunctionId, Volume};
 use support::clock::now_ms;
 use tokio::time::{Instant, sleep};
 
@@ -33,12 +34,6 @@ impl Volumes {
     ) -> Result<(), Error> {
         let records = self.detach_unused(operation).await?;
         let space = &operation.space;
-        if !is_admin {
-            // The function may have become privileged while this operation was queued. If that happens from now on, the volume's
-            // record changes and the switch fails.
-            let catalog = &self.args.control.catalog;
-            Box::pin(catalog.volumes().authorize(space, &operation.name)).await?;
-        }
         let group = match (&options.new_name, records.find(space, &operation.name)) {
             (Some(name), _) if records.find(space, name).is_some() => {
                 return Err(Error::Conflict(format!(
@@ -48,6 +43,12 @@ impl Volumes {
             (None, Some(volume)) => records.group(volume),
             _ => Vec::new(),
         };
+        if !is_admin {
+            // A function may have become privileged while this operation was queued. If that happens from now on, a record of
+            // the group changes and the switch fails. The check covers all volumes that the group's functions mount.
+            let catalog = &self.args.control.catalog;
+            Box::pin(catalog.volumes().authorize(space, &operation.name)).await?;
+        }
         let is_node_down = self
             .check_owner(group.first(), options.node_is_off.as_deref())
             .await?;
@@ -57,6 +58,9 @@ impl Volumes {
         let purpose = Purpose::Restore { is_admin };
         let plan = self.plan_restore(operation, options, group, found, is_node_down, purpose);
         let (mut switch, sources) = Box::pin(plan).await?;
+        if !options.replace_others {
+            require_no_other_functions(&switch)?;
+        }
         switch.checks_quota = !is_admin;
         // A member's copy belongs to members, even if the backup is from a time when the volume was privileged.
         for volume in &mut switch.after {
@@ -69,7 +73,7 @@ impl Volumes {
             .quota_guards(space, &switch.counted_for_quota())
             .await?;
         let password = self.password().await?;
-        let mut hold = None;
+        let mut holds = Vec::new();
         let prepare = async {
             self.fetch_image_on_target(operation, &switch).await?;
             for (volume, source) in switch.after.iter().zip(&sources) {
@@ -90,15 +94,15 @@ impl Volumes {
                     .await?;
                 Box::pin(self.remove_machine(operation, &switch.before[0])).await?;
             } else if !switch.before.is_empty() {
-                hold = self
-                    .stop_writer(operation, &switch.before, "its volume is being restored")
+                holds = self
+                    .stop_writers(operation, &switch.before, "its volume is being restored")
                     .await?;
             }
             Ok(())
         };
         let prepared = Box::pin(prepare).await;
         self.finish_switch(operation, &switch, prepared).await?;
-        drop(hold);
+        drop(holds);
         describe(operation, &switch, &sources);
         Ok(())
     }
@@ -160,15 +164,22 @@ impl Volumes {
         let mut replaced = Vec::new();
         for (index, source) in found.into_iter().enumerate() {
             let volume = match (group.get(index), &source) {
-                (Some(old), Some((_, marker))) => Volume {
-                    size_mb: old.size_mb.max(marker.volume.size_mb),
-                    is_initialized: true,
-                    ..old.clone()
-                },
+                (Some(old), Some((_, marker))) => {
+                    let mut hostnames = old.hostnames.clone();
+                    hostnames.extend(marker.volume.hostnames.clone());
+                    Volume {
+                        size_mb: old.size_mb.max(marker.volume.size_mb),
+                        is_initialized: true,
+                        hostnames,
+                        ..old.clone()
+                    }
+                }
                 (None, Some((_, marker))) => Volume {
                     space: operation.space.clone(),
                     name: options.new_name.as_ref().unwrap_or(&operation.name).clone(),
                     function_id: None,
+                    shared_with: BTreeSet::new(),
+                    first_starts: BTreeSet::new(),
                     is_initialized: true,
                     created_at_ms: now_ms(),
                     ..marker.volume.clone()
@@ -214,10 +225,9 @@ impl Volumes {
             Err(_) if prefers_beside => self.choose_node(None, &volumes, purpose).await?,
             chosen => chosen?,
         };
-        if let Some(function) = self
-            .function_of(&volumes[0])
-            .filter(|function| !function.may_run_on(&target.labels))
-        {
+        let mut misplaced = self.functions_of(&volumes);
+        misplaced.retain(|function| !function.may_run_on(&target.labels));
+        for function in misplaced {
             operation.note(format!(
                 "node {} lacks the labels of function {}: change its placement, and deploy",
                 target.name, function.function_id
@@ -317,6 +327,30 @@ impl Volumes {
         }
         Ok(())
     }
+}
+
+/// Rejects a switch that replaces an unshared volume of a function, unless the restore is of another such volume of that
+/// function. A shared volume can tie a database to uploads, and whoever restores the uploads may not expect to lose rows.
+fn require_no_other_functions(switch: &Switch) -> Result<(), Error> {
+    let Some(named) = switch.before.first() else {
+        return Ok(());
+    };
+    let replaced = || switch.replaced.iter().map(|(volume, _)| volume);
+    let is_foreign =
+        |volume: &Volume| volume.shared_with.is_empty() && !volume.users().eq(named.users());
+    if !replaced().any(is_foreign) {
+        return Ok(());
+    }
+    let describe = |volume: &Volume| {
+        let users: Vec<_> = volume.users().map(FunctionId::as_str).collect();
+        format!("{} (of {})", volume.name, users.join(" and "))
+    };
+    Err(Error::Conflict(format!(
+        "this restore would replace the volumes {}, some of which are unshared volumes of other functions: confirm \
+         with --yes (replaceOthers), or restore a copy of {} with --as (newName)",
+        replaced().map(describe).collect::<Vec<_>>().join(", "),
+        named.name
+    )))
 }
 
 async fn wait_for_rotation(agent: &machines::Agent) {

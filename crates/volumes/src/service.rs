@@ -1,5 +1,6 @@
 //! The state that all operations of a node share.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Weak};
 
@@ -112,15 +113,20 @@ impl Volumes {
             .collect()
     }
 
-    /// Returns the currently deployed function that mounts a volume.
-    pub(crate) fn function_of(&self, volume: &Volume) -> Option<Arc<Function>> {
+    /// Returns the currently deployed functions that mount any of these volumes, each once.
+    pub(crate) fn functions_of(&self, volumes: &[Volume]) -> Vec<Arc<Function>> {
         let registry = self.args.control.registry.get();
-        let registered = registry.in_service(&volume.space, volume.function_id.as_ref()?)?;
-        let function = &registered.function;
-        function
-            .volumes
-            .contains_key(&volume.name)
-            .then(|| Arc::clone(function))
+        let mut functions = BTreeMap::new();
+        for volume in volumes {
+            let users = volume.users();
+            for registered in users.filter_map(|id| registry.in_service(&volume.space, id)) {
+                let function = &registered.function;
+                if function.volumes.contains_key(&volume.name) {
+                    functions.insert(&function.function_id, Arc::clone(function));
+                }
+            }
+        }
+        functions.into_values().collect()
     }
 }
 

@@ -1,4 +1,4 @@
-//! The steps that moves and restores share: choosing a node, stopping the writer, and giving the records their new disks.
+//! The steps that moves and restores share: choosing a node, stopping the writers, and giving the records their new disks.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,7 +23,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// An atomic change that points volume records at new disks.
 pub(crate) struct Switch {
-    /// The volumes of one function as they were read; none if the names are new.
+    /// The volumes of one group as they were read; none if the names are new.
     pub(crate) before: Vec<Volume>,
     /// The records with their new disks.
     pub(crate) after: Vec<Volume>,
@@ -135,7 +135,7 @@ impl Volumes {
         reports
             .sort_by_key(|report| std::cmp::Reverse(report.available_bytes.as_ref().ok().copied()));
         let drained = self.args.control.catalog.drains().marks().await?.names;
-        let function = self.function_of(&volumes[0]);
+        let functions = self.functions_of(volumes);
         let registered = self.registered();
         let mut rejections = Vec::new();
         for report in reports {
@@ -144,16 +144,17 @@ impl Volumes {
                 .iter()
                 .filter(|volume| volume.node_id == report.id);
             let needed = purpose.required_mb(volumes, stored) << 20;
-            let why = match (&report.available_bytes, &function) {
+            let misplaced = functions
+                .iter()
+                .find(|function| !function.may_run_on(&report.labels));
+            let why = match (&report.available_bytes, misplaced) {
                 (Err(error), _) => format!("cannot store volumes: {error}"),
                 (Ok(bytes), _) if *bytes < needed => format!(
                     "has {} of disk space available, expected at least {}",
                     ByteSize(*bytes),
                     ByteSize(needed)
                 ),
-                (_, Some(function))
-                    if is_other && checks_labels && !function.may_run_on(&report.labels) =>
-                {
+                (_, Some(function)) if is_other && checks_labels => {
                     format!(
                         "lacks the labels {:?} of function {}",
                         function.placement, function.function_id
@@ -171,22 +172,23 @@ impl Volumes {
         )))
     }
 
-    /// Stops the instance that writes to these local volumes. After the hold is dropped, a new start needs the store's
+    /// Stops the instances that write to these local volumes. After the holds are dropped, a new start needs the store's
     /// confirmation.
-    pub(crate) async fn stop_writer(
+    pub(crate) async fn stop_writers(
         &self,
         operation: &Operation,
         group: &[Volume],
         reason: &'static str,
-    ) -> Result<Option<VolumeHold>, Error> {
+    ) -> Result<Vec<VolumeHold>, Error> {
         let local = &self.args.control.volumes;
-        let mut hold = None;
-        if let Some(function) = &group[0].function_id {
-            operation.step(format!("stopping function {function}"), 0);
-            hold = Some(local.hold(&group[0].space, function, reason)?);
+        let functions: BTreeSet<_> = group.iter().flat_map(Volume::users).collect();
+        let mut holds = Vec::new();
+        for function in &functions {
+            holds.push(local.hold(&group[0].space, function, reason)?);
         }
         let stopped = async {
-            if let Some(hold) = &hold {
+            for (function, hold) in functions.iter().zip(&holds) {
+                operation.step(format!("stopping function {function}"), 0);
                 hold.stopped().await;
             }
             while self.local_disks().await?.iter().any(|disk| {
@@ -205,10 +207,10 @@ impl Volumes {
         for volume in group {
             local.revoke(&volume.disk).await?;
         }
-        Ok(hold)
+        Ok(holds)
     }
 
-    /// Commits the switch if `prepared` is `Ok`, and otherwise deletes the new disks. The caller must keep its hold
+    /// Commits the switch if `prepared` is `Ok`, and otherwise deletes the new disks. The caller must keep its holds
     /// until this returns.
     pub(crate) async fn finish_switch(
         &self,

@@ -6,6 +6,7 @@ pub(crate) mod fixture;
 mod privileges;
 mod restore;
 mod runtime;
+mod sharing;
 mod store;
 mod switch;
 mod verify;

@@ -55,15 +55,18 @@ impl Volumes {
         nodes.retain(|node| volumes.iter().any(|volume| volume.node_id == *node));
         let reports: Vec<NodeReport> = self.ask_each(&nodes, &Request::Report).await;
         for volume in &mut volumes {
-            volume.function_id = self
-                .function_of(volume)
+            let functions = self.functions_of(std::slice::from_ref(volume));
+            let ids = functions
+                .iter()
                 .map(|function| function.function_id.clone());
+            volume.set_users(ids.collect());
         }
         let describe = |volume: &Volume| {
             let status = statuses
                 .remove(&BackupState::key(volume))
                 .unwrap_or_default();
-            let mut view = view(volume.clone(), &status, &reports);
+            let group = volume.group(&volumes);
+            let mut view = view(&group, &status, &reports);
             view.problems = if self.args.backups.is_some() {
                 let report = reports.iter().find(|report| report.id == volume.node_id);
                 let disk = report.and_then(|report| disk_of(&report.disks, volume));
@@ -72,7 +75,7 @@ impl Volumes {
                     created_at_ms: volume.created_at_ms,
                     inodes: disk.and_then(|disk| disk.inodes),
                     damage: disk.and_then(|disk| disk.damage),
-                    restore_mb: restore_mb(volume, &volumes),
+                    restore_mb: group.iter().map(|member| u64::from(member.size_mb)).sum(),
                     available_bytes: report.and_then(|report| report.idle_available_bytes),
                     now_ms: now_ms(),
                 };
@@ -86,16 +89,9 @@ impl Volumes {
     }
 }
 
-/// Returns the size of a volume and of those that are restored with it.
-fn restore_mb(volume: &Volume, all: &[Volume]) -> u64 {
-    let group = all.iter().filter(|other| {
-        (&other.space, &other.function_id) == (&volume.space, &volume.function_id)
-            && (other.function_id.is_some() || other.name == volume.name)
-    });
-    group.map(|volume| u64::from(volume.size_mb)).sum()
-}
-
-fn view(volume: Volume, status: &BackupState, reports: &[NodeReport]) -> VolumeView {
+/// Describes the first volume of a group.
+fn view(group: &[&Volume], status: &BackupState, reports: &[NodeReport]) -> VolumeView {
+    let volume = group[0].clone();
     let report = reports.iter().find(|report| report.id == volume.node_id);
     let disk = report.and_then(|report| disk_of(&report.disks, &volume));
     let mut operations = reports.iter().flat_map(|report| &report.operations);
@@ -112,6 +108,8 @@ fn view(volume: Volume, status: &BackupState, reports: &[NodeReport]) -> VolumeV
         space: volume.space,
         name: volume.name,
         function_id: volume.function_id,
+        shared_with: volume.shared_with.into_iter().collect(),
+        grouped_with: group[1..].iter().map(|other| other.name.clone()).collect(),
         node: report.map_or(volume.node_name, |report| report.name.clone()),
         size_mb: disk.map_or(volume.size_mb, |disk| disk.volume.size_mb),
         used_bytes: disk.map(|disk| disk.used_bytes),

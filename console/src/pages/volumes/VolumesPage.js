@@ -18,7 +18,7 @@ const MIB = 2 ** 20;
 /** @type {Column<Api['VolumeView']>[]} */
 const COLUMNS = [
   { title: 'Name', cell: (row) => row.name },
-  { title: 'Function', cell: (row) => (row.functionId ? html`<${FunctionLink} ...${row} />` : '–') },
+  { title: 'Function', cell: renderFunctions },
   { title: 'Node', cell: (row) => row.node },
   {
     title: 'State',
@@ -54,6 +54,13 @@ export function VolumesPage({ space }) {
       ${problems.length > 0 && html`<${Card} title="Needs attention"><ul class="list">${problems.map(renderProblem)}</ul><//>`}
     <//>
   `;
+}
+
+/** @param {Api['VolumeView']} volume */
+function renderFunctions({ space, functionId, sharedWith = [] }) {
+  if (!functionId) return '–';
+  const link = (/** @type {string} */ id) => html`<${FunctionLink} space=${space} functionId=${id} />`;
+  return html`${link(functionId)}${sharedWith.map((id) => html`, ${link(id)}`)}`;
 }
 
 /** @param {Api['VolumeView']} volume */

@@ -3,8 +3,8 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytesize::ByteSize;
-use protocol::VolumeName;
 use protocol::api::{VolumeBackups, VolumeList, VolumeView};
+use protocol::{FunctionId, VolumeName};
 use reqwest::StatusCode;
 use url::form_urlencoded;
 
@@ -45,17 +45,17 @@ pub(super) async fn volumes(
         )?);
     }
     let rows = volumes.iter().map(|volume| {
+        let functions = volume.function_id.iter().chain(&volume.shared_with);
         [
             if all {
                 format!("{}/{}", volume.space, volume.name)
             } else {
                 volume.name.to_string()
             },
-            volume
-                .function_id
-                .as_ref()
-                .map(ToString::to_string)
-                .unwrap_or_default(),
+            functions
+                .map(FunctionId::as_str)
+                .collect::<Vec<_>>()
+                .join(","),
             volume.node.clone(),
             volume.state.as_str().to_owned(),
             volume

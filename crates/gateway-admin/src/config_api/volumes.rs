@@ -139,7 +139,7 @@ async fn list_backups(
     Ok(JsonLine(VolumeBackups { backups }))
 }
 
-/// Back up a volume, together with its function's other volumes.
+/// Back up a volume, together with its functions' other volumes.
 #[utoipa::path(
     post,
     path = "/v1/spaces/{space}/volumes/{name}/backups",
@@ -165,9 +165,10 @@ async fn back_up(
     ))
 }
 
-/// Restore a volume from a backup, together with its function's other volumes.
+/// Restore a volume from a backup, together with its functions' other volumes.
 ///
-/// The replaced data is kept as a volume with a different name.
+/// The replaced data is kept as a volume with a different name. Without `replaceOthers`, the operation fails before it
+/// changes anything if a shared volume would make it replace an unshared volume of another function.
 #[utoipa::path(
     post,
     path = "/v1/spaces/{space}/volumes/{name}/restore",
@@ -189,13 +190,14 @@ async fn restore(
     note: AuditNote,
     request: Request,
 ) -> Result<Accepted, Error> {
-    let expected = r#"{"backup"?: NUMBER, "newName"?: NAME, "node"?: NODE, "nodeIsOff"?: NODE, "from"?: LOCATION}"#;
+    let expected = r#"{"backup"?: NUMBER, "newName"?: NAME, "node"?: NODE, "nodeIsOff"?: NODE, "from"?: LOCATION, "replaceOthers"?: BOOLEAN}"#;
     let wanted: VolumeRestore = read_json(&shared, request, expected).await?;
     note.detail("backup", wanted.backup);
     note.detail("newName", &wanted.new_name);
     note.detail("node", &wanted.node);
     note.detail("nodeIsOff", &wanted.node_is_off);
     note.detail("from", &wanted.from);
+    note.detail("replaceOthers", wanted.replace_others.then_some(true));
     authorize_source(&shared, &caller, wanted.from.as_deref())?;
     if wanted.node.is_some() || wanted.node_is_off.is_some() {
         require_admin(&caller)?;
@@ -213,9 +215,9 @@ async fn restore(
     ))
 }
 
-/// Move a volume to another node, together with its function's other volumes.
+/// Move a volume to another node, together with its functions' other volumes.
 ///
-/// The function is down during the copy. Requires an admin.
+/// The functions are down during the copy. Requires an admin.
 #[utoipa::path(
     post,
     path = "/v1/spaces/{space}/volumes/{name}/move",

@@ -75,21 +75,7 @@ impl Cluster {
             dir,
         };
         for name in ["data", "wal", "dropped"] {
-            let volume = Volume {
-                space: Space::default_space(),
-                name: name.parse().unwrap(),
-                function_id: "db".parse().ok(),
-                size_mb: 16,
-                node_id: "n1".parse().unwrap(),
-                node_name: "n1".into(),
-                disk: DiskId::random(),
-                generation: 1,
-                is_initialized: true,
-                is_privileged: false,
-                created_at_ms: 0,
-            };
-            cluster.table.lock().insert(&volume, format!("{name}\n"));
-            cluster.put(&volume).await;
+            cluster.add_volume(name, &["db"]).await;
         }
         cluster.put_function(json!({})).await;
         Box::pin(cluster.start_node("n1", "n2")).await;
@@ -97,6 +83,18 @@ impl Cluster {
         cluster.schedule(360, 7).await;
         cluster.assert_in_service().await;
         cluster
+    }
+
+    /// Stores a volume of these functions, with a disk on `n1`.
+    pub(super) async fn add_volume(&self, name: &str, users: &[&str]) {
+        let record = json!({
+            "space": "default", "name": name, "sizeMb": 16, "nodeId": "n1", "nodeName": "n1", "disk": DiskId::random(),
+            "generation": 1, "isInitialized": true, "createdAtMs": 0,
+        });
+        let mut volume: Volume = serde_json::from_value(record).unwrap();
+        volume.set_users(users.iter().map(|id| id.parse().unwrap()).collect());
+        self.table.lock().insert(&volume, format!("{name}\n"));
+        self.put(&volume).await;
     }
 
     pub(super) async fn put(&self, record: &impl Record) {
@@ -251,7 +249,7 @@ impl Cluster {
             table
                 .disks
                 .iter()
-                .filter(|(_, disk)| disk.writer.is_some())
+                .filter(|(_, disk)| disk.is_in_use())
                 .map(|(id, _)| id)
                 .eq(&expected)
         })

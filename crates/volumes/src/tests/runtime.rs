@@ -8,7 +8,9 @@ use boxed_async::boxed_async;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
-use protocol::{DiskId, Function, InstanceId, Invocation, NodeId, Phases, Reply, Volume};
+use protocol::{
+    DiskId, Function, FunctionId, InstanceId, Invocation, NodeId, Phases, Reply, Volume,
+};
 use providers::fake::FakeProvider;
 use providers::{
     DiskArchive, DiskSnapshot, DiskStatus, Disks, Error, FoundInstance, Invoke, Launch, LaunchSpec,
@@ -35,7 +37,14 @@ pub(super) struct DiskTable {
 pub(super) struct Disk {
     pub(super) label: Volume,
     pub(super) content: String,
-    pub(super) writer: Option<InstanceId>,
+    /// The instances that have mounted the disk, each with its function.
+    pub(super) writers: BTreeMap<InstanceId, FunctionId>,
+}
+
+impl Disk {
+    pub(super) fn is_in_use(&self) -> bool {
+        !self.writers.is_empty()
+    }
 }
 
 impl DiskTable {
@@ -43,14 +52,14 @@ impl DiskTable {
         let disk = Disk {
             label: volume.clone(),
             content,
-            writer: None,
+            writers: BTreeMap::new(),
         };
         assert!(self.disks.insert(volume.disk.clone(), disk).is_none());
     }
 
     /// Appends a unique line to each mounted disk.
     pub(super) fn write(&mut self) {
-        for disk in self.disks.values_mut().filter(|disk| disk.writer.is_some()) {
+        for disk in self.disks.values_mut().filter(|disk| disk.is_in_use()) {
             let line = format!("write {}\n", self.writes.len());
             disk.content.push_str(&line);
             self.writes.push((disk.label.name.to_string(), line));
@@ -125,7 +134,7 @@ impl Disks for FakeDisks {
     }
 
     async fn delete(&self, id: &DiskId) -> Result<(), Error> {
-        if let Ok(is_in_use) = self.with_disk(id, |disk| disk.writer.is_some()) {
+        if let Ok(is_in_use) = self.with_disk(id, |disk| disk.is_in_use()) {
             if is_in_use {
                 return Err(Error::unreachable("the disk is in use"));
             }
@@ -138,7 +147,8 @@ impl Disks for FakeDisks {
         let status = |disk: &Disk| DiskStatus {
             volume: disk.label.clone(),
             used_bytes: disk.content.len() as u64,
-            is_in_use: disk.writer.is_some(),
+            is_in_use: disk.is_in_use(),
+            users: disk.writers.values().cloned().collect(),
             inodes: None,
             damage: None,
         };
@@ -166,17 +176,27 @@ pub(super) struct FakeRuntime {
 impl Launch for FakeRuntime {
     async fn start(&self, spec: LaunchSpec) -> Result<LaunchedInstance, Error> {
         let instance = self.provider.start(spec.clone()).await?;
-        let has_writer = self
-            .disks
-            .table
-            .lock()
-            .disks
-            .values()
-            .any(|disk| disk.writer.is_some());
+        let id = &spec.function.function_id;
+        // Only another function may be running, and only on this node and on the same copy of each volume.
+        let is_conflict = |disk: &Disk| {
+            let label = &disk.label;
+            let mut mounts = spec.volumes.iter().map(|mount| &mount.volume);
+            disk.writers.values().any(|writer| writer == id)
+                || label.node_id != self.disks.node
+                || mounts.any(|volume| volume.name == label.name && volume.disk != label.disk)
+        };
+        let has_writer = {
+            let table = self.disks.table.lock();
+            table
+                .disks
+                .values()
+                .filter(|disk| disk.is_in_use())
+                .any(is_conflict)
+        };
         for VolumeMount { volume, .. } in &spec.volumes {
             self.disks.with_disk(&volume.disk, |disk| {
                 disk.label = volume.clone();
-                disk.writer = Some(instance.id.clone());
+                disk.writers.insert(instance.id.clone(), id.clone());
             })?;
         }
         let mut table = self.disks.table.lock();
@@ -190,8 +210,9 @@ impl Launch for FakeRuntime {
         let mut table = self.disks.table.lock();
         table.write();
         for disk in table.disks.values_mut() {
-            disk.writer
-                .take_if(|writer| writer == id && disk.label.node_id == self.disks.node);
+            if disk.label.node_id == self.disks.node {
+                disk.writers.remove(id);
+            }
         }
         Ok(())
     }

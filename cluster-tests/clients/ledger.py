@@ -1,16 +1,20 @@
 """A web server of the scenario `life`. POST /KEY commits a row and answers with its number; GET / lists all rows.
 
-The argument is the database: `postgres` at db.internal, or `sqlite` in /data.
+The argument is the database: `postgres` at db.internal, or `sqlite` or `uploads` in /data. With `indexer`, this is instead
+a worker that shares the volume of `uploads` and indexes its rows. That server lists its rows only once all are indexed.
 """
 
 import os
 import signal
 import socketserver
 import sys
+import time
 from contextlib import closing
 from http.server import BaseHTTPRequestHandler
 
-IS_SQLITE = sys.argv[1] == "sqlite"
+ROLE = sys.argv[1]
+IS_SQLITE = ROLE != "postgres"
+UNINDEXED = "SELECT number FROM entries EXCEPT SELECT number FROM indexed_entries"
 if IS_SQLITE:
     import sqlite3
 else:
@@ -30,7 +34,10 @@ def query(statement):
 
 class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
-        self.answer("SELECT number, key FROM entries")
+        if ROLE == "uploads" and query(UNINDEXED):
+            self.send_error(503, "the worker has not indexed all rows")
+        else:
+            self.answer("SELECT number, key FROM entries")
 
     def do_POST(self):
         self.answer(f"INSERT INTO entries (key) VALUES ('{self.path[1:]}') RETURNING number, key")
@@ -50,9 +57,13 @@ if os.environ["RELEASE"] == "broken":
     sys.exit("this release is broken")
 if IS_SQLITE:
     query("CREATE TABLE IF NOT EXISTS entries (number integer PRIMARY KEY, key text)")
+    query("CREATE TABLE IF NOT EXISTS indexed_entries (number integer PRIMARY KEY)")
     assert query("PRAGMA integrity_check") == [("ok",)]
 if "migrate" in sys.argv:
     query("CREATE TABLE IF NOT EXISTS entries (number serial PRIMARY KEY, key text)")
 else:
     signal.signal(signal.SIGINT, lambda *_: os._exit(0))
+    while ROLE == "indexer":
+        query(f"INSERT INTO indexed_entries {UNINDEXED}")
+        time.sleep(1)
     socketserver.ThreadingTCPServer(("", int(os.environ["PORT"])), Handler).serve_forever()

@@ -44,11 +44,12 @@ pub(super) enum Check {
     TokenIsRequired,
     RowsStay,
     OneWriter,
+    SharedOnOneNode,
     WriteSucceeds,
     DatabaseKeepsRunning,
 }
 
-pub(super) const PROMISES: [(Check, &str); 25] = [
+pub(super) const PROMISES: [(Check, &str); 26] = [
     (
         Check::TokenIsRequired,
         "the site serves nobody without a token, and a CI job stays in its space",
@@ -125,7 +126,14 @@ pub(super) const PROMISES: [(Check, &str); 25] = [
         Check::RowsStay,
         "PostgreSQL and SQLite keep each acknowledged row",
     ),
-    (Check::OneWriter, "a volume never has two writers"),
+    (
+        Check::OneWriter,
+        "a function never has two instances on a volume",
+    ),
+    (
+        Check::SharedOnOneNode,
+        "a shared volume is never in use on two nodes",
+    ),
     (
         Check::WriteSucceeds,
         "writes fail only during a fault, a drain, a move, or a release of PostgreSQL",
@@ -210,6 +218,7 @@ impl Check {
         match self {
             Self::GroupKeepsOrder => Some(Feature::Groups),
             Self::TokenIsRequired => Some(Feature::Oidc),
+            Self::SharedOnOneNode => Some(Feature::SharedVolumes),
             Self::RowsStay | Self::OneWriter | Self::WriteSucceeds | Self::DatabaseKeepsRunning => {
                 Some(Feature::Volumes)
             }

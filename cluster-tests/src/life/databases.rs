@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::checks::Check;
 use super::checks::databases::{Cause, Write};
-use super::ledger::{BROKEN, DATABASES, Ledger};
+use super::ledger::{BROKEN, Ledger};
 use super::plan::{Action, Step};
 use super::{Life, SETTLED, now_ms};
 use crate::api::send;
@@ -44,28 +44,29 @@ impl Life {
         for detector in &ledger.detectors {
             let starts = detector.take_starts();
             self.history.lock().databases.starts.extend(starts);
+            let mut sharers = ledger.sharers().iter();
+            let is_sharer = sharers.any(|sharer| sharer.function == detector.function);
+            let script = format!("mkdir -p /data; {}", detector.announcement());
             // A command runs beside the instance, with its variables and without its volume.
-            let words = [
-                "run",
-                detector.function,
-                "--",
-                "sh",
-                "-c",
-                &detector.announcement(),
-            ];
+            let words = ["run", detector.function, "--", "sh", "-c", &script];
             first.hearth_in(dir, &words).await.assert_ok();
             let seen = detector.take_starts();
             assert!(
                 seen.iter().any(|start| start.containers == 2),
                 "the detector misses a second container: {seen:?}"
             );
+            assert!(
+                !is_sharer || seen.iter().any(|start| start.shared_copies == 2),
+                "the detector misses a second copy of the shared volume: {seen:?}"
+            );
         }
     }
 
     /// Writes to each database through each machine.
     pub(super) async fn write_rows(&self, stop: &CancellationToken) {
-        let machines = (0..self.machines.len()).filter(|_| self.ledger.is_some());
-        let pairs = machines.flat_map(|machine| DATABASES.map(|database| (machine, database)));
+        let databases = self.ledger.iter().flat_map(|ledger| &ledger.databases);
+        let pairs = databases
+            .flat_map(|&database| (0..self.machines.len()).map(move |machine| (machine, database)));
         let clients = pairs.map(|(machine, database)| self.write_through(machine, database, stop));
         join_all(Vec::from_iter(clients)).await;
     }
@@ -129,7 +130,7 @@ impl Life {
         }
     }
 
-    /// Backs up both volumes, or moves each to another machine.
+    /// Backs up all volumes, or moves each to another machine.
     pub(super) async fn operate_volumes(&self, step: Step) {
         let machine = &self.machines[step.machine];
         for (index, volume) in (step.machine..).zip(self.list_volumes(machine).await) {
@@ -165,7 +166,7 @@ impl Life {
         let (Some(ledger), [first, ..]) = (&self.ledger, &self.machines) else {
             return;
         };
-        for database in DATABASES {
+        for &database in &ledger.databases {
             let read = || request(first, Method::GET, database, "/");
             let rows = eventually(&format!("{database} lists its rows"), SETTLED, read).await;
             self.history.lock().databases.tables.insert(database, rows);
@@ -185,7 +186,7 @@ impl Life {
         if !volumes
             .iter()
             .map(|volume| volume.name.as_str())
-            .eq(DATABASES)
+            .eq(ledger.databases.iter().copied())
         {
             let fault = format!("after the application, the volumes are {volumes:?}");
             self.history.lock().broken.push((Check::RowsStay, fault));

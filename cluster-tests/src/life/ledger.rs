@@ -1,5 +1,5 @@
 //! The files of the application `ledger`: the worker `db` with PostgreSQL, the web server `postgres` that writes to it, and the web
-//! server `sqlite` with its own volume.
+//! server `sqlite` with its own volume. The web server `uploads` shares a volume with the worker `indexer`.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -7,11 +7,8 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
-use super::writers::WriterDetector;
+use super::writers::{WriterDetector, shared_marker};
 use crate::images::Image;
-
-/// The names of the web servers, and of the volumes with their rows.
-pub(super) const DATABASES: [&str; 2] = ["postgres", "sqlite"];
 
 /// What a function of a broken release prints.
 pub(super) const BROKEN: &str = "this release is broken";
@@ -21,29 +18,47 @@ const PROGRAM: &str = include_str!("../../clients/ledger.py");
 #[derive(Debug)]
 pub(super) struct Ledger {
     pub(super) dir: PathBuf,
-    /// For `db` and `sqlite`.
-    pub(super) detectors: [WriterDetector; 2],
+    /// The names of the web servers, and of the volumes with their rows.
+    pub(super) databases: Vec<&'static str>,
+    /// For `db` and `sqlite`, and then for the functions that share a volume, if the nodes support that.
+    pub(super) detectors: Vec<WriterDetector>,
 }
 
 impl Ledger {
-    pub(super) async fn create(site: &Path, address: Ipv4Addr) -> Self {
+    pub(super) async fn create(site: &Path, address: Ipv4Addr, has_shared_volume: bool) -> Self {
         let dir = site.join("ledger");
         fs::create_dir(&dir).expect("make the directory of the application");
-        let detectors = [
-            WriterDetector::start("db", &dir, address).await,
-            WriterDetector::start("sqlite", &dir, address).await,
-        ];
-        Self { dir, detectors }
+        let mut databases = vec!["postgres", "sqlite"];
+        let mut functions = vec!["db", "sqlite"];
+        if has_shared_volume {
+            databases.push("uploads");
+            functions.extend(["uploads", "indexer"]);
+        }
+        let mut detectors = Vec::new();
+        for function in functions {
+            detectors.push(WriterDetector::start(function, &dir, address).await);
+        }
+        Self {
+            dir,
+            databases,
+            detectors,
+        }
+    }
+
+    /// The detectors of the functions that share a volume.
+    pub(super) fn sharers(&self) -> &[WriterDetector] {
+        &self.detectors[2..]
     }
 
     /// Gives `db`, `sqlite` and `postgres` a release each. With `broken`, the first two do not start, and the last one's migration fails.
+    /// The functions that share a volume get the release of `sqlite`.
     pub(super) fn write_manifest(&self, [db, sqlite, postgres]: [&str; 3]) {
         let image = Image::Ledger.name();
-        let [announce_db, announce_sqlite] =
-            self.detectors.each_ref().map(WriterDetector::announcement);
-        let [db_marker, sqlite_marker] = self.detectors.each_ref().map(|detector| &detector.marker);
+        let unshared = [&self.detectors[0], &self.detectors[1]];
+        let [announce_db, announce_sqlite] = unshared.map(WriterDetector::announcement);
+        let [db_marker, sqlite_marker] = unshared.map(|detector| &detector.marker);
         let program = json!(PROGRAM);
-        let manifest = format!(
+        let mut manifest = format!(
             r#"app = "ledger"
 
 [functions.db]
@@ -72,6 +87,25 @@ env.RELEASE = "{postgres}"
 scaling.min = 2
 "#
         );
+        let shared_marker = shared_marker(&self.dir);
+        let kinds = [r#"domains = ["uploads.example.com"]"#, "worker = true"];
+        for (detector, kind) in self.sharers().iter().zip(kinds) {
+            let WriterDetector {
+                function, marker, ..
+            } = detector;
+            let announce = detector.announcement();
+            manifest += &format!(
+                r#"
+[functions.{function}]
+image.from = "{image}"
+{kind}
+command = ["sh", "-c", '{announce} && exec python3 -c "$0" {function}', {program}]
+env = {{ RELEASE = "{sqlite}", OWNER = "{marker}", SHARED = "{shared_marker}" }}
+limits.memoryMb = 128
+volumes.uploads = {{ path = "/data", sizeMb = 32, shared = true }}
+"#
+            );
+        }
         fs::write(self.dir.join("hearth.toml"), manifest).expect("write the manifest");
     }
 }

@@ -2,10 +2,11 @@
 //!
 //! Before touching its volume, each instance connects to the test process and waits while the test counts the
 //! function's containers. If two instances overlap, however briefly, the earlier one is alive when the later one
-//! starts, so no overlap is missed.
+//! starts, so no overlap is missed. In the same way, it counts the copies of the shared volume that are in use.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -35,6 +36,8 @@ pub(crate) struct Start {
     pub(super) at_ms: u64,
     /// With the one that starts.
     pub(super) containers: usize,
+    /// How many different directories the containers with the [`shared_marker`] see as their volume.
+    pub(super) shared_copies: usize,
 }
 
 impl WriterDetector {
@@ -44,6 +47,7 @@ impl WriterDetector {
             .await
             .expect("listen for instances");
         let marker = format!("{}/{function}/", dir.display());
+        let of_sharers = shared_marker(dir);
         let stop = CancellationToken::new();
         let starts = Arc::<Mutex<Vec<Start>>>::default();
         let detector = Self {
@@ -61,6 +65,7 @@ impl WriterDetector {
                     function,
                     at_ms: now_ms(),
                     containers,
+                    shared_copies: count_copies(&of_sharers),
                 });
                 // The instance may have been killed since.
                 let _ = stream.write_all(b"counted").await;
@@ -84,6 +89,19 @@ impl WriterDetector {
     pub(super) fn is_running(&self) -> bool {
         count_containers(&self.marker) > 0
     }
+}
+
+/// The text that all functions with the shared volume have in a variable.
+pub(super) fn shared_marker(dir: &Path) -> String {
+    format!("{}/shared-volume/", dir.display())
+}
+
+/// Each machine has a copy of its own, so a volume that is in use on two machines shows as two directories.
+fn count_copies(marker: &str) -> usize {
+    let processes = with_environment(marker);
+    let ids = processes.iter().filter_map(|line| line.split(' ').next());
+    let dirs = ids.filter_map(|id| std::fs::metadata(format!("/proc/{id}/root/data")).ok());
+    BTreeSet::from_iter(dirs.map(|dir| (dir.dev(), dir.ino()))).len()
 }
 
 /// All machines share this kernel, and each container has a namespace of processes.

@@ -107,6 +107,9 @@ impl History {
         let mut started = BTreeSet::new();
         for start in &databases.starts {
             let span = start.at_ms..start.at_ms;
+            if start.shared_copies > 1 {
+                broken.push((Check::SharedOnOneNode, format!("{start:?}")));
+            }
             if start.containers > 1 {
                 broken.push((Check::OneWriter, format!("{start:?}")));
             } else if !started.insert(start.function)
@@ -142,7 +145,7 @@ mod tests {
 
     #[test]
     fn fault_excuses_neither_lost_rows_nor_two_writers() {
-        let broken = |rows: [&str; 2], containers| {
+        let broken = |rows: [&str; 2], containers, shared_copies| {
             let writes = rows.map(|row| Write {
                 database: "sqlite",
                 span: 1..2,
@@ -158,6 +161,7 @@ mod tests {
                         function: "sqlite",
                         at_ms: 1,
                         containers,
+                        shared_copies,
                     }],
                     writes: writes.into(),
                     tables: [("sqlite", "1 a\n2 b\n3 unacknowledged\n".to_owned())].into(),
@@ -172,11 +176,12 @@ mod tests {
                     .map(|violation| violation.0),
             )
         };
-        assert_eq!(broken(["1 a", "2 b"], 1), []);
-        assert_eq!(broken(["1 a", "2 b"], 2), [Check::OneWriter]);
-        assert_eq!(broken(["1 a", "4 c"], 1), [Check::RowsStay]);
+        assert_eq!(broken(["1 a", "2 b"], 1, 1), []);
+        assert_eq!(broken(["1 a", "2 b"], 1, 2), [Check::SharedOnOneNode]);
+        assert_eq!(broken(["1 a", "2 b"], 2, 1), [Check::OneWriter]);
+        assert_eq!(broken(["1 a", "4 c"], 1, 1), [Check::RowsStay]);
         assert_eq!(
-            broken(["1 a", "1 c"], 1),
+            broken(["1 a", "1 c"], 1, 1),
             [Check::RowsStay, Check::OneWriter]
         );
     }

@@ -194,7 +194,7 @@ impl DeliveryInvoker {
         }
         self.call_and_notify(attempt, read(delivery)?, member.as_deref())
             .await?;
-        overlap::end_run(self.emitter.jobs(), delivery).await;
+        overlap::end_run(self.emitter.jobs(), delivery, overlap::RunEnd::Succeeded).await;
         if let Some(member) = member {
             let retry_for = self.emitter.executions().settings().record_timeout;
             Box::pin(member.succeed(retry_for)).await?;
@@ -216,7 +216,8 @@ impl DeliveryInvoker {
             GroupAdmission::Stale => return Ok(false),
             GroupAdmission::Failed(_) => return Ok(true),
         };
-        overlap::end_run(self.emitter.jobs(), &leased.delivery).await;
+        let end = overlap::RunEnd::Failed(failure);
+        overlap::end_run(self.emitter.jobs(), &leased.delivery, end).await;
         self.notify_failure(leased, failure).await?;
         if let Some(member) = member {
             member.fail(reason).await?;

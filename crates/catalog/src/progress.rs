@@ -48,6 +48,27 @@ pub struct FiredSlot {
     pub node: String,
 }
 
+/// The last finished run of a schedule, if it failed. It is the field `failed` of the record at [`run_key`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct FailedRun {
+    /// When the run failed, in cluster time.
+    pub at_ms: u64,
+    /// Why the run failed. It may contain the function's output.
+    pub error: String,
+}
+
+impl FailedRun {
+    /// Reads the failure from the record of a run.
+    pub fn read(record: &[u8]) -> Option<Self> {
+        #[derive(Deserialize)]
+        struct Run {
+            failed: Option<FailedRun>,
+        }
+        serde_json::from_slice::<Run>(record).ok()?.failed
+    }
+}
+
 impl Progress {
     /// Whether a fast clock has marked several future slots as processed, in which case the schedule starts over. A
     /// single such slot counts as having fired early, and is not repeated.
@@ -75,9 +96,12 @@ pub(crate) fn progress_key(space: &str, id: &str) -> String {
     format!("{PROGRESS_PREFIX}{space}/{id}")
 }
 
-/// The key of the unfinished run of a schedule that skips overlapping slots. No node watches these keys.
+/// The prefix of the keys from [`run_key`].
+pub const RUNS_PREFIX: &str = "scheduleruns/";
+
+/// The key of the unfinished or failed run of a schedule that skips overlapping slots. No node watches these keys.
 pub fn run_key(space: &str, id: &str) -> String {
-    format!("scheduleruns/{space}/{id}")
+    format!("{RUNS_PREFIX}{space}/{id}")
 }
 
 /// The prefix of a space's keys.

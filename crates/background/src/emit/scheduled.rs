@@ -30,7 +30,7 @@ impl Fire for Emitter {
         if let (Some(run), Err(failure)) = (&run, &accepted)
             && failure.effect == Effect::Refused
         {
-            overlap::end_run(&self.jobs, run).await;
+            overlap::end_run(&self.jobs, run, overlap::RunEnd::NotQueued).await;
         }
         accepted.map(|()| SlotOutcome::Queued)
     }

@@ -3,13 +3,16 @@
 //! A run is recorded in the store before it is queued, and the node that finishes its delivery removes the record. A
 //! run that never reports back eventually counts as lost, so that it cannot block the schedule. If a run starts a
 //! workflow, the record refers to that workflow instead, and the workflow's status decides.
+//!
+//! A failure stays in the record until a later run succeeds, so that `hearth doctor` can report it.
 
 use std::time::Duration;
 
-use catalog::progress::run_key;
+use catalog::progress::{FailedRun, run_key};
 use config::Store;
 use config::store::retry::OUTAGE_BACKOFF;
 use config::store::{Entry, Error as StoreError, Precondition, unless_conflict};
+use protocol::text::truncate_middle;
 use protocol::time::duration_ms;
 use protocol::{ExecutionId, Failure, ScheduleRecord, Space};
 use queue::{Delivery, Origin};
@@ -24,6 +27,17 @@ use crate::node::loaded;
 /// How long a run may wait and be retried before it counts as lost, if its function has no `delivery.maxAgeSeconds`.
 const WAIT_MAX: Duration = Duration::from_secs(3600);
 
+const ERROR_CHARS_MAX: usize = 600;
+
+/// How a run has ended.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum RunEnd<'a> {
+    Succeeded,
+    Failed(&'a Failure),
+    /// The queue rejected the run, so its slot will be fired again.
+    NotQueued,
+}
+
 /// The stored record of a run that has not ended.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -32,6 +46,15 @@ struct RunRecord {
     delivery: String,
     /// When the run was queued, in milliseconds since the Unix epoch.
     at_ms: u64,
+    /// The failure of the run before.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    failed: Option<FailedRun>,
+}
+
+/// The record after a failed run. Earlier versions cannot read it, and treat the run as finished.
+#[derive(Debug, Serialize)]
+struct FailureRecord {
+    failed: FailedRun,
 }
 
 /// The record of a run that started a workflow. Earlier versions cannot read it, and treat the run as finished.
@@ -53,14 +76,17 @@ pub(crate) async fn begin_run(
     let lost_after = lost_after(jobs, delivery)?;
     let store = jobs.executions().store();
     let key = run_key(schedule.space.as_str(), schedule.schedule_id.as_str());
-    let run = RunRecord {
-        delivery: delivery.id.to_string(),
-        at_ms: now_ms,
-    };
     let entry = store
         .get(&key)
         .await
         .map_err(|error| Failure::from(&error))?;
+    let run = RunRecord {
+        delivery: delivery.id.to_string(),
+        at_ms: now_ms,
+        failed: entry
+            .as_ref()
+            .and_then(|entry| FailedRun::read(&entry.value)),
+    };
     match entry.as_ref().and_then(read) {
         // This is a retry of the same slot, after its node died or the queue did not respond.
         Some(last) if last.delivery == run.delivery => return Ok(true),
@@ -97,20 +123,31 @@ pub(crate) async fn extend_run(
     let Some(key) = run_key_of(jobs, delivery) else {
         return Ok(());
     };
-    let record = protocol::stored::encode(&WorkflowRecord { workflow });
-    replace(jobs.executions().store(), &key, delivery, Some(record)).await
+    let record = |_| Some(protocol::stored::encode(&WorkflowRecord { workflow }));
+    replace(jobs.executions().store(), &key, delivery, record).await
 }
 
 /// Marks a run as finished, so that its schedule can fire again. Called for every finished delivery, but accesses the
 /// store only for schedules that skip overlapping runs.
-pub(crate) async fn end_run(jobs: &JobContext, delivery: &Delivery) {
+pub(crate) async fn end_run(jobs: &JobContext, delivery: &Delivery, end: RunEnd<'_>) {
     let Some(key) = run_key_of(jobs, delivery) else {
         return;
     };
     let executions = jobs.executions();
     let deadline = Instant::now() + executions.settings().record_timeout;
     let mut backoff = OUTAGE_BACKOFF;
-    while let Err(error) = replace(executions.store(), &key, delivery, None).await {
+    let record = |earlier: Option<FailedRun>| {
+        let failed = match end {
+            RunEnd::Succeeded => None,
+            RunEnd::Failed(failure) => Some(FailedRun {
+                at_ms: support::clock::now_ms(),
+                error: truncate_middle(&failure.message, ERROR_CHARS_MAX),
+            }),
+            RunEnd::NotQueued => earlier,
+        };
+        failed.map(|failed| protocol::stored::encode(&FailureRecord { failed }))
+    };
+    while let Err(error) = replace(executions.store(), &key, delivery, record).await {
         if Instant::now() >= deadline {
             tracing::warn!(%key, %error, "end of a schedule's run not stored: slots are skipped until it counts as lost");
             return;
@@ -141,21 +178,27 @@ async fn is_running(jobs: &JobContext, space: &Space, id: ExecutionId) -> Result
     }
 }
 
-/// Replaces or removes the record of a run, unless that has been replaced.
+/// Replaces or removes the record of a run, unless another run is in progress. `record` gets the earlier failure.
 async fn replace(
     store: &dyn Store,
     key: &str,
     delivery: &Delivery,
-    record: Option<Vec<u8>>,
+    record: impl FnOnce(Option<FailedRun>) -> Option<Vec<u8>>,
 ) -> Result<(), StoreError> {
     let Some(entry) = store.get(key).await? else {
         return Ok(());
     };
-    if read(&entry).is_none_or(|run| run.delivery != delivery.id.to_string()) {
+    let failed = FailedRun::read(&entry.value);
+    // After a failure, the delivery can be its redriven dead letter.
+    let is_current = match read(&entry) {
+        Some(run) => run.delivery == delivery.id.to_string(),
+        None => failed.is_some(),
+    };
+    if !is_current {
         return Ok(());
     }
     let unchanged = Some(Precondition::At(entry.revision));
-    let written = match record {
+    let written = match record(failed) {
         Some(record) => store.put(key, record.into(), unchanged).await.map(drop),
         None => store.delete(key, unchanged).await.map(drop),
     };

@@ -3,15 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use actors::availability::FunctionAvailability;
 use actors::calls::FunctionKey;
 use background::PausedFunction;
+use catalog::progress::FailedRun;
 use config::Settings;
 use config::etcd::MemberHealth;
 use protocol::certificate::CertificateStatus;
-use protocol::{ExecutionId, FunctionId, Space};
+use protocol::{ExecutionId, FunctionId, ScheduleRecord, Space};
 use queue::backend::{Backlog, Stats};
 use serde::Deserialize;
 use support::Disk;
@@ -50,6 +52,8 @@ pub(super) struct Facts<'a> {
     pub(super) permanent_memory_mb: (u64, u64),
     pub(super) certificates: Vec<Certificate>,
     pub(super) domain_certificates: Vec<CertificateStatus>,
+    /// The domains and routes whose restrictions this node cannot enforce.
+    pub(super) closed_records: Vec<catalog::registry::ClosedRecord>,
     /// Whether every live node is known to have neither `listen.http` nor `listen.https`.
     pub(super) lacks_domain_listener: bool,
     pub(super) etcd: Etcd,
@@ -67,6 +71,8 @@ pub(super) struct Facts<'a> {
     /// The function with the most deliveries waiting on this node.
     pub(super) largest_backlog: Option<Backlog>,
     pub(super) paused_functions: Vec<PausedFunction>,
+    /// The enabled schedules whose last run failed; `None` if the store was not queried or did not respond.
+    pub(super) failed_runs: Option<Vec<(Arc<ScheduleRecord>, FailedRun)>>,
 }
 
 #[derive(Debug, Clone, Copy)]

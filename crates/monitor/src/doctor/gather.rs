@@ -12,10 +12,11 @@ use actors::view::Readiness;
 use background::Emitter;
 use background::executions::Capacity;
 use catalog::Registry;
+use catalog::progress::{FailedRun, RUNS_PREFIX};
 use cluster::{Member, Members};
 use config::etcd::MemberHealth;
 use futures_util::future::join_all;
-use protocol::{FunctionId, NodeId, Space};
+use protocol::{FunctionId, NodeId, ScheduleRecord, Space};
 use queue::backend::Backlog;
 use serde::{Deserialize, Serialize};
 use support::clock::{self, local_ms, now_ms};
@@ -105,7 +106,17 @@ impl Doctor {
         }
         let listed_count = machines.as_ref().map(Vec::len);
         let unheard = self.machines_unknown_to_gossip(&members, machines.unwrap_or_default());
-        let (peers, mut dead, unheard, seeds, (disk, certificates), etcd, backup, executions) = tokio::join!(
+        let (
+            peers,
+            mut dead,
+            unheard,
+            seeds,
+            (disk, certificates),
+            etcd,
+            backup,
+            executions,
+            failed_runs,
+        ) = tokio::join!(
             join_all(peers),
             join_all(dead),
             unheard,
@@ -114,6 +125,7 @@ impl Doctor {
             Box::pin(self.query_etcd(checks_store)),
             self.read_backup(checks_store && !args.is_drill),
             Box::pin(read_capacity(emitter, checks_store)),
+            Box::pin(self.read_failed_runs(control, checks_store && !args.is_drill)),
         );
         dead.extend(unheard);
         let mut versions = BTreeSet::from([args.version.clone()]);
@@ -156,6 +168,7 @@ impl Doctor {
             permanent_memory_mb: control.availability.permanent_memory_mb(),
             certificates,
             domain_certificates: args.certificates.statuses(None),
+            closed_records: control.registry.get().closed_records(),
             lacks_domain_listener,
             etcd,
             lacks_secret: args.vault.lacks_secret(),
@@ -170,6 +183,7 @@ impl Doctor {
             queue_stats: emitter.queue().stats(),
             largest_backlog: backlogs.into_iter().max_by_key(|backlog| backlog.waiting),
             paused_functions: emitter.paused_functions(),
+            failed_runs,
         }
     }
 
@@ -268,6 +282,26 @@ impl Doctor {
             (member, now.duration_since(since))
         });
         timed.collect()
+    }
+
+    async fn read_failed_runs(
+        &self,
+        control: &Control,
+        checks_store: bool,
+    ) -> Option<Vec<(Arc<ScheduleRecord>, FailedRun)>> {
+        if !checks_store {
+            return None;
+        }
+        let listing = timeout(PROBE_TIMEOUT, self.args.store.list(RUNS_PREFIX)).await;
+        let entries = listing.ok()?.ok()?.entries;
+        let registry = control.registry.get();
+        let failed = entries.iter().filter_map(|entry| {
+            let (space, id) = entry.key.strip_prefix(RUNS_PREFIX)?.split_once('/')?;
+            let schedule = &registry.table::<ScheduleRecord>().get(space, id)?.schedule;
+            let run = FailedRun::read(&entry.value).filter(|_| schedule.enabled)?;
+            Some((Arc::clone(schedule), run))
+        });
+        Some(failed.collect())
     }
 
     async fn read_backup(&self, checks_store: bool) -> Backup {

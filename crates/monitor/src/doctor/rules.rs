@@ -14,6 +14,7 @@ mod functions;
 mod machine;
 mod peers;
 mod queue;
+mod schedules;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -47,6 +48,7 @@ pub const CHECKS: &[&str] = &[
     "paused_functions",
     "ports",
     "queue",
+    "schedules",
     "settings",
     "sign_up",
     "user_namespaces",
@@ -84,6 +86,7 @@ const RULES: [Rule; CHECKS.len() - 1] = [
     functions::paused,
     peers::ports,
     queue::limits,
+    schedules::failed_runs,
     peers::settings,
     machine::sign_up,
     functions::user_namespaces,

@@ -176,12 +176,39 @@ async fn slots_are_skipped_until_the_last_run_has_ended() {
         emitter.fire(&exclusive(1)).await.unwrap(),
         SlotOutcome::Skipped
     );
-    overlap::end_run(emitter.jobs(), &run).await;
+    overlap::end_run(emitter.jobs(), &run, overlap::RunEnd::Succeeded).await;
     // The delivery of each of these ends its run.
     for number in [2, 3] {
         assert_eq!(called(&node, &queues, &exclusive(number)).await, ["f"]);
     }
     assert_eq!(node.requests.lock().len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn failure_is_stored_until_a_later_run_succeeds() {
+    use catalog::progress::{FailedRun, RUNS_PREFIX};
+    use overlap::RunEnd;
+
+    let (node, queues) = start(&Settings::default());
+    register(&node, &[]);
+    let emitter = &queues.emitter;
+    let stored = async || {
+        let listing = emitter.executions().store().list(RUNS_PREFIX).await;
+        let entry = listing.unwrap().entries.pop()?;
+        Some(FailedRun::read(&entry.value)?.error)
+    };
+    let component = protocol::Component::Provider;
+    let failure = Failure::new(ErrorCode::Internal, component, Effect::Finished, "exit 3");
+    let ends = [RunEnd::Failed(&failure), RunEnd::NotQueued];
+    for (number, end) in (0..).zip(ends) {
+        let run = mark_remote_run(emitter, &exclusive(number), now_ms()).await;
+        overlap::end_run(emitter.jobs(), &run, end).await;
+        assert_eq!(stored().await.as_deref(), Some("exit 3"));
+    }
+    let run = mark_remote_run(emitter, &exclusive(2), now_ms()).await;
+    assert_eq!(stored().await.as_deref(), Some("exit 3"));
+    overlap::end_run(emitter.jobs(), &run, RunEnd::Succeeded).await;
+    assert_eq!(stored().await, None);
 }
 
 #[tokio::test(start_paused = true)]
@@ -200,7 +227,7 @@ async fn lost_run_is_replaced_and_its_late_end_changes_nothing() {
     let two_hours_ago = now_ms() - 7_200_000;
     let lost = mark_remote_run(emitter, &exclusive(0), two_hours_ago).await;
     mark_remote_run(emitter, &exclusive(1), now_ms()).await;
-    overlap::end_run(emitter.jobs(), &lost).await;
+    overlap::end_run(emitter.jobs(), &lost, overlap::RunEnd::Succeeded).await;
     assert_eq!(
         emitter.fire(&exclusive(2)).await.unwrap(),
         SlotOutcome::Skipped

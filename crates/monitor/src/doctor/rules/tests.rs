@@ -127,7 +127,9 @@ pub(super) fn healthy(settings: &Settings) -> Facts<'_> {
         queue_overflow: None,
         queue_stats: ::queue::backend::Stats::default(),
         largest_backlog: None,
+        closed_records: Vec::new(),
         paused_functions: Vec::new(),
+        failed_runs: Some(Vec::new()),
     }
 }
 
@@ -230,6 +232,7 @@ fn checks_without_facts_do_not_count_as_passed() {
         etcd: Etcd::Unused,
         backup: Backup::Unscheduled,
         executions: None,
+        failed_runs: None,
         containers: None,
         ..healthy(&settings)
     };
@@ -259,6 +262,8 @@ fn order_that_waits_for_a_limit_is_not_reported_as_failed() {
 fn failed_and_expiring_certificates_of_domains_are_reported() {
     let hand = &by_hand();
     let warning = "warning domain_certificates -";
+    let closed = |cause| vec![catalog::registry::ClosedRecord { space: "shop".parse().unwrap(), kind: "domain", id: "shop.dev".into(), cause }];
+    check(hand, |f| f.closed_records = closed(catalog::registry::ClosedCause::MissingSecret("pw".parse().unwrap())), "error domains -", "secret pw does not exist");
     check(hand, |f| f.domain_certificates[0].error = Some("no A record".into()), warning, "no A record");
     check(hand, |f| f.domain_certificates[0].renews_at_ms = None, warning, "shop.dev expires at");
     check(hand, |f| f.domain_certificates[0].state = CertificateState::Expired, "error domain_certificates -", "shop.dev expired at");
@@ -320,6 +325,22 @@ fn full_stream_and_lost_archive_are_errors_with_a_remedy() {
     let lose = |facts: &mut Facts<'_>| facts.lacking_archives.push(("shop".parse().unwrap(), id));
     let command = format!("hearth execution cancel {id} --space shop");
     check(&by_hand(), lose, "error workflow_archives -", &command);
+}
+
+#[test]
+fn failed_run_of_a_schedule_is_a_warning_with_its_error() {
+    let fail = |facts: &mut Facts<'_>| {
+        let body = br#"{"every": "1h", "functionId": "mail"}"#;
+        let schedule = protocol::ScheduleRecord::parse("shop", Some("hourly"), body).unwrap();
+        let run = catalog::progress::FailedRun {
+            at_ms: NOW_MS,
+            error: "exit code 3".to_owned(),
+        };
+        facts.failed_runs = Some(vec![(schedule.into(), run)]);
+    };
+    for text in ["exit code 3", "hearth logs mail --space shop"] {
+        check(&by_hand(), fail, "warning schedules -", text);
+    }
 }
 
 #[test]

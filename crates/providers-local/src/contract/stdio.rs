@@ -1,11 +1,12 @@
 //! The `stdio` contract: stdout is the result, stderr is stored as output, exit code 0 is success. A caller that asks for the
-//! output gets all that was printed, in the order in which it arrived, however the run ended.
+//! output gets all that was printed, in the order in which it arrived, however the run ended. With `logOutput`, stdout is stored as
+//! output too.
 
 use std::time::Duration;
 
 use bytes::BytesMut;
 use protocol::invocation::{AnswerRule, Body, Outcome, RunExit};
-use protocol::{Invocation, Reply};
+use protocol::{Function, Invocation, Reply};
 use tokio::io::AsyncRead;
 
 use super::headers::timeout_error;
@@ -19,18 +20,26 @@ pub(crate) struct Run {
     answer_bytes_max: usize,
     /// Whether the result is everything printed, on stdout and stderr.
     is_output: bool,
+    /// Whether stdout also goes to the function's logs.
+    logs_stdout: bool,
     /// Bytes that were printed beyond the limit of an output.
     cut_bytes: u64,
     output: Writer,
 }
 
 impl Run {
-    pub(crate) fn new(invocation: &Invocation, answer_bytes_max: usize, output: Writer) -> Self {
+    pub(crate) fn new(
+        function: &Function,
+        invocation: &Invocation,
+        answer_bytes_max: usize,
+        output: Writer,
+    ) -> Self {
         let call = invocation.call.as_deref();
         Self {
             result: BytesMut::new(),
             answer_bytes_max,
             is_output: call.is_some_and(|call| call.answer == AnswerRule::Output),
+            logs_stdout: function.logs_output(),
             cut_bytes: 0,
             output,
         }
@@ -60,8 +69,15 @@ impl Run {
     /// Adds a piece of stdout.
     ///
     /// # Errors
-    /// When the result exceeds its limit. An output is truncated instead.
+    /// When the result exceeds its limit. An output, or a result that is logged, is truncated instead.
     pub(crate) async fn stdout(&mut self, piece: &[u8]) -> Result<(), Error> {
+        if self.logs_stdout {
+            self.append_output(piece);
+            self.output
+                .write_paced(Stream::Stdout, piece, now_us())
+                .await;
+            return Ok(());
+        }
         if self.is_output {
             self.append_output(piece);
             if self.cut_bytes > 0 {
@@ -108,6 +124,10 @@ impl Run {
             return Ok(self.output_reply(outcome, Some(exit_code), why));
         }
         if is_ok {
+            if self.cut_bytes > 0 {
+                let max = self.answer_bytes_max;
+                self.add_notice(&format!("the result was truncated to {max} bytes"));
+            }
             return Ok(Reply {
                 status: 200,
                 body: Body::Whole(self.result.freeze()),

@@ -31,7 +31,7 @@ pub(super) async fn run(
     invocation: &Invocation,
 ) -> (Phases, Result<Reply, Error>) {
     let mut phases = Phases::default();
-    let outcome = run_container(docker, &spec, invocation, &mut phases).await;
+    let outcome = Box::pin(run_container(docker, &spec, invocation, &mut phases)).await;
     (phases, outcome)
 }
 
@@ -53,7 +53,12 @@ async fn run_container(
     let setup = &docker.shared.setup;
     let short: String = created.id.as_str().chars().take(12).collect();
     let writer = Writer::new(&setup.outputs, &spec.function, &short, Arc::clone(&running));
-    let mut run = stdio::Run::new(invocation, setup.answer_limits.whole, writer);
+    let mut run = stdio::Run::new(
+        &spec.function,
+        invocation,
+        setup.answer_limits.whole,
+        writer,
+    );
     let exchange_stdio = exchange_stdio(invocation, attached, &mut run);
     let ended = match tokio::time::timeout_at(until, exchange_stdio).await {
         Ok(Ok(())) => {

@@ -41,7 +41,12 @@ pub(super) async fn run(
         token.set_running(&running);
     }
     let writer = instance::writer(native, &spec.function, container.id(), &running);
-    let mut run = stdio::Run::new(invocation, setup.answer_limits.whole, writer);
+    let mut run = stdio::Run::new(
+        &spec.function,
+        invocation,
+        setup.answer_limits.whole,
+        writer,
+    );
     let write = async move {
         // A function may exit without reading its input. Then the write fails, and the exit code decides the outcome.
         let _ = stdin.write_all(&invocation.payload).await;

@@ -58,7 +58,12 @@ pub(super) async fn run(
         id.as_str(),
         Arc::clone(&running),
     );
-    let mut run = stdio::Run::new(invocation, setup.answer_limits.whole, writer);
+    let mut run = stdio::Run::new(
+        &spec.function,
+        invocation,
+        setup.answer_limits.whole,
+        writer,
+    );
     // The handle is dropped with the future, and the command is then killed.
     let exchange_stdio = exchange_stdio(invocation, spawned, &mut run);
     let outcome = match tokio::time::timeout_at(until, exchange_stdio).await {

@@ -9,6 +9,7 @@ use clap::Args;
 use protocol::FunctionId;
 use tokio::time::Instant;
 
+use self::layer::Layer;
 use crate::console::Console;
 use crate::engine::{Engine, Origin};
 use crate::failure::Failure;
@@ -16,6 +17,7 @@ use crate::manifest::{Manifest, Project};
 use crate::options::{self, Options};
 
 pub(crate) mod context;
+pub(crate) mod layer;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -103,7 +105,7 @@ pub(crate) async fn run(
             return Ok(());
         }
     };
-    manifest.check_build_secrets()?;
+    manifest.check_build_inputs()?;
     let image = image(&manifest, &args.source, &args.how, None, console).await?;
     if options.json {
         let built = serde_json::json!({ "image": image });
@@ -169,8 +171,48 @@ pub(crate) async fn images(
         writeln!(console.err, "built {image} in {:.1?}", began.elapsed())?;
         built.insert(function.id().clone(), image);
     }
+    for function in functions {
+        let base = &built[function.id()];
+        let added = add_files(&engine, function, base, platform, source, console);
+        let image = Box::pin(added).await?;
+        built.insert(function.id().clone(), image);
+    }
     Box::pin(warn_of_volumes(&engine, functions, &built, console)).await?;
     Ok(built)
+}
+
+/// Adds a function's `files` to its image, and returns the name of the result.
+async fn add_files(
+    engine: &Engine,
+    function: &Manifest,
+    base: &str,
+    platform: Option<&str>,
+    source: &Source,
+    console: &mut Console<'_>,
+) -> Result<String, Failure> {
+    let files = function.files();
+    if files.is_empty() {
+        return Ok(base.to_owned());
+    }
+    let layer = Layer::stage(base, &files).map_err(|error| function.files_error(&error))?;
+    for path in &layer.skipped {
+        writeln!(
+            console.err,
+            "warning: {} is left out of the image, because it may contain secrets",
+            path.display()
+        )?;
+    }
+    let name = base.rsplit_once(':').map_or(base, |(name, _)| name);
+    let image = format!("{name}:{}", layer.tag());
+    engine
+        .build_once(layer.context(), &image, platform, source.build_timeout)
+        .await?;
+    writeln!(
+        console.err,
+        "added the files of {} as {image}",
+        function.id()
+    )?;
+    Ok(image)
 }
 
 /// Warns about each `VOLUME` without a matching volume. Runs after all builds, so that their output does not bury it.

@@ -152,6 +152,39 @@ impl Engine {
         })
     }
 
+    /// Builds the Dockerfile in `context` as `image`, unless the engine has an image of that name.
+    ///
+    /// # Errors
+    /// When the build fails, or does not finish within `limit`.
+    pub(crate) async fn build_once(
+        &self,
+        context: &Path,
+        image: &str,
+        platform: Option<&str>,
+        limit: Duration,
+    ) -> Result<(), Failure> {
+        let inspect = ["image", "inspect", "--format", "{{.Id}}", image];
+        if self.query(&inspect).await.is_some() {
+            return Ok(());
+        }
+        let mut command = self.build_command(context);
+        command
+            .args(["--tag", image])
+            .args(Build::default().options(platform))
+            .arg(".");
+        program::run(command, limit).await
+    }
+
+    fn build_command(&self, context: &Path) -> Command {
+        let mut command = Command::new(&self.program);
+        // With the containerd image store, the ID would include an attestation that changes on every build.
+        command
+            .arg("build")
+            .env("BUILDX_NO_DEFAULT_ATTESTATIONS", "1")
+            .current_dir(context);
+        command
+    }
+
     async fn run_build(
         &self,
         build: &Build,
@@ -161,16 +194,13 @@ impl Engine {
     ) -> Result<String, Failure> {
         let id_file = tempfile::NamedTempFile::new().map_err(temporary_file_failure)?;
         let latest = format!("{name}:latest");
-        let mut command = Command::new(&self.program);
+        let mut command = self.build_command(&build.dir);
         command
-            .args(["build", "--file", &build.dockerfile, "--tag", &latest])
+            .args(["--file", &build.dockerfile, "--tag", &latest])
             .args(build.options(platform))
             .arg("--iidfile")
             .arg(id_file.path())
-            .arg(".")
-            // With the containerd image store, the ID would include an attestation that changes on every build.
-            .env("BUILDX_NO_DEFAULT_ATTESTATIONS", "1")
-            .current_dir(&build.dir);
+            .arg(".");
         program::run(command, limit).await?;
         let written = std::fs::read_to_string(id_file.path()).map_err(temporary_file_failure)?;
         let id = self.find_id(written.trim(), &latest).await;

@@ -26,10 +26,12 @@ use crate::failure::Failure;
 
 mod application;
 mod document;
+mod files;
 mod image;
 mod mismatch;
 pub(crate) mod schema;
 mod server;
+mod templates;
 mod volumes;
 
 pub(crate) use self::application::Application;
@@ -162,7 +164,7 @@ pub(crate) struct Process {
     #[serde(default)]
     pub(crate) build: Vec<String>,
     /// Program and arguments, relative to the directory.
-    pub(crate) command: Vec<String>,
+    pub(crate) command: Vec<Text>,
     #[serde(default)]
     env: BTreeMap<String, Text>,
 }
@@ -530,13 +532,15 @@ impl Manifest {
         Ok(record)
     }
 
-    fn command(&self, process: &Process) -> Result<Vec<String>, Failure> {
-        if process.command.first().is_none_or(String::is_empty) {
+    fn command(&self, process: &Process) -> Result<Vec<Text>, Failure> {
+        if process.command.first().is_none_or(|word| *word == "") {
             return Err(
                 self.error("process.command is empty, expected a program and its arguments")
             );
         }
-        self.in_directory(&process.command)
+        let mut words = Text::list(self.in_directory(&[])?);
+        words.extend_from_slice(&process.command);
+        Ok(words)
     }
 
     fn in_directory(&self, command: &[String]) -> Result<Vec<String>, Failure> {

@@ -343,7 +343,7 @@ impl Manifest {
         }
         let dockerfile = self.dir.join(self.dockerfile());
         if self.has_ready_image() || dockerfile.is_file() {
-            return self.check_build_secrets();
+            return self.check_build_inputs();
         }
         let dockerfile = dockerfile.display();
         let message = format!("image.dockerfile is {dockerfile}, expected a file that exists");
@@ -440,6 +440,7 @@ impl Manifest {
         }
         let subscriptions = if routes == 0 { ".events" } else { ".routes" };
         let names = [
+            (".function.healthCommand", ".health.command"),
             (".function.provider.", "."),
             (".function.", "."),
             (".function: volumes", ".volumes"),

@@ -92,11 +92,12 @@ impl Manifest {
         self.file.image.from.is_some()
     }
 
-    /// Checks that this machine has the build secrets, and that the Dockerfile cannot copy them.
+    /// Checks that this machine has the files and the build secrets, and that the Dockerfile cannot copy the secrets.
     ///
     /// # Errors
     /// When a variable or file is missing, or a file is a part of the build's context.
-    pub(crate) fn check_build_secrets(&self) -> Result<(), Failure> {
+    pub(crate) fn check_build_inputs(&self) -> Result<(), Failure> {
+        self.check_files_exist()?;
         for (index, secret) in self.file.image.secrets.iter().enumerate() {
             let field = format!("image.secrets[{index}]");
             match secret.source(&self.dir) {
@@ -116,7 +117,8 @@ impl Manifest {
     pub(super) fn check_image(&self) -> Result<(), Failure> {
         let image = &self.file.image;
         let checked = image.check_from().and_then(|()| image.check_build());
-        checked.map_err(|why| self.error(&why))
+        checked.map_err(|why| self.error(&why))?;
+        self.check_file_paths()
     }
 
     fn check_secret_file(&self, field: &str, path: &Path) -> Result<(), Failure> {

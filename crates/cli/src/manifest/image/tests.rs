@@ -77,7 +77,7 @@ fn build_secret_must_exist_outside_the_context() {
     ] {
         fs::write(dir.path().join("a/.dockerignore"), ignored).unwrap();
         let fields = format!("dir = 'a'\nimage.secrets = [{{ name = 'n', {source} }}]");
-        let checked = parse(dir.path(), &fields).unwrap()[0].check_build_secrets();
+        let checked = parse(dir.path(), &fields).unwrap()[0].check_build_inputs();
         let message = checked.err().map(|failure| failure.message);
         let is_expected = match (&message, expected) {
             (Some(message), Some(text)) => message.starts_with("f:4: ") && message.contains(text),

@@ -1,0 +1,176 @@
+//! Prepares the build context of the image layer that holds a function's `files`. See docs/adr/0097.
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::{Path, PathBuf};
+
+use ignore::WalkBuilder;
+use serde_json::json;
+use sha2::{Digest, Sha256};
+use support::data_dir::is_data_dir;
+use tempfile::TempDir;
+
+#[cfg(test)]
+mod tests;
+
+const BYTES_MAX: u64 = 256 << 20;
+const ENTRIES_MAX: usize = 20_000;
+
+/// Entries of a directory that usually hold credentials. They are copied only if `files` names them.
+const PRIVATE_NAMES: [&str; 2] = [".env", ".git"];
+
+/// Local files and directories, by their paths in the image.
+pub(crate) type Files = BTreeMap<String, PathBuf>;
+
+/// A temporary build context, whose Dockerfile adds files to an image.
+#[derive(Debug)]
+pub(super) struct Layer {
+    dir: TempDir,
+    /// Covers the base image and the paths, modes and contents of the files, but not their times and owners.
+    hasher: Sha256,
+    bytes: u64,
+    entries: usize,
+    /// The entries of directories that were left out, because they may hold credentials.
+    pub(super) skipped: Vec<PathBuf>,
+}
+
+impl Layer {
+    /// Copies the files into a new context. `base` must be a name that changes with the image's content.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be read or is a special file, or if the files exceed a limit.
+    pub(super) fn stage(base: &str, files: &Files) -> io::Result<Self> {
+        let mut layer = Self {
+            dir: tempfile::tempdir()?,
+            hasher: Sha256::new(),
+            bytes: 0,
+            entries: 0,
+            skipped: Vec::new(),
+        };
+        let mut dockerfile = format!("FROM {base}\n");
+        for (index, (target, source)) in files.iter().enumerate() {
+            // Each source is copied as the content of a numbered directory. Engines then expand no wildcards in its name,
+            // and keep the mode and owner of a directory that the image already has.
+            let staged = layer.dir.path().join(index.to_string());
+            let (parent, name) = target.rsplit_once('/').unwrap_or_default();
+            let (destination, copy) = if source.is_dir() {
+                (target.as_str(), staged)
+            } else {
+                create_dir(&staged)?;
+                (parent, staged.join(name))
+            };
+            layer.add_tree(source, &copy)?;
+            let paths = json!([format!("{index}/"), format!("{destination}/")]);
+            writeln!(dockerfile, "COPY {paths}").map_err(io::Error::other)?;
+        }
+        layer.hash(dockerfile.as_bytes());
+        fs::write(layer.dir.path().join("Dockerfile"), dockerfile)?;
+        Ok(layer)
+    }
+
+    pub(super) fn context(&self) -> &Path {
+        self.dir.path()
+    }
+
+    /// The tag for the resulting image. Unlike the image's ID, it is the same on a machine without a build cache.
+    pub(super) fn tag(&self) -> String {
+        let digest = self.hasher.clone().finalize();
+        let start = digest.iter().take(6);
+        let start = start.fold(0_u64, |number, byte| (number << 8) | u64::from(*byte));
+        format!("{start:012x}")
+    }
+
+    fn add_tree(&mut self, source: &Path, copy: &Path) -> io::Result<()> {
+        // The source itself may be a link, but links below it are copied as links.
+        let root = source.canonicalize().map_err(|error| at(source, &error))?;
+        let walk = WalkBuilder::new(&root)
+            .standard_filters(false)
+            .sort_by_file_name(Ord::cmp)
+            .filter_entry(|entry| {
+                let parent = entry.path().parent().filter(|_| entry.depth() > 1);
+                !parent.is_some_and(is_private)
+            })
+            .build();
+        for entry in walk {
+            let entry = entry.map_err(io::Error::other)?;
+            let path = entry.path();
+            let is_root = entry.depth() == 0;
+            if is_data_dir(path) && is_root {
+                return Err(at(path, &"it holds the secrets of a node"));
+            }
+            if is_private(path) && !is_root {
+                self.skipped.push(path.to_owned());
+                continue;
+            }
+            let relative = path.strip_prefix(&root).map_err(io::Error::other)?;
+            let copy: PathBuf = copy.join(relative).components().collect();
+            self.add(path, &copy).map_err(|error| at(path, &error))?;
+        }
+        Ok(())
+    }
+
+    /// Copies one entry. Every user may read the copy, whatever the local umask is.
+    fn add(&mut self, path: &Path, copy: &Path) -> io::Result<()> {
+        let metadata = path.symlink_metadata()?;
+        self.entries += 1;
+        self.bytes += if metadata.is_file() {
+            metadata.len()
+        } else {
+            0
+        };
+        if self.entries > ENTRIES_MAX || self.bytes > BYTES_MAX {
+            return Err(io::Error::other(format!(
+                "the files exceed {ENTRIES_MAX} entries or {} MiB; use COPY in a Dockerfile",
+                BYTES_MAX >> 20
+            )));
+        }
+        let (kind, content) = if metadata.is_dir() {
+            create_dir(copy)?;
+            ("directory", Vec::new())
+        } else if metadata.is_symlink() {
+            let link = fs::read_link(path)?;
+            symlink(&link, copy)?;
+            ("link", link.into_os_string().into_encoded_bytes())
+        } else if metadata.is_file() {
+            let content = fs::read(path)?;
+            let (kind, mode) = match metadata.permissions().mode() & 0o111 {
+                0 => ("file", 0o644),
+                _ => ("program", 0o755),
+            };
+            fs::write(copy, &content)?;
+            fs::set_permissions(copy, Permissions::from_mode(mode))?;
+            (kind, content)
+        } else {
+            let why = "expected a regular file, a directory or a link";
+            return Err(io::Error::other(why));
+        };
+        let name = copy
+            .strip_prefix(self.dir.path())
+            .map_err(io::Error::other)?;
+        self.hash(name.as_os_str().as_encoded_bytes());
+        self.hash(kind.as_bytes());
+        self.hash(&content);
+        Ok(())
+    }
+
+    fn hash(&mut self, part: &[u8]) {
+        self.hasher.update((part.len() as u64).to_be_bytes());
+        self.hasher.update(part);
+    }
+}
+
+fn is_private(path: &Path) -> bool {
+    PRIVATE_NAMES.iter().any(|name| path.ends_with(name)) || is_data_dir(path)
+}
+
+fn create_dir(path: &Path) -> io::Result<()> {
+    fs::create_dir(path)?;
+    fs::set_permissions(path, Permissions::from_mode(0o755))
+}
+
+fn at(path: &Path, why: &dyn std::fmt::Display) -> io::Error {
+    io::Error::other(format!("{}: {why}", path.display()))
+}

@@ -1,0 +1,84 @@
+use super::*;
+
+fn write(path: &Path, text: &str, mode: u32) {
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(path, text).unwrap();
+    fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
+}
+
+fn project() -> (TempDir, Files) {
+    let dir = tempfile::tempdir().unwrap();
+    write(&dir.path().join("app[1].conf"), "one", 0o600);
+    write(&dir.path().join("init/sql/run.sh"), "run", 0o700);
+    let files = [("/etc/app.conf", "app[1].conf"), ("/init.d", "init")];
+    let files = files.map(|(target, source)| (target.to_owned(), dir.path().join(source)));
+    (dir, files.into())
+}
+
+#[test]
+fn copies_are_readable_by_everyone_and_keep_their_executable_bit() {
+    let (dir, files) = project();
+    fs::set_permissions(dir.path().join("init/sql"), Permissions::from_mode(0o700)).unwrap();
+    let layer = Layer::stage("base:1", &files).unwrap();
+    let mode = |name: &str| {
+        let metadata = layer.context().join(name).metadata().unwrap();
+        metadata.permissions().mode() & 0o777
+    };
+    assert_eq!(
+        ["0/app.conf", "1/sql", "1/sql/run.sh"].map(mode),
+        [0o644, 0o755, 0o755]
+    );
+    assert_eq!(
+        fs::read_to_string(layer.context().join("Dockerfile")).unwrap(),
+        "FROM base:1\nCOPY [\"0/\",\"/etc/\"]\nCOPY [\"1/\",\"/init.d/\"]\n"
+    );
+}
+
+#[test]
+fn tag_changes_only_with_what_the_image_gets() {
+    let (dir, files) = project();
+    let tag = |base: &str| Layer::stage(base, &files).unwrap().tag();
+    assert_ne!(tag("base:1"), tag("base:2"));
+    for (name, text, mode, is_change) in [
+        ("app[1].conf", "one", 0o664, false),
+        ("app[1].conf", "two", 0o664, true),
+        ("app[1].conf", "two", 0o764, true),
+        ("init/empty", "", 0o644, true),
+        ("other", "", 0o644, false),
+    ] {
+        let before = tag("base:1");
+        write(&dir.path().join(name), text, mode);
+        assert_eq!(tag("base:1") != before, is_change, "{name} {text} {mode:o}");
+    }
+}
+
+#[test]
+fn directory_brings_neither_credentials_nor_the_targets_of_its_links() {
+    let (dir, files) = project();
+    let init = dir.path().join("init");
+    write(&init.join(".env"), "PASSWORD=a", 0o600);
+    write(&init.join(".git/config"), "token", 0o600);
+    symlink("../app[1].conf", init.join("link")).unwrap();
+    let layer = Layer::stage("base:1", &files).unwrap();
+    let copy = layer.context().join("1");
+    assert_eq!(layer.skipped.len(), 2);
+    assert!(!copy.join(".env").exists() && !copy.join(".git").exists());
+    assert!(copy.join("link").is_symlink());
+}
+
+#[test]
+fn special_and_oversized_files_are_rejected_by_name() {
+    let (dir, files) = project();
+    let large = dir.path().join("init/large");
+    let file = fs::File::create(&large).unwrap();
+    file.set_len(BYTES_MAX + 1).unwrap();
+    let error = || Layer::stage("base:1", &files).unwrap_err().to_string();
+    assert!(error().contains("large: the files exceed"), "{}", error());
+    fs::remove_file(large).unwrap();
+    std::os::unix::net::UnixListener::bind(dir.path().join("init/socket")).unwrap();
+    assert!(
+        error().contains("socket: expected a regular"),
+        "{}",
+        error()
+    );
+}

@@ -181,9 +181,12 @@ pub struct ReleasePlan {
     /// For a dry run: the functions that the release would invoke, or send a request to, to check their new versions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub invokes: Vec<FunctionId>,
-    /// One sentence for each volume whose data the release takes out of service.
+    /// One sentence for each risk, such as a volume whose data the release takes out of service.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// One sentence for each default of a new function that its author should know about.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
     /// The new release; absent for a dry run, if nothing differs, and if a deploy was only cancelled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<ReleaseView>,
@@ -195,7 +198,7 @@ pub struct ReleasePlan {
 pub struct RecordChange {
     /// `create`, `update` or `delete`; `cancel` if a rollback only cancels the deploy in progress.
     pub action: String,
-    /// `function`, `domain`, `subscription` or `schedule`; `release` with `cancel`.
+    /// `function`, `domain`, `subscription`, `schedule`, `volume` or `secret`; `release` with `cancel`.
     pub kind: String,
     /// A human-readable name of the record.
     pub name: String,

@@ -1,5 +1,6 @@
 //! `hearth up` replaces a function in service only with a version that has answered.
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Output;
 use std::time::Duration;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use cluster_tests::api::function_path;
 use cluster_tests::load::assert_all_ok;
 use cluster_tests::node::hearth;
-use cluster_tests::{Engine, Load, Node, Sandbox, Targets, program};
+use cluster_tests::{Engine, Load, Node, Sandbox, Targets, eventually, program};
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::process::Command;
@@ -199,4 +200,86 @@ async fn functions_share_a_built_image_beside_a_ready_one() {
     assert!(variables.contains("COLOUR=green"), "{variables}");
     let said = up().await;
     assert!(said.contains("nothing changed for inputs"), "{said}");
+}
+
+const SCHEDULED_COMMAND: &str = r#"app = "APP"
+secrets.pw.generate = true
+
+[functions.job]
+contract = "stdio"
+image.from = "IMAGE"
+files."/opt/job" = "job"
+files."/etc/job.conf" = "job.conf"
+entrypoint = ["/busybox", "sh"]
+command = ["run.sh", { template = "--password=${pw}" }]
+workdir = "/opt/job"
+sandbox.user = "1000"
+env.URL = { template = "db://$$:${pw|url}@db" }
+secrets = [{ name = "pw", env = "PW" }]
+schedules = [{ every = "1s" }]
+"#;
+
+const SCHEDULED_SCRIPT: &str = r#"[ "$1 $URL" = "--password=$PW db://\$:$PW@db" ] &&
+    echo "$(/busybox cat /etc/job.conf) ${#PW} $(/busybox id -u)"
+exit 3
+"#;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scheduled_command_gets_files_and_secrets_in_the_engine() {
+    Box::pin(check_scheduled_command("engine")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scheduled_command_gets_files_and_secrets_in_the_native_runtime() {
+    Box::pin(check_scheduled_command("native")).await;
+}
+
+async fn check_scheduled_command(runtime: &str) {
+    let builder = Sandbox::builder().nodes(1).embedded().containers();
+    let builder = builder.env("HEARTH_CONTAINERS__RUNTIME", runtime);
+    let sandbox = builder.start().await;
+    let engine = sandbox.engine();
+    let shell = format!("hearth-test-files:{runtime}");
+    let imported = engine.shell_image(sandbox.dir()).await;
+    engine.docker(&["tag", imported, &shell]).await;
+    let project = Project {
+        dir: sandbox.dir().join("cron"),
+        node: sandbox.node(0),
+    };
+    std::fs::create_dir_all(project.dir.join("job")).expect("make a directory");
+    let manifest = SCHEDULED_COMMAND.replace("APP", runtime);
+    project.write("hearth.toml", &manifest.replace("IMAGE", &shell));
+    project.write("job/run.sh", SCHEDULED_SCRIPT);
+    project.write("job.conf", "first");
+    let private = std::fs::Permissions::from_mode(0o600);
+    std::fs::set_permissions(project.dir.join("job.conf"), private).expect("change a mode");
+    let up = async || {
+        let mut command = project.command(&sandbox, &["up", "cron"]);
+        command.env("DOCKER_HOST", engine.host());
+        let output = program::output("hearth up", command, WAIT_MAX).await;
+        assert!(output.status.success(), "{}", printed(&output));
+        printed(&output)
+    };
+    let wait_for = async |words: &[&str], text: &str| {
+        eventually(text, CALLS_MAX, async || {
+            let said = printed(&project.hearth(&sandbox, words).await);
+            if said.contains(text) {
+                Ok(())
+            } else {
+                Err(said)
+            }
+        })
+        .await;
+    };
+
+    let said = up().await;
+    assert!(said.contains("create secret pw"), "{said}");
+    assert!(said.contains("the defaults of cron"), "{said}");
+    wait_for(&["logs", "job"], "first 32 1000").await;
+    wait_for(&["doctor"], "the last run of schedule job-").await;
+    let said = up().await;
+    assert!(said.contains("nothing changed"), "{said}");
+    project.write("job.conf", "second");
+    up().await;
+    wait_for(&["logs", "job"], "second 32 1000").await;
 }

@@ -68,7 +68,8 @@ export const describeInstances = ({ warm, frozen, unhealthy }) =>
  */
 export function describeSource(record) {
   const provider = /** @type {Record<string, any>} */ (record.provider);
-  return provider.image ?? provider.command?.join(' ') ?? provider.url ?? provider.arn ?? record.type;
+  const command = provider.command?.map((/** @type {any} */ word) => word.template ?? word).join(' ');
+  return provider.image ?? command ?? provider.url ?? provider.arn ?? record.type;
 }
 
 /**

@@ -11,7 +11,9 @@
 
 mod begin;
 mod cleanup;
+mod cron_defaults;
 mod deploy;
+mod generated_secrets;
 mod lease;
 mod needs;
 mod plan;
@@ -33,6 +35,7 @@ use protocol::application::{Application, Release, ReleaseView};
 pub use self::begin::{ReleaseMode, ReleaseRequest, ReleaseSource};
 pub use self::deploy::Deploy;
 pub use self::verify::{Candidate, Rejection, Verifier};
+use crate::functions::IN_TEMPLATE;
 use crate::versions::keys_of;
 use crate::{Catalog, Error, Versioned};
 
@@ -128,10 +131,14 @@ fn in_field(function: &FunctionId, field: &str, error: Error) -> Error {
     let below = match &error {
         Error::Store(_) | Error::Contended(_) => return error,
         Error::UnknownSecret { field, .. } if field.starts_with("provider.secrets") => {
-            ".provider.secrets"
+            ".provider.secrets".to_owned()
         }
-        Error::Image(_) => ".provider.image",
-        _ => "",
+        Error::UnknownSecret { field, .. } => field
+            .strip_prefix(IN_TEMPLATE)
+            .map(|field| format!(".{field}"))
+            .unwrap_or_default(),
+        Error::Image(_) => ".provider.image".to_owned(),
+        _ => String::new(),
     };
     Error::Field {
         field: format!("functions.{function}.{field}{below}"),

@@ -28,7 +28,9 @@ pub(crate) fn changed_fields<R: Serialize>(before: &R, after: &R) -> BTreeSet<St
     for outer in changed_keys(&before, &after) {
         let inner = changed_keys(&before[outer.as_str()], &after[outer.as_str()]);
         // Without this, removing authentication from a route would look the same as adding it.
-        if ["jwt", "authorizerId"].contains(&outer.as_str()) && after.get(&outer).is_none() {
+        if ["jwt", "authorizerId", "basicAuth"].contains(&outer.as_str())
+            && after.get(&outer).is_none()
+        {
             fields.insert(format!("{outer} removed"));
         }
         if inner.is_empty() {

@@ -16,6 +16,9 @@ use crate::{
     domains, event_sources, event_types, guards, schedules, subscriptions,
 };
 
+/// Precedes the field of a template in the error about an unknown secret.
+pub(crate) const IN_TEMPLATE: &str = "a reference in ";
+
 impl Guarded for Function {
     fn guards(&self) -> Vec<String> {
         let names: BTreeSet<_> = self.secret_names().collect();
@@ -97,6 +100,8 @@ impl Rules for Function {
         self.fill_retry_in_workflows(previous);
         let is_supported = catalog.require_features([Feature::UserNamespace]).is_ok();
         self.fill_user_namespace(previous, is_supported);
+        let is_supported = catalog.require_features([Feature::ShortNames]).is_ok();
+        self.fill_short_names(previous, is_supported);
     }
 
     async fn check(
@@ -266,7 +271,8 @@ fn secret_fields(function: &Function) -> Vec<(String, &str)> {
         fields.push((field, secret.name.as_str()));
     }
     for (field, text) in function.texts() {
-        fields.extend(text.secret_names().map(|name| (field.to_string(), name)));
+        let names = text.secret_names();
+        fields.extend(names.map(|name| (format!("{IN_TEMPLATE}{field}"), name)));
     }
     for (header, name) in function.header_secrets() {
         fields.push((format!("provider.headers.{header}.secret"), name.as_str()));

@@ -32,7 +32,7 @@ mod volumes;
 use crate::Versioned;
 pub use changes::FunctionChanges;
 pub use cors::CorsIndex;
-pub use domains::{DomainIndex, HostDomains};
+pub use domains::{ClosedCause, ClosedRecord, DomainIndex, HostDomains};
 pub use releases::Role;
 pub use subscriptions::{Matched, Subscribed, Subscriptions};
 pub use switches::Switches;

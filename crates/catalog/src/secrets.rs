@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use config::store::Entry;
+use config::store::retry::ContentionError;
 use config::{Revision, retry_on_conflict};
 use protocol::{
     Domain, Function, FunctionId, PublishedVersion, Record, SecretName, SecretRecord, Space,
     Workload,
 };
+use rand::distr::{Alphanumeric, SampleString};
 use support::clock::now_ms;
 use vault::Plaintext;
 
@@ -18,6 +20,9 @@ use crate::{Catalog, Change, Error, Guarded, Index, Rules, Versioned, WrittenRec
 
 /// The maximum number of functions listed in an error.
 const NAMED_MAX: usize = 5;
+
+/// The number of letters and digits in a generated secret, which gives 190 random bits.
+const GENERATED_LEN: usize = 32;
 
 impl Guarded for SecretRecord {}
 
@@ -31,6 +36,8 @@ impl Rules for SecretRecord {
         change: &mut Change,
         catalog: &Catalog,
     ) -> Result<(), Error> {
+        let domains = crate::domains::using_secret(catalog, (space, name), change);
+        refuse_if_used(name, &domains.await?)?;
         let needs_key = guards::needs(space, name);
         let pins_key = guards::pins(space, name);
         let (needs, pins) =
@@ -79,15 +86,7 @@ impl Secrets<'_> {
         if bytes == 0 || bytes as u64 > max {
             return Err(Error::SecretSize { bytes, max });
         }
-        let mut secret = SecretRecord {
-            space: space.clone(),
-            name: name.clone(),
-            version: format!("{:032x}", rand::random::<u128>()),
-            follows: None,
-            sealed: String::new(),
-            created_at_ms: 0,
-            updated_at_ms: 0,
-        };
+        let mut secret = without_value(space, name);
         secret.set_sealed(
             &self
                 .catalog
@@ -151,6 +150,47 @@ impl Secrets<'_> {
                 return Ok(written.collect());
             }
         })
+    }
+
+    /// Gives each of these secrets a random value, unless it exists. Returns the names of the new ones. A dry run needs a
+    /// staged catalog, and leaves the values empty, because sealing the first secret stores the cluster's data key.
+    ///
+    /// # Errors
+    /// Fails if the store does not confirm that the new secrets are absent, or if the space would exceed its quota.
+    pub(crate) async fn generate_missing<'n>(
+        self,
+        space: &Space,
+        names: &[&'n SecretName],
+        is_dry_run: bool,
+    ) -> Result<Vec<&'n SecretName>, Error> {
+        let mut change = Change::default();
+        let mut generated = Vec::new();
+        for &name in names {
+            let key = SecretRecord::key_of(space.as_str(), name.as_str());
+            if self.catalog.store.get(&key).await?.is_some() {
+                continue;
+            }
+            let mut secret = if is_dry_run {
+                without_value(space, name)
+            } else {
+                let value = Alphanumeric.sample_string(&mut rand::rng(), GENERATED_LEN);
+                self.seal(space, name, &value.into_bytes().into()).await?
+            };
+            secret.created_at_ms = now_ms();
+            secret.updated_at_ms = secret.created_at_ms;
+            change.require_unchanged(key.clone(), None);
+            change.rewrite::<SecretRecord>(key, None, secret.encode(None));
+            generated.push(name);
+        }
+        if generated.is_empty() {
+            return Ok(generated);
+        }
+        self.require_quota(space, generated.len(), &mut change)
+            .await?;
+        match self.catalog.commit(change).await? {
+            Some(_) => Ok(generated),
+            None => Err(ContentionError(format!("the secrets of space {space}")).into()),
+        }
     }
 
     async fn require_quota(
@@ -281,6 +321,19 @@ impl Secrets<'_> {
         let all = self.catalog.list_stored::<PublishedVersion>(space).await?;
         let shown = all.iter().filter_map(|found| shown(&found.record.function));
         Ok(shown.collect())
+    }
+}
+
+/// A new version of a secret, which has no value yet.
+fn without_value(space: &Space, name: &SecretName) -> SecretRecord {
+    SecretRecord {
+        space: space.clone(),
+        name: name.clone(),
+        version: format!("{:032x}", rand::random::<u128>()),
+        follows: None,
+        sealed: String::new(),
+        created_at_ms: 0,
+        updated_at_ms: 0,
     }
 }
 

@@ -132,11 +132,7 @@ pub(crate) async fn run(
             "--dry-run is for an application, but hearth.toml describes a single function";
         return Err(Failure::usage(message));
     }
-    if args.process {
-        manifest.process()?;
-    } else {
-        manifest.check_build_secrets()?;
-    }
+    check_inputs(options, &manifest, args.process).await?;
     let mut trial = match &args.payload {
         Some(text) => Some(Trial::Invoke(invoke::json(text, "the payload")?)),
         None if args.no_invoke => None,
@@ -210,6 +206,34 @@ pub(crate) async fn run(
         return Box::pin(deploy(options, deployment, console)).await;
     }
     outcome
+}
+
+/// Checks that a single function has its command or its files, and the secrets of its templates.
+async fn check_inputs(
+    options: &Options,
+    manifest: &Manifest,
+    is_process: bool,
+) -> Result<(), Failure> {
+    if is_process {
+        manifest.process()?;
+    } else {
+        manifest.check_build_inputs()?;
+    }
+    for warning in manifest.file_warnings(is_process) {
+        options.warnings.add(&warning);
+    }
+    let wanted = manifest.template_secrets(&options.space, is_process)?;
+    if wanted.is_empty() {
+        return Ok(());
+    }
+    let call = paths::secrets(&options.space).get();
+    let response = Api::config(options)?.call(call).await?;
+    let known = response.accept()?.list("secrets")?;
+    let is_known = |name: &str| known.iter().any(|secret| secret["name"] == name);
+    match wanted.into_iter().find(|(name, _)| !is_known(name)) {
+        Some((_, failure)) => Err(hint_at_secret(options, failure)),
+        None => Ok(()),
+    }
 }
 
 /// Whether schedules are the only triggers of a single function. Its manifest cannot list triggers, so the cluster is asked.
@@ -332,6 +356,7 @@ impl LiveFunction {
                 record.fill_hops_max(Some(&existing));
                 record.fill_retry_in_workflows(Some(&existing));
                 record.fill_user_namespace(Some(&existing), true);
+                record.fill_short_names(Some(&existing), true);
                 existing == record
             })
     }

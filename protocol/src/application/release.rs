@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ApplicationView, RecordChange, ReleaseStatus, ReleaseView, VersionCheck};
 use crate::domain::Domain;
+use crate::domain::restriction::serialize_stored;
 use crate::feature::Feature;
 use crate::function::Function;
 use crate::id::{ApplicationName, FunctionId, Space};
@@ -119,6 +120,9 @@ pub struct Release {
     pub previous: Option<u64>,
     /// The release's functions, by ID.
     pub functions: BTreeMap<FunctionId, ReleasedFunction>,
+    /// The functions that have the defaults of cron. Later deploys keep filling in these defaults.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub cron_functions: BTreeSet<FunctionId>,
     /// The changes from the previously live release.
     #[serde(default)]
     pub changes: Vec<RecordChange>,
@@ -152,10 +156,18 @@ pub struct ReleasedFunction {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub command: Vec<String>,
     /// The function's domains.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(
+        default,
+        skip_serializing_if = "Vec::is_empty",
+        serialize_with = "serialize_stored"
+    )]
     pub domains: Vec<Domain>,
     /// The function's subscriptions.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(
+        default,
+        skip_serializing_if = "Vec::is_empty",
+        serialize_with = "serialize_stored"
+    )]
     pub subscriptions: Vec<Subscription>,
     /// The function's schedules.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

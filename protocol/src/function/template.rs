@@ -165,6 +165,26 @@ impl Function {
             )
     }
 
+    /// Finds plain strings that contain `${NAME}`, which nothing expands. Returns each field with the first such name.
+    /// The word after a shell's `-c` is a script, and is skipped.
+    pub fn unexpanded_references(&self) -> Vec<(TemplateField<'_>, &str)> {
+        let mut found = Vec::new();
+        let mut is_script = false;
+        for (field, text) in self.texts() {
+            let word = text.as_str();
+            if !text.is_template() && !is_script {
+                let mut starts = word.match_indices("${");
+                let name = starts.find_map(|(start, _)| match split_part(&word[start..])? {
+                    (Part::Secret(name) | Part::UrlEncodedSecret(name), _) => Some(name),
+                    (Part::Literal(_), _) => None,
+                });
+                found.extend(name.map(|name| (field, name)));
+            }
+            is_script = !matches!(field, TemplateField::Env(_)) && is_script_option(word);
+        }
+        found
+    }
+
     pub(super) fn check_templates(&self) -> Result<(), Invalid> {
         for (field, text) in self.texts() {
             if let Some(rest) = text.parts().find_map(Result::err) {
@@ -199,6 +219,13 @@ impl Function {
             _ => false,
         }
     }
+}
+
+/// Whether a word is a shell's `-c`, alone or with other options as in `-euc`.
+fn is_script_option(word: &str) -> bool {
+    word.strip_prefix('-').is_some_and(|options| {
+        options.contains('c') && options.bytes().all(|byte| byte.is_ascii_lowercase())
+    })
 }
 
 /// Splits off the first part of a template. Returns `None` if the template starts with an invalid reference.

@@ -12,6 +12,7 @@ use protocol::application::{
 use protocol::function::Provider;
 use protocol::stored::encode;
 use protocol::workflow::running_prefix;
+use protocol::workload::Kind;
 use protocol::{
     ApplicationName, ErrorCode, Feature, Function, FunctionId, Space, Version, Workload,
 };
@@ -19,9 +20,11 @@ use support::clock::now_ms;
 
 use super::deploy::Deploy;
 use super::lease::Lease;
-use super::plan::{Ownership, Planner, dropped_functions, has_new_check, has_new_command};
+use super::plan::{
+    Ownership, Planner, dropped_functions, has_new_check, has_new_command, live_release,
+};
 use super::verify::{drop_default_job_check, invoked_functions};
-use super::{Releases, in_field, unmounted};
+use super::{Releases, cron_defaults, generated_secrets, in_field, unmounted};
 use crate::diff::record_change;
 use crate::error::refused;
 use crate::records::describe;
@@ -100,8 +103,10 @@ impl Releases {
         let name = &request.name;
         self.catalog.require_features([Feature::Applications])?;
         let mut of_spec = None;
+        let mut of_defaults = ReleasePlan::default();
         if let ReleaseSource::Spec(spec) = &request.source {
-            of_spec = Some(self.release_of_spec(request, spec).boxed().await?);
+            let release = self.release_of_spec(request, spec, &mut of_defaults);
+            of_spec = Some(release.boxed().await?);
         }
         if request.mode == ReleaseMode::Apply {
             let recovered = self.recover_application(space.as_str(), name.as_str());
@@ -139,7 +144,8 @@ impl Releases {
                 None => self.release_to_restore(request, &owners).boxed().await?,
             };
             release.number = application.last_release + 1;
-            let prepared = self.prepare_release(&owners, &mut release).boxed().await;
+            let prepared = self.prepare_release(request, &owners, &mut release);
+            let prepared = prepared.boxed().await;
             // Another release probably just started. The next attempt reports which one.
             if matches!(prepared, Err(Error::Contended(_))) {
                 continue;
@@ -147,9 +153,9 @@ impl Releases {
             let prepared = prepared?;
             let mut plan = ReleasePlan {
                 changes: release.changes.clone(),
-                warnings: prepared.warnings,
-                ..ReleasePlan::default()
+                ..of_defaults.clone()
             };
+            plan.warnings.extend(prepared.warnings);
             if request.mode != ReleaseMode::Apply {
                 plan.invokes =
                     invoked_functions(&release, &application.functions, &prepared.rechecked);
@@ -195,7 +201,8 @@ impl Releases {
             };
             let mut release = self.release_to_restore(request, &owners).boxed().await?;
             release.number = owners.application.last_release + 1;
-            match self.prepare_release(&owners, &mut release).boxed().await {
+            let prepared = self.prepare_release(request, &owners, &mut release);
+            match prepared.boxed().await {
                 Ok(_) | Err(Error::Contended(_)) => {}
                 Err(refusal) => return Err(refusal),
             }
@@ -251,11 +258,12 @@ impl Releases {
         Ok(true)
     }
 
-    /// Builds a release from a spec, resolving its images.
+    /// Builds a release from a spec, resolving its images. Describes its defaults in `plan`.
     async fn release_of_spec(
         &self,
         request: &ReleaseRequest,
         spec: &ApplicationSpec,
+        plan: &mut ReleasePlan,
     ) -> Result<Release, Error> {
         let invalid = |why: String| refused(ErrorCode::InvalidRequest, why);
         let mut functions = spec.records(&request.space).map_err(|why| invalid(why.0))?;
@@ -271,9 +279,8 @@ impl Releases {
                 "the application has {count} functions, domains, subscriptions and schedules, expected at most {RECORDS_MAX}"
             )));
         }
-        self.fill_release_defaults(request, &mut functions)
-            .boxed()
-            .await?;
+        let cron_functions = self.fill_release_defaults(request, &mut functions, plan);
+        let cron_functions = cron_functions.boxed().await?;
         for (id, function) in &mut functions {
             let resolved = match request.mode {
                 ReleaseMode::Unbuilt => self.reuse_digest(&mut function.record).await,
@@ -291,6 +298,7 @@ impl Releases {
             restores: None,
             previous: None,
             functions,
+            cron_functions,
             changes: Vec::new(),
             has_served: false,
             error: None,
@@ -298,35 +306,46 @@ impl Releases {
         })
     }
 
-    /// Fills in the defaults for containers, servers, workers and functions with retries. Live and adopted functions
-    /// keep their current values.
+    /// Fills in the defaults for containers, servers, workers, scheduled commands and functions with retries. Live and
+    /// adopted functions keep their current values. Returns the functions that have the defaults of cron.
     async fn fill_release_defaults(
         &self,
         request: &ReleaseRequest,
         functions: &mut BTreeMap<FunctionId, ReleasedFunction>,
-    ) -> Result<(), Error> {
+        plan: &mut ReleasePlan,
+    ) -> Result<BTreeSet<FunctionId>, Error> {
         let space = request.space.as_str();
-        let mut live = match self.catalog.read(space, request.name.as_str()).await? {
-            Some(application) => self.live_functions(&application).await?,
-            None => BTreeMap::new(),
+        let live = match self.catalog.read(space, request.name.as_str()).await? {
+            Some(application) => live_release(&self.catalog, &application).await?,
+            None => None,
         };
+        let (mut live, had_cron_defaults) = live
+            .map(|live| (live.functions, live.cron_functions))
+            .unwrap_or_default();
+        let supports_cron = self.catalog.require_features([Feature::LogOutput]).is_ok();
+        let mut cron_functions = BTreeSet::new();
         let has_stop_timeout = self
             .catalog
             .require_features([Feature::StopTimeout])
             .is_ok();
         for (id, function) in functions {
-            let record = &mut function.record;
-            let is_program =
-                Workload::with_domain(record, !function.domains.is_empty()).gets_server_defaults();
-            let is_container = matches!(record.provider, Provider::Container(_));
-            if !is_program && !is_container && !record.has_attempts() {
-                continue;
-            }
             let previous = match live.remove(id) {
                 Some(live) => Some(live.record),
                 None => self.catalog.read::<Function>(space, id.as_str()).await?,
             };
             let previous = previous.as_ref();
+            let has_cron_defaults = if had_cron_defaults.contains(id) {
+                cron_defaults::fill_existing(function, plan)
+            } else {
+                previous.is_none() && supports_cron && cron_defaults::fill_new(function, plan)
+            };
+            cron_functions.extend(has_cron_defaults.then(|| id.clone()));
+            if previous.is_none() {
+                plan.notes.extend(scale_to_zero_note(function));
+            }
+            let record = &mut function.record;
+            let is_program =
+                Workload::with_domain(record, !function.domains.is_empty()).gets_server_defaults();
             record.fill_unstaged_defaults(previous, &self.catalog);
             if !is_program {
                 continue;
@@ -338,7 +357,7 @@ impl Releases {
                 record.fill_stop_timeout(previous);
             }
         }
-        Ok(())
+        Ok(cron_functions)
     }
 
     /// Reuses the stored digest if the image has the same name or is not built yet. Otherwise the image would count as
@@ -418,20 +437,14 @@ impl Releases {
         &self,
         application: &Application,
     ) -> Result<BTreeMap<FunctionId, ReleasedFunction>, Error> {
-        let Some(number) = application.live else {
-            return Ok(BTreeMap::new());
-        };
-        let id = Release::id_of(application.name.as_str(), number);
-        let live = self
-            .catalog
-            .read::<Release>(application.space.as_str(), &id)
-            .await?;
+        let live = live_release(&self.catalog, application).await?;
         Ok(live.map(|live| live.functions).unwrap_or_default())
     }
 
     /// Stages each step of a release on top of the previous one, and fills in `release.changes`.
     async fn prepare_release(
         &self,
+        request: &ReleaseRequest,
         owners: &Ownership,
         release: &mut Release,
     ) -> Result<PreparedRelease, Error> {
@@ -441,7 +454,13 @@ impl Releases {
             ..ApplicationClaim::default()
         };
         self.check_needs(&owners.application, release).await?;
-        let mut changes: Vec<RecordChange> = planner.stage_volumes(release).boxed().await?;
+        let generated = generated_secrets::stage(&planner.catalog, request);
+        let generated = generated.boxed().await?;
+        let mut changes: Vec<RecordChange> = generated
+            .iter()
+            .map(|name| record_change("create", "secret", name.as_str(), Vec::new()))
+            .collect();
+        changes.extend(planner.stage_volumes(release).boxed().await?);
         let mut commands = BTreeMap::new();
         let live = self.live_functions(&owners.application).await?;
         if release.restores.is_none() {
@@ -514,12 +533,15 @@ impl Releases {
             changes.push(record_change("delete", "function", id.as_str(), Vec::new()));
         }
         release.changes = changes;
+        let mut warnings = unmounted::warnings(&self.catalog, &live, release).await?;
+        warnings.extend(super::needs::port_warnings(release));
+        warnings.extend(generated_secrets::warnings(&self.catalog, release, &generated).await?);
         Ok(PreparedRelease {
             change,
             claim,
             commands,
             rechecked,
-            warnings: unmounted::warnings(&self.catalog, &live, release).await?,
+            warnings,
         })
     }
 }
@@ -534,6 +556,20 @@ pub(super) fn require_unclaimed(application: &Application) -> Result<(), Error> 
         }
     };
     Err(refused(ErrorCode::Conflict, why))
+}
+
+/// Tells the author of a new server that it will not always run, unless the spec has chosen that.
+fn scale_to_zero_note(function: &ReleasedFunction) -> Option<String> {
+    let record = &function.record;
+    let workload = Workload::with_domain(record, !function.domains.is_empty());
+    let own_min = record.scaling.as_ref().and_then(|scaling| scaling.min);
+    let is_server = matches!(workload.kind, Kind::Server { .. });
+    (is_server && own_min.is_none() && record.scaling().min == 0).then(|| {
+        format!(
+            "{} scales to zero when it is idle, which also stops its timers and background jobs; set scaling.min = 1 to keep it running",
+            record.function_id
+        )
+    })
 }
 
 fn count_records(function: &ReleasedFunction) -> usize {

@@ -4,7 +4,6 @@ use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use config::store::retry::ContentionError;
 use config::store::{ETCD_OPERATIONS_MAX, Entry, Transaction};
 use futures_util::FutureExt;
 use protocol::application::{
@@ -13,7 +12,7 @@ use protocol::application::{
 use protocol::version::Target;
 use protocol::{
     Alias, ApplicationName, Domain, ErrorCode, Feature, Function, FunctionId, PublishedVersion,
-    Record, ScheduleRecord, Space, Subscription, Version, Workload,
+    Record, ScheduleRecord, Space, Subscription, Version,
 };
 
 use super::{Releases, in_field};
@@ -21,7 +20,6 @@ use crate::diff::{changed_fields, record_change};
 use crate::error::refused;
 use crate::staging::Staging;
 use crate::versions::is_unchanged;
-use crate::volumes::Resize;
 use crate::{AliasPrecondition, Catalog, Change, Error, Rules, Versioned, guards};
 
 /// The maximum number of writes, and of preconditions, in one step of a release. The remainder of etcd's limit is
@@ -62,6 +60,9 @@ pub(super) trait Trigger: Rules {
 
     /// Copies the fields that an update preserves from the stored record.
     fn inherit(&mut self, _stored: &Self) {}
+
+    /// Keeps the authentication of `stored` that somebody added by hand, and that `released` therefore lacks.
+    fn keep_manual_guards(&mut self, _stored: &Self, _released: &Self) {}
 }
 
 impl Trigger for Domain {
@@ -78,6 +79,18 @@ impl Trigger for Domain {
     fn inherit(&mut self, stored: &Self) {
         self.debug_headers = Some(stored.has_debug_headers());
     }
+
+    fn keep_manual_guards(&mut self, stored: &Self, released: &Self) {
+        if released.jwt.is_none() && self.jwt.is_none() {
+            self.jwt.clone_from(&stored.jwt);
+        }
+        if released.authorizer_id.is_none() && self.authorizer_id.is_none() {
+            self.authorizer_id.clone_from(&stored.authorizer_id);
+        }
+        if released.basic_auth.is_none() && self.basic_auth.is_none() {
+            self.basic_auth.clone_from(&stored.basic_auth);
+        }
+    }
 }
 
 impl Trigger for Subscription {
@@ -89,6 +102,15 @@ impl Trigger for Subscription {
 
     fn wanted(function: &ReleasedFunction) -> &[Self] {
         &function.subscriptions
+    }
+
+    fn keep_manual_guards(&mut self, stored: &Self, released: &Self) {
+        if released.jwt.is_none() && self.jwt.is_none() {
+            self.jwt.clone_from(&stored.jwt);
+        }
+        if released.authorizer_id.is_none() && self.authorizer_id.is_none() {
+            self.authorizer_id.clone_from(&stored.authorizer_id);
+        }
     }
 
     fn label(&self) -> String {
@@ -253,42 +275,10 @@ impl Planner {
         &self,
         release: &Release,
     ) -> Result<Vec<RecordChange>, Error> {
-        let resize = release.restores.map_or(Resize::Exact, |_| Resize::Never);
-        let mut changes = Vec::new();
-        let mut users = BTreeMap::new();
-        for (id, wanted) in &release.functions {
-            let record = &wanted.record;
-            let at_field = |error| in_field(id, "function", error);
-            if !Workload::of(record).is_pinned() {
-                continue;
-            }
-
-            for name in record.volumes.keys() {
-                if let Some(other) = users.insert(name, id) {
-                    let why = format!(
-                        "volumes.{name} is also a volume of function {other}: functions cannot share a volume, so use a different name"
-                    );
-                    return Err(at_field(refused(ErrorCode::InvalidRequest, why)));
-                }
-            }
-            let before = self
-                .catalog
-                .read::<Function>(release.space.as_str(), id.as_str())
-                .await?;
-            let mut change = Change::default();
-            changes.extend(
-                self.catalog
-                    .volumes()
-                    .claim(record, before.as_ref(), resize, &mut change)
-                    .await
-                    .map_err(at_field)?,
-            );
-            self.catalog
-                .commit(change)
-                .await?
-                .ok_or_else(|| ContentionError(format!("the volumes of function {id}")))?;
-        }
-        Ok(changes)
+        self.catalog
+            .volumes()
+            .claim_release(release, |id, error| in_field(id, "function", error))
+            .await
     }
 
     /// Publishes the missing versions of a release, restricted to the function `only` if that is set.
@@ -332,11 +322,13 @@ impl Planner {
                 updated.map_err(|error| in_field(id, "function", error))?;
             }
         }
-        let domains = self.stage_triggers::<Domain>(owners, release);
+        let live = live_release(&self.catalog, &owners.application).await?;
+        let live = live.as_ref();
+        let domains = self.stage_triggers::<Domain>(owners, live, release);
         let mut changes = domains.boxed().await?;
-        let subscriptions = self.stage_triggers::<Subscription>(owners, release);
+        let subscriptions = self.stage_triggers::<Subscription>(owners, live, release);
         changes.extend(subscriptions.boxed().await?);
-        let schedules = self.stage_triggers::<ScheduleRecord>(owners, release);
+        let schedules = self.stage_triggers::<ScheduleRecord>(owners, live, release);
         changes.extend(schedules.boxed().await?);
         Ok(changes)
     }
@@ -345,6 +337,7 @@ impl Planner {
     async fn stage_triggers<R: Trigger>(
         &self,
         owners: &Ownership,
+        live: Option<&Release>,
         release: &Release,
     ) -> Result<Vec<RecordChange>, Error> {
         let space = release.space.as_str();
@@ -357,9 +350,19 @@ impl Planner {
             changes.push(record_change("delete", R::KIND, &label, Vec::new()));
         }
         let field = format!("{}s", R::KIND);
+        let mut released = BTreeMap::new();
+        for function in live.iter().flat_map(|live| live.functions.values()) {
+            released.extend(
+                R::wanted(function)
+                    .iter()
+                    .map(|record| (record.key(), record)),
+            );
+        }
         for (id, function) in &release.functions {
             for wanted in R::wanted(function) {
-                let staged = self.stage_trigger(owners, wanted).await;
+                let staged = self
+                    .stage_trigger(owners, released.get(&wanted.key()).copied(), wanted)
+                    .await;
                 changes.extend(staged.map_err(|error| in_field(id, &field, error))?);
             }
         }
@@ -369,6 +372,7 @@ impl Planner {
     async fn stage_trigger<R: Trigger>(
         &self,
         owners: &Ownership,
+        released: Option<&R>,
         wanted: &R,
     ) -> Result<Option<RecordChange>, Error> {
         let space = wanted.space().as_str();
@@ -387,6 +391,9 @@ impl Planner {
         let mut wanted = wanted.clone();
         before.inherit(&stored);
         wanted.inherit(&stored);
+        if let Some(released) = released {
+            wanted.keep_manual_guards(&stored, released);
+        }
         let fields = changed_fields(&before, &wanted);
         if !fields.is_empty() {
             let updated = self.catalog.update(wanted.clone(), None).boxed().await;
@@ -401,6 +408,18 @@ impl Planner {
         let differs = !is_own || !fields.is_empty();
         Ok(differs.then(|| record_change("update", R::KIND, &label, fields)))
     }
+}
+
+/// Reads the release that is in service.
+pub(super) async fn live_release(
+    catalog: &Catalog,
+    application: &Application,
+) -> Result<Option<Release>, Error> {
+    let Some(number) = application.live else {
+        return Ok(None);
+    };
+    let id = Release::id_of(application.name.as_str(), number);
+    catalog.read(application.space.as_str(), &id).await
 }
 
 pub(super) fn has_new_command(

@@ -14,11 +14,15 @@ use super::*;
 use crate::testing::TestCatalog;
 use crate::{AliasPrecondition, Backup, Capabilities, Rules};
 
+mod defaults;
+mod manual_guards;
+mod private_ports;
 mod privileges;
 mod protected_memory;
 mod retention;
 mod rollback;
 mod scheduled_jobs;
+mod secrets;
 mod volumes;
 
 /// Records what it runs, and rejects programs whose name contains `broken`.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use protocol::application::{Application, Release, ReleaseId, ReleasedFunction, VersionCheck};
+use protocol::function::Contract;
 use protocol::workload::Kind;
 use protocol::{Function, FunctionId, Version, Workload};
 
@@ -117,10 +118,16 @@ impl Deploy {
         id: &FunctionId,
         release: &mut Release,
     ) -> Result<(), Rejection> {
+        // Nothing connects to such a function. The others wait only for its release command and its own check.
+        let is_command = release.functions[id].record.contract() == Some(Contract::Stdio);
         if self.is_changed(id) {
             self.run_command(verifier, id, release).await?;
             *release = self.publish(release, Some(id)).boxed().await?;
             let wanted = &release.functions[id];
+            if is_command {
+                let candidates = Vec::from_iter(self.candidate(wanted));
+                return self.check_all(verifier, "checking", &candidates).await;
+            }
             let worker = Function {
                 version: wanted.version,
                 ..wanted.record.clone()
@@ -129,9 +136,9 @@ impl Deploy {
             if !Workload::of(&worker).is_pinned() {
                 self.mark_started(&worker).await?;
             }
-            return self
-                .check_all(verifier, "starting", &[self.start_check(worker)])
-                .await;
+            let candidate = self.candidate(wanted);
+            let candidate = candidate.unwrap_or_else(|| self.start_check(worker));
+            return self.check_all(verifier, "starting", &[candidate]).await;
         }
         let is_awaited = release
             .functions
@@ -140,6 +147,7 @@ impl Deploy {
         let registry = self.lease.catalog().registry.get();
         // A database that is down must not block a rollback.
         if is_awaited
+            && !is_command
             && release.restores.is_none()
             && let Some(worker) = registry.in_service(&release.space, id)
         {
@@ -297,14 +305,18 @@ fn is_changed(
         || rechecked.contains(id)
 }
 
-/// Without a check, nothing would show that a worker does not stay up, or that the only instance of a server does not start.
-/// A scheduled job is exempt, because any request may run it.
+/// Without a check, nothing would show that a worker does not stay up, or that a server does not start that has a single
+/// instance, a private name or a health command. A scheduled job is exempt, because any request may run it.
 fn needs_start_check(wanted: &ReleasedFunction) -> bool {
     let workload = Workload::of(&wanted.record);
     match workload.kind {
         Kind::Worker => true,
         Kind::Function { .. } | Kind::Server { .. } => {
-            workload.stops_first() && !wanted.is_scheduled_job()
+            let record = &wanted.record;
+            (workload.stops_first()
+                || record.has_private_name()
+                || !record.health_command.is_empty())
+                && !wanted.is_scheduled_job()
         }
     }
 }

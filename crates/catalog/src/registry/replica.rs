@@ -184,11 +184,8 @@ impl Replica {
         for (space, name) in changed.iter().filter_map(|key| split(Volume::PREFIX, key)) {
             for state in [&*self.registry, &*registry] {
                 let volume = state.table::<Volume>().get(space.as_str(), name);
-                users.extend(
-                    volume.and_then(|volume| {
-                        Some((space.clone(), volume.record.function_id.clone()?))
-                    }),
-                );
+                let ids = volume.into_iter().flat_map(|volume| volume.record.users());
+                users.extend(ids.map(|id| (space.clone(), id.clone())));
             }
         }
         for (space, id) in &users {

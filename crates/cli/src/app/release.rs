@@ -67,6 +67,9 @@ pub(crate) async fn finish(
             )?;
         }
     }
+    for note in plan.notes.iter().filter(|_| !options.json) {
+        writeln!(console.err, "note: {note}")?;
+    }
     print_warnings(options, &plan, console);
     if !plan.invokes.is_empty() && !options.json {
         let ids: Vec<_> = plan.invokes.iter().map(FunctionId::as_str).collect();

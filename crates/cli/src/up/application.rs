@@ -59,12 +59,11 @@ pub(super) async fn run(
     }
     let options = &application.select_space(options)?;
     application.check_buildable(args.process)?;
-    for warning in application
-        .functions
-        .iter()
-        .filter_map(Manifest::ignored_check_field)
-    {
-        options.warnings.add(&warning);
+    for function in &application.functions {
+        let of_check = function.ignored_check_field().into_iter();
+        for warning in of_check.chain(function.file_warnings(args.process)) {
+            options.warnings.add(&warning);
+        }
     }
     options.warnings.print(console);
     let mut unbuilt = Builds::new();
@@ -90,7 +89,8 @@ pub(super) async fn run(
         unbuilt = deploy.hash_sources()?;
     }
     let checked = deploy.post(&deploy.spec(&unbuilt)?, DRY_RUN, console).await;
-    let explain = |failure: Failure| hint_at_secret(options, application.locate(failure));
+    let explain =
+        |failure: Failure| hint_at_space(hint_at_secret(options, application.locate(failure)));
     let checked = checked.map_err(explain)?;
     // Warn before the build, while the user can still interrupt the deploy.
     release::print_warnings(options, &checked, console);
@@ -136,10 +136,7 @@ impl Deploy<'_> {
                 spec.check = None;
             }
             if self.args.localhost {
-                let local: Vec<_> = spec.domains.iter().filter_map(local_name).collect();
-                spec.domains.extend(local);
-                spec.domains.sort();
-                spec.domains.dedup();
+                add_local_names(&mut spec.domains, |_| true);
             }
             functions.insert(function.id().clone(), spec);
         }
@@ -350,14 +347,28 @@ fn keep_local_names(spec: &mut ApplicationSpec, changes: &[RecordChange]) {
         })
     };
     for function in spec.functions.values_mut() {
-        let local = function.domains.iter().filter_map(local_name);
-        let kept: Vec<_> = local.filter(is_deleted).collect();
-        if !kept.is_empty() {
-            function.domains.extend(kept);
-            // Match the order that `--localhost` produces.
-            function.domains.sort();
-        }
+        add_local_names(&mut function.domains, is_deleted);
     }
+}
+
+/// Appends the wanted `.localhost` names. The first domain stays first, because redirects lead to it.
+fn add_local_names(domains: &mut Vec<DomainName>, is_wanted: impl Fn(&DomainName) -> bool) {
+    let local = domains.iter().filter_map(local_name);
+    let added: Vec<_> = local
+        .filter(|name| is_wanted(name) && !domains.contains(name))
+        .collect();
+    domains.extend(added);
+}
+
+/// Suggests how two applications can each have a function such as `db`.
+fn hint_at_space(failure: Failure) -> Failure {
+    let message = &failure.message;
+    if message.contains("Function \"") && message.contains("belongs to application") {
+        return failure.hint(
+            "functions and private names are unique within a space; give this application its own `space` in hearth.toml, or rename the function",
+        );
+    }
+    failure
 }
 
 /// The commit of a directory, with `-dirty` if its files differ from it.

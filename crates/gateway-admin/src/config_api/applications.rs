@@ -8,7 +8,7 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use catalog::applications::{ReleaseMode, ReleaseRequest, ReleaseSource};
 use futures_util::FutureExt;
-use gateway_core::{Error, GatewayState, PathParams, Query, routes, warnings};
+use gateway_core::{AuditNote, Error, GatewayState, PathParams, Query, routes, warnings};
 use http::StatusCode;
 use protocol::api::Errors;
 use protocol::application::{
@@ -187,6 +187,7 @@ async fn deploy(
     PathParams(place): PathParams<(Space, ApplicationName)>,
     Query(query): Query<ReleaseQuery>,
     Extension(caller): Extension<Caller>,
+    note: AuditNote,
     request: Request,
 ) -> Result<Response, Error> {
     let spec: ApplicationSpec =
@@ -194,11 +195,16 @@ async fn deploy(
     let issuers: Vec<_> = spec
         .functions
         .values()
-        .filter_map(|function| Some(function.jwt.as_ref()?.issuer.clone()))
+        .filter_map(|function| Some(function.jwt.as_ref()?.key_source()))
         .collect();
     let found = record_warnings::of_application(&spec, &place.0);
-    let response = release(&shared, &caller, place, &query, ReleaseSource::Spec(spec)).await?;
-    let response = warnings::attach(response, found);
+    let plan = release(&shared, &caller, place, &query, ReleaseSource::Spec(spec)).await?;
+    let generated = plan.changes.iter().filter(|change| change.kind == "secret");
+    let generated: Vec<_> = generated.map(|change| change.name.as_str()).collect();
+    if !generated.is_empty() {
+        note.detail("generatedSecrets", generated.join(", "));
+    }
+    let response = warnings::attach(plan_response(plan), found);
     Ok(super::issuers::with_warnings(&shared, issuers, response).await)
 }
 
@@ -238,7 +244,8 @@ async fn roll_back(
         })?,
     };
     let source = ReleaseSource::Rollback(sent.release);
-    release(&shared, &caller, place, &query, source).await
+    let plan = release(&shared, &caller, place, &query, source).await?;
+    Ok(plan_response(plan))
 }
 
 async fn release(
@@ -247,7 +254,7 @@ async fn release(
     (space, name): (Space, ApplicationName),
     query: &ReleaseQuery,
     source: ReleaseSource,
-) -> Result<Response, Error> {
+) -> Result<ReleasePlan, Error> {
     let mode = match (query.dry_run, query.unbuilt) {
         (false, false) => ReleaseMode::Apply,
         (true, false) => ReleaseMode::DryRun,
@@ -266,10 +273,13 @@ async fn release(
         source,
         mode,
     };
-    let plan = crate::releases::start(shared, caller, request).await?;
+    crate::releases::start(shared, caller, request).await
+}
+
+fn plan_response(plan: ReleasePlan) -> Response {
     let status = match plan.release {
         Some(_) => StatusCode::ACCEPTED,
         None => StatusCode::OK,
     };
-    Ok((status, JsonLine(plan)).into_response())
+    (status, JsonLine(plan)).into_response()
 }

@@ -45,7 +45,17 @@ pub(super) fn of_function(
         "functionId",
         function.function_id.as_str(),
     ));
+    found.extend(unexpanded_references(function));
     found
+}
+
+fn unexpanded_references(function: &Function) -> impl Iterator<Item = String> {
+    function.unexpanded_references().into_iter().map(|(field, name)| {
+        format!(
+            "{field} contains ${{{name}}}, which the program receives literally: to insert a secret, use a template \
+             instead of a plain string"
+        )
+    })
 }
 
 pub(super) fn of_subscription(subscription: &Subscription, sent: &Value) -> Vec<String> {
@@ -106,6 +116,7 @@ pub(super) fn of_application(spec: &ApplicationSpec, space: &Space) -> Vec<Strin
         let mut found = Function::parse_with_unknown(space.as_str(), Some(id.as_str()), &body)
             .map(|(_, unknown)| Vec::from_iter(warnings::unknown_fields(unknown)))
             .unwrap_or_default();
+        found.extend(unexpanded_references(&released.record));
         for (subscription, fields) in released.subscriptions.iter().zip(&sent.subscriptions) {
             found.extend(of_subscription(
                 subscription,

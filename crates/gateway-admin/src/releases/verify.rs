@@ -292,6 +292,12 @@ mod tests {
             ("container", json!({"image": "i"}), "Connection refused", 1),
             ("container", json!({"image": "i"}), "KeyError", 0),
             (
+                "container",
+                json!({"image": "i"}),
+                "Connection refused\nFATAL: password authentication failed",
+                0,
+            ),
+            (
                 "process",
                 json!({"command": ["c"]}),
                 "Connection refused",
@@ -307,6 +313,8 @@ mod tests {
             };
             let why = with_hint(with_hint(rejection, &function), &function).why;
             assert_eq!(why.matches("docker.host_ports").count(), expected, "{why}");
+            let logins = usize::from(output.contains("password"));
+            assert_eq!(why.matches("program's login").count(), logins, "{why}");
         }
     }
 

@@ -175,7 +175,7 @@ mod tests {
         assert_eq!(container.contract, Some(Contract::Http));
         assert_eq!(
             (container.port, container.command),
-            (Some(80), vec!["a".to_owned()])
+            (Some(80), vec!["a".into()])
         );
         assert_eq!(container.env["A"], "1");
         let unset = read(r#"{"image":"i","name":null,"contract":null,"limits":null}"#).unwrap();

@@ -71,6 +71,22 @@ fn secret_in_a_template_is_used_and_its_version_is_in_the_instance_key() {
     assert!(!with_variable(&json!("${a}")).unwrap().has_secret("a"));
 }
 
+#[test]
+fn reference_in_a_plain_string_is_found_unless_a_shell_expands_it() {
+    let provider = json!({
+        "image": "db",
+        "env": {"A": "db://u:${PW}@db", "B": {"template": "$${PW}"}, "C": "${a b} $PW"},
+        "entrypoint": ["sh", "-ec"],
+        "command": ["echo ${HOME}", "${pw|url}"],
+    });
+    let function = parse("container", &provider).unwrap();
+    let expected = [
+        (TemplateField::Env("A"), "PW"),
+        (TemplateField::Command(1), "pw"),
+    ];
+    assert_eq!(function.unexpanded_references(), expected);
+}
+
 proptest! {
     #[test]
     fn escaped_text_is_filled_with_itself(text in "[$a{}|é]{0,12}") {

@@ -86,3 +86,21 @@ async fn job_with_a_volume_gets_no_request() {
     let outcome = plan_and_apply(&shop, deploy(json!({"job": job}))).await;
     assert_eq!(outcome, json!([[], []]));
 }
+
+#[tokio::test(start_paused = true)]
+async fn needed_command_runs_first_and_is_never_invoked() {
+    let shop = Shop::with_images(Arc::default());
+    let functions = |program: &str| {
+        let mut migration = container("tools");
+        migration["function"]["provider"]["contract"] = json!("stdio");
+        migration["release"] = json!(["migrate"]);
+        let mut app = container("app");
+        app["function"]["needs"] = json!(["migration"]);
+        app["release"] = json!([program]);
+        deploy(json!({"app": app, "migration": migration}))
+    };
+    let first = plan_and_apply(&shop, functions("one")).await;
+    assert_eq!(first, json!([[], ["run migrate", "run one"]]));
+    let second = plan_and_apply(&shop, functions("two")).await;
+    assert_eq!(second, json!([[], ["run two"]]));
+}

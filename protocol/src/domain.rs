@@ -12,12 +12,21 @@ use crate::record::Record;
 pub mod hosted;
 mod name;
 pub mod pattern;
+mod public;
+pub mod restriction;
+mod spec;
+mod stored;
 
 pub use name::DomainName;
+pub use public::{PublicPath, may_ascend};
+use restriction::Restricted;
+
+const PUBLIC_PATHS_MAX: usize = 32;
+const USER_LEN_MAX: usize = 64;
 
 /// A domain of a function or alias.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
+#[serde(rename_all = "camelCase", from = "stored::RawDomain")]
 pub struct Domain {
     /// The space of the function. All domains of a host belong to one space.
     #[schema(required = false)]
@@ -35,10 +44,26 @@ pub struct Domain {
     /// The JWT that each request must carry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub jwt: Option<JwtRequirement>,
+    /// The user and password that each request must carry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub basic_auth: Option<BasicAuth>,
+    /// Path prefixes that skip `jwt`, `basicAuth` and the authorizer. They include the domain's own prefix.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub public: Vec<PublicPath>,
+    /// Whether text responses are compressed with gzip or zstd.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub compress: bool,
+    /// A domain of the same space to which all requests are redirected. The function is then never called.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub redirect_to: Option<DomainName>,
     /// Whether responses include headers with the node, route and timings. Defaults to `false` for a new domain, and to
     /// the stored value in an update. A stored domain without this field counts as `true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub debug_headers: Option<bool>,
+    /// Restrictions that the stored record requires, but that the responding node cannot enforce. The node responds to the
+    /// domain's requests with 503.
+    #[serde(rename = "requires", default, skip_serializing_if = "Vec::is_empty")]
+    pub unmet: Vec<String>,
 }
 
 /// The user and password of HTTP basic authentication.
@@ -65,8 +90,31 @@ impl Record for Domain {
     }
 
     fn features(&self) -> Vec<Feature> {
-        let jwt = self.jwt.as_ref().map(|_| Feature::Oidc);
-        [Feature::Domains].into_iter().chain(jwt).collect()
+        let has_options = self.basic_auth.is_some()
+            || self.redirect_to.is_some()
+            || self.compress
+            || !self.public.is_empty();
+        let features = [
+            Some(Feature::Domains),
+            self.jwt.as_ref().map(JwtRequirement::feature),
+            has_options.then_some(Feature::DomainOptions),
+        ];
+        features.into_iter().flatten().collect()
+    }
+}
+
+impl Restricted for Domain {
+    /// A redirect counts as a restriction, because a node that ignored it would serve the function without the target's
+    /// protection.
+    fn restrictions(&self) -> Vec<&'static str> {
+        let mut names = Vec::from_iter(self.jwt.iter().flat_map(JwtRequirement::restrictions));
+        names.extend(self.basic_auth.as_ref().map(|_| "basicAuth"));
+        names.extend(self.redirect_to.as_ref().map(|_| "redirectTo"));
+        names
+    }
+
+    fn unmet(&self) -> &[String] {
+        &self.unmet
     }
 }
 
@@ -94,6 +142,24 @@ impl From<Vec<DomainView>> for Domains {
 }
 
 impl Domain {
+    /// Creates a domain that passes every request to the function's current record.
+    pub fn new(space: Space, name: DomainName, function_id: FunctionId) -> Self {
+        Self {
+            space,
+            name,
+            function_id,
+            alias: None,
+            authorizer_id: None,
+            jwt: None,
+            basic_auth: None,
+            public: Vec::new(),
+            compress: false,
+            redirect_to: None,
+            debug_headers: None,
+            unmet: Vec::new(),
+        }
+    }
+
     /// Parses and validates a domain. `name` comes from the URL of an update, and overrides the name in the body.
     ///
     /// # Errors
@@ -105,7 +171,8 @@ impl Domain {
         sent.remove("urls");
         sent.insert("space".to_owned(), space.into());
         sent.extend(name.map(|name| ("name".to_owned(), Value::from(name))));
-        let known = crate::json::fields::<Self>();
+        let mut known = crate::json::fields::<Self>().to_vec();
+        known.retain(|field| *field != stored::HIDDEN_FIELD);
         if let Some(field) = sent.keys().find(|field| !known.contains(&field.as_str())) {
             return Err(format!(
                 "unknown field {field:?}, expected only {}",
@@ -117,17 +184,98 @@ impl Domain {
         if let Some(jwt) = &domain.jwt {
             jwt.check().map_err(|why| format!("jwt.{why}"))?;
         }
+        let checks = [
+            ("redirectTo", domain.check_redirect()),
+            ("basicAuth", domain.check_password()),
+            ("public", domain.check_public()),
+        ];
+        for (field, checked) in checks {
+            checked.map_err(|why| format!("{field}: {why}"))?;
+        }
+        restriction::check_met(&domain)?;
         Ok(domain)
     }
 
-    /// Whether a request must pass an authorizer or have a token.
+    fn check_redirect(&self) -> Result<(), String> {
+        let Some(target) = &self.redirect_to else {
+            return Ok(());
+        };
+        let name = &self.name;
+        if !name.prefix().is_empty() {
+            return Err(format!(
+                "{name} has a path, expected a host name: only whole hosts redirect"
+            ));
+        }
+        if name.host() == target.host() {
+            return Err(format!(
+                "{name} would redirect to itself, expected another host than {target}"
+            ));
+        }
+        if self.is_guarded() || self.compress || !self.public.is_empty() {
+            return Err(format!(
+                "a redirect has no authorizerId, jwt, basicAuth, public or compress: set them on {target}"
+            ));
+        }
+        Ok(())
+    }
+
+    fn check_password(&self) -> Result<(), String> {
+        let Some(BasicAuth { user, .. }) = &self.basic_auth else {
+            return Ok(());
+        };
+        // RFC 7617, section 2.
+        if !(1..=USER_LEN_MAX).contains(&user.len())
+            || user.contains(|c: char| c == ':' || c.is_control())
+        {
+            return Err(format!(
+                "user is {user:?}, expected 1 to {USER_LEN_MAX} bytes without colons or control characters"
+            ));
+        }
+        if self.jwt.as_ref().is_some_and(|jwt| jwt.from.is_none()) {
+            let why = "the password and the token of jwt would both use the Authorization header: remove one of them, or \
+                       set jwt.from to a cookie or another header";
+            return Err(why.to_owned());
+        }
+        Ok(())
+    }
+
+    fn check_public(&self) -> Result<(), String> {
+        let count = self.public.len();
+        if count > PUBLIC_PATHS_MAX {
+            return Err(format!(
+                "the list has {count} paths, expected at most {PUBLIC_PATHS_MAX}"
+            ));
+        }
+        match self.public.iter().find(|path| !self.covers(path.as_str())) {
+            None => Ok(()),
+            Some(path) => Err(format!(
+                "{path} is outside {}, expected a full path such as {}{path}",
+                self.name,
+                self.name.prefix()
+            )),
+        }
+    }
+
+    /// Whether the domain rejects some requests, for example those without a token.
     pub fn is_guarded(&self) -> bool {
-        self.authorizer_id.is_some() || self.jwt.is_some()
+        self.authorizer_id.is_some()
+            || self.jwt.is_some()
+            || self.basic_auth.is_some()
+            || !self.unmet.is_empty()
+    }
+
+    /// Whether a request's path needs no credentials.
+    pub fn is_public(&self, path: &str) -> bool {
+        self.public.iter().any(|prefix| prefix.covers(path))
     }
 
     /// Whether both domains admit the same requests.
     pub fn has_guards_of(&self, other: &Self) -> bool {
-        self.authorizer_id == other.authorizer_id && self.jwt == other.jwt
+        self.authorizer_id == other.authorizer_id
+            && self.jwt == other.jwt
+            && self.basic_auth == other.basic_auth
+            && self.public == other.public
+            && self.unmet == other.unmet
     }
 
     /// Sets an absent `debugHeaders`, given the record that this one replaces.
@@ -143,9 +291,7 @@ impl Domain {
 
     /// Whether a path equals the domain's prefix or lies below it.
     pub fn covers(&self, path: &str) -> bool {
-        let prefix = self.name.prefix();
-        let rest = path.strip_prefix(prefix);
-        prefix.is_empty() || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        self.name.covers(path)
     }
 }
 
@@ -172,6 +318,30 @@ mod tests {
             (r#"{"authorizer":"f"}"#, "unknown field \"authorizer\""),
         ] {
             let error = parse(body).unwrap_err();
+            assert!(error.contains(expected), "{body}: {error}");
+        }
+    }
+
+    #[test]
+    fn invalid_option_names_the_field() {
+        let password = r#""basicAuth":{"user":"team","secret":"s"}"#;
+        let jwt = r#""jwt":{"issuer":"https://id.example","audience":"a"}"#;
+        let placeholder = r#""jwt":{"issuer":"urn:hearth:upgrade-required","audience":"a"}"#;
+        #[rustfmt::skip]
+        let cases = [
+            ("a.example", r#""public":["hooks"]"#, "public[0]: the path is \"hooks\""),
+            ("a.example/api", r#""public":["/hooks"]"#, "such as /api/hooks"),
+            ("a.example", r#""redirectTo":"a.example/api""#, "redirectTo: a.example would redirect to itself"),
+            ("a.example", r#""redirectTo":"https://b.example""#, "neither a scheme nor a port"),
+            ("a.example", &format!(r#""redirectTo":"b.example",{password}"#), "set them on b.example"),
+            ("a.example", &format!("{password},{jwt}"), "set jwt.from"),
+            ("a.example", r#""requires":["later"]"#, "requires has \"later\""),
+            ("a.example", r#""effectiveJwt":{}"#, "unknown field"),
+            ("a.example", placeholder, "requires has \"a\""),
+        ];
+        for (name, fields, expected) in cases {
+            let body = format!(r#"{{"name":"{name}","functionId":"f",{fields}}}"#);
+            let error = parse(&body).unwrap_err();
             assert!(error.contains(expected), "{body}: {error}");
         }
     }

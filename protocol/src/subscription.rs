@@ -9,6 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::domain::restriction::Restricted;
 use crate::event::{SYSTEM_PREFIX, TYPED_SYSTEM_PREFIX};
 use crate::feature::Feature;
 use crate::id::{AliasName, FunctionId, InvalidId, Space};
@@ -58,6 +59,8 @@ pub struct Subscription {
     pub filter: Option<BTreeMap<String, OneOrMany>>,
     /// Overrides the function's `delivery` for this subscription's events.
     pub delivery: Option<DeliverySpec>,
+    /// Restrictions that the stored route requires, but that this version cannot enforce.
+    pub unmet: Vec<String>,
 }
 
 /// Whether a typed subscription is synchronous or queued.
@@ -187,7 +190,7 @@ impl Record for Subscription {
         let retry_on = delivery.and_then(|delivery| delivery.retry_on.as_ref());
         let retry_on = retry_on.map(|_| Feature::RetryOn);
         let alias = self.alias.as_ref().map(|_| Feature::AliasTargets);
-        let jwt = self.jwt.as_ref().map(|_| Feature::Oidc);
+        let jwt = self.jwt.as_deref().map(JwtRequirement::feature);
         let features = [retry_on, self.event.feature(), alias, jwt];
         features.into_iter().flatten().collect()
     }
@@ -195,6 +198,16 @@ impl Record for Subscription {
     fn key_of(space: &str, id: &str) -> String {
         let id = SubscriptionId::from_url(id);
         format!("{}{space}/{}", Self::PREFIX, id.key())
+    }
+}
+
+impl Restricted for Subscription {
+    fn restrictions(&self) -> Vec<&'static str> {
+        self.jwt.iter().flat_map(|jwt| jwt.restrictions()).collect()
+    }
+
+    fn unmet(&self) -> &[String] {
+        &self.unmet
     }
 }
 

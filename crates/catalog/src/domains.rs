@@ -1,18 +1,24 @@
 //! Rules for domains. Each host belongs to one space, recorded at `hosts/<host>`. A domain's function, alias and
-//! authorizer must exist, and cannot be deleted while it uses them. See docs/adr/0068.
+//! authorizer, and the secret with its password, must exist, and cannot be deleted while it uses them. See
+//! docs/adr/0068.
 
 use accounts::SpaceSettings;
+use bytes::Bytes;
 use config::Settings;
+use protocol::domain::restriction::StoredForm;
 use protocol::domain::{hosted, pattern};
 use protocol::json::read_exported;
 use protocol::stored::encode;
-use protocol::{Alias, Domain, ErrorCode, Function, FunctionId, Record, Space};
+use protocol::{
+    Alias, Domain, ErrorCode, Function, FunctionId, Record, SecretName, SecretRecord, Space,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use vault::Plaintext;
 
 use crate::registry::{Indexed, Registry};
 use crate::versioned::{damaged, parse};
-use crate::{Catalog, Change, Error, Guarded, Index, Previous, Rules, Versioned, guards};
+use crate::{Catalog, Change, Error, Guarded, Index, Previous, Rules, Secrets, Versioned, guards};
 
 /// The key prefix of host claims.
 pub(crate) const HOSTS_PREFIX: &str = "hosts/";
@@ -43,7 +49,7 @@ pub enum DomainError {
         /// What the host is reserved for, and by which setting.
         purpose: &'static str,
     },
-    /// The function, the alias or the authorizer does not exist.
+    /// The function, the alias, the authorizer or the target of a redirect does not exist.
     #[error("{field} is \"{value}\", expected {expected}")]
     UnknownTarget {
         /// The field of the record.
@@ -126,6 +132,10 @@ impl Rules for Domain {
         registry.table::<Self>()
     }
 
+    fn encode(&self, _: Option<&Previous<Self>>) -> Bytes {
+        encode(&StoredForm(self)).into()
+    }
+
     fn fill_defaults(&mut self, previous: Option<&Previous<Self>>) {
         self.fill_debug_headers(previous.and_then(Previous::record));
     }
@@ -147,6 +157,7 @@ impl Rules for Domain {
                 .await?;
         }
         require_targets(self, change);
+        require_redirect_target(catalog, self, change).await?;
         // Touch the guard on updates too, because the domain may now refer to another function.
         change.touch(self.guards());
         Ok(())
@@ -173,7 +184,7 @@ impl Rules for Domain {
     }
 }
 
-/// Requires that the function, the alias and the authorizer of a domain exist.
+/// Requires that the function, the alias, the authorizer and the secret of a domain exist.
 fn require_targets(domain: &Domain, change: &mut Change) {
     let space = domain.space.as_str();
     let id = domain.function_id.as_str();
@@ -202,6 +213,88 @@ fn require_targets(domain: &Domain, change: &mut Change) {
             unknown("authorizerId", id, function),
         );
     }
+    if let Some(required) = &domain.basic_auth {
+        let name = required.secret.as_str();
+        let unknown = Error::UnknownSecret {
+            field: "basicAuth.secret".to_owned(),
+            name: name.to_owned(),
+        };
+        change.require(SecretRecord::key_of(space, name), unknown);
+    }
+}
+
+/// Requires that a redirect leads to a domain of its own space that serves requests, which also rules out loops.
+async fn require_redirect_target(
+    catalog: &Catalog,
+    domain: &Domain,
+    change: &mut Change,
+) -> Result<(), Error> {
+    let Some(name) = &domain.redirect_to else {
+        return Ok(());
+    };
+    let key = Domain::key_of(domain.space.as_str(), name.as_str());
+    let entry = catalog.store.get(&key).await?;
+    let target = entry.as_ref().and_then(parse::<Domain>);
+    if target.is_none_or(|target| target.redirect_to.is_some()) {
+        return Err(Error::from(DomainError::UnknownTarget {
+            field: "redirectTo",
+            value: name.to_string(),
+            expected: "a domain of the space that is not a redirect",
+        }));
+    }
+    change.require_unchanged(key, entry.as_ref());
+    Ok(())
+}
+
+/// Reads the domains of a space, and makes `change` conflict with any new or changed domain.
+async fn read_guarded(
+    catalog: &Catalog,
+    space: &str,
+    change: &mut Change,
+) -> Result<Vec<Versioned<Domain>>, Error> {
+    let key = guards::serves(space);
+    let guard = catalog.store.get(&key).await?;
+    change.require_unchanged(key, guard.as_ref());
+    if guard.is_none() {
+        return Ok(Vec::new());
+    }
+    catalog.list_stored::<Domain>(space).await
+}
+
+/// Lists the domains whose password is in a secret, as `domain NAME`.
+pub(crate) async fn using_secret(
+    catalog: &Catalog,
+    (space, name): (&str, &str),
+    change: &mut Change,
+) -> Result<Vec<String>, Error> {
+    let domains = read_guarded(catalog, space, change).await?;
+    let users = domains.iter().filter(|stored| {
+        let required = stored.record.basic_auth.as_ref();
+        required.is_some_and(|required| required.secret.as_str() == name)
+    });
+    Ok(users
+        .map(|stored| format!("domain {}", stored.record.name))
+        .collect())
+}
+
+impl Secrets<'_> {
+    /// Decrypts a domain's password from this node's registry. Returns `None` if the secret is missing or unreadable.
+    pub async fn open_password(self, space: &Space, name: &SecretName) -> Option<Plaintext> {
+        let secret = {
+            let registry = self.catalog.registry.load();
+            let known = registry.table::<SecretRecord>();
+            known.get(space.as_str(), name.as_str())?.clone().record
+        };
+        let key = secret.key();
+        let opened = self
+            .catalog
+            .vault
+            .open_record(&key, &secret.sealed()?)
+            .await;
+        opened
+            .inspect_err(|error| tracing::warn!(%space, secret = %name, %error, "password of a domain cannot be decrypted"))
+            .ok()
+    }
 }
 
 /// Requires that no domain names a function, or this alias of it.
@@ -211,13 +304,7 @@ pub(crate) async fn require_no_domain(
     alias: Option<&str>,
     change: &mut Change,
 ) -> Result<(), Error> {
-    let key = guards::serves(space);
-    let guard = catalog.store.get(&key).await?;
-    change.require_unchanged(key, guard.as_ref());
-    if guard.is_none() {
-        return Ok(());
-    }
-    for stored in catalog.list_stored::<Domain>(space).await? {
+    for stored in read_guarded(catalog, space, change).await? {
         let domain = &*stored.record;
         let is_target = domain.function_id.as_str() == id;
         let is_authorizer = domain.authorizer_id.as_ref().map(FunctionId::as_str) == Some(id);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use config::Revision;
 use config::store::Entry;
+use protocol::domain::restriction::StoredForm;
 use protocol::path::PathConflict;
 use protocol::subscription::Mode;
 use protocol::{EventTypeRecord, Function, PathTree, Record, Subscription};
@@ -24,7 +25,7 @@ use crate::{
 #[derive(Serialize)]
 struct StoredSubscription<'a> {
     #[serde(flatten)]
-    subscription: &'a Subscription,
+    subscription: StoredForm<'a, Subscription>,
     /// The revision at which it was created; set from the first update on.
     #[serde(skip_serializing_if = "Option::is_none")]
     created: Option<Revision>,
@@ -64,7 +65,7 @@ impl Rules for Subscription {
 
     fn encode(&self, previous: Option<&Previous<Self>>) -> Bytes {
         let stored = StoredSubscription {
-            subscription: self,
+            subscription: StoredForm(self),
             created: previous.map(|previous| created_at(&previous.entry)),
         };
         let value = serde_json::to_vec(&stored).expect("a record has string keys only");

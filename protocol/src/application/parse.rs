@@ -124,17 +124,7 @@ impl FunctionSpec {
         if let Some(jwt) = &self.jwt {
             jwt.check().map_err(|why| ("jwt", why))?;
         }
-        for name in &self.domains {
-            function.domains.push(Domain {
-                space: space.clone(),
-                name: name.clone(),
-                function_id: id.clone(),
-                alias: Some(live_alias()),
-                authorizer_id: self.authorizer_id.clone(),
-                jwt: self.jwt.clone(),
-                debug_headers: None,
-            });
-        }
+        function.domains = Domain::of_spec(self, space, id)?;
         for fields in &self.subscriptions {
             let body = with_target(fields, id);
             let mut subscription = Subscription::parse(space.as_str(), body.as_bytes())

@@ -34,6 +34,18 @@ impl DomainName {
     pub fn prefix(&self) -> &str {
         &self.0[self.host().len()..]
     }
+
+    /// Whether a path equals the prefix or lies below it.
+    pub fn covers(&self, path: &str) -> bool {
+        let prefix = self.prefix();
+        prefix.is_empty() || is_below(path, prefix)
+    }
+}
+
+/// Whether a path begins with all the segments of a prefix.
+pub(super) fn is_below(path: &str, prefix: &str) -> bool {
+    let rest = path.strip_prefix(prefix);
+    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 impl FromStr for DomainName {
@@ -84,14 +96,19 @@ fn check_host(host: &str) -> Result<(), &'static str> {
     }
 }
 
-fn check_prefix(prefix: &str) -> Result<(), &'static str> {
+/// Whether the segments after the first slash have only one spelling.
+pub(super) fn is_prefix(prefix: &str) -> bool {
     let is_segment = |segment: &str| {
         !matches!(segment, "" | "." | "..")
             && segment
                 .bytes()
                 .all(|byte| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte))
     };
-    if prefix.len() <= PREFIX_LEN_MAX && prefix.split('/').skip(1).all(is_segment) {
+    prefix.len() <= PREFIX_LEN_MAX && prefix.split('/').skip(1).all(is_segment)
+}
+
+fn check_prefix(prefix: &str) -> Result<(), &'static str> {
+    if is_prefix(prefix) {
         return Ok(());
     }
     Err(

@@ -9,6 +9,7 @@ use super::{
     Cors, DeliverySpec, EventType, HTTP_REQUEST, Method, OneOrMany, Subscription, SubscriptionId,
     WhenFull,
 };
+use crate::domain::restriction;
 use crate::function::{check_delivery, check_retry_on};
 use crate::id::{AliasName, FunctionId, InvalidId, Space};
 use crate::json;
@@ -51,6 +52,7 @@ struct RawSubscription {
     metadata: Option<BTreeMap<String, String>>,
     filter: Option<BTreeMap<String, OneOrMany>>,
     delivery: Option<RawDelivery>,
+    requires: Option<Vec<String>>,
 }
 
 #[derive(Deserialize)]
@@ -80,12 +82,15 @@ impl Subscription {
     pub fn parse(space: &str, body: &[u8]) -> Result<Self, Invalid> {
         let sections = ["cors", "metadata", "filter", "delivery", "jwt"];
         let record = json::read_object(body, &sections).map_err(Invalid::Validation)?;
-        let sent: RawSubscription =
+        let mut sent: RawSubscription =
             json::read_fields(json::LenientJson(&record)).map_err(Invalid::Validation)?;
-        let subscription = match (&sent.event_type, &sent.mode, &sent.event) {
+        let requires = sent.requires.take().unwrap_or_default();
+        let mut subscription = match (&sent.event_type, &sent.mode, &sent.event) {
             (Some(_), ..) | (None, Some(_), None) => Self::parse_typed(space, sent),
             _ => Self::parse_untyped(space, sent),
         }?;
+        subscription.unmet = restriction::find_unmet(&subscription, requires);
+        restriction::check_met(&subscription).map_err(Invalid::Validation)?;
         subscription.check_authorizer()?;
         subscription.check_jwt()?;
         subscription.check_delivery()?;
@@ -201,6 +206,7 @@ impl Subscription {
             metadata: sent.metadata.filter(|metadata| !metadata.is_empty()),
             filter: sent.filter.filter(|filter| !filter.is_empty()),
             delivery: sent.delivery.and_then(RawDelivery::spec),
+            unmet: Vec::new(),
         })
     }
 }

@@ -8,13 +8,14 @@ use utoipa::openapi::{RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
 
 use super::{Cors, DeliverySpec, EventType, Method, Mode, OneOrMany, Subscription, SubscriptionId};
+use crate::domain::restriction;
 use crate::id::{AliasName, FunctionId, Space};
 use crate::jwt::JwtRequirement;
 
 /// Omits unset fields, and follows Event Gateway's field order, in which a typed record's path precedes its method.
 impl Serialize for Subscription {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut record = serializer.serialize_struct("Subscription", 14)?;
+        let mut record = serializer.serialize_struct("Subscription", 15)?;
         record.serialize_field("space", &self.space)?;
         record.serialize_field("subscriptionId", &self.subscription_id)?;
         if let Some(mode) = self.mode {
@@ -36,6 +37,8 @@ impl Serialize for Subscription {
         set(&mut record, "metadata", self.metadata.as_ref())?;
         set(&mut record, "filter", self.filter.as_ref())?;
         set(&mut record, "delivery", self.delivery.as_ref())?;
+        let unmet = Some(&self.unmet).filter(|unmet| !unmet.is_empty());
+        set(&mut record, "requires", unmet)?;
         record.end()
     }
 }
@@ -76,10 +79,16 @@ struct Record {
     /// subscriptions, and `sync` subscriptions to `http.request`.
     authorizer_id: Option<FunctionId>,
     /// The JWT that each request must carry. Available for the same subscriptions as `authorizerId`.
-    jwt: Option<Box<JwtRequirement>>,
+    jwt: Option<JwtRequirement>,
     metadata: Option<BTreeMap<String, String>>,
     filter: Option<BTreeMap<String, OneOrMany>>,
     delivery: Option<DeliverySpec>,
+    /// Restrictions that the stored route requires, but that the responding node cannot enforce. The node responds to the
+    /// route's requests with 503.
+    #[serde(default)]
+    requires: Vec<String>,
+    #[schema(ignore)]
+    effective_jwt: Option<serde_json::Value>,
 }
 
 /// The schema of the deserialized form, which describes both dialects.
@@ -97,14 +106,15 @@ impl ToSchema for Subscription {
 
 impl<'de> Deserialize<'de> for Subscription {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let record = Record::deserialize(deserializer)?;
+        let mut record = Record::deserialize(deserializer)?;
         // A record with `type` but no `eventType` is from a version without typed subscriptions.
         let (mode, event) = match (record.event_type, record.event) {
             (Some(event), _) => (record.mode, event),
             (None, Some(event)) => (None, event),
             (None, None) => return Err(serde::de::Error::missing_field("event")),
         };
-        Ok(Self {
+        let jwt = restriction::restore_jwt(record.jwt, record.effective_jwt, &mut record.requires);
+        let mut subscription = Self {
             space: record.space,
             subscription_id: record.subscription_id,
             mode,
@@ -115,10 +125,13 @@ impl<'de> Deserialize<'de> for Subscription {
             path: record.path,
             cors: record.cors,
             authorizer_id: record.authorizer_id,
-            jwt: record.jwt,
+            jwt: jwt.map(Box::new),
             metadata: record.metadata,
             filter: record.filter,
             delivery: record.delivery,
-        })
+            unmet: Vec::new(),
+        };
+        subscription.unmet = restriction::find_unmet(&subscription, record.requires);
+        Ok(subscription)
     }
 }

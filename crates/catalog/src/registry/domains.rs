@@ -4,7 +4,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use protocol::{Domain, Record, Space};
+use protocol::jwt::KeySource;
+use protocol::{Domain, JwtRequirement, Record, SecretName, SecretRecord, Space};
 
 use super::replica::split;
 use super::{Registry, Table};
@@ -21,6 +22,28 @@ pub struct DomainIndex(PersistentMap<Arc<str>, Arc<HostDomains>>);
 /// can assign a host to several spaces, in which case the first space wins on every node.
 #[derive(Debug)]
 pub struct HostDomains(Vec<Arc<Domain>>);
+
+/// A domain or route that responds with 503, because this node cannot enforce its restrictions.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClosedRecord {
+    /// The record's space.
+    pub space: Space,
+    /// `domain` or `subscription`.
+    pub kind: &'static str,
+    /// The record's ID.
+    pub id: String,
+    /// What the node lacks.
+    pub cause: ClosedCause,
+}
+
+/// Why a node cannot enforce the restrictions of a record.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ClosedCause {
+    /// The record requires restrictions that this version does not know.
+    Unmet(Vec<String>),
+    /// The secret with the password does not exist.
+    MissingSecret(SecretName),
+}
 
 impl DomainIndex {
     /// Whether there is no domain.
@@ -91,7 +114,7 @@ impl HostDomains {
         })
     }
 
-    /// Whether the required authorizer or token depends on the request path.
+    /// Whether the required credentials depend on the request path.
     pub fn authorizes_by_path(&self) -> bool {
         self.0[1..]
             .iter()
@@ -111,7 +134,7 @@ impl Registry {
     }
 
     /// The issuers whose tokens domains and routes require.
-    pub fn jwt_issuers(&self) -> BTreeSet<String> {
+    pub fn jwt_issuers(&self) -> BTreeSet<KeySource> {
         let domains = self
             .domains
             .0
@@ -124,8 +147,42 @@ impl Registry {
             .filter_map(|subscribed| subscribed.subscription.jwt.as_deref());
         domains
             .chain(routes)
-            .map(|jwt| jwt.issuer.clone())
+            .map(JwtRequirement::key_source)
             .collect()
+    }
+
+    /// The domains and routes whose restrictions this node cannot enforce.
+    pub fn closed_records(&self) -> Vec<ClosedRecord> {
+        let unmet =
+            |names: &[String]| (!names.is_empty()).then(|| ClosedCause::Unmet(names.to_vec()));
+        let missing_secret = |domain: &Domain| {
+            let name = &domain.basic_auth.as_ref()?.secret;
+            let secret = self
+                .table::<SecretRecord>()
+                .get(domain.space.as_str(), name.as_str());
+            secret
+                .is_none()
+                .then(|| ClosedCause::MissingSecret(name.clone()))
+        };
+        let domains = self.domains.0.values().flat_map(|host| &host.0);
+        let domains = domains.filter_map(|domain| {
+            Some(ClosedRecord {
+                cause: unmet(&domain.unmet).or_else(|| missing_secret(domain))?,
+                space: domain.space.clone(),
+                kind: "domain",
+                id: domain.name.to_string(),
+            })
+        });
+        let routes = self.subscriptions.iter().filter_map(|subscribed| {
+            let route = &subscribed.subscription;
+            Some(ClosedRecord {
+                cause: unmet(&route.unmet)?,
+                space: route.space.clone(),
+                kind: "subscription",
+                id: route.subscription_id.to_string(),
+            })
+        });
+        domains.chain(routes).collect()
     }
 
     /// The space that owns a host.

@@ -33,7 +33,7 @@ pub struct Subscriptions {
     groups: SpaceMap<Arc<Group>>,
     /// The number of subscriptions per space.
     counts: PersistentMap<Space, usize>,
-    /// The number of subscriptions that require a JWT.
+    /// The number of subscriptions that require a JWT, or a restriction that this version cannot enforce.
     jwt_routes: usize,
     http: PersistentMap<Method, Spaces>,
     events: PersistentMap<Arc<str>, Spaces>,
@@ -144,6 +144,23 @@ impl Subscriptions {
     ) -> Option<Matched<'a>> {
         let method = Method::from_name(method)?;
         oldest(self.http.get(&method)?, space, method, escaped_path)
+    }
+
+    /// The subscription for an `http` request in each space that has one.
+    pub fn http_routes<'a>(
+        &'a self,
+        method: &str,
+        escaped_path: &'a str,
+    ) -> impl Iterator<Item = &'a Arc<Subscription>> {
+        let trees = Method::from_name(method).and_then(|method| {
+            let groups = self.http.get(&method)?.values();
+            Some(groups.filter_map(move |group| group.tree(method)))
+        });
+        let matches = trees
+            .into_iter()
+            .flatten()
+            .filter_map(move |tree| tree.resolve(escaped_path));
+        matches.map(|(subscribed, _)| &subscribed.subscription)
     }
 
     /// Finds the synchronous typed subscription for a custom event. Without `space`, searches like
@@ -417,7 +434,8 @@ impl Group {
     fn jwt_routes(&self) -> usize {
         self.subscriptions
             .iter()
-            .filter(|subscribed| subscribed.subscription.jwt.is_some())
+            .map(|subscribed| &subscribed.subscription)
+            .filter(|route| route.jwt.is_some() || !route.unmet.is_empty())
             .count()
     }
 

@@ -216,3 +216,69 @@ async fn imported_host_keeps_its_space() {
     let used = restored.catalog.delete::<Function>("default", "f", None);
     assert!(message(used.await).contains("domain a.example"));
 }
+
+#[tokio::test]
+async fn secret_exists_as_long_as_it_is_a_domains_password() {
+    let (node, other, store) = with_functions().await;
+    let body =
+        br#"{"name":"a.example","functionId":"f","basicAuth":{"user":"team","secret":"password"}}"#;
+    let record = Domain::parse("default", None, body).unwrap();
+    let refused = message(node.catalog.create(record.clone()).await);
+    assert!(refused.starts_with("basicAuth.secret"), "{refused}");
+    let name = "password".parse().unwrap();
+    let value = b"value".to_vec().into();
+    node.catalog
+        .set_secret(&record.space, &name, &value)
+        .await
+        .unwrap();
+    node.catalog.create(record.clone()).await.unwrap();
+    let stored = store.get(&record.key()).await.unwrap().unwrap();
+    let stored: Value = serde_json::from_slice(&stored.value).unwrap();
+    assert_eq!(stored["requires"], json!(["basicAuth"]));
+
+    let delete = || {
+        other
+            .catalog
+            .delete::<SecretRecord>("default", "password", None)
+    };
+    assert!(message(delete().await).ends_with("used by: domain a.example."));
+    node.catalog
+        .update(domain("default", "a.example"), None)
+        .await
+        .unwrap();
+    delete().await.unwrap();
+}
+
+#[tokio::test]
+async fn redirect_claims_its_host_and_leads_to_a_domain_of_its_space() {
+    let (node, _, _) = with_functions().await;
+    let catalog = &node.catalog;
+    let redirect = |name: &str, target: &str| Domain {
+        redirect_to: Some(target.parse().unwrap()),
+        ..domain("default", name)
+    };
+    catalog
+        .create(domain("default", "a.example"))
+        .await
+        .unwrap();
+    catalog.create(domain("other", "b.example")).await.unwrap();
+    catalog
+        .create(redirect("www.a.example", "a.example"))
+        .await
+        .unwrap();
+    let hosts = node.registry.get().domain_hosts();
+    assert!(hosts.iter().any(|(_, host)| host == "www.a.example"));
+    for taken in [
+        domain("other", "www.a.example/x"),
+        redirect("b.example", "a.example"),
+    ] {
+        assert_eq!(
+            catalog.create(taken).await.unwrap_err().code(),
+            ErrorCode::Conflict
+        );
+    }
+    for target in ["www.a.example", "b.example", "c.example"] {
+        let refused = message(catalog.update(redirect("a.example", target), None).await);
+        assert!(refused.starts_with("redirectTo is"), "{refused}");
+    }
+}

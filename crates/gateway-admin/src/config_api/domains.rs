@@ -6,6 +6,7 @@ use catalog::{Catalog, Versioned};
 use gateway_core::{Error, GatewayState};
 use protocol::Domain;
 use protocol::domain::{DomainName, DomainView, Domains};
+use protocol::jwt::KeySource;
 use serde_json::Value;
 
 use super::records::{ApiRecord, Names};
@@ -31,8 +32,8 @@ impl ApiRecord for Domain {
         })
     }
 
-    fn issuer(&self) -> Option<String> {
-        Some(self.jwt.as_ref()?.issuer.clone())
+    fn issuer(&self) -> Option<KeySource> {
+        Some(self.jwt.as_ref()?.key_source())
     }
 
     fn warnings(&self, sent: &Value) -> Vec<String> {

@@ -58,6 +58,7 @@ impl Subscription {
             metadata: sent.metadata.filter(|metadata| !metadata.is_empty()),
             filter,
             delivery: sent.delivery.and_then(RawDelivery::spec),
+            unmet: Vec::new(),
         })
     }
 }

@@ -1,5 +1,6 @@
 //! The rules about domains and their certificates.
 
+use catalog::registry::{ClosedCause, ClosedRecord};
 use protocol::api::Severity::{Error, Warning};
 use protocol::certificate::{CertificateSource, CertificateState, CertificateStatus};
 use protocol::domain::pattern;
@@ -31,7 +32,7 @@ pub(super) fn certificates(facts: &Facts<'_>) -> Outcome {
 pub(super) fn serving(facts: &Facts<'_>) -> Outcome {
     let settings = facts.settings;
     let statuses = &facts.domain_certificates;
-    if statuses.is_empty() {
+    if statuses.is_empty() && facts.closed_records.is_empty() {
         return None;
     }
     let is_reserved = |host: &str| {
@@ -42,7 +43,8 @@ pub(super) fn serving(facts: &Facts<'_>) -> Outcome {
             .chain(&settings.domains.reserved);
         patterns.any(|reserved| pattern::matches(reserved, host))
     };
-    let mut problems = Vec::new();
+    let closed = facts.closed_records.iter().take(REPORTED_MAX);
+    let mut problems: Vec<_> = closed.map(|record| closed_problem(record, facts)).collect();
     let hosts = statuses.iter().map(|status| status.host.as_str());
     for host in hosts.filter(|host| is_reserved(host)).take(REPORTED_MAX) {
         let text = format!(
@@ -61,6 +63,39 @@ pub(super) fn serving(facts: &Facts<'_>) -> Outcome {
         problems.push(Problem::new(Warning, text, remedy).about("listeners"));
     }
     Some(problems)
+}
+
+fn closed_problem(record: &ClosedRecord, facts: &Facts<'_>) -> Problem {
+    let ClosedRecord {
+        space,
+        kind,
+        id,
+        cause,
+    } = record;
+    let problem = match cause {
+        ClosedCause::Unmet(names) => {
+            let names = names.join(", ");
+            let text = format!(
+                "{kind} {id} in space {space} responds with 503, because this node cannot enforce its restrictions: {names}"
+            );
+            let remedy =
+                format!("upgrade the node, or deploy or create the {kind} again with this version");
+            Problem::new(Error, text, remedy).here(facts)
+        }
+        ClosedCause::MissingSecret(name) => {
+            let text = format!(
+                "{kind} {id} in space {space} accepts no password, because the secret {name} does not exist"
+            );
+            Problem::new(
+                Error,
+                text,
+                format!("run `hearth secret set {name} --space {space}`"),
+            )
+        }
+    };
+    problem
+        .in_space(space)
+        .about(format!("{kind}/{space}/{id}"))
 }
 
 fn problem(status: &CertificateStatus, now_ms: u64) -> Option<Problem> {

@@ -27,6 +27,7 @@ pub mod invoke;
 mod machines;
 pub mod meters;
 mod node;
+pub mod password_throttle;
 pub mod path;
 pub mod qualified;
 pub mod revocation;

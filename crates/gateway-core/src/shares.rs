@@ -15,6 +15,7 @@ use protocol::{ErrorCode, FunctionId, Space};
 use crate::answer_body::AnswerBody;
 use crate::client::counted_address;
 use crate::error::Error;
+use crate::password_throttle::PasswordThrottle;
 
 /// The gateway limits that users and spaces share.
 #[derive(Debug)]
@@ -31,6 +32,8 @@ pub struct Shares {
     pub open_websockets: Arc<AtomicUsize>,
     /// Uploads and WebSockets, by client address and function. The limit depends on the function.
     visitors: Arc<SharedLimit>,
+    /// Wrong passwords for domains, by client address.
+    pub passwords: PasswordThrottle,
 }
 
 /// A limit per owner, and a total for all owners.
@@ -89,6 +92,7 @@ impl Shares {
             ),
             open_websockets: Arc::default(),
             visitors: SharedLimit::new("uploads and WebSockets", usize::MAX, usize::MAX),
+            passwords: PasswordThrottle::default(),
         }
     }
 

@@ -14,7 +14,9 @@ use percent_encoding::percent_decode_str;
 use protocol::event::Payload;
 use protocol::function::EventFormat;
 use protocol::subscription::HTTP_REQUEST;
-use protocol::{Domain, Event, Function, FunctionId, InvocationId, Qualifier, Version};
+use protocol::{
+    Domain, Event, Function, FunctionId, InvocationId, JwtRequirement, Qualifier, Version,
+};
 use support::clock::now_ms;
 use tokio::time::Instant;
 
@@ -22,9 +24,14 @@ use crate::arrival::BufferedRequest;
 use crate::proxy::{self, ProxyTarget};
 use crate::target::Target;
 use crate::typed::authorizer::{AuthorizedCaller, AuthorizerCall};
-use crate::{jwt, response};
+use crate::{jwt, response, restrictions};
 
 mod buffered;
+mod compression;
+mod password;
+mod redirect;
+
+use compression::Compression;
 
 /// RFC 8555, section 8.3.
 const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
@@ -124,7 +131,9 @@ impl DomainLookup {
         if !path.contains(['%', '\\', ';']) && !path.contains("//") && !path.contains("/.") {
             return self.0.is_guarded_ignoring_case(path, domain);
         }
+        // A proxy and the framework behind it may each decode the path.
         let decoded = percent_decode_str(path).decode_utf8_lossy();
+        let decoded = percent_decode_str(&decoded).decode_utf8_lossy();
         let mut normalized = String::new();
         for segment in decoded.split(['/', '\\']) {
             // Servlet containers drop the parameters of a segment.
@@ -149,25 +158,29 @@ pub async fn answer_domain(
     shared: &Arc<GatewayState>,
     id: &InvocationId,
     domain: &Domain,
-    parts: Parts,
+    mut parts: Parts,
     mut body: Incoming,
 ) -> Result<Response<AnswerBody>, Error> {
     shared.events.received_http.increment(1);
     if is_grpc(&parts) {
         return Ok(refuse_grpc());
     }
-    if domain.jwt.is_some() && headers::is_preflight(&parts.method, &parts.headers) {
+    let is_public = domain.is_public(parts.uri.path());
+    let jwt = domain.jwt.as_ref().filter(|_| !is_public);
+    if let Some(answered) = answer_without_function(shared, domain, jwt, &parts) {
         Box::pin(body::discard(&parts.headers, &mut body)).await;
-        return Ok(jwt::preflight(&parts.headers));
+        return answered;
     }
-    let callee = match Callee::choose(shared, id, domain, &parts).await {
+    let callee = match Callee::choose(shared, id, domain, is_public, &mut parts).await {
         Ok(callee) => callee,
         Err(error) => {
             Box::pin(body::discard(&parts.headers, &mut body)).await;
             return Err(error);
         }
     };
-    let answered = if callee.function.event_format() == EventFormat::Raw {
+    let credentials = jwt::CredentialPolicy::of(jwt, &parts.headers);
+    let compression = domain.compress.then(|| Compression::of(&parts));
+    let mut answered = if callee.function.event_format() == EventFormat::Raw {
         let authorization = callee.admitted.json();
         let target = ProxyTarget {
             space: &domain.space,
@@ -176,6 +189,7 @@ pub async fn answer_domain(
             alias: domain.alias.as_ref(),
             version: callee.version,
             has_debug_headers: domain.has_debug_headers(),
+            edits_headers: credentials.is_some() || compression.is_some(),
             begun: callee.admitted.begun,
             authorization: authorization.as_deref(),
         };
@@ -184,7 +198,30 @@ pub async fn answer_domain(
         Box::pin(buffered::answer(shared, id, &callee, parts, body)).await
     };
     shared.events.processed_http(&domain.space);
+    if let Some(policy) = credentials {
+        answered = policy.apply(answered);
+    }
+    if let (Some(compression), Ok(response)) = (compression, &mut answered) {
+        Box::pin(compression.apply(response)).await;
+    }
     answered
+}
+
+/// Responds to the requests that must not reach the function.
+fn answer_without_function(
+    shared: &GatewayState,
+    domain: &Domain,
+    jwt: Option<&JwtRequirement>,
+    parts: &Parts,
+) -> Option<Result<Response<AnswerBody>, Error>> {
+    if let Err(error) = restrictions::require_met(&domain.unmet) {
+        return Some(Err(error));
+    }
+    if let Some(target) = &domain.redirect_to {
+        return Some(redirect::answer(shared, &domain.space, target, parts));
+    }
+    let required = jwt.filter(|_| headers::is_preflight(&parts.method, &parts.headers))?;
+    Some(Ok(jwt::preflight(required, &parts.headers)))
 }
 
 /// Detects native gRPC. gRPC-Web has a different media type, and is supported.
@@ -214,14 +251,28 @@ fn refuse_grpc() -> Response<AnswerBody> {
 }
 
 impl<'a> Callee<'a> {
-    /// Verifies the token, chooses the version, and asks the authorizer.
+    /// Verifies the password and the token, chooses the version, and asks the authorizer. A public path needs only the
+    /// version.
     async fn choose(
         shared: &GatewayState,
         id: &InvocationId,
         domain: &'a Domain,
-        parts: &Parts,
+        is_public: bool,
+        parts: &mut Parts,
     ) -> Result<Self, Error> {
-        let token = jwt::verify(shared, domain.jwt.as_ref(), &parts.headers).await?;
+        if is_public {
+            if let Some(required) = &domain.basic_auth {
+                password::remove(required, &mut parts.headers);
+            }
+            return Self::resolve(shared, domain, parts).ok_or_else(Error::not_loaded);
+        }
+        if let Some(required) = &domain.basic_auth {
+            Box::pin(password::verify(shared, domain, required, parts)).await?;
+        }
+        if domain.jwt.is_some() {
+            jwt::move_query_token(parts);
+        }
+        let token = jwt::verify(shared, domain.jwt.as_ref(), parts).await?;
         let mut callee = Self::resolve(shared, domain, parts).ok_or_else(Error::not_loaded)?;
         callee.admitted.token = token;
         if let Some(authorizer) = &domain.authorizer_id {

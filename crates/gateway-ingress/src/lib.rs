@@ -3,7 +3,8 @@
 //! - `request` is the entry point of the events API: custom events, CloudEvents, `http` events and `invoke` events. The
 //!   headers determine the kind of event, unless a route takes precedence, and subscriptions select the functions.
 //!   `custom` passes emitted events to `background` for queueing.
-//! - `domain` looks up host and path, chooses the version, calls the authorizer and invokes the function (ADR 0068).
+//! - `domain` looks up host and path, chooses the version, calls the authorizer and invokes the function (ADR 0068). Its
+//!   submodules redirect, check passwords and compress responses (ADR 0104).
 //!   `proxy` streams uploads and WebSockets instead of buffering them (ADR 0070).
 //! - `function_url` finds a function URL by its host, and invokes the function once `gateway` has admitted the request.
 //! - `jwt` verifies identity providers' tokens for routes and domains (ADR 0084).
@@ -35,6 +36,7 @@ mod queueing;
 mod request;
 mod request_headers;
 mod response;
+mod restrictions;
 mod sniff;
 mod target;
 mod typed;

@@ -26,6 +26,8 @@ mod upload;
 mod visitor;
 mod websocket;
 
+pub(crate) use websocket::is_handshake;
+
 /// Bodies with a known length up to this size are buffered, because they arrive quickly and buffering allows retries.
 const BUFFERED_BYTES_MAX: u64 = 64 * 1024;
 
@@ -40,6 +42,8 @@ pub(crate) struct ProxyTarget<'a> {
     pub(crate) version: Option<Version>,
     /// Whether the response names the node, the route and the timings.
     pub(crate) has_debug_headers: bool,
+    /// Whether the caller reads or changes the response's headers, which must then be in its map.
+    pub(crate) edits_headers: bool,
     /// When the client's request began, if an authorizer was called.
     pub(crate) begun: Option<Instant>,
     /// The value of `x-hearth-authorization`, if an authorizer or a token allowed the request.
@@ -76,7 +80,7 @@ pub(crate) async fn forward(
         target: &target,
     };
     let length = body.length();
-    let response = if length == Some(0) && websocket::is_handshake(parts) {
+    let response = if length == Some(0) && is_handshake(parts) {
         let response = Box::pin(websocket::forward(&request)).await?;
         // An open WebSocket has a permit of its own.
         if response.status().is_informational() {

@@ -29,7 +29,8 @@ pub(super) fn response(
     }
     let is_of_head = request.parts.method == Method::HEAD;
     // HTTP/2 needs a map, and the conversion of lines would drop repeated headers.
-    let takes_lines = !is_of_head && request.parts.version != Version::HTTP_2;
+    let takes_lines =
+        !is_of_head && request.parts.version != Version::HTTP_2 && !request.target.edits_headers;
     let Some(status) = usual_status(&reply).filter(|_| takes_lines) else {
         let mut fields = HeaderMap::new();
         request

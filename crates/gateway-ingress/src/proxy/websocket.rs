@@ -47,7 +47,7 @@ struct OpenSocket {
 }
 
 /// Whether a request without a body asks for a WebSocket (RFC 6455, section 4.1).
-pub(super) fn is_handshake(parts: &Parts) -> bool {
+pub(crate) fn is_handshake(parts: &Parts) -> bool {
     let lists = |name: HeaderName, option: &str| {
         let values = parts.headers.get_all(name).into_iter();
         let values = values.filter_map(|value| value.to_str().ok());
@@ -179,6 +179,7 @@ impl Route {
         if domain.space != self.space
             || domain.function_id != self.function_id
             || domain.alias != self.alias
+            || domain.redirect_to.is_some()
         {
             return true;
         }

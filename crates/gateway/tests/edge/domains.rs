@@ -7,6 +7,8 @@ use serde_json::{Value, json};
 
 use crate::support::{Answer, Call, Sandbox, failed, replied};
 
+mod options;
+
 const TOKEN: &str = "Bearer 0123456789abcdef";
 
 /// Adds a domain to the space `shop`. Its function and the authorizer `gate` are registered as needed. The function responds with

@@ -1,9 +1,9 @@
 //! `hearth domain …`: manages domains, which send all requests for a host name to a function.
 
 use clap::{Args, Subcommand};
-use protocol::domain::DomainView;
+use protocol::domain::{DomainView, PublicPath};
 use protocol::function::{Contract, Provider};
-use protocol::{AliasName, DomainName, Function, FunctionId};
+use protocol::{AliasName, DomainName, Function, FunctionId, SecretName};
 use serde_json::{Value, json};
 
 use crate::api::{Api, paths};
@@ -16,7 +16,7 @@ use crate::records::{self, List, text};
 #[derive(Debug, Clone, Subcommand)]
 pub enum DomainCommand {
     /// Route a host name, or a path prefix on it, to a function; this makes the function public
-    Add(AddArgs),
+    Add(Box<AddArgs>),
 
     /// List the domains in the space
     List,
@@ -31,8 +31,12 @@ pub struct AddArgs {
     domain: DomainArgs,
 
     /// Function that handles the requests, optionally with an alias, such as `web:live`
-    #[arg(value_name = "FUNCTION[:ALIAS]", value_parser = function_and_alias)]
-    target: (FunctionId, Option<AliasName>),
+    #[arg(value_name = "FUNCTION[:ALIAS]", value_parser = function_and_alias, required_unless_present = "redirect_to")]
+    target: Option<(FunctionId, Option<AliasName>)>,
+
+    /// Redirect all requests to this domain of the space, instead of calling a function
+    #[arg(long, value_name = "DOMAIN", conflicts_with = "target")]
+    redirect_to: Option<DomainName>,
 
     /// Function that authorises each request by its method, path and headers
     #[arg(long, value_name = "FUNCTION")]
@@ -40,6 +44,22 @@ pub struct AddArgs {
 
     #[command(flatten)]
     jwt: JwtArgs,
+
+    /// Ask for the password of this user
+    #[arg(long, value_name = "USER", requires = "basic_auth_secret")]
+    basic_auth_user: Option<String>,
+
+    /// Name of the secret that holds the password
+    #[arg(long, value_name = "SECRET", requires = "basic_auth_user")]
+    basic_auth_secret: Option<SecretName>,
+
+    /// Path prefix that needs no token, password or authorizer, such as `/hooks`; repeatable
+    #[arg(long, value_name = "PATH", value_delimiter = ',')]
+    public: Vec<PublicPath>,
+
+    /// Compress text responses with gzip or zstd
+    #[arg(long)]
+    compress: bool,
 
     /// Add response headers that show the node, route and timings
     #[arg(long)]
@@ -52,6 +72,44 @@ pub struct DomainArgs {
     /// Host name with an optional path prefix, such as `shop.example.com` or `shop.example.com/api`
     #[arg(value_name = "NAME")]
     name: DomainName,
+}
+
+impl AddArgs {
+    /// Omits the options that are not set, because earlier nodes reject fields that they do not know.
+    fn record(&self) -> Value {
+        let (function_id, alias) = self.target.clone().unzip();
+        let mut record = json!({"name": self.domain.name, "functionId": function_id, "alias": alias, "authorizerId": self.authorizer});
+        let password = self
+            .basic_auth_user
+            .as_ref()
+            .zip(self.basic_auth_secret.as_ref());
+        let options = [
+            ("jwt", self.jwt.field()),
+            (
+                "basicAuth",
+                password.map(|(user, secret)| json!({"user": user, "secret": secret})),
+            ),
+            (
+                "public",
+                (!self.public.is_empty()).then(|| json!(self.public)),
+            ),
+            ("compress", self.compress.then_some(Value::Bool(true))),
+            (
+                "redirectTo",
+                self.redirect_to.as_ref().map(|name| json!(name)),
+            ),
+            (
+                "debugHeaders",
+                self.debug_headers.then_some(Value::Bool(true)),
+            ),
+        ];
+        for (field, value) in options {
+            if let Some(value) = value {
+                record[field] = value;
+            }
+        }
+        record
+    }
 }
 
 pub(crate) async fn run(
@@ -72,17 +130,18 @@ pub(crate) async fn run(
 
 async fn add(options: &Options, args: &AddArgs, console: &mut Console<'_>) -> Result<(), Failure> {
     let name = &args.domain.name;
-    let (function_id, alias) = &args.target;
-    let mut record = json!({"name": name, "functionId": function_id, "alias": alias, "authorizerId": args.authorizer});
-    if let Some(jwt) = args.jwt.field() {
-        record["jwt"] = jwt;
-    }
-    if args.debug_headers {
-        record["debugHeaders"] = true.into();
+    let mut record = args.record();
+    if let Some(target) = &args.redirect_to {
+        // A redirect belongs to the function of its target.
+        let call = paths::domain(&options.space, target.as_str()).get();
+        let target: Value = Api::config(options)?.request(call).await?.json()?;
+        record["functionId"] = target["functionId"].clone();
     }
     let call = paths::domains(&options.space).post().json(&record);
     let response = Api::config(options)?.request(call).await?;
-    warn_of_default_format(options, function_id).await;
+    if let Some((function_id, _)) = &args.target {
+        warn_of_default_format(options, function_id).await;
+    }
     if options.json {
         return Ok(console.json(&response.text())?);
     }
@@ -145,13 +204,34 @@ fn row(record: &Value) -> [String; 4] {
     if let Some(alias) = record["alias"].as_str() {
         function.extend([":", alias]);
     }
-    let authorizer = jwt::guards(record);
+    if let Some(target) = record["redirectTo"].as_str() {
+        function = format!("redirects to {target}");
+    }
     [
         text(&record["name"]),
         function,
-        authorizer,
+        guards(record),
         text(&record["urls"][0]),
     ]
+}
+
+/// Formats the `AUTHORIZER` column.
+fn guards(record: &Value) -> String {
+    let list =
+        |field: &str| Some(Vec::from_iter(record[field].as_array()?.iter().map(text)).join(" "));
+    let has_others = !record["jwt"].is_null() || !record["authorizerId"].is_null();
+    let parts = [
+        list("requires").map(|names| format!("closed (requires {names})")),
+        (record["basicAuth"]["user"].as_str()).map(|user| format!("password of {user}")),
+        has_others.then(|| jwt::guards(record)),
+        list("public").map(|paths| format!("public: {paths}")),
+    ];
+    let parts: Vec<_> = parts.into_iter().flatten().collect();
+    if parts.is_empty() {
+        text(&Value::Null)
+    } else {
+        parts.join(", ")
+    }
 }
 
 #[cfg(test)]
@@ -172,6 +252,23 @@ mod tests {
         let sent: Value = serde_json::from_str(&server.requests()[0].body).unwrap();
         let expected = json!({"name": "a.example/api", "functionId": "web", "alias": "live", "authorizerId": "gate"});
         assert_eq!(sent, expected);
+    }
+
+    #[test]
+    fn options_are_sent_and_listed() {
+        let server = Server::new(&[("201 Created", &[], RECORD)]);
+        server.run("domain add a.example web --basic-auth-user team --basic-auth-secret pw --public /a,/b/ --compress");
+        let sent: Value = serde_json::from_str(&server.requests()[0].body).unwrap();
+        assert_eq!(sent["basicAuth"], json!({"user": "team", "secret": "pw"}));
+        assert_eq!(sent["compress"], true);
+        assert_eq!(row(&sent)[2], "password of team, public: /a /b");
+
+        let server = Server::new(&[("200 OK", &[], RECORD), ("201 Created", &[], RECORD)]);
+        let outcome = server.run("domain add b.example --redirect-to a.example/api");
+        assert_eq!(outcome.code, 0, "{outcome:?}");
+        let sent: Value = serde_json::from_str(&server.requests()[1].body).unwrap();
+        assert_eq!(sent["functionId"], "web");
+        assert_eq!(row(&sent)[1], "redirects to a.example/api");
     }
 
     #[test]

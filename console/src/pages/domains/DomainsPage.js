@@ -27,12 +27,8 @@ const COLUMNS = [
     title: 'Application',
     cell: ({ application }) => (application ? html`<${ApplicationLink} ...${application} />` : '–'),
   },
-  { title: 'Function', cell: (row) => html`<${FunctionLink} ...${row} />` },
-  {
-    title: 'Authentication',
-    cell: ({ jwt, authorizerId }) =>
-      [jwt && `JWT from ${jwt.issuer}`, authorizerId && `authorizer ${authorizerId}`].filter(Boolean).join(', ') || '–',
-  },
+  { title: 'Function', cell: describeTarget },
+  { title: 'Authentication', cell: describeAuthentication },
   {
     title: 'Certificate',
     kind: 'wide',
@@ -54,6 +50,24 @@ export function DomainsPage() {
       <//>
     <//>
   `;
+}
+
+/** @param {Row} row */
+function describeTarget(row) {
+  if (row.redirectTo) return `redirects to ${row.redirectTo}`;
+  return html`<${FunctionLink} ...${row} />${row.compress ? ', compressed' : ''}`;
+}
+
+/** @param {Row} row */
+function describeAuthentication(row) {
+  const parts = [
+    row.requires?.length && `closed: this node cannot enforce ${row.requires.join(', ')}`,
+    row.basicAuth && `password of ${row.basicAuth.user}`,
+    row.jwt && `JWT from ${row.jwt.issuer}`,
+    row.authorizerId && `authorizer ${row.authorizerId}`,
+    row.public?.length && `public: ${row.public.join(' ')}`,
+  ];
+  return parts.filter(Boolean).join(', ') || '–';
 }
 
 /** @param {AbortSignal} signal */

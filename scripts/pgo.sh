@@ -11,7 +11,7 @@ rows=warm_c1_added,warm_c64_rps,forward_c1_added,forward_c64_rps,http_event_c1_a
 rows+=,warm_100k_c1_added,forward_100k_c1_added,http_event_100k_c1_added
 rows+=,warm_token_c64_rps,http_event_token_c64_rps,warm_ratelimit_c64_rps,two_threads_cpu
 rows+=,domain_c64_rps,tls_added,lambda_contract_added,emit_fanout10_rps
-rows+=,raw_c64_rps,domain_https_c64_rps,domain_100k_c64_rps,domain_100m_c2_rps,domain_handshake_c16_rps,warm_100k_c64_rps
+rows+=,raw_c64_rps,domain_https_c64_rps,domain_100k_c64_rps,domain_gzip_c64_rps,domain_100m_c2_rps,domain_handshake_c16_rps,warm_100k_c64_rps
 
 triple=$(rustc --version --verbose | sed -n 's/^host: //p')
 llvm=$(rustc --version --verbose | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')

@@ -22,6 +22,8 @@ pub(super) enum CallPath {
     Https,
     /// A domain, and a response of 100 kB.
     Page,
+    /// A domain that compresses 100 kB of HTML with gzip.
+    Compressed,
     /// A domain, and a response of 100 MB.
     Download,
     /// A domain, and a new TLS connection for each request.
@@ -83,11 +85,12 @@ pub(super) const HTTP_EVENT: Comparison = Comparison {
 pub(super) const COMPARISONS: [Comparison; 3] = [WARM, FORWARD, HTTP_EVENT];
 
 /// The comparisons that have only some cells.
-const FURTHER: [(&str, CallPath, CallPath); 9] = [
+const FURTHER: [(&str, CallPath, CallPath); 10] = [
     ("raw", CallPath::Raw, CallPath::Nginx),
     ("domain", CallPath::Domain, CallPath::Nginx),
     ("domain_https", CallPath::Https, CallPath::Nginx),
     ("domain_100k", CallPath::Page, CallPath::Nginx),
+    ("domain_gzip", CallPath::Compressed, CallPath::Nginx),
     ("domain_100m", CallPath::Download, CallPath::Nginx),
     ("domain_handshake", CallPath::Handshake, CallPath::Nginx),
     ("domain_caddy", CallPath::Domain, CallPath::Caddy),
@@ -100,10 +103,11 @@ impl CallPath {
     pub(super) const HEARTH: [Self; 3] = [Self::Local, Self::Forward, Self::Event];
 
     /// The routes through a domain.
-    pub(super) const DOMAINS: [Self; 5] = [
+    pub(super) const DOMAINS: [Self; 6] = [
         Self::Domain,
         Self::Https,
         Self::Page,
+        Self::Compressed,
         Self::Download,
         Self::Handshake,
     ];
@@ -124,7 +128,7 @@ impl CallPath {
             Self::Forward => "node, TLS, node",
             Self::Event => "http event",
             Self::Raw => "raw route",
-            Self::Domain | Self::Page | Self::Download => "domain",
+            Self::Domain | Self::Page | Self::Compressed | Self::Download => "domain",
             Self::Https | Self::Handshake => "TLS, domain",
         }
     }
@@ -226,9 +230,11 @@ impl Comparison {
             "warm_100k_c64_rps" => Target::RatioAtLeast(0.8),
             "forward_c64_rps" => Target::RatioAtLeast(1.1),
             "http_event_c64_rps" => Target::RatioAtLeast(0.85),
-            "raw_c64_rps" | "domain_c64_rps" | "domain_https_c64_rps" | "domain_100k_c64_rps" => {
-                Target::RatioAtLeast(1.0)
-            }
+            "raw_c64_rps"
+            | "domain_c64_rps"
+            | "domain_https_c64_rps"
+            | "domain_100k_c64_rps"
+            | "domain_gzip_c64_rps" => Target::RatioAtLeast(1.0),
             "domain_caddy_c64_rps" => Target::RatioAtLeast(1.5),
             _ => return None,
         })
@@ -265,7 +271,7 @@ mod tests {
                 "warm_100k_c64_rps"
             ]
         );
-        assert_eq!(Comparison::all().flat_map(row_names).count(), 13);
+        assert_eq!(Comparison::all().flat_map(row_names).count(), 14);
         assert_eq!(row_names(FORWARD), ["forward_c1_added", "forward_c64_rps"]);
         assert_eq!(
             row_names(HTTP_EVENT),

@@ -23,11 +23,14 @@ use hyper_util::rt::TokioIo;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::task::TaskTracker;
 
+use super::html_page::HTML_PAGE;
+
 pub(super) const ANSWER: &[u8] = br#"{"ok":true}"#;
 
 /// The paths with other responses than [`ANSWER`]. The first returns the address at which the function was reached.
 pub(super) const ADDRESS_PATH: &str = "/address";
 pub(super) const PAGE_PATH: &str = "/page";
+pub(super) const HTML_PATH: &str = "/html";
 pub(super) const DOWNLOAD_PATH: &str = "/download";
 
 pub(super) const PAGE_LEN: usize = 100_000;
@@ -156,6 +159,7 @@ async fn answer(
     let (chunk, count, content_type) = match request.uri().path() {
         ADDRESS_PATH => (address.to_string().into(), 1, "text/plain"),
         PAGE_PATH => (page, 1, "text/html"),
+        HTML_PATH => (Bytes::from_static(HTML_PAGE.as_bytes()), 1, "text/html"),
         DOWNLOAD_PATH => (page, DOWNLOAD_LEN / PAGE_LEN, "application/octet-stream"),
         _ => (Bytes::from_static(ANSWER), 1, "application/json"),
     };

@@ -20,6 +20,7 @@ mod footprint;
 mod frozen;
 mod function;
 mod growth;
+mod html_page;
 mod http;
 mod jobs;
 mod jwt;

@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue};
+use http::header::{ACCEPT_ENCODING, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue};
 use http::response::Parts;
 use http::{Method, Request, Uri};
 use http_body_util::Full;
@@ -41,6 +41,8 @@ pub(super) struct Subject {
     pub(super) event: Option<&'static str>,
     /// The credential in the request.
     pub(super) authorization: Option<HeaderValue>,
+    /// Whether the request asks for a compressed response.
+    pub(super) accepts_gzip: bool,
     /// The TLS configuration, if the connections use TLS.
     pub(super) tls: Option<Tls>,
     pub(super) transport: Transport,
@@ -274,6 +276,7 @@ impl Subject {
             body,
             event: None,
             authorization: None,
+            accepts_gzip: false,
             tls: None,
             method: Method::POST,
             transport: Transport::Http1,
@@ -292,6 +295,9 @@ impl Subject {
         }
         if let Some(event) = self.event {
             headers.insert("event", HeaderValue::from_static(event));
+        }
+        if self.accepts_gzip {
+            headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
         }
         if let Some(value) = &self.authorization {
             headers.insert(AUTHORIZATION, value.clone());

@@ -21,6 +21,9 @@ const PROXY_HEADERS: &str = "proxy_set_header Host $host;
 /// By default, nginx reads a large response into buffers of 4 KiB, and spills it to a file.
 const LARGE_BUFFERS: &str = "proxy_buffering off; proxy_buffer_size 120k; proxy_buffers 4 120k;";
 
+/// At this level, nginx's output is within 3% of the size of a node's.
+const GZIP: &str = "gzip on; gzip_vary on; gzip_comp_level 2;";
+
 /// Two nginx, each a worker without a master process: `back` proxies to the function, `front` to `back` over TLS.
 #[derive(Debug)]
 pub(super) struct Nginx {
@@ -134,8 +137,14 @@ pub(super) fn spawn_single(
         listen.push_str("access_log access.log;");
         pass.push_str(PROXY_HEADERS);
     }
-    if matches!(way, CallPath::Page | CallPath::Download) {
+    if matches!(
+        way,
+        CallPath::Page | CallPath::Compressed | CallPath::Download
+    ) {
         pass.push_str(LARGE_BUFFERS);
+    }
+    if way == CallPath::Compressed {
+        pass.push_str(GZIP);
     }
     let upstream = format!("server {function};");
     spawn(

@@ -101,7 +101,7 @@ impl Site {
             .max(1);
         }
         let sandbox = builder.start().await;
-        create_domain(&sandbox, record).await?;
+        create_domain(&sandbox, way, record).await?;
         let subject = Subject {
             host: HOST,
             tls,
@@ -135,9 +135,10 @@ pub(super) async fn import_image() -> anyhow::Result<()> {
 /// The request for one of [`CallPath::DOMAINS`], to a node or its reference.
 pub(super) fn subject(way: CallPath, address: SocketAddr) -> anyhow::Result<Subject> {
     let (path, answer_len) = match way {
-        CallPath::Page => (function::PAGE_PATH, function::PAGE_LEN),
-        CallPath::Download => (function::DOWNLOAD_PATH, function::DOWNLOAD_LEN),
-        _ => ("/", ANSWER.len()),
+        CallPath::Page => (function::PAGE_PATH, Some(function::PAGE_LEN)),
+        CallPath::Compressed => (function::HTML_PATH, None),
+        CallPath::Download => (function::DOWNLOAD_PATH, Some(function::DOWNLOAD_LEN)),
+        _ => ("/", Some(ANSWER.len())),
     };
     let transport = match way {
         CallPath::Https => Transport::Http2,
@@ -156,20 +157,35 @@ pub(super) fn subject(way: CallPath, address: SocketAddr) -> anyhow::Result<Subj
             .then(|| Tls::new(HOST, transport))
             .transpose()?,
         transport,
-        answer_len: Some(answer_len),
+        answer_len,
+        accepts_gzip: way == CallPath::Compressed,
         ..Subject::new(address, path, body)
     })
 }
 
+/// The size of a compressed response. Fails if the server did not compress it.
+pub(super) async fn compressed_len(subject: &Subject) -> anyhow::Result<usize> {
+    let (head, body) = load::once(subject).await?;
+    let coding = head.headers.get("content-encoding");
+    ensure!(
+        coding.is_some_and(|coding| coding == "gzip"),
+        "the response is not compressed: {head:?}"
+    );
+    Ok(body.len())
+}
+
 /// Creates a `raw` function, a version, an alias and its domain, as `hearth up` does.
-async fn create_domain(sandbox: &Sandbox, record: Record) -> anyhow::Result<()> {
+async fn create_domain(sandbox: &Sandbox, way: CallPath, record: Record) -> anyhow::Result<()> {
     sandbox
         .register(&record.event_format("raw").concurrency(SLOTS))
         .await;
     let node = sandbox.node(0);
     let function = function_path(FUNCTION);
     let alias = json!({ "version": 1 });
-    let domain = json!({ "name": HOST, "functionId": FUNCTION, "alias": "live" });
+    let mut domain = json!({ "name": HOST, "functionId": FUNCTION, "alias": "live" });
+    if way == CallPath::Compressed {
+        domain["compress"] = true.into();
+    }
     let domains = "/v1/spaces/default/domains".to_owned();
     for (method, path, body) in [
         (Method::POST, format!("{function}/versions"), None),

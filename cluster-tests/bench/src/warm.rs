@@ -8,6 +8,7 @@ use anyhow::Context;
 
 use super::cell::{CallPath, Cell, Comparison, Load};
 use super::cores::Cores;
+use super::function::PAGE_LEN;
 use super::load::{self, Shape};
 use super::report::{Report, Row, Target};
 use super::selection::Selection;
@@ -65,6 +66,13 @@ pub(super) async fn measure(
         let servers = Box::pin(Servers::start(comparison, against, round, cores)).await?;
         for measured in &mut cells {
             let sides = servers.sides(measured.cell)?;
+            if round == 0 && comparison.ours == CallPath::Compressed {
+                let ours = site::compressed_len(&sides[0].subject).await?;
+                let reference = site::compressed_len(&sides[1].subject).await?;
+                report.note(format!(
+                    "{prefix}: {PAGE_LEN} bytes become {ours}, and {reference} with the reference"
+                ));
+            }
             let outcome = measured.add_round(&sides, selection, cores).await;
             outcome.with_context(|| comparison.name(measured.cell))?;
         }

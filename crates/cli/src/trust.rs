@@ -13,7 +13,7 @@ use crate::records::{self, List, confirm, text};
 #[derive(Debug, Clone, Subcommand)]
 pub enum TrustCommand {
     /// Let a repository's CI jobs act as members of the space (admins only)
-    Add(AddArgs),
+    Add(Box<AddArgs>),
 
     /// List the space's trust rules
     List,

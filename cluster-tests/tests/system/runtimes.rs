@@ -1,5 +1,6 @@
 //! One conformance suite for the engine and the native runtime, and the tests of what only the native runtime does.
 
+mod commands;
 mod contracts;
 mod disk;
 mod environment;
@@ -8,6 +9,7 @@ mod images;
 mod isolation;
 mod leftovers;
 mod lifecycle;
+mod own_domain;
 mod private_names;
 mod probe;
 mod selection;
@@ -36,6 +38,7 @@ macro_rules! conformance {
 }
 
 conformance! {
+    commands::program_as_pid_1_is_checked_entered_and_adopted,
     contracts::all_contracts_answer,
     contracts::commands_get_input_and_a_terminal,
     contracts::failed_starts_name_their_cause,

@@ -20,6 +20,7 @@ struct Scene {
 async fn native_workers_are_reachable_in_their_space() {
     let scene = Scene::start("native", &[]).await;
     Box::pin(scene.check_names()).await;
+    scene.check_server().await;
     scene.check_copies_and_limit().await;
     scene.check_release().await;
     scene.check_outages().await;
@@ -30,6 +31,7 @@ async fn native_workers_are_reachable_in_their_space() {
 async fn engine_workers_are_reachable_in_their_space() {
     let scene = Scene::start("engine", &["setpriv", "--bounding-set", "-all"]).await;
     Box::pin(scene.check_names()).await;
+    scene.check_server().await;
     scene.check_release().await;
 }
 
@@ -87,8 +89,11 @@ impl Scene {
             self.worker("n2", "echo far; cat; echo end"),
         )
         .await;
-        self.add("default", "near", self.worker("n1", "echo near"))
-            .await;
+        let mut near = self.worker("n1", "echo near");
+        near["provider"]["ports"] = json!([7002]);
+        let listen = "nc -ll -p 7002 -e echo further & exec nc -ll -p 7000 -e echo near";
+        near["provider"]["command"] = json!(["sh", "-c", listen]);
+        self.add("default", "near", near).await;
         self.add("other", "near", self.worker("n1", "echo stranger"))
             .await;
         host.wait_for("early", "logs", &format!("{instance} got far"))
@@ -125,6 +130,26 @@ impl Scene {
             .await;
         let script = format!("for address in {addresses}; do nc $address 7000; done");
         assert_eq!(self.run("default", &script), "far\nend\nnear\n");
+    }
+
+    /// A connection from n1 starts a server on n2, and later thaws it.
+    async fn check_server(&self) {
+        let script = "nc -ll -p 7001 -e echo admin & nc -ll -p 7000 -e nc my_api 7001 & exec httpd -f -p 8080";
+        let provider =
+            json!({"image": self.image, "ports": [7000], "command": ["sh", "-c", script]});
+        let server = json!({
+            "type": "container", "provider": provider, "scaling": {"freeze": true}, "placement": {"name": "n2"},
+        });
+        self.add("default", "My_Api", server).await;
+        self.host.sandbox.wait_known("My_Api").await;
+        // Only the server itself reaches its unlisted port.
+        let script = "nc My_Api 7000; nc my_api 7001; nc near 7002";
+        assert_eq!(self.run("default", script), "admin\nfurther\n");
+        self.host
+            .wait_for("My_Api", "scaling", r#""state":"frozen""#)
+            .await;
+        assert_eq!(self.run("default", "nc My_Api.internal 7000"), "admin\n");
+        assert_eq!(self.run("other", "grep -ci my_api /etc/hosts"), "0\n");
     }
 
     async fn check_copies_and_limit(&self) {

@@ -37,7 +37,7 @@ impl Releases {
                         continue;
                     }
                     Some(_) => {
-                        "a container with `ports` or a health command, a worker with a `port`, or a function of this application with a `release` command"
+                        "a container with `worker = true` and a `port`, with `ports` or with a health command, or a function of this application with a `release` command"
                     }
                     None => "a function of this application or its space",
                 };

@@ -27,7 +27,7 @@ impl ContainerNetworks {
         if cached.is_none() {
             match getifaddrs() {
                 Ok(interfaces) => {
-                    *cached = Some((interfaces.filter_map(bridge_network).collect(), now))
+                    *cached = Some((interfaces.filter_map(bridge_network).collect(), now));
                 }
                 Err(error) => tracing::debug!(%error, "networks of containers not read"),
             }

@@ -379,12 +379,16 @@ impl Disks for FakeRuntime {
     }
 
     async fn list(&self) -> Result<Vec<DiskStatus>, Error> {
-        let status = |volume: &Volume| DiskStatus {
-            volume: volume.clone(),
-            used_bytes: 0,
-            inodes: None,
-            damage: None,
-            is_in_use: self.instances.0.lock().is_mounted(&volume.disk),
+        let status = |volume: &Volume| {
+            let is_in_use = self.instances.0.lock().is_mounted(&volume.disk);
+            DiskStatus {
+                volume: volume.clone(),
+                used_bytes: 0,
+                inodes: None,
+                damage: None,
+                is_in_use,
+                users: volume.users().filter(|_| is_in_use).cloned().collect(),
+            }
         };
         Ok(self.host.lock().volumes.iter().map(status).collect())
     }

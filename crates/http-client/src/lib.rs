@@ -3,7 +3,8 @@
 //! # Invariants
 //!
 //! - Every `reqwest` client is built here with a [`UrlSource`], so no caller can forget the outbound rules.
-//! - A user's URL never goes through a proxy, because the address that the proxy connects to cannot be checked.
+//! - A user's URL never goes through a proxy, because the address that the proxy connects to cannot be checked. A
+//!   caller may treat a host that `outbound.allow` lists as the operator's.
 
 mod builder;
 mod outbound;

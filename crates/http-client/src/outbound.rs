@@ -59,6 +59,24 @@ impl OutboundPolicy {
         self.check(&address.to_string(), address)
     }
 
+    /// Whether `outbound.allow` names the URL's host, or contains it if it is an address. Names are not resolved.
+    pub fn lists_host(&self, url: &Url) -> bool {
+        self.allowed
+            .iter()
+            .any(|target| match (target, url.host()) {
+                (AllowedTarget::Host(allowed), Some(Host::Domain(name))) => {
+                    allowed.eq_ignore_ascii_case(name)
+                }
+                (AllowedTarget::Network(network), Some(Host::Ipv4(address))) => {
+                    network.contains(&IpAddr::V4(address))
+                }
+                (AllowedTarget::Network(network), Some(Host::Ipv6(address))) => {
+                    network.contains(&IpAddr::V6(address))
+                }
+                _ => false,
+            })
+    }
+
     fn check(&self, host: &str, address: IpAddr) -> Result<(), ForbiddenAddress> {
         let address = effective_address(address);
         let is_allowed = |target: &AllowedTarget| match target {

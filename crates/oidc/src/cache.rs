@@ -16,9 +16,12 @@ const BYTES_MAX: usize = 4 << 20;
 #[derive(Default)]
 pub(crate) struct TokenCache(RwLock<Generation>);
 
+type Tokens = HashMap<Box<[u8]>, Arc<VerifiedToken>>;
+
 #[derive(Default)]
 struct Generation {
-    tokens: HashMap<Box<[u8]>, Arc<VerifiedToken>>,
+    /// By the URL of the keys that verified them, which is empty for discovered keys. A token names its issuer itself.
+    tokens: HashMap<Box<str>, Tokens>,
     bytes: usize,
     begun_ms: u64,
 }
@@ -30,16 +33,28 @@ impl Generation {
 }
 
 impl TokenCache {
-    pub(crate) fn find(&self, token: &[u8], now_ms: u64) -> Option<Arc<VerifiedToken>> {
+    pub(crate) fn find(
+        &self,
+        jwks_url: Option<&str>,
+        token: &[u8],
+        now_ms: u64,
+    ) -> Option<Arc<VerifiedToken>> {
         let generation = self.0.read();
         generation
             .tokens
+            .get(jwks_url.unwrap_or_default())?
             .get(token)
             .filter(|_| generation.is_current(now_ms))
             .cloned()
     }
 
-    pub(crate) fn insert(&self, token: &[u8], verified: Arc<VerifiedToken>, now_ms: u64) {
+    pub(crate) fn insert(
+        &self,
+        jwks_url: Option<&str>,
+        token: &[u8],
+        verified: Arc<VerifiedToken>,
+        now_ms: u64,
+    ) {
         let mut generation = self.0.write();
         let has_ended = generation.bytes > BYTES_MAX || !generation.is_current(now_ms);
         let next = Generation {
@@ -48,7 +63,9 @@ impl TokenCache {
         };
         let ended = has_ended.then(|| std::mem::replace(&mut *generation, next));
         generation.bytes += token.len();
-        generation.tokens.insert(token.into(), verified);
+        let url = jwks_url.unwrap_or_default().into();
+        let tokens = generation.tokens.entry(url).or_default();
+        tokens.insert(token.into(), verified);
         // Release the lock first, so that requests do not wait while the memory is freed.
         drop((generation, ended));
     }

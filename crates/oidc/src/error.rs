@@ -18,6 +18,9 @@ pub enum Error {
 
 impl Error {
     pub(crate) const MALFORMED: Self = Self::Token("is not a signed JWT");
+    pub(crate) const UNSUPPORTED: Self = Self::Token(
+        "uses an unsupported algorithm or extension, expected RS256, PS256 or a longer variant, ES256, ES384 or EdDSA",
+    );
     pub(crate) const ISSUER: Self = Self::Token("is from another issuer");
     pub(crate) const UNKNOWN_KEY: Self = Self::Token("is not signed with a key of its issuer");
     /// The token is meant for another service.

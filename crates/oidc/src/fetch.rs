@@ -1,10 +1,10 @@
 //! Requests to an identity provider, subject to outbound rules, a timeout and a size limit.
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use boxed_async::boxed_async;
-use http::header::{ACCEPT, AUTHORIZATION};
+use http::header::ACCEPT;
 use http::{Request, Response};
 use http_client::UrlSource;
 use protocol::jwt::secure_url;
@@ -39,7 +39,7 @@ impl dyn Transport {
             "{}/.well-known/openid-configuration",
             issuer.trim_end_matches('/')
         );
-        let metadata: Metadata = self.read_json(&url, None).await?;
+        let metadata: Metadata = self.read_json(&url).await?;
         if metadata.issuer != issuer {
             let named = format!("{:.200}", metadata.issuer);
             return Err(Error::Unavailable(format!(
@@ -49,17 +49,10 @@ impl dyn Transport {
         Ok(metadata)
     }
 
-    pub(crate) async fn read_json<T: DeserializeOwned>(
-        &self,
-        url: &str,
-        token: Option<&str>,
-    ) -> Result<T, Error> {
+    pub(crate) async fn read_json<T: DeserializeOwned>(&self, url: &str) -> Result<T, Error> {
         let failed = |why: &str| Error::Unavailable(format!("{url:.200} {why}"));
-        let mut request = Request::get(url).header(ACCEPT, "application/json");
-        if let Some(token) = token {
-            request = request.header(AUTHORIZATION, format!("Bearer {token}"));
-        }
-        let request = request
+        let request = Request::get(url)
+            .header(ACCEPT, "application/json")
             .body(Vec::new())
             .map_err(|_| failed("cannot be requested"))?;
         let response = self.send(request).await?;
@@ -83,6 +76,40 @@ impl HttpTransport {
             chosen_by,
             client: OnceLock::new(),
         }
+    }
+}
+
+/// Uses the outgoing proxy for URLs that it covers. Other requests stay subject to the outbound rules.
+pub(crate) struct ProxiedTransport {
+    proxied: HttpTransport,
+    direct: Arc<dyn Transport>,
+}
+
+impl ProxiedTransport {
+    pub(crate) fn new(direct: Arc<dyn Transport>) -> Self {
+        Self {
+            proxied: HttpTransport::new(UrlSource::Operator),
+            direct,
+        }
+    }
+}
+
+#[boxed_async]
+impl Transport for ProxiedTransport {
+    async fn send(&self, request: Request<Vec<u8>>) -> Result<Response<Vec<u8>>, Error> {
+        let url = secure_url(&request.uri().to_string());
+        let Some(proxy) = url.as_ref().and_then(http_client::proxy_for) else {
+            return self.direct.send(request).await;
+        };
+        self.proxied
+            .send(request)
+            .await
+            .map_err(|error| match error {
+                Error::Unavailable(why) => {
+                    Error::Unavailable(format!("{why} (through the proxy {proxy})"))
+                }
+                error => error,
+            })
     }
 }
 

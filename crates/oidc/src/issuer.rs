@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use config::Store;
 use jsonwebtoken::Header;
+use protocol::jwt::KeySource;
+use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::TaskTracker;
@@ -37,7 +39,7 @@ pub(crate) enum TokenSource {
 
 /// An issuer, and what this node knows of its keys.
 pub(crate) struct Issuer {
-    url: String,
+    key_source: KeySource,
     transport: Arc<dyn Transport>,
     store: Arc<dyn Store>,
     state: watch::Sender<State>,
@@ -57,9 +59,13 @@ struct State {
 }
 
 impl Issuer {
-    pub(crate) fn new(url: &str, transport: Arc<dyn Transport>, store: Arc<dyn Store>) -> Self {
+    pub(crate) fn new(
+        key_source: KeySource,
+        transport: Arc<dyn Transport>,
+        store: Arc<dyn Store>,
+    ) -> Self {
         Self {
-            url: url.to_owned(),
+            key_source,
             transport,
             store,
             state: watch::Sender::default(),
@@ -109,13 +115,16 @@ impl Issuer {
             self.state.subscribe().wait_for(|state| !state.is_fetching),
         )
         .await;
-        self.keys()?;
+        if self.keys()?.is_empty() {
+            let why = "none of its keys is a signing key for a supported algorithm";
+            return Err(Error::Unavailable(why.to_owned()));
+        }
         self.state.borrow().failure.clone().map_or(Ok(()), Err)
     }
 
     fn keys(&self) -> Result<Arc<KeySet>, Error> {
         let state = self.state.borrow();
-        let pending = || Error::Unavailable(format!("{} has not answered yet", self.url));
+        let pending = || Error::Unavailable(format!("{} has not answered yet", self.key_source));
         state
             .keys
             .clone()
@@ -153,12 +162,12 @@ impl Issuer {
         let keys = match &fetched {
             Ok(keys) => Some(Arc::clone(keys)),
             Err(error) => {
-                tracing::warn!(issuer = self.url, %error, "fetching the keys of an issuer failed");
+                tracing::warn!(issuer = %self.key_source, %error, "fetching the keys of an issuer failed");
                 // Another node may have stored newer keys, unless this one could not store its own.
                 let stored = if self.state.borrow().is_unsaved {
                     None
                 } else {
-                    stored_keys::load(&*self.store, &self.url).await
+                    stored_keys::load(&*self.store, &self.key_source).await
                 };
                 stored.map(Arc::new).or_else(|| self.keys().ok())
             }
@@ -175,15 +184,26 @@ impl Issuer {
             state.is_fetching = false;
         });
         if let Ok(keys) = fetched {
-            let saved = stored_keys::save(&*self.store, &self.url, &keys).await;
+            let saved = stored_keys::save(&*self.store, &self.key_source, &keys).await;
             self.state
                 .send_modify(|state| state.is_unsaved = saved.is_err());
         }
     }
 
     async fn fetch(&self) -> Result<KeySet, Error> {
-        let url = self.transport.discover(&self.url).await?.jwks_uri;
-        let keys = KeySet::read(&self.transport.read_json(&url, None).await?);
+        let KeySource { issuer, jwks_url } = &self.key_source;
+        let url = match jwks_url {
+            Some(url) => url.clone(),
+            None => self.transport.discover(issuer).await?.jwks_uri,
+        };
+        let document: Value = self.transport.read_json(&url).await?;
+        // An empty list is an outage, so the known keys stay. A list of unusable keys does withdraw them.
+        if document["keys"].as_array().is_some_and(Vec::is_empty) {
+            return Err(Error::Unavailable(format!(
+                "{url:.200} has an empty list of keys"
+            )));
+        }
+        let keys = KeySet::read(&document);
         keys.ok_or_else(|| Error::Unavailable(format!("{url:.200} has no list of keys")))
     }
 }

@@ -33,10 +33,15 @@ impl KeySet {
                 jwk.common.public_key_use,
                 None | Some(PublicKeyUse::Signature)
             ) && public.family() != AlgorithmFamily::Hmac
+                && key["crv"] != "P-521"
                 && key.to_string().len() <= KEY_BYTES_MAX;
             is_usable.then_some((key, public))
         });
         Some(Self(keys.take(KEYS_MAX).collect()))
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     pub(crate) fn to_json(&self) -> String {

@@ -1,8 +1,9 @@
-//! `issuerkeys/<hash of the issuer>`: the last fetched keys, for a node that needs them while their provider is down.
+//! `issuerkeys/<hash of the key source>`: the last fetched keys, for a node that needs them while their provider is down.
 
 use config::Store;
 use config::store::retry::STORE_TIMEOUT;
 use config::store::{Error, Transaction, Write};
+use protocol::jwt::KeySource;
 use ring::digest::{SHA256, digest};
 
 use crate::keys::KeySet;
@@ -11,16 +12,20 @@ const PREFIX: &str = "issuerkeys/";
 /// Above this count the oldest records are evicted. An active issuer's record returns at its next fetch.
 const RECORDS_MAX: usize = 200;
 
-pub(crate) async fn load(store: &dyn Store, issuer: &str) -> Option<KeySet> {
+pub(crate) async fn load(store: &dyn Store, source: &KeySource) -> Option<KeySet> {
     let entry = store
-        .get_within(&record_key(issuer), STORE_TIMEOUT)
+        .get_within(&record_key(source), STORE_TIMEOUT)
         .await
         .ok()??;
     KeySet::read(&serde_json::from_slice(&entry.value).ok()?)
 }
 
-pub(crate) async fn save(store: &dyn Store, issuer: &str, keys: &KeySet) -> Result<(), Error> {
-    let key = record_key(issuer);
+pub(crate) async fn save(
+    store: &dyn Store,
+    source: &KeySource,
+    keys: &KeySet,
+) -> Result<(), Error> {
+    let key = record_key(source);
     let value = keys.to_json();
     let mut transaction = Transaction::default();
     match store.get_within(&key, STORE_TIMEOUT).await? {
@@ -42,9 +47,11 @@ pub(crate) async fn save(store: &dyn Store, issuer: &str, keys: &KeySet) -> Resu
     store.commit(transaction).await.map(drop)
 }
 
-fn record_key(issuer: &str) -> String {
-    format!(
-        "{PREFIX}{}",
-        hex::encode(digest(&SHA256, issuer.as_bytes()))
-    )
+fn record_key(source: &KeySource) -> String {
+    // An issuer contains no spaces, so no two sources have the same name.
+    let name = match &source.jwks_url {
+        Some(url) => format!("{} {url}", source.issuer),
+        None => source.issuer.clone(),
+    };
+    format!("{PREFIX}{}", hex::encode(digest(&SHA256, name.as_bytes())))
 }

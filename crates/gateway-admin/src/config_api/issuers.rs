@@ -7,6 +7,7 @@ use axum::response::Response;
 use futures_util::future::join_all;
 use gateway_core::{GatewayState, warnings};
 use protocol::api::{Finding, Findings, Severity};
+use protocol::jwt::KeySource;
 
 pub(super) const CHECK: &str = "identity_providers";
 const PROBES_MAX: usize = 64;
@@ -14,7 +15,7 @@ const PROBES_MAX: usize = 64;
 /// Adds a warning for each of these issuers that fails.
 pub(super) async fn with_warnings(
     shared: &GatewayState,
-    issuers: impl IntoIterator<Item = String>,
+    issuers: impl IntoIterator<Item = KeySource>,
     response: Response,
 ) -> Response {
     let problems = probe(shared, &issuers.into_iter().collect()).await;
@@ -34,22 +35,33 @@ pub(super) async fn add_findings(shared: &GatewayState, report: &mut Findings) {
         problems.push(format!("nobody can sign in through oidc.issuer: {error}"));
     }
     report.checks.push(CHECK.to_owned());
-    report.findings.extend(problems.into_iter().map(|problem| Finding {
-        severity: Severity::Warning,
-        check: CHECK.to_owned(),
-        node: Some(shared.node.name().to_string()),
-        space: None,
-        subject: None,
-        problem,
-        remedy: "check the provider and the spelling of its issuer; list its host, without a port, in outbound.allow if it is on a machine of the cluster".to_owned(),
-    }));
+    report
+        .findings
+        .extend(problems.into_iter().map(|problem| Finding {
+            severity: Severity::Warning,
+            check: CHECK.to_owned(),
+            node: Some(shared.node.name().to_string()),
+            space: None,
+            subject: None,
+            remedy: remedy(&problem).to_owned(),
+            problem,
+        }));
 }
 
-async fn probe(shared: &GatewayState, issuers: &BTreeSet<String>) -> Vec<String> {
+/// What to do about keys that cannot be fetched.
+pub(super) fn remedy(problem: &str) -> &'static str {
+    if problem.contains("UnknownIssuer") {
+        "set SSL_CERT_FILE on every node to a PEM file that contains the provider's CA and the public CAs"
+    } else {
+        "check the provider and the spelling of its issuer; list its host, without a port, in outbound.allow if it is on a machine of the cluster or behind the outgoing proxy"
+    }
+}
+
+async fn probe(shared: &GatewayState, issuers: &BTreeSet<KeySource>) -> Vec<String> {
     let mut probes = Vec::new();
     for issuer in issuers.iter().take(PROBES_MAX) {
         probes.push(async move {
-            let error = shared.verifier.probe(issuer).await.err()?;
+            let error = shared.verifier.probe_keys(issuer).await.err()?;
             Some(format!("the keys of {issuer} cannot be fetched: {error}"))
         });
     }

@@ -47,7 +47,7 @@ pub(super) trait ApiRecord: Rules<Id: ToSchema> + ToSchema {
     fn metadata(&self) -> Option<&BTreeMap<String, String>>;
 
     /// The identity provider whose tokens it requires.
-    fn issuer(&self) -> Option<String> {
+    fn issuer(&self) -> Option<protocol::jwt::KeySource> {
         None
     }
 

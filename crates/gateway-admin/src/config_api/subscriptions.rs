@@ -34,8 +34,8 @@ impl ApiRecord for Subscription {
         Ok(subscription)
     }
 
-    fn issuer(&self) -> Option<String> {
-        Some(self.jwt.as_ref()?.issuer.clone())
+    fn issuer(&self) -> Option<protocol::jwt::KeySource> {
+        Some(self.jwt.as_ref()?.key_source())
     }
 
     fn warnings(&self, sent: &Value) -> Vec<String> {

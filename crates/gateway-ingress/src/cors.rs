@@ -113,6 +113,12 @@ pub(crate) fn preflight_method<'a>(
     (method == Method::OPTIONS && !requested.is_empty()).then_some(requested)
 }
 
+/// Whether a preflight says that the request will have this header.
+pub(crate) fn announces_header(fields: &HeaderMap, name: &HeaderName) -> bool {
+    let mut announced = text(fields, &ACCESS_CONTROL_REQUEST_HEADERS).split(',');
+    announced.any(|announced| announced.trim().eq_ignore_ascii_case(name.as_str()))
+}
+
 impl<S: AsRef<str>> Rules<'_, S> {
     /// The response headers for a preflight. A rejected preflight receives only `Vary`.
     pub(crate) fn preflight(&self, request: &HeaderMap) -> HeaderMap {

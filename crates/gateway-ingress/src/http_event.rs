@@ -5,14 +5,15 @@ use std::sync::Arc;
 
 use catalog::Registry;
 use gateway_core::access::named_space;
-use gateway_core::{AnswerBody, Error, GatewayState, warnings};
+use gateway_core::{AnswerBody, Error, GatewayState, headers, warnings};
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use protocol::event::Payload;
 use protocol::{InvocationId, Qualifier, Space, Subscription};
 
 use crate::arrival::{BufferedRequest, Params};
 use crate::cors::{self, Rules};
+use crate::jwt::CredentialPolicy;
 use crate::target::Target;
 use crate::typed::TypedRequest;
 use crate::{jwt, plugins, response};
@@ -42,6 +43,12 @@ pub(crate) async fn answer(
         with_label: &route_path,
         as_sent: &target.escaped_path,
     };
+    if requested_method.is_some()
+        && space.is_none()
+        && let Some(answer) = preflight_of_any_space(shared, &registry, parts, &method, &route_path)
+    {
+        return Ok(answer);
+    }
     let default_space = shared.requires_token.then(Space::default_space);
     let matched = find(
         &registry,
@@ -73,7 +80,13 @@ pub(crate) async fn answer(
     if let Some(payload) = payload.as_ref().filter(|_| is_queued) {
         Box::pin(typed_request.queue_request(queued, payload)).await?;
     }
-    let rules = find_cors_rules(&registry, matched.as_ref(), scope, &method, &route_path);
+    let rules = find_cors_rules(
+        &registry,
+        route.map(Arc::as_ref),
+        scope,
+        &method,
+        &route_path,
+    );
     if requested_method.is_some() {
         let answered = answer_preflight(shared, arrival, matched.as_ref(), rules.as_ref())?;
         if let Some(answer) = answered {
@@ -94,7 +107,10 @@ pub(crate) async fn answer(
                 None => typed_request.answer_raw(&subscription, fields).await,
             };
             shared.events.processed_http(&subscription.space);
-            answered
+            match CredentialPolicy::of(subscription.jwt.as_deref(), &parts.headers) {
+                Some(policy) => policy.apply(answered),
+                None => answered,
+            }
         }
         None if is_queued => {
             let mut response = response::empty(StatusCode::ACCEPTED);
@@ -223,12 +239,11 @@ fn answer_preflight(
     matched: Option<&(Arc<Subscription>, Params)>,
     rules: Option<&Rules<'_, String>>,
 ) -> Result<Option<Response<AnswerBody>>, Error> {
-    if let Some(rules) = rules {
-        let space = matched.map(|matched| matched.0.space.as_str());
+    let route = matched.map(|(route, _)| &**route);
+    if let Some(fields) = preflight_fields(route, rules, &arrival.parts.headers) {
+        let space = route.map(|route| route.space.as_str());
         shared.events.processed(space.unwrap_or_default(), "http");
-        return Ok(Some(response::preflight(
-            rules.preflight(&arrival.parts.headers),
-        )));
+        return Ok(Some(response::preflight(fields)));
     }
     match matched {
         // Without CORS rules, allow nothing. The function cannot handle the preflight: a typed subscription is for a
@@ -245,24 +260,62 @@ fn answer_preflight(
     }
 }
 
+/// Responds to a preflight that announces a `Space` header, whose value browsers do not reveal, if the route of any space
+/// allows the request. The most permissive route decides, so that one space cannot block another's pages.
+fn preflight_of_any_space(
+    shared: &GatewayState,
+    registry: &Registry,
+    parts: &Parts,
+    method: &str,
+    route_path: &str,
+) -> Option<Response<AnswerBody>> {
+    if !cors::announces_header(&parts.headers, &headers::SPACE) {
+        return None;
+    }
+    let routes = registry.subscriptions.http_routes(method, route_path);
+    let answers = routes.filter_map(|route| {
+        let rules = find_cors_rules(registry, Some(route), None, method, route_path);
+        let fields = preflight_fields(Some(route), rules.as_ref(), &parts.headers)?;
+        let is_allowed = fields.contains_key(header::ACCESS_CONTROL_ALLOW_ORIGIN);
+        is_allowed.then_some((route, fields))
+    });
+    let (route, fields) = answers
+        .max_by_key(|(_, fields)| fields.contains_key(header::ACCESS_CONTROL_ALLOW_CREDENTIALS))?;
+    shared.events.processed(route.space.as_str(), "http");
+    Some(response::preflight(fields))
+}
+
+/// The headers of the response to a preflight, if the route's `jwt.origins` or CORS rules cover it.
+fn preflight_fields(
+    route: Option<&Subscription>,
+    rules: Option<&Rules<'_, String>>,
+    request: &HeaderMap,
+) -> Option<HeaderMap> {
+    let required = route.and_then(|route| route.jwt.as_deref());
+    required
+        .and_then(|required| jwt::listed_preflight(required, request))
+        .or_else(|| Some(rules?.preflight(request)))
+}
+
 /// The subscription's CORS rules, or else the CORS configuration for the method and path.
 fn find_cors_rules<'a>(
     registry: &'a Registry,
-    matched: Option<&'a (Arc<Subscription>, Params)>,
+    subscription: Option<&'a Subscription>,
     scope: Option<&Space>,
     method: &str,
     route_path: &'a str,
 ) -> Option<Rules<'a, String>> {
-    let subscription = matched.map(|(subscription, _)| &**subscription);
-    match subscription.and_then(|subscription| subscription.cors.as_ref()) {
-        Some(cors) => Some(cors.into()),
-        None if registry.cors.is_empty() => None,
+    let mut rules = match subscription.and_then(|subscription| subscription.cors.as_ref()) {
+        Some(cors) => Rules::from(cors),
+        None if registry.cors.is_empty() => return None,
         None => {
             let space = subscription.map(|subscription| &subscription.space);
-            let record = registry.cors.find(space.or(scope), method, route_path);
-            record.map(|cors| Rules::from(&**cors))
+            Rules::from(&**registry.cors.find(space.or(scope), method, route_path)?)
         }
-    }
+    };
+    let required = subscription.and_then(|subscription| subscription.jwt.as_deref());
+    rules.allow_credentials &= !required.is_some_and(CredentialPolicy::applies_to);
+    Some(rules)
 }
 
 /// The paths a request may be routed by.

@@ -2,16 +2,18 @@
 
 use std::sync::Arc;
 
-use gateway_core::access::bearer;
-use gateway_core::{AnswerBody, Error, GatewayState};
+use gateway_core::{Error, GatewayState};
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use oidc::VerifiedToken;
 use protocol::{JwtRequirement, Subscription};
 
-use crate::response;
+use crate::restrictions;
 
-const ANY_ORIGIN: HeaderValue = HeaderValue::from_static("*");
+mod location;
+mod origins;
+
+pub(crate) use location::move_query_token;
+pub(crate) use origins::{CredentialPolicy, listed_preflight, preflight};
 
 /// A request extension that marks a request as admitted by its JWT alone. The request may reach only this route.
 #[derive(Clone)]
@@ -26,72 +28,56 @@ pub(crate) async fn token_for_route(
     route: Option<&Arc<Subscription>>,
     parts: &Parts,
 ) -> Result<Option<Arc<VerifiedToken>>, Error> {
+    if let Some(route) = route {
+        restrictions::require_met(&route.unmet)?;
+    }
     let required = route.and_then(|route| route.jwt.as_deref());
     match parts.extensions.get::<AdmittedRoute>() {
         Some(admitted) if route.is_some_and(|route| Arc::ptr_eq(route, &admitted.subscription)) => {
             Ok(Some(Arc::clone(&admitted.token)))
         }
         Some(_) if required.is_none() => Err(Error::unauthorized()),
-        _ => verify(shared, required, &parts.headers).await,
+        _ => verify(shared, required, parts).await,
     }
 }
 
-/// Verifies the bearer token of a request, if one is required.
+/// Verifies the token of a request, if one is required.
 pub(crate) async fn verify(
     shared: &GatewayState,
     required: Option<&JwtRequirement>,
-    fields: &HeaderMap,
+    parts: &Parts,
 ) -> Result<Option<Arc<VerifiedToken>>, Error> {
     let Some(required) = required else {
         return Ok(None);
     };
-    let mut values = fields.get_all(header::AUTHORIZATION).iter();
-    // Require a single header, because the function might read a second, unverified one.
-    let only = values.next().filter(|_| values.next().is_none());
-    let error = match only.and_then(|value| bearer(value.as_bytes())) {
-        None => Error::jwt_required(),
-        Some(token) => match shared
-            .verifier
-            .verify(token, &required.issuer, &required.audience)
-            .await
-        {
-            Ok(token) if token.has_scopes(&required.scopes) => return Ok(Some(token)),
-            Ok(_) => Error::insufficient_scope(&required.scopes),
-            // The cause may contain addresses that the client should not see.
-            Err(oidc::Error::Unavailable(_)) => {
-                oidc::Error::Unavailable("see the node's log for the cause".to_owned()).into()
-            }
-            Err(error) => error.into(),
-        },
+    let admitted = match location::find_token(required, parts) {
+        Ok(token) => {
+            let verified = shared.verifier.verify_request(token, required).await;
+            check_access(required, verified)
+        }
+        Err(error) => Err(error),
     };
-    // A page of another origin must be able to see that it needs a new token.
-    Err(error.with_fields(HeaderMap::from_iter([
-        (header::ACCESS_CONTROL_ALLOW_ORIGIN, ANY_ORIGIN),
-        (
-            header::ACCESS_CONTROL_EXPOSE_HEADERS,
-            header::WWW_AUTHENTICATE.into(),
-        ),
-    ])))
+    admitted
+        .map(Some)
+        .map_err(|error| error.with_fields(origins::rejection_fields(required, &parts.headers)))
 }
 
-/// Responds to a preflight for a domain. Preflights carry no token, so they must not reach the function. Any origin may
-/// send a token, but no cookies. The function's response decides whether the page may read it.
-pub(crate) fn preflight(fields: &HeaderMap) -> Response<AnswerBody> {
-    let mut response = response::empty(StatusCode::NO_CONTENT);
-    let allowed = response.headers_mut();
-    allowed.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, ANY_ORIGIN);
-    allowed.insert(header::ACCESS_CONTROL_MAX_AGE, 600.into());
-    for (asked, granted) in [
-        (
-            header::ACCESS_CONTROL_REQUEST_METHOD,
-            header::ACCESS_CONTROL_ALLOW_METHODS,
-        ),
-        (
-            header::ACCESS_CONTROL_REQUEST_HEADERS,
-            header::ACCESS_CONTROL_ALLOW_HEADERS,
-        ),
-    ] {
-        allowed.extend(fields.get(asked).map(|value| (granted, value.clone())));
+fn check_access(
+    required: &JwtRequirement,
+    verified: Result<Arc<VerifiedToken>, oidc::Error>,
+) -> Result<Arc<VerifiedToken>, Error> {
+    let token = verified.map_err(|error| match error {
+        // The cause may contain addresses that the client should not see.
+        oidc::Error::Unavailable(_) => {
+            oidc::Error::Unavailable("see the node's log for the cause".to_owned())
+        }
+        error => error,
+    })?;
+    if !token.has_scopes(&required.scopes) {
+        return Err(Error::insufficient_scope(&required.scopes));
     }
-    response
+    match token.unmet_claim(&required.claims) {
+        Some(name) => Err(Error::unmet_claim(name)),
+        None => Ok(token),
+    }
 }

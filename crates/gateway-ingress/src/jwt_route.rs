@@ -11,14 +11,14 @@ use protocol::{Space, Subscription};
 use crate::dispatch::Kind;
 use crate::jwt::{AdmittedRoute, verify};
 use crate::target::Target;
-use crate::{cors, http_event, precedence};
+use crate::{cors, http_event, precedence, restrictions};
 
 /// A route that accepts a JWT instead of a cluster credential.
 #[derive(Debug)]
 pub struct JwtRoute(Arc<Subscription>);
 
 impl JwtRoute {
-    /// The route of a request, if it requires a token. Runs for every request to the events API.
+    /// The route of a request, if it requires a token or a restriction that this node cannot enforce. Runs for every request to the events API.
     pub fn of(shared: &GatewayState, parts: &Parts) -> Option<Self> {
         let registry = shared.node.registry();
         if !registry.subscriptions.has_jwt_routes()
@@ -31,7 +31,9 @@ impl JwtRoute {
             .ok()?
             .or_else(|| shared.requires_token.then(Space::default_space));
         let route = http_event::route_of(shared, &registry, parts, &target, space.as_ref())?;
-        route.jwt.as_ref()?;
+        if route.jwt.is_none() && route.unmet.is_empty() {
+            return None;
+        }
         let kind = precedence::decide(shared, parts).ok()?;
         matches!(
             kind,
@@ -48,9 +50,10 @@ impl JwtRoute {
     /// Verifies a request's token before the body is read.
     ///
     /// # Errors
-    /// Fails if the token is missing or invalid, or lacks a scope.
+    /// Fails if the token is missing or invalid, or lacks a scope or a claim.
     pub async fn admit(self, shared: &GatewayState, parts: &mut Parts) -> Result<(), Error> {
-        let token = verify(shared, self.0.jwt.as_deref(), &parts.headers)
+        restrictions::require_met(&self.0.unmet)?;
+        let token = verify(shared, self.0.jwt.as_deref(), parts)
             .await?
             .ok_or_else(Error::jwt_required)?;
         if shared.requires_token

@@ -6,7 +6,7 @@
 #
 #   HEARTH_BIN         the program to package, instead of a new debug build
 #   HEARTH_VM_DIR      instead of target/vm
-#   HEARTH_VM_TIMEOUT  how long the machine may run, instead of 50m
+#   HEARTH_VM_TIMEOUT  how long the machine may run, instead of 70m
 set -euo pipefail
 binary=${HEARTH_BIN:+$(realpath "$HEARTH_BIN")}
 dir=${HEARTH_VM_DIR:+$(realpath --canonicalize-missing "$HEARTH_VM_DIR")}
@@ -46,6 +46,6 @@ echo "test-vm: booting; the console is in $run/console.log"
 touch "$run"/{console,checks}.log
 # Prints the checks as they end.
 tail --follow --lines +1 --pid $$ "$run/checks.log" &
-as_root unshare --mount scripts/vm/boot.sh "$dir/root" "$run" "${HEARTH_VM_TIMEOUT:-50m}" \
+as_root unshare --mount scripts/vm/boot.sh "$dir/root" "$run" "${HEARTH_VM_TIMEOUT:-70m}" \
   || die "the machine failed or timed out; see $run/console.log"
 grep --quiet '^all checks passed' "$run/checks.log" || die "not all checks passed; see $run/checks.log and $run/console.log"

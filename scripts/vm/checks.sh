@@ -100,7 +100,7 @@ make_other_machine() {
 install_package() {
   apt-get install --yes ./hearth.deb || return
   # Emulation is slow.
-  printf '%s\n' 'node.start_timeout = "3m"' 'docker.call_timeout = "3m"' 'containers.spare_sandboxes = 0' >>/etc/hearth/node.toml
+  printf '%s\n' 'node.start_timeout = "5m"' 'docker.call_timeout = "5m"' 'containers.spare_sandboxes = 0' >>/etc/hearth/node.toml
   systemctl enable --now hearth && hearth ready --wait 5m
 }
 
@@ -172,9 +172,9 @@ register_notes() {
   }' | curl --silent --fail-with-body 127.0.0.1:4001/v1/spaces/default/functions --json @-
 }
 
-# has_notes NAME TEXT
+# has_notes NAME TEXT: under emulation, the engine can need minutes to start the worker, the function and the node's probe.
 has_notes() {
-  eventually prints "$2" "echo \$(timeout 60 wget -q -O - $1.internal/notes)"
+  WITHIN=400 eventually prints "$2" "echo \$(timeout 60 wget -q -O - $1.internal/notes)"
 }
 
 has_no_container() {
@@ -386,7 +386,7 @@ check '  the network works again' network_works
 check 'cluster: init turns the node into a cluster' init_cluster
 check '  containers run in the native runtime' logged 'containers run in the native runtime'
 check '  its function answers with TLS, and only with a token' calls_through_tls
-check '  its etcd is healthy' eventually sh -c 'hearth cluster machines | grep "voter *healthy"'
+WITHIN=300 check '  its etcd is healthy' eventually sh -c 'hearth cluster machines | grep "voter *healthy"'
 check '  init can be repeated' hearth cluster init --advertise 192.0.2.1
 check '  it recovers from a snapshot' recovers_from_snapshot
 check_restart cluster 192.0.2.1:4001 401 --cacert /etc/hearth/ca.pem https://192.0.2.1:4001/v1/cluster

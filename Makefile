@@ -1,6 +1,6 @@
 # The recipes of the project; each is one command or one script. `make` alone lists them.
 .DEFAULT_GOAL := help
-.PHONY: help deps build pgo demo check test test-system test-all test-new-etcd test-vm test-upgrade test-recipes bench chaos fuzz lint audit shellcheck docs examples images image package
+.PHONY: help deps build client pgo demo check test test-system test-all test-new-etcd test-vm test-upgrade test-recipes bench chaos fuzz lint audit shellcheck docs examples images image package
 
 # Where scripts/deps.sh puts the tools that it does not install for the whole system.
 export PATH := $(CURDIR)/target/tools/bin:$(PATH)
@@ -65,6 +65,9 @@ docs: ## Builds the documentation site in target/site
 build: ## Builds target/release/hearth
 	scripts/deps.sh build
 	cargo build --release --locked --package hearth
+
+client: ## Builds target/client/hearth: only the client commands, for Linux or macOS
+	scripts/client.sh
 
 pgo: ## Builds target/pgo/hearth: static, and optimised with a profile of the benchmark
 	scripts/pgo.sh

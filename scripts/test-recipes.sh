@@ -11,7 +11,7 @@ unset ARGS MAKEFLAGS
 export CARGO_INCREMENTAL=0
 out=$PWD/target/recipes
 
-all=(help deps shellcheck docs examples images lint check build install bench chaos package image pgo fuzz test-upgrade)
+all=(help deps shellcheck docs examples images lint check build client install bench chaos package image pgo fuzz test-upgrade)
 # By .ci/run, and by `make test-all`.
 run_elsewhere=(demo test test-system test-all test-new-etcd test-vm test-recipes)
 # It depends on the day's advisories.

@@ -41,8 +41,27 @@ jobs:
           path: target/package
           if-no-files-found: error
 
+  client:
+    name: Client on ${{ matrix.runner }}
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 45
+    strategy:
+      matrix:
+        runner: [ubuntu-22.04, ubuntu-22.04-arm, macos-15]
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: rustup update stable
+      - run: make client
+      - uses: actions/upload-artifact@v4
+        with:
+          name: packages-client-${{ matrix.runner }}
+          path: target/package
+          if-no-files-found: error
+
   publish:
-    needs: [checks, build]
+    needs: [checks, build, client]
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     permissions:

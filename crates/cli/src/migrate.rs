@@ -82,7 +82,7 @@ pub(crate) async fn run(
     check_space(options)?;
     let connect = options
         .connect_account
-        .ok_or_else(|| Failure::usage("this binary was built without the `aws` feature"))?;
+        .ok_or_else(|| Failure::usage("this build cannot read an AWS account; use the full build for Linux, with its `aws` feature"))?;
     let mut migration = Migration {
         args,
         source: Source(connect(&args.account).map_err(Failure::usage)?),

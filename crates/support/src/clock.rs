@@ -115,7 +115,12 @@ pub fn set(offsets: Offsets) {
 
 /// Microseconds since the machine's boot, including the time in which it was suspended.
 pub fn boot_us() -> i64 {
-    let time = clock_gettime(ClockId::CLOCK_BOOTTIME).expect("Linux has this clock");
+    #[cfg(target_os = "linux")]
+    let clock = ClockId::CLOCK_BOOTTIME;
+    // The client also builds for macOS, where this clock counts the time of suspension.
+    #[cfg(not(target_os = "linux"))]
+    let clock = ClockId::CLOCK_MONOTONIC;
+    let time = clock_gettime(clock).expect("the system has this clock");
     micros(time.into())
 }
 

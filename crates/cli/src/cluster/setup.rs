@@ -131,7 +131,7 @@ pub(super) async fn run(
     options.warnings.print(console);
     let set_up = options
         .set_up_machine
-        .ok_or_else(|| Failure::usage("this program cannot set up a machine"))?;
+        .ok_or_else(|| Failure::usage("this build has only the client commands; run this command on the server, with the full build"))?;
     let mut command = command.clone();
     console.out.make_private();
     if let SetupCommand::Join { join_token, .. } = &mut command {

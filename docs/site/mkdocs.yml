@@ -42,6 +42,7 @@ nav:
   - Guides:
       - Applications:
           - guides/applications.md
+          - guides/compose.md
           - guides/web-servers.md
           - guides/domains.md
           - guides/certificates.md

@@ -1,4 +1,4 @@
-//! `hearth init`: writes the manifest of an application for a directory that has Dockerfiles.
+//! `hearth init`: writes the manifest of an application from Dockerfiles or a Compose file.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 
 use crate::build::context;
+use crate::compose;
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::manifest::{FILE, image_part};
@@ -19,13 +20,16 @@ const NAME_LEN_MAX: usize = 63;
 const EXAMPLES: &str = "\
 Examples:
   hearth init
-  hearth dev
+  hearth init --compose compose.yaml --compose compose.prod.yaml
 
-Each Dockerfile in the directory or an immediate subdirectory becomes a function. If it has an EXPOSE instruction, the function \
+A Compose file is converted service by service, unless the directory also has a Dockerfile and --compose is absent. The command \
+prints how the result differs, and how to set its secrets.
+
+Otherwise, each Dockerfile in the directory or an immediate subdirectory becomes a function. If it has an EXPOSE instruction, the function \
 uses that port and gets a .localhost domain.
 
 Exit codes:
-  0 created, 1 cannot write the file, 64 invalid usage, no Dockerfile, or hearth.toml exists";
+  0 created, 1 cannot write the file or convert everything, 64 invalid usage or file, nothing to convert, or hearth.toml exists";
 
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]
@@ -33,23 +37,159 @@ pub struct InitArgs {
     /// Directory of the application
     #[arg(value_name = "DIR", default_value = ".")]
     dir: PathBuf,
+
+    /// Convert the directory's Compose file, or this one; repeat to merge files
+    #[arg(long, value_name = "FILE", num_args = 0..=1)]
+    compose: Option<Vec<PathBuf>>,
+
+    /// Read the Compose file's variables from this file instead of .env; repeatable
+    #[arg(long, value_name = "FILE")]
+    env_file: Vec<PathBuf>,
+
+    /// Include the Compose services that have this profile; repeatable
+    #[arg(long, value_name = "NAME")]
+    profile: Vec<String>,
 }
 
 /// Writes the manifest, and prints the next steps.
 ///
 /// # Errors
-/// When the directory has a manifest or no Dockerfile, or the file cannot be written.
+/// When the directory has a manifest or nothing to convert, the file cannot be written, or a Compose file needs
+/// something that Hearth lacks.
 pub(crate) fn run(
     options: &Options,
     args: &InitArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let unreadable =
-        |error: io::Error| Failure::usage(format!("cannot read {}: {error}", args.dir.display()));
-    let dir = args.dir.canonicalize().map_err(unreadable)?;
+    let mut args = args.clone();
+    // In `hearth init --compose DIR`, clap takes the directory for the option's value.
+    if let Some(dir) = args
+        .compose
+        .as_mut()
+        .and_then(|files| files.pop_if(|file| file.is_dir()))
+    {
+        args.dir = dir;
+    }
+    let dir = args
+        .dir
+        .canonicalize()
+        .map_err(|error| unreadable(&args.dir, &error))?;
+    let compose_file = compose::find(&dir);
+    let is_requested =
+        args.compose.is_some() || !args.env_file.is_empty() || !args.profile.is_empty();
+    if is_requested || (compose_file.is_some() && !dir.join("Dockerfile").is_file()) {
+        return from_compose(options, &args, &dir, console);
+    }
+    from_dockerfiles(options, &args, &dir, console)?;
+    if let Some(name) = compose_file.as_deref().and_then(Path::file_name) {
+        writeln!(
+            console.err,
+            "hint: {} is not used; to convert it instead, delete {FILE} and run `hearth init --compose`",
+            name.display()
+        )?;
+    }
+    Ok(())
+}
+
+fn from_compose(
+    options: &Options,
+    args: &InitArgs,
+    dir: &Path,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let absolute = |files: &[PathBuf]| -> Result<Vec<_>, Failure> {
+        let found = files.iter().map(|file| {
+            let found = dir
+                .join(file)
+                .canonicalize()
+                .or_else(|_| file.canonicalize());
+            found.map_err(|error| unreadable(file, &error))
+        });
+        found.collect()
+    };
+    let shell = std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    let conversion = compose::convert(&compose::Input {
+        dir: dir.to_owned(),
+        files: absolute(args.compose.as_deref().unwrap_or_default())?,
+        env_files: absolute(&args.env_file)?,
+        profiles: args.profile.clone(),
+        shell: shell.collect(),
+    })?;
+    let compose::Conversion {
+        app,
+        functions,
+        secret_commands,
+        notes,
+        problems,
+        ..
+    } = &conversion;
+    let path = args.dir.join(FILE);
+    if let Some(existing) = [&path]
+        .into_iter()
+        .chain(conversion.new_files.keys())
+        .find(|file| file.exists())
+    {
+        return Err(Failure::usage(format!(
+            "{} already exists",
+            existing.display()
+        )));
+    }
+    // The manifest comes last, so that no image can be built before its secrets are excluded.
+    for (context, dockerfile, paths) in &conversion.builds {
+        context::exclude(
+            context,
+            dockerfile,
+            paths,
+            "secrets and local data",
+            console,
+        )?;
+        if context == dir {
+            context::exclude(
+                dir,
+                dockerfile,
+                &[".hearth".into()],
+                context::NODE_DATA,
+                console,
+            )?;
+        }
+    }
+    for (file, content) in &conversion.new_files {
+        create(file, content)?;
+    }
+    create(&path, &conversion.manifest)?;
+    if options.json {
+        let made = serde_json::json!({
+            "app": app, "functions": functions, "secretCommands": secret_commands, "notes": notes, "problems": problems,
+        });
+        console.json(&made.to_string())?;
+    } else {
+        for note in notes {
+            writeln!(console.err, "note: {note}")?;
+        }
+        console.text(&summary(&path, app, functions, secret_commands))?;
+    }
+    if problems.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "{} lacks these parts of the Compose file:\n  {}",
+        path.display(),
+        problems.join("\n  ")
+    );
+    Err(Failure::new(Exit::Failed, message)
+        .hint("before you deploy, resolve each comment that starts with NOT CONVERTED"))
+}
+
+fn from_dockerfiles(
+    options: &Options,
+    args: &InitArgs,
+    dir: &Path,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
     let app = name_of(&dir.file_name().unwrap_or_default().to_string_lossy());
     let mut functions = BTreeMap::new();
-    for subdirectory in subdirectories(&dir).map_err(unreadable)? {
+    for subdirectory in subdirectories(dir).map_err(|error| unreadable(&args.dir, &error))? {
         let path = dir.join(&subdirectory).join("Dockerfile");
         if !path.is_file() {
             continue;
@@ -75,7 +215,9 @@ pub(crate) fn run(
     }
     if functions.is_empty() {
         let dir = args.dir.display();
-        let message = format!("neither {dir} nor one of its subdirectories has a Dockerfile");
+        let message = format!(
+            "neither {dir} nor one of its subdirectories has a Dockerfile, and there is no Compose file"
+        );
         return Err(Failure::usage(message)
             .hint("start from a template with `hearth new --lang LANGUAGE NAME`"));
     }
@@ -87,21 +229,39 @@ pub(crate) fn run(
     create(&path, &text)?;
     if dir.join("Dockerfile").is_file() {
         // This also protects a `docker build` that the user runs directly.
-        context::exclude(&dir, "Dockerfile", &[".hearth".into()], console)?;
+        context::exclude(
+            dir,
+            "Dockerfile",
+            &[".hearth".into()],
+            context::NODE_DATA,
+            console,
+        )?;
     }
-    let ids: Vec<_> = functions.keys().map(String::as_str).collect();
+    let ids: Vec<_> = functions.into_keys().collect();
     if options.json {
         let made = serde_json::json!({ "app": app, "functions": ids });
         return Ok(console.json(&made.to_string())?);
     }
-    Ok(console.text(&format!(
+    Ok(console.text(&summary(&path, &app, &ids, &[]))?)
+}
+
+fn summary(path: &Path, app: &str, functions: &[String], first_steps: &[String]) -> String {
+    let first_steps: String = first_steps
+        .iter()
+        .flat_map(|step| [step.as_str(), "\n  "])
+        .collect();
+    format!(
         "created {} for the application {app}, with the functions {}\n\
-         next steps:\n  \
+         next steps:\n  {first_steps}\
          hearth dev  # run it on this machine\n  \
          hearth up   # deploy it",
         path.display(),
-        ids.join(", ")
-    ))?)
+        functions.join(", ")
+    )
+}
+
+fn unreadable(path: &Path, error: &io::Error) -> Failure {
+    Failure::usage(format!("cannot read {}: {error}", path.display()))
 }
 
 /// Returns an empty name for `dir` itself, followed by its non-hidden subdirectories.
@@ -115,7 +275,8 @@ fn subdirectories(dir: &Path) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-fn name_of(directory: &str) -> String {
+/// Converts a name to one that is valid for an application and in a domain.
+pub(crate) fn name_of(directory: &str) -> String {
     let mut name = image_part(directory);
     name.truncate(NAME_LEN_MAX);
     name.trim_end_matches('-').to_owned()
@@ -132,6 +293,11 @@ fn function_table(id: &str, dir: &str, host: &str, dockerfile: &str) -> String {
             lines.push(format!("port = {port}"));
         }
         lines.push(format!("domains = [\"{host}.localhost\"]"));
+        lines.push("compress = true".to_owned());
+        lines.push(
+            "scaling.min = 1  # 0 stops the server, and its timers, while it has no requests"
+                .to_owned(),
+        );
         lines.push("# health = \"/healthz\"".to_owned());
     } else {
         lines.push("# The Dockerfile exposes no port. The program must listen on $PORT, or have contract = \"stdio\".".to_owned());
@@ -167,6 +333,7 @@ fn create(path: &Path, text: &str) -> Result<(), Failure> {
         io::ErrorKind::AlreadyExists => Failure::usage(format!("{shown} already exists")),
         _ => Failure::new(Exit::Failed, format!("cannot create {shown}: {error}")),
     };
+    fs::create_dir_all(path.parent().unwrap_or(path)).map_err(failed)?;
     let mut file = File::create_new(path).map_err(failed)?;
     file.write_all(text.as_bytes()).map_err(|error| {
         // An incomplete file would make the next attempt fail.
@@ -211,7 +378,7 @@ mod tests {
         let text = fs::read_to_string(dir.join(FILE)).unwrap();
         for expected in [
             "app = \"my-shop\"\n",
-            "[functions.my-shop]\nport = 8000\ndomains = [\"my-shop.localhost\"]\n",
+            "[functions.my-shop]\nport = 8000\ndomains = [\"my-shop.localhost\"]\ncompress = true\nscaling.min = 1 ",
             "[functions.mail-worker]\ndir = \"Mail worker\"\n#",
         ] {
             assert!(text.contains(expected), "{text}");

@@ -29,6 +29,7 @@ mod certificate;
 mod cluster;
 mod command;
 mod command_groups;
+mod compose;
 mod console;
 mod context;
 mod credentials;

@@ -15,6 +15,9 @@ use crate::failure::Failure;
 #[cfg(test)]
 mod tests;
 
+/// What `exclude` says about a node's data directory.
+pub(crate) const NODE_DATA: &str = "the node's secrets";
+
 /// Large directories that are not worth searching for node data.
 const SKIPPED_DIRS: [&str; 4] = [".git", ".venv", "node_modules", "target"];
 
@@ -27,7 +30,7 @@ pub(super) fn protect_secrets(
     dockerfile: &str,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    exclude(dir, dockerfile, &find_data_dirs(dir), console)?;
+    exclude(dir, dockerfile, &find_data_dirs(dir), NODE_DATA, console)?;
     let env = dir.join(".env");
     if env.is_file() && !is_ignored(dir, dockerfile, Path::new(".env")) {
         writeln!(
@@ -39,14 +42,16 @@ pub(super) fn protect_secrets(
     Ok(())
 }
 
-/// Adds data directories, relative to the context, to each ignore file that does not exclude them.
+/// Adds paths, relative to the context, to each ignore file that does not exclude them. `content` says what they
+/// contain.
 ///
 /// # Errors
 /// When an ignore file cannot be read or extended.
 pub(crate) fn exclude(
     dir: &Path,
     dockerfile: &str,
-    data_dirs: &[PathBuf],
+    paths: &[PathBuf],
+    content: &str,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     // Which ignore file applies depends on the engine and its version.
@@ -63,15 +68,16 @@ pub(crate) fn exclude(
         let shown = file.display();
         let rules = read_rules(&file)
             .map_err(|error| Failure::usage(format!("cannot read {shown}: {error}")))?;
-        for data in data_dirs.iter().filter(|data| !excludes(&rules, data)) {
-            let pattern = literal_pattern(data);
-            append(&file, &pattern).map_err(|error| {
-                Failure::usage(format!("cannot add {pattern} to {shown}: {error}"))
-                    .hint("add the line manually: the directory contains a node's secrets, which COPY could put into the image")
+        for path in paths.iter().filter(|path| !excludes(&rules, path)) {
+            let pattern = literal_pattern(path);
+            append(&file, &pattern, content).map_err(|error| {
+                Failure::usage(format!("cannot add {pattern} to {shown}: {error}")).hint(format!(
+                    "add the line manually, because COPY could put {content} into the image"
+                ))
             })?;
             writeln!(
                 console.err,
-                "added {pattern} to {shown}, to keep the node's secrets out of images"
+                "added {pattern} to {shown}, to keep {content} out of images"
             )?;
         }
     }
@@ -153,13 +159,13 @@ fn literal_pattern(path: &Path) -> String {
     pattern
 }
 
-fn append(file: &Path, pattern: &str) -> io::Result<()> {
+fn append(file: &Path, pattern: &str, content: &str) -> io::Result<()> {
     let mut file = File::options().append(true).create(true).open(file)?;
     let gap = if file.metadata()?.len() == 0 {
         ""
     } else {
         "\n"
     };
-    let lines = format!("{gap}# The data of a Hearth node, with its secrets.\n{pattern}\n");
+    let lines = format!("{gap}# Keeps {content} out of images.\n{pattern}\n");
     file.write_all(lines.as_bytes())
 }

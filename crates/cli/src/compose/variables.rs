@@ -16,7 +16,7 @@ use crate::failure::Failure;
 pub(super) const MARK: char = '\0';
 
 /// The most text that all substitutions together may produce, because variables can double each other.
-const EXPANDED_BYTES_MAX: usize = 8 << 20;
+const EXPANDED_BYTES_MAX: usize = 1 << 20;
 const NESTING_MAX: usize = 16;
 
 #[derive(Debug, Clone)]

@@ -63,8 +63,8 @@ pub(super) fn is_secret(name: &str, value: &str) -> bool {
     let is_random = !has_word(
         "ID SHA COMMIT REVISION VERSION DIGEST CHECKSUM IMAGE TAG",
         last,
-    ) && embedded(value, Syntax::Value).is_empty()
-        && words(value).any(looks_random);
+    ) && words(value).any(looks_random)
+        && embedded(value, Syntax::Value).is_empty();
     is_login || is_random || value.contains("PRIVATE KEY-----")
 }
 

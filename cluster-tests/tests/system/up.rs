@@ -261,7 +261,7 @@ async fn check_scheduled_command(runtime: &str) {
         printed(&output)
     };
     let wait_for = async |words: &[&str], text: &str| {
-        eventually(text, CALLS_MAX, async || {
+        eventually(text, WAIT_MAX, async || {
             let said = printed(&project.hearth(&sandbox, words).await);
             if said.contains(text) {
                 Ok(())

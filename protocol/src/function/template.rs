@@ -3,7 +3,9 @@
 use std::fmt;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use serde::{Deserialize, Serialize};
+use serde::de::value::MapAccessDeserializer;
+use serde::de::{self, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
 
 use super::{Contract, Function, Invalid, Provider};
@@ -26,12 +28,8 @@ const URL_ENCODED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'~');
 
 /// The value of a variable, or an argument of a command.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(
-    untagged,
-    deny_unknown_fields,
-    expecting = "a string, or an object with template"
-)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+#[serde(untagged, deny_unknown_fields)]
 #[schema(as = TextOrTemplate)]
 pub enum Text {
     /// A literal value.
@@ -253,6 +251,37 @@ impl fmt::Display for TemplateField<'_> {
             Self::Command(index) => write!(f, "provider.command[{index}]"),
             Self::HealthCommand(index) => write!(f, "healthCommand[{index}]"),
         }
+    }
+}
+
+/// The derived implementation for untagged enums would not say what is wrong with a value.
+impl<'de> Deserialize<'de> for Text {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(TextVisitor)
+    }
+}
+
+struct TextVisitor;
+
+impl<'de> Visitor<'de> for TextVisitor {
+    type Value = Text;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a string")
+    }
+
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<Text, E> {
+        Ok(text.into())
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Text, A::Error> {
+        #[derive(Deserialize)]
+        #[serde(deny_unknown_fields)]
+        struct Template {
+            template: String,
+        }
+        let Template { template } = Template::deserialize(MapAccessDeserializer::new(map))?;
+        Ok(Text::Template { template })
     }
 }
 

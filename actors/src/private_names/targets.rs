@@ -24,7 +24,15 @@ pub(super) fn server<'a>(
     is_running: impl Fn(&RegisteredFunction) -> bool,
 ) -> Option<&'a Arc<RegisteredFunction>> {
     let space = &caller.space;
-    let release = registry.release_running(space, &caller.function_id, caller.version, None);
+    let own = registry.at(space, &caller.function_id, caller.version);
+    let is_candidate = own.is_some_and(|own| registry.role(own) == Role::Candidate);
+    // A release command is a candidate too, although no release lists its version.
+    let release = if is_candidate {
+        let application = registry.application_of(space, &caller.function_id);
+        application.and_then(|application| Some(application.release_id(application.checking()?)))
+    } else {
+        registry.release_running(space, &caller.function_id, caller.version, None)
+    };
     let version = release.and_then(|release| registry.version_in(&release, space, id));
     let of_release = version.and_then(|version| registry.version(space, id, version));
     let is_usable = |record: &&Arc<RegisteredFunction>| {
@@ -35,9 +43,7 @@ pub(super) fn server<'a>(
             && (may_wake || is_running(record))
     };
     let record = of_release.filter(is_usable).or_else(|| {
-        // A release command is a candidate too, although its version is in no release.
-        let own = registry.at(space, &caller.function_id, caller.version);
-        if own.is_some_and(|own| registry.role(own) == Role::Candidate) {
+        if is_candidate {
             registry.active_record(space, id)
         } else {
             registry.in_service(space, id)

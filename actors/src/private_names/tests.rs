@@ -13,8 +13,8 @@ use tokio::time::sleep;
 use super::*;
 use crate::fixtures::{TestNode, function, until};
 
-/// Much longer than any idle timeout in these tests.
-const LONG: Duration = Duration::from_secs(600);
+/// Longer than the idle timeout and the grace period in these tests.
+const LONG: Duration = Duration::from_secs(15);
 
 #[derive(Debug)]
 struct AllImages;
@@ -184,7 +184,7 @@ impl Server {
 #[tokio::test(start_paused = true)]
 async fn open_connection_keeps_a_server_awake_without_taking_its_slot() {
     let server =
-        Server::register(json!({"scaling": {"idleSeconds": 30, "freeze": true, "max": 1}})).await;
+        Server::register(json!({"scaling": {"idleSeconds": 8, "freeze": true, "max": 1}})).await;
     let node = &server.node;
     let lease = server.connect().await.unwrap();
     sleep(LONG).await;
@@ -213,13 +213,15 @@ async fn connection_to_a_replaced_server_ends_after_a_grace_period() {
     let node = &server.node;
     let mut lease = Box::pin(server.connect().await.unwrap());
     assert!(timeout(LONG, &mut lease).await.is_err());
+    let instance = node.provider.up().remove(0);
+    let is_up = || node.provider.up().contains(&instance);
 
     node.register("api", json!({"limits": {"memoryMb": 64}}))
         .await;
     assert!(timeout(Duration::from_secs(9), &mut lease).await.is_err());
-    assert_eq!(node.provider.counts().stops, 0);
+    assert!(is_up());
     timeout(Duration::from_secs(4), lease).await.unwrap();
-    until("the instance stops", || node.provider.counts().stops == 1).await;
+    until("the instance stops", || !is_up()).await;
 }
 
 #[tokio::test(start_paused = true)]

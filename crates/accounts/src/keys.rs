@@ -91,6 +91,7 @@ impl Accounts {
                     setting: "auth.keys_per_user_max",
                 });
             }
+            let groups = self.groups_of(user, &entry).await?;
             let mut transaction = Transaction {
                 preconditions: vec![(entry.key.clone(), Precondition::At(entry.revision))],
                 writes: vec![
@@ -103,6 +104,9 @@ impl Accounts {
             transaction
                 .writes
                 .extend(replaced.map(|entry| Write::Delete(entry.key.clone())));
+            if let Some(groups) = groups {
+                transaction.writes.push(groups.put(user)?);
+            }
             if self.commit(transaction).await? {
                 return Ok((record.public(user, &id), secret));
             }

@@ -332,9 +332,8 @@ impl Accounts {
                 entry.key.clone(),
                 rewritten(Some(&entry), &record),
             )];
-            // Unchanged groups are written too, because they are valid only at the user's revision.
             if let Some(user_groups) = &user_groups {
-                writes.push(Write::Put(groups::record_key(id), value(user_groups)?));
+                writes.push(user_groups.put(id)?);
             }
             for prefix in deleted_prefixes {
                 let listed = self.inner.store.list(prefix).await?;

@@ -5,9 +5,11 @@
 
 use std::collections::BTreeSet;
 
+use config::store::Write;
 use serde::{Deserialize, Serialize};
 
-use crate::UserId;
+use crate::accounts::value;
+use crate::{Error, UserId};
 
 /// The groups of a user.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -20,6 +22,11 @@ pub(crate) struct UserGroups {
 }
 
 impl UserGroups {
+    /// The write that stores the groups. Every transaction that rewrites the user needs it, or the groups become unknown.
+    pub(crate) fn put(&self, user: &UserId) -> Result<Write, Error> {
+        Ok(Write::Put(record_key(user), value(self)?))
+    }
+
     /// Whether the user is in one of these groups.
     pub(crate) fn is_in_any(&self, listed: &[String]) -> bool {
         listed.iter().any(|group| {

@@ -131,7 +131,11 @@ async fn user_keeps_what_the_remaining_groups_grant_and_gains_nothing() {
         let store = store();
         let node = ready_node(&store).await;
         set_groups(&node, "dev ops", "support").await.unwrap();
-        let (stored, _) = sign_in(&node, "1", groups).await;
+        let (stored, tokens) = sign_in(&node, "1", groups).await;
+        // Creating a key and setting limits both rewrite the user, which must not make the groups unknown.
+        let caller = check(&node.accounts, &tokens.token).await.unwrap();
+        let created = node.accounts.create_key(&caller, new_key(&[Scope::Read]));
+        created.await.unwrap();
         let limited = node.accounts.set_limits(&stored.id, UserLimits::default());
         limited.await.unwrap();
         let (unknown, _) = sign_in(&node, "2", groups).await;

@@ -100,6 +100,8 @@ pub enum Feature {
     PrivateNames,
     /// The cluster posts its findings to alert targets.
     Alerts,
+    /// A function has more than four volumes, or one below another.
+    ComplexVolumes,
     /// A variable or an argument contains a secret.
     SecretTemplates,
     /// A command checks a function's health.
@@ -128,7 +130,7 @@ pub enum Feature {
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 60] = [
+    pub const ALL: [Self; 61] = [
         Self::DiskLimit,
         Self::StoredImages,
         Self::LoopLimit,
@@ -177,6 +179,7 @@ impl Feature {
         Self::Volumes,
         Self::PrivateNames,
         Self::Alerts,
+        Self::ComplexVolumes,
         Self::SecretTemplates,
         Self::HealthCommand,
         Self::Exec,
@@ -242,6 +245,7 @@ impl Feature {
             Self::Volumes => "volumes",
             Self::PrivateNames => "needs",
             Self::Alerts => "alerts",
+            Self::ComplexVolumes => "volumes.complex",
             Self::SecretTemplates => "provider.templates",
             Self::HealthCommand => "healthCommand",
             Self::Exec => "instances.exec",

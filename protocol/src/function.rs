@@ -61,7 +61,7 @@ pub(crate) use parse::{check_delivery, check_retry_on};
 pub use sandbox::{Sandbox, SandboxSpec};
 pub use scaling::{Scaling, ScalingSpec};
 pub use server::Affinity;
-pub use template::Text;
+pub use template::{TemplateField, Text};
 pub use user::LAMBDA_USER;
 pub use variables::{
     ENDPOINT_PREFIX, LAMBDA_VARIABLES, SECRETS_VARIABLE, TOKEN_VARIABLE, URL_VARIABLE,
@@ -127,7 +127,7 @@ pub struct Function {
     /// The volumes to mount, by their names in the space. A function with volumes has a single instance.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volumes: BTreeMap<VolumeName, VolumeSpec>,
-    /// The workers that must accept connections before a release runs this function's release command and check.
+    /// The workers and servers that must be ready before a release runs this function's release command and check.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub needs: Vec<FunctionId>,
     /// When background work was paused, in milliseconds since 1970. Set by the node, never by a client.
@@ -320,6 +320,7 @@ impl Record for Function {
             .chain((!self.ports().is_empty()).then_some(Feature::Ports))
             .chain(self.has_short_names().then_some(Feature::ShortNames))
             .chain(self.has_shared_volumes().then_some(Feature::SharedVolumes))
+            .chain(self.has_complex_volumes().then_some(Feature::ComplexVolumes))
             .chain(self.logs_output().then_some(Feature::LogOutput))
             .collect()
     }
@@ -401,15 +402,21 @@ impl Function {
         self.webhook().into_iter().flat_map(HttpProvider::secrets)
     }
 
+    /// The secrets that instances receive: as variables, as files, or in templates. A name can repeat.
+    pub fn instance_secret_names(&self) -> impl Iterator<Item = &str> {
+        let listed = self.secrets().iter().map(|secret| secret.name.as_str());
+        listed.chain(self.template_secret_names())
+    }
+
     /// All secrets that the function uses, in instances or in headers.
-    pub fn secret_names(&self) -> impl Iterator<Item = &SecretName> {
-        let of_instances = self.secrets().iter().map(|secret| &secret.name);
-        of_instances.chain(self.header_secrets().map(|(_, name)| name))
+    pub fn secret_names(&self) -> impl Iterator<Item = &str> {
+        let of_headers = self.header_secrets().map(|(_, name)| name.as_str());
+        self.instance_secret_names().chain(of_headers)
     }
 
     /// Whether the function uses a secret.
     pub fn has_secret(&self, name: &str) -> bool {
-        self.secret_names().any(|secret| secret.as_str() == name)
+        self.secret_names().any(|secret| secret == name)
     }
 
     /// Whether a run continues after its caller disconnects, as functions in other clouds do. In contrast, local
@@ -487,11 +494,13 @@ impl Function {
         if !self.placement.is_empty() {
             shape["placement"] = serde_json::json!(self.placement);
         }
-        let secrets = self.secrets();
-        if !secrets.is_empty() {
-            // The names and targets of the secrets are part of `provider`.
-            let versions = secrets.iter().map(|secret| version_of(&secret.name));
-            shape["secretVersions"] = versions.collect::<serde_json::Value>();
+        // The names and targets of the secrets are already in the shape.
+        let versions: Vec<_> = self
+            .instance_secret_names()
+            .map(|name| version_of(&name.parse().ok()?))
+            .collect();
+        if !versions.is_empty() {
+            shape["secretVersions"] = versions.into();
         }
         if let Some(version) = self.version {
             // Each version has instances of its own, so that versions share no state.

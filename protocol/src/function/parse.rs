@@ -182,6 +182,7 @@ impl Function {
         function.check_server()?;
         function.check_container_settings()?;
         function.check_log_output()?;
+        function.check_templates()?;
         Ok((function, unknown))
     }
 

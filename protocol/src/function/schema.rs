@@ -64,7 +64,7 @@ struct Record {
     affinity: Option<super::Affinity>,
     /// The volumes to mount, by their names in the space. A function with volumes has a single instance.
     volumes: Option<BTreeMap<String, super::VolumeSpec>>,
-    /// The workers that must accept connections before a release runs this function's release command and check.
+    /// The workers and servers that must be ready before a release runs this function's release command and check.
     needs: Option<Vec<FunctionId>>,
     /// When background work was paused, in milliseconds since 1970. Absent unless the function is paused.
     #[schema(read_only)]

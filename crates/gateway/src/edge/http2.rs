@@ -195,7 +195,8 @@ fn without_forbidden_body(
     if !is_head && !has_none {
         return response;
     }
-    if let Some(bytes) = response.body().size_hint().exact()
+    // An empty body says nothing about the one that GET would have.
+    if let Some(bytes @ 1..) = response.body().size_hint().exact()
         && !has_none
     {
         let length = response.headers_mut().entry(header::CONTENT_LENGTH);
@@ -217,5 +218,14 @@ mod tests {
         assert_eq!(request.headers()["host"], "a.example:81");
         let cookies: Vec<_> = request.headers().get_all("cookie").iter().collect();
         assert_eq!(cookies, ["a=1; b=2"]);
+    }
+
+    #[test]
+    fn response_to_head_has_a_length_only_if_it_is_known() {
+        for (body, expected) in [("text", Some(HeaderValue::from(4))), ("", None)] {
+            let response = without_forbidden_body(Response::new(AnswerBody::full(body)), true);
+            let length = response.headers().get(header::CONTENT_LENGTH);
+            assert_eq!(length, expected.as_ref());
+        }
     }
 }

@@ -1,4 +1,5 @@
 use std::io::Read;
+use std::sync::LazyLock;
 
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};
@@ -20,10 +21,12 @@ const CODINGS: [&str; 2] = ["gzip", "zstd"];
 
 /// Text that compresses to about half its size.
 fn text(bytes: usize) -> Bytes {
-    let mut random = StdRng::seed_from_u64(1);
-    (0..bytes)
-        .map(|_| random.random_range(b'a'..=b'p'))
-        .collect()
+    static TEXT: LazyLock<Bytes> = LazyLock::new(|| {
+        let mut random = vec![0_u8; 2 * SLICE_BYTES];
+        StdRng::seed_from_u64(1).fill(&mut random[..]);
+        hex::encode(random).into()
+    });
+    TEXT.slice(..bytes)
 }
 
 fn request(method: &str, fields: Fields<'_>) -> Parts {

@@ -47,6 +47,11 @@ impl JwtRoute {
         &self.0.space
     }
 
+    /// Whether the route sets `jwt.from`, so that `Authorization` may hold something other than its token.
+    pub fn has_token_location(&self) -> bool {
+        self.0.jwt.as_ref().is_some_and(|jwt| jwt.from.is_some())
+    }
+
     /// Verifies a request's token before the body is read.
     ///
     /// # Errors

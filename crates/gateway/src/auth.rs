@@ -215,6 +215,9 @@ impl Guard {
             admission.share = self
                 .shared
                 .enter_call(|| Some(ShareOwner::Space(route.space().to_string())))?;
+            if route.has_token_location() {
+                self.remove_credential(&mut parts.headers);
+            }
             route.admit(&self.shared, parts).await?;
             return Ok(Destination::Events { is_trusted: true });
         }

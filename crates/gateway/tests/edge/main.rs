@@ -32,6 +32,7 @@ mod imports;
 mod inner;
 mod invoke;
 mod invoke_options;
+mod jwt;
 mod limits;
 mod meters;
 mod open_files;

@@ -106,7 +106,8 @@ async fn single_worker_is_ready_once_it_passes_and_restarts_when_it_hangs() {
     node.provider.set_command(exits(1, "starting"));
     let fields = json!({"worker": true, "healthCommand": ["check"], "scaling": {"max": 1}});
     node.register("echo", fields).await;
-    sleep(Duration::from_secs(20)).await;
+    // A node that has just started waits 30 s for peers that may run the worker.
+    sleep(Duration::from_secs(50)).await;
     let first = node.provider.up();
     assert_eq!((first.len(), states(&node).len()), (1, 0));
     node.provider.set_command(exits(0, ""));

@@ -13,7 +13,7 @@ use super::support::{Host, WAIT_MAX, assert_fails_with};
 /// Prints the namespaces, cgroup, restrictions, open files and variables of a child of the shell.
 const DESCRIBE: &str = "for name in cgroup ipc mnt net pid user uts; do readlink /proc/self/ns/$name; done; \
     cat /proc/self/cgroup; grep -E '^(Uid|Gid|Groups|Cap|NoNewPrivs|Seccomp)' /proc/self/status; ls /proc/self/fd; pwd; \
-    echo $HOME $HOSTNAME $PORT $MARK $HEARTH_TOKEN";
+    echo $HOME $HOSTNAME $PORT $MARK $HEARTH_URL ${#HEARTH_TOKEN}";
 
 /// Runs a script in the instance of `db`, and returns its output.
 fn exec(host: &Host, script: &str) -> String {

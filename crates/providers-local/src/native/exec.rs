@@ -27,7 +27,7 @@ pub(super) async fn run(
     session: Session,
 ) -> Result<CommandExit, Error> {
     let instance = native.instance(id)?;
-    let mut program = instance.command(&spec.function, &spec.secrets)?;
+    let (mut program, _token) = instance.command(native, &spec).await?;
     program.args = spec.command;
     if let Some(size) = spec.terminal {
         program.terminal = Some((size.rows, size.columns));

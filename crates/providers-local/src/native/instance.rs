@@ -12,7 +12,7 @@ use images::Image;
 use parking_lot::Mutex;
 use protocol::function::Contract;
 use protocol::{Function, InstanceId};
-use providers::Secrets;
+use providers::ExecSpec;
 use tokio::net::TcpStream;
 use tokio::net::unix::pipe::Receiver;
 use tokio::time::timeout;
@@ -21,7 +21,9 @@ use tokio_util::sync::CancellationToken;
 use super::adopt::Labels;
 use super::background::blocking;
 use super::disk::DiskUse;
-use super::{Native, program, start_error};
+use super::networks::Network;
+use super::program::{command_template, issue_token};
+use super::{Native, start_error};
 use crate::callers::InstanceToken;
 use crate::containers::{environment, port};
 use crate::contract::exit::out_of_memory;
@@ -112,15 +114,26 @@ impl Instance {
         }
     }
 
-    /// The user, variables and capabilities of a command that enters the container.
-    pub(super) fn command(&self, function: &Function, secrets: &Secrets) -> Result<Program, Error> {
+    /// The user, variables and capabilities of a command that enters the container. Only the digest of an adopted
+    /// container's token is known, so its commands get a token of their own, which is returned too.
+    pub(super) async fn command(
+        &self,
+        native: &Native,
+        spec: &ExecSpec,
+    ) -> Result<(Program, Option<InstanceToken>), Error> {
         if let Some(template) = self.command_template.get() {
-            return Ok(template.clone());
+            return Ok((template.clone(), None));
+        }
+        let function = &spec.function;
+        let bridge = native.0.networks.bridge(Network::of(function)).await?;
+        let token = issue_token(native, function, bridge.as_deref(), self.address);
+        if let Some(token) = &token {
+            token.set_running(&self.running);
         }
         // Only containers with the `http` contract are adopted.
-        let token = self.token.lock();
-        let env = environment(function, secrets, Contract::Http, token.as_ref(), &[])?;
-        program::command_template(function, &self.image.config, env)
+        let env = environment(function, &spec.secrets, Contract::Http, token.as_ref(), &[])?;
+        let template = command_template(function, &self.image.config, env)?;
+        Ok((template, token))
     }
 
     /// Lists it from now on, and reports its exit as a loss.

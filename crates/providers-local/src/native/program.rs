@@ -1,9 +1,10 @@
 //! Starts the program of a function in a container, whatever its contract.
 
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use blob_store::UnpackedPackage;
-use container::{Limits, Program, Started, WritablePaths};
+use container::{Bridge, Limits, Program, Started, WritablePaths};
 use images::{Config, Image};
 use protocol::function::{ContainerProvider, Contract};
 use protocol::{Function, Phases};
@@ -80,7 +81,8 @@ async fn create_and_start(
         package.clone(),
     )
     .await?;
-    let token = issue_token(native, function, &spare);
+    let address = spare.sandbox.container().address();
+    let token = issue_token(native, function, spare.bridge.as_deref(), address);
     if let Some(token) = &token {
         private_names::set_up(native, spec, spare.sandbox.container(), token).await?;
     }
@@ -139,14 +141,17 @@ async fn create_and_start(
     })
 }
 
-fn issue_token(native: &Native, function: &Function, spare: &Spare) -> Option<InstanceToken> {
-    let bridge = spare
-        .bridge
-        .as_ref()
-        .filter(|_| function.sandbox().network)?;
+/// Makes a token for the container at this address; `None` if it may not call the node.
+pub(super) fn issue_token(
+    native: &Native,
+    function: &Function,
+    bridge: Option<&Bridge>,
+    address: Option<Ipv4Addr>,
+) -> Option<InstanceToken> {
+    let bridge = bridge.filter(|_| function.sandbox().network)?;
     let callers = &native.0.setup.callers;
     let token = callers.issue_container_token(function, bridge.gateway().into())?;
-    token.set_address(spare.sandbox.container().address()?.into());
+    token.set_address(address?.into());
     Some(token)
 }
 

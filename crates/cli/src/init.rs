@@ -130,10 +130,8 @@ fn from_compose(
         .chain(conversion.new_files.keys())
         .find(|file| file.exists())
     {
-        return Err(Failure::usage(format!(
-            "{} already exists",
-            existing.display()
-        )));
+        let failure = Failure::usage(format!("{} already exists", existing.display()));
+        return Err(failure.hint("to convert the Compose file again, delete or rename it first"));
     }
     // The manifest comes last, so that no image can be built before its secrets are excluded.
     for (context, dockerfile, paths) in &conversion.builds {

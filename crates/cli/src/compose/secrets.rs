@@ -62,6 +62,7 @@ struct Uses {
     /// Whether a service writes `${NAME}`, rather than listing the name only.
     is_interpolated: bool,
     is_required: bool,
+    is_blank: bool,
 }
 
 impl Secrets {
@@ -322,6 +323,7 @@ impl Secrets {
                     uses.is_url_password |= text.contains(&format!(":{}@", placeholder(index)));
                     uses.is_interpolated |= !service.inherited.contains(key);
                     uses.is_required |= reference.is_required;
+                    uses.is_blank |= reference.is_blank;
                 }
             }
         }
@@ -364,6 +366,7 @@ impl Secrets {
             value: Some(value.to_owned()),
             origin: origin.clone(),
             is_required: false,
+            is_blank: false,
         });
         self.name_reference(index, relation);
         placeholder(index)
@@ -492,7 +495,9 @@ impl Uses {
         {
             return Some(Secret::Generated);
         }
-        (self.is_required || (is_secret && self.is_interpolated)).then_some(Secret::Missing)
+        // A blank key of an outside service usually turns a feature off.
+        let is_needed = self.is_required || (is_secret && self.is_interpolated);
+        (is_needed && !self.is_blank).then_some(Secret::Missing)
     }
 }
 

@@ -146,6 +146,30 @@ fn typical_application_converts_completely() {
 }
 
 #[test]
+fn blank_password_is_generated_and_blank_outside_key_stays_empty() {
+    let compose = r"
+services:
+  db:
+    image: postgres:17
+    environment:
+      POSTGRES_PASSWORD: ${DB_PASSWORD}
+  web:
+    image: web
+    environment:
+      DATABASE_URL: postgres://postgres:${DB_PASSWORD}@db/shop
+      STRIPE_KEY: ${STRIPE_KEY}
+";
+    let (conversion, functions) = converted(compose, &[(".env", "DB_PASSWORD=\nSTRIPE_KEY=\n")]);
+    let manifest = &conversion.manifest;
+    assert!(
+        manifest.contains("secrets.DB_PASSWORD.generate = true"),
+        "{manifest}"
+    );
+    assert_eq!(functions["web"]["env"]["STRIPE_KEY"], "");
+    assert!(conversion.secret_commands.is_empty(), "{manifest}");
+}
+
+#[test]
 fn encodings_of_windows_give_the_same_manifest() {
     let sample = Sample::new(SHOP, &SHOP_FILES);
     let expected = sample.convert().unwrap().manifest;

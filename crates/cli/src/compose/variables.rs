@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::rc::Rc;
 
-use super::credentials::is_secret;
+use super::credentials::{is_secret, is_secret_name};
 use super::report::Report;
 use super::yaml::{Location, Source};
 use crate::failure::Failure;
@@ -47,6 +47,8 @@ pub(super) struct Reference {
     pub(super) origin: Origin,
     /// Whether Compose would reject the file without a value.
     pub(super) is_required: bool,
+    /// Whether the variable is present but empty, as in a copied `.env.example`. It then counts as unset.
+    pub(super) is_blank: bool,
 }
 
 /// A part of an interpolated text.
@@ -273,6 +275,9 @@ impl Variables {
             });
         }
         if let (None, Some(default)) = (&variable, operation.strip_prefix('-')) {
+            if default.is_empty() {
+                return Ok(String::new());
+            }
             variable = Some(Variable {
                 value: self.expand(default, at, depth + 1)?,
                 origin: Origin::Line(at.clone()),
@@ -289,7 +294,11 @@ impl Variables {
         is_required: bool,
         at: &Location,
     ) -> String {
-        let (value, origin) = match variable {
+        let is_blank = is_secret_name(name)
+            && variable
+                .as_ref()
+                .is_some_and(|variable| variable.value.is_empty());
+        let (value, origin) = match variable.filter(|_| !is_blank) {
             Some(Variable { value, .. }) if value.contains(MARK) || !is_secret(name, &value) => {
                 return value;
             }
@@ -301,6 +310,7 @@ impl Variables {
             value,
             origin,
             is_required,
+            is_blank,
         });
         placeholder(self.references.len() - 1)
     }

@@ -102,6 +102,9 @@ pub(crate) fn table_or_false<'de, D: Deserializer<'de>>(
 ) -> Result<Option<JwtRequirement>, D::Error> {
     match Value::deserialize(deserializer)? {
         Value::Bool(false) => Ok(None),
+        Value::Object(table) if table.get("from").is_some_and(Value::is_string) => Err(
+            D::Error::custom("from is a string, expected a table such as { cookie = \"session\" }"),
+        ),
         table @ Value::Object(_) => {
             serde_path_to_error::deserialize(table).map_err(D::Error::custom)
         }

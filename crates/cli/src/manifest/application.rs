@@ -441,6 +441,8 @@ impl Manifest {
         let subscriptions = if routes == 0 { ".events" } else { ".routes" };
         let names = [
             (".function.healthCommand", ".health.command"),
+            (".function.provider.secrets: provider.", "."),
+            (".domains: basicAuth", ".basicAuth"),
             (".function.provider.", "."),
             (".function.", "."),
             (".function: volumes", ".volumes"),

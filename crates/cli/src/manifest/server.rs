@@ -2,7 +2,7 @@
 
 use protocol::domain::BasicAuth;
 use protocol::function::Text;
-use serde::de::Error;
+use serde::de::{Error, Unexpected};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value, json};
 
@@ -27,6 +27,9 @@ impl<'de> Deserialize<'de> for Health {
         }
         match Value::deserialize(deserializer)? {
             Value::String(path) => Ok(Self::Path(path)),
+            Value::Object(table) if !table.contains_key("command") => {
+                Err(D::Error::invalid_type(Unexpected::Map, &"a path"))
+            }
             table @ Value::Object(_) => {
                 match Table::deserialize(table).map_err(D::Error::custom)? {
                     Table { command } if command.is_empty() => Err(D::Error::custom(
@@ -48,9 +51,13 @@ pub(super) fn basic_auth_or_false<'de, D: Deserializer<'de>>(
 ) -> Result<Option<BasicAuth>, D::Error> {
     match Value::deserialize(deserializer)? {
         Value::Bool(false) => Ok(None),
-        value => BasicAuth::deserialize(value)
-            .map(Some)
-            .map_err(D::Error::custom),
+        table @ Value::Object(_) => {
+            serde_path_to_error::deserialize(table).map_err(D::Error::custom)
+        }
+        // The value may be a password, so the message does not quote it.
+        _ => Err(D::Error::custom(
+            "expected a table with user and secret, or false",
+        )),
     }
 }
 

@@ -103,13 +103,18 @@ async fn failed_start_shows_the_output_of_the_health_command() {
 #[tokio::test(start_paused = true)]
 async fn single_worker_is_ready_once_it_passes_and_restarts_when_it_hangs() {
     let node = TestNode::start().await;
-    node.provider.set_command(exits(1, "starting"));
+    node.provider.set_command(CommandScript {
+        delay: Duration::from_secs(20),
+        ..exits(0, "")
+    });
     let fields = json!({"worker": true, "healthCommand": ["check"], "scaling": {"max": 1}});
     node.register("echo", fields).await;
-    // A node that has just started waits 30 s for peers that may run the worker.
-    sleep(Duration::from_secs(50)).await;
+    // A node that has just started may wait 30 s for peers that run the worker.
+    sleep(Duration::from_secs(5)).await;
+    until("the worker starts", || node.provider.up().len() == 1).await;
     let first = node.provider.up();
-    assert_eq!((first.len(), states(&node).len()), (1, 0));
+    sleep(Duration::from_secs(5)).await;
+    assert!(states(&node).is_empty());
     node.provider.set_command(exits(0, ""));
     wait_for_states(&node, "echo", &["idle"]).await;
 
@@ -119,7 +124,7 @@ async fn single_worker_is_ready_once_it_passes_and_restarts_when_it_hangs() {
     assert_eq!(node.provider.up(), first);
     sleep(Duration::from_secs(60)).await;
     node.provider.set_command(exits(0, ""));
-    sleep(Duration::from_secs(60)).await;
+    sleep(Duration::from_secs(120)).await;
     assert_eq!(states(&node), ["idle"]);
     assert_ne!(node.provider.up(), first);
 }

@@ -115,9 +115,7 @@ async fn create(
         args.expires_in,
         response.json::<Value>()?["expiresAtMs"].as_u64(),
     ) {
-        let at = humantime::format_rfc3339_seconds(
-            std::time::UNIX_EPOCH + std::time::Duration::from_millis(at_ms),
-        );
+        let at = format_expiry(at_ms);
         writeln!(
             console.err,
             "warning: the key expires at {at}, since you signed in through an identity provider (oidc.key_ttl)"
@@ -170,7 +168,16 @@ async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failur
             text(&key["name"]),
             all(&key["scopes"]),
             all(&key["spaces"]),
+            key["expiresAtMs"]
+                .as_u64()
+                .map(format_expiry)
+                .unwrap_or_default(),
         ]
     });
-    Ok(console.text(&table(["KEY", "NAME", "SCOPES", "SPACES"], rows))?)
+    Ok(console.text(&table(["KEY", "NAME", "SCOPES", "SPACES", "EXPIRES"], rows))?)
+}
+
+fn format_expiry(at_ms: u64) -> String {
+    let at = std::time::UNIX_EPOCH + std::time::Duration::from_millis(at_ms);
+    humantime::format_rfc3339_seconds(at).to_string()
 }

@@ -173,7 +173,11 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
     }
     let path = paths::space(&options.space);
     let call = path.patch().json(&body);
-    let previous = PreviousRecord::read(options, &path).await?;
+    let mut previous = PreviousRecord::read(options, &path).await?;
+    // The response omits a list that was cleared on purpose, which deserves no warning.
+    if let Some(fields) = previous.0.as_object_mut() {
+        fields.retain(|field, _| body.get(field) != Some(&Value::Array(Vec::new())));
+    }
     let response = Api::config(options)?.request(call).await?;
     previous.report(
         options,
@@ -214,5 +218,15 @@ mod tests {
         let outcome = server.run("space list");
         check_ok(&outcome, "");
         assert!(outcome.err.contains("no spaces to list"), "{outcome:?}");
+    }
+
+    #[test]
+    fn clearing_a_list_causes_no_warning() {
+        let server = Server::new(&[
+            ("200 OK", &[], r#"{"memberGroups":["dev"]}"#),
+            ("200 OK", &[], "{}"),
+        ]);
+        let outcome = server.run("space set --member-groups=");
+        assert_eq!((outcome.code, outcome.err.as_str()), (0, ""));
     }
 }

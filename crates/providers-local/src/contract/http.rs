@@ -64,6 +64,9 @@ impl HttpInstance {
         running: Arc<RunningInvocations>,
         end: Arc<InstanceExit>,
     ) -> Self {
+        // A server with one thread, such as gunicorn's default, waits for a request on this connection and serves nobody else.
+        let has_other_clients = !function.health_command.is_empty() || function.has_private_name();
+        let first = first.filter(|_| !has_other_clients);
         let concurrency = function.limits().concurrency;
         let connections_max = usize::try_from(concurrency).unwrap_or(usize::MAX);
         let shared = Shared {

@@ -464,3 +464,29 @@ async fn call_is_forwarded_and_answered_unchanged() {
     let expected = "PATCH /a%2Fb?c=d HTTP/1.1\r\nhost: client.example\r\nx-mine: 1\r\nx-hearth-invocation: i\r\ntraceparent: 00-a-b-01\r\ncontent-length: 2\r\n\r\n{}";
     assert_eq!(request, expected);
 }
+
+#[tokio::test]
+async fn first_connection_is_closed_if_the_server_has_other_clients() {
+    for fields in [
+        r#""provider":{"image":"i"},"healthCommand":["true"]"#,
+        r#""provider":{"image":"i","ports":[8080]}"#,
+    ] {
+        let record = format!(r#"{{"type":"container",{fields}}}"#);
+        let function = Function::parse("default", Some("f"), record.as_bytes()).unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let first = TcpStream::connect(address).await.unwrap();
+        let (mut accepted, _) = listener.accept().await.unwrap();
+        let _instance = HttpInstance::new(
+            address,
+            Some(first),
+            &function,
+            limits(),
+            Arc::default(),
+            Arc::default(),
+        );
+        let read = tokio::time::timeout(Duration::from_secs(10), accepted.read_u8()).await;
+        let error = read.expect("the node closes the connection").unwrap_err();
+        assert_eq!(error.kind(), std::io::ErrorKind::UnexpectedEof, "{fields}");
+    }
+}

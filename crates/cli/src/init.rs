@@ -150,6 +150,8 @@ fn from_compose(
                 context::NODE_DATA,
                 console,
             )?;
+            // Otherwise each edit of the manifest would change the image, and rerun release commands.
+            context::exclude(dir, dockerfile, &[FILE.into()], "the manifest", console)?;
         }
     }
     for (file, content) in &conversion.new_files {

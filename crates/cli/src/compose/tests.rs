@@ -244,6 +244,7 @@ secrets:
         "conf/app.ini",
         "compose.yaml",
         ".hearth",
+        "hearth.toml",
     ] {
         assert!(
             ignored.lines().any(|line| line == name),

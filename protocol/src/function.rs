@@ -320,7 +320,10 @@ impl Record for Function {
             .chain((!self.ports().is_empty()).then_some(Feature::Ports))
             .chain(self.has_short_names().then_some(Feature::ShortNames))
             .chain(self.has_shared_volumes().then_some(Feature::SharedVolumes))
-            .chain(self.has_complex_volumes().then_some(Feature::ComplexVolumes))
+            .chain(
+                self.has_complex_volumes()
+                    .then_some(Feature::ComplexVolumes),
+            )
             .chain(self.logs_output().then_some(Feature::LogOutput))
             .collect()
     }

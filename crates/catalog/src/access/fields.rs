@@ -124,7 +124,7 @@ const DECISIONS: &[(&str, Decision, &str)] = &[
     ("subscription::Subscription", SYSTEM_EVENTS, "event"),
     ("subscription::Subscription", Harmless, "space subscription_id mode function_id method path cors authorizer_id metadata filter"),
     ("subscription::Subscription", Harmless, "alias delivery jwt unmet"),
-    ("template::Text", Harmless, "Plain Template template"),
+    ("template::Text", Harmless, "Plain template"),
     ("trust_rule::TrustRule", ACCOUNT, "name id issuer audience subject repository_id branch tag environment triggers workflow"),
     ("user::Identity", Harmless, "issuer subject"),
     ("user::Record", ACCOUNT, "role spaces viewer_spaces limits"),

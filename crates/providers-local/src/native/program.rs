@@ -98,8 +98,9 @@ async fn create_and_start(
         prefer_image_variables(function, &mut variables, image_env);
         variables
     });
+    // Unlike `function`, the record in `spec` has the variables and the directory of a zip archive.
     let env = environment(
-        function,
+        &spec.function,
         &spec.secrets,
         contract,
         token.as_ref(),
@@ -110,7 +111,7 @@ async fn create_and_start(
         cpus: function.limits().cpus,
         pids_max: pids_max(setup, function).unsigned_abs(),
     };
-    let command_template = command_template(function, &image.config, env)?;
+    let command_template = command_template(&spec.function, &image.config, env)?;
     let mut program = program(spec, &image.config, command_template.clone(), limits)?;
     let secrets = Arc::clone(&spec.secrets);
     program.extensions_api = api.as_ref().map(Server::address);

@@ -333,17 +333,17 @@ pub const METERS: &[Meter] = &[
     gauge(
         "hearth_private_connections",
         &[],
-        "connections to private names through this node, open or waiting for their worker",
+        "connections to private names through this node, open or waiting for an instance",
     ),
     counter(
         "hearth_private_connections_opened_total",
         &[],
-        "connections of this node's instances to private names that reached a worker",
+        "connections of this node's instances to private names that reached their function",
     ),
     counter(
         "hearth_private_connections_failed_total",
         &[],
-        "connections of this node's instances to private names that reached no worker; the caller's log says why",
+        "connections of this node's instances to private names that did not reach their function; the caller's log says why",
     ),
     counter(
         "hearth_peer_strangers_total",

@@ -1,4 +1,4 @@
-//! Commands inside running instances: health commands, and those of users.
+//! Tests health commands and `hearth exec`, which both run inside an instance.
 
 use std::sync::Arc;
 

@@ -44,7 +44,7 @@ pub struct PoolStatus {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct InstanceStatus {
     pub(crate) id: InstanceId,
-    /// Its calls and private connections.
+    /// The number of calls and private connections that the instance is serving.
     pub(crate) busy: u32,
     pub(crate) is_open: bool,
     pub(crate) is_draining: bool,

@@ -97,7 +97,8 @@ pub(crate) fn shares(function: &Function, name: &VolumeName) -> bool {
 
 /// The files of a volume have other owners on the machine for a container with a user namespace.
 fn check_owners(function: &Function, other: &Function, name: &VolumeName) -> Result<(), String> {
-    let (own, theirs) = (function.has_user_namespace(), other.has_user_namespace());
+    let own = function.has_user_namespace();
+    let theirs = other.has_user_namespace();
     if own == theirs {
         return Ok(());
     }

@@ -313,7 +313,7 @@ fn bound_port(service: &Service) -> Option<u16> {
         .find(|port| *port > 0 && !is_debug_port(*port))
 }
 
-/// The ports of `expose` and of Traefik's labels, or else those of the Dockerfile.
+/// Returns the ports in `expose` and in Traefik's labels. If there are none, returns the Dockerfile's ports.
 fn exposed_ports(service: &Service) -> Result<Vec<u16>, Failure> {
     let mut ranges = Vec::new();
     for node in service.node.items_at("expose") {

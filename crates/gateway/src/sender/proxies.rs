@@ -7,8 +7,8 @@ use config::settings::Network;
 
 use crate::auth::Callers;
 
-/// The addresses that `listen.trusted_proxies` covers, except those of function containers. Operators often list a whole
-/// private range, which includes the networks of containers.
+/// The addresses that `listen.trusted_proxies` covers. Function containers are excluded, because operators often list a
+/// whole private range, which includes the containers' networks.
 #[derive(Debug, Clone)]
 pub(crate) struct TrustedProxies {
     networks: Arc<[Network]>,

@@ -34,7 +34,7 @@ pub(super) struct ContainerParameters<'a> {
     pub(super) sandbox: Option<&'a str>,
     /// Where its port is published, if it is.
     pub(super) published: Option<SocketAddr>,
-    /// Its host name, unless the engine chooses it.
+    /// The container's host name. With `None`, the engine chooses one.
     pub(super) hostname: Option<String>,
     /// The private names of its space.
     pub(super) hosts: &'a [HostEntry],

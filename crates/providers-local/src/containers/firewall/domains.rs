@@ -20,8 +20,8 @@ impl DomainRules {
         }
     }
 
-    /// Adds the missing rules to a bridge's chain. Removes those of earlier listeners, whose ports another program may have
-    /// taken over.
+    /// Adds the missing rules to a bridge's chain. Also removes the rules for earlier listeners, because another
+    /// program may now use their ports.
     pub(super) async fn sync(&self, tables: Tables, bridge: &str) -> Result<(), Error> {
         let chain = chain(bridge);
         let wanted = self.rules(tables);

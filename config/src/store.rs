@@ -85,6 +85,9 @@ pub enum Precondition {
     At(Revision),
     /// Fewer records than this have the key as their prefix. Only for a store that [checks counts](Store::checks_counts).
     FewerThan(usize),
+    /// No existing record with the key as its prefix was written after this revision. The store visits them all, so use
+    /// this only for a few records.
+    NoneAfter(Revision),
 }
 
 /// A change a transaction makes.

@@ -30,6 +30,7 @@ where
     F: Future<Output = S>,
 {
     preconditions(&make().await).await;
+    detects_a_later_write_under_a_prefix(&make().await).await;
     transactions_are_atomic(&make().await).await;
     lists_by_prefix_at_one_revision(&make().await).await;
     lists_page_by_page(&make().await).await;
@@ -39,6 +40,26 @@ where
     one_of_racing_writers_wins(Arc::new(make().await)).await;
     watches_get_each_commit_of_concurrent_writers_once(Arc::new(make().await)).await;
     accepts_the_largest_group_commits(Arc::new(make().await)).await;
+}
+
+async fn detects_a_later_write_under_a_prefix(store: &dyn Store) {
+    let commit = |revision| {
+        store.commit(Transaction {
+            preconditions: vec![
+                ("absent".to_owned(), Precondition::Absent),
+                ("a/".to_owned(), Precondition::NoneAfter(revision)),
+            ],
+            writes: vec![put("b", "1")],
+        })
+    };
+    commit(Revision(0)).await.unwrap();
+    let first = store.put("a/1", "1".into(), None).await.unwrap();
+    store.put("a0", "1".into(), None).await.unwrap();
+    commit(first).await.unwrap();
+    store.put("a/2", "1".into(), None).await.unwrap();
+    refused(commit(first).await, "a/");
+    store.delete("a/2", None).await.unwrap();
+    commit(first).await.unwrap();
 }
 
 async fn accepts_the_largest_group_commits(store: Arc<dyn Store>) {

@@ -141,6 +141,10 @@ impl Records {
                 Precondition::Present => current.is_some(),
                 Precondition::At(revision) => current == Some(revision),
                 Precondition::FewerThan(max) => self.count(&key) < max,
+                Precondition::NoneAfter(revision) => {
+                    let records = self.list_page(&key, None, usize::MAX);
+                    records.iter().all(|entry| entry.revision <= revision)
+                }
             };
             if !holds {
                 return Err(Error::Precondition { key });

@@ -130,6 +130,8 @@ impl Staging {
             Precondition::Absent => revision.is_none(),
             Precondition::At(at) => revision == Some(at),
             Precondition::Present | Precondition::FewerThan(_) => revision.is_some(),
+            // Staged records have no revisions to compare.
+            Precondition::NoneAfter(_) => false,
         };
         Ok(holds.then_some(of_base))
     }

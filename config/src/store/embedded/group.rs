@@ -110,7 +110,7 @@ impl CommitQueue {
             let Some(next) = waiting.front() else { break };
             let own_keys: Vec<String> = next.transaction.keys().map(str::to_owned).collect();
             // This transaction may depend on the writes of an earlier one in the batch.
-            if own_keys.iter().any(|key| keys.contains(key)) || next.transaction.counts_any(&keys) {
+            if own_keys.iter().any(|key| keys.contains(key)) || next.transaction.covers_any(&keys) {
                 break;
             }
             keys.extend(own_keys);
@@ -130,11 +130,13 @@ impl Transaction {
         checked.chain(written)
     }
 
-    /// Whether a count precondition of this transaction covers any of these keys.
-    fn counts_any(&self, keys: &HashSet<String>) -> bool {
+    /// Whether a precondition of this transaction on a prefix covers any of these keys.
+    fn covers_any(&self, keys: &HashSet<String>) -> bool {
         self.preconditions.iter().any(|(prefix, precondition)| {
-            matches!(precondition, Precondition::FewerThan(_))
-                && keys.iter().any(|key| key.starts_with(prefix.as_str()))
+            matches!(
+                precondition,
+                Precondition::FewerThan(_) | Precondition::NoneAfter(_)
+            ) && keys.iter().any(|key| key.starts_with(prefix.as_str()))
         })
     }
 }

@@ -95,15 +95,19 @@ impl Cluster {
         let mut reads = vec![TxnOp::get(marker, None)];
         for (key, precondition) in &transaction.preconditions {
             let key = self.full_key(key);
+            let mut read = GetOptions::new().with_keys_only();
             compares.push(match precondition {
                 Precondition::Absent => Compare::create_revision(key.clone(), CompareOp::Equal, 0),
                 Precondition::Present => {
                     Compare::create_revision(key.clone(), CompareOp::Greater, 0)
                 }
                 Precondition::At(revision) => {
-                    let revision = i64::try_from(revision.0)
-                        .map_err(|_| refused(format!("no revision {}", revision.0)))?;
-                    Compare::mod_revision(key.clone(), CompareOp::Equal, revision)
+                    Compare::mod_revision(key.clone(), CompareOp::Equal, signed(*revision)?)
+                }
+                Precondition::NoneAfter(revision) => {
+                    let next = signed(*revision)?.saturating_add(1);
+                    read = read.with_prefix().with_min_mod_revision(next).with_limit(1);
+                    Compare::mod_revision(key.clone(), CompareOp::Less, next).with_prefix()
                 }
                 Precondition::FewerThan(max) => {
                     return Err(refused(format!(
@@ -111,7 +115,7 @@ impl Cluster {
                     )));
                 }
             });
-            reads.push(TxnOp::get(key, Some(GetOptions::new().with_keys_only())));
+            reads.push(TxnOp::get(key, Some(read)));
         }
         let mut writes = vec![TxnOp::put(marker, number, None)];
         writes.extend(transaction.writes.iter().map(|write| match write {
@@ -182,7 +186,7 @@ fn refused_key(transaction: &Transaction, found: &[TxnOpResponse]) -> String {
         .find(|((_, precondition), found)| {
             let found = first_record(found).map(|record| revision_of(&record));
             match precondition {
-                Precondition::Absent => found.is_some(),
+                Precondition::Absent | Precondition::NoneAfter(_) => found.is_some(),
                 Precondition::Present => found.is_none(),
                 Precondition::At(revision) => found != Some(*revision),
                 Precondition::FewerThan(_) => false,
@@ -222,6 +226,10 @@ pub(super) fn first_record(answer: &TxnOpResponse) -> Option<KeyValue> {
         TxnOpResponse::Get(found) => found.kvs().first().cloned(),
         _ => None,
     }
+}
+
+fn signed(revision: Revision) -> Result<i64, Error> {
+    i64::try_from(revision.0).map_err(|_| refused(format!("no revision {}", revision.0)))
 }
 
 fn revision_of(record: &KeyValue) -> Revision {

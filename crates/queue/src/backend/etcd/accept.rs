@@ -59,7 +59,9 @@ pub(super) fn changes_of(transaction: Transaction, keys: &Keys) -> Option<Change
         let revision = match precondition {
             Precondition::Absent => 0,
             Precondition::At(revision) => i64::try_from(revision.0).ok()?,
-            Precondition::Present | Precondition::FewerThan(_) => return None,
+            Precondition::Present | Precondition::FewerThan(_) | Precondition::NoneAfter(_) => {
+                return None;
+            }
         };
         let key = keys.of_store(&key);
         changes.guards.push(Guard { key, revision });

@@ -53,7 +53,7 @@ audit: ## Looks for advisories about the dependencies; needs the network
 fuzz: ## Fuzzes each parser of foreign bytes for five minutes: make fuzz ARGS="--seconds 60 TARGET"
 	scripts/fuzz.sh $(ARGS)
 
-bench: ## Measures against nginx and the container engine, prints a table
+bench: ## Compares Hearth with nginx, Traefik, BullMQ and Restate in 20 minutes: make bench ARGS="--help"
 	scripts/bench.sh $(ARGS)
 
 chaos: ## Kills nodes, stores, links and disks under load, and writes a report: make chaos ARGS="--minutes 5 --scenarios all"

@@ -3,11 +3,13 @@
 //! Cluster time is the time since boot plus an offset that `config::clock` sets, so changing the system clock does not
 //! move it. A process without a node uses the system clock.
 
+use std::cell::Cell;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use nix::time::{ClockId, clock_gettime};
 use protocol::time::unix_ms;
+use tokio::time::Instant;
 
 const UNSET: i64 = i64::MIN;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -17,6 +19,11 @@ static OFFSET_US: AtomicI64 = AtomicI64::new(UNSET);
 static RETENTION_OFFSET_US: AtomicI64 = AtomicI64::new(UNSET);
 /// The offset at the moment when the time became known.
 static FIRST_OFFSET_US: AtomicI64 = AtomicI64::new(UNSET);
+
+thread_local! {
+    /// The cluster time at an instant of tokio's clock, if [`simulate`] was called on this thread.
+    static SIMULATED: Cell<Option<(SystemTime, Instant)>> = const { Cell::new(None) };
+}
 
 /// Clock offsets, each expressed as the Unix time of the machine's boot in microseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,7 +36,16 @@ pub struct Offsets {
 
 /// The cluster time.
 pub fn now() -> SystemTime {
-    time_at(OFFSET_US.load(Relaxed)).unwrap_or_else(SystemTime::now)
+    time_at(OFFSET_US.load(Relaxed)).unwrap_or_else(|| match SIMULATED.get() {
+        Some((start, started)) => start + started.elapsed(),
+        None => SystemTime::now(),
+    })
+}
+
+/// Makes the cluster time on this thread follow tokio's clock, beginning at `start`. This lets a test with a paused
+/// clock reach stored timers. It has no effect in a process that runs a node.
+pub fn simulate(start: SystemTime) {
+    SIMULATED.set(Some((start, Instant::now())));
 }
 
 /// The cluster time, in milliseconds since 1970.

@@ -222,15 +222,16 @@ impl Api {
                 }
                 (None, Trust::Unverified) => builder.tls_danger_accept_invalid_certs(true),
             };
+            // This timeout would end a healthy connection whose receiver is busy, such as a database that works on one
+            // statement of a dump. Only Linux has it.
+            #[cfg(target_os = "linux")]
+            let builder = builder.tcp_user_timeout(None);
             builder
                 .default_headers(headers.clone())
                 .connect_timeout(connect_timeout)
                 // An invocation may run for hours. Only keepalive detects that the node's machine has gone.
                 .tcp_keepalive(Duration::from_secs(15))
                 .tcp_keepalive_interval(Duration::from_secs(5))
-                // This timeout would also end a healthy connection whose receiver is busy, such as a database that
-                // works on one statement of a dump.
-                .tcp_user_timeout(None)
                 .build()
         });
         let http = http.map_err(|error| {

@@ -257,6 +257,27 @@ pub async fn submit(
     Ok(submitted.instrument(span).await?)
 }
 
+/// Queues the first of these calls of one group in one commit, and returns their IDs. See [`executions::submit_together`].
+pub(crate) async fn submit_together(
+    shared: &GatewayState,
+    calls: Vec<&(invoker::Request, AsyncOptions)>,
+    qualifier: Option<&Qualifier>,
+    fields: &HeaderMap,
+) -> Result<Vec<ExecutionId>, Error> {
+    let mut spans = Vec::new();
+    let mut traced = Vec::new();
+    for (request, async_options) in calls {
+        let mut request = request.clone();
+        spans.push(open_span(shared, &mut request, fields));
+        traced.push((request, &async_options.options));
+    }
+    let jobs = shared.emitter.jobs();
+    let accepted = executions::submit_together(jobs, &traced, qualifier, shared.queued_age_max);
+    let accepted = accepted.await;
+    drop(spans);
+    Ok(accepted?)
+}
+
 fn accepted(
     space: &Space,
     execution: ExecutionId,

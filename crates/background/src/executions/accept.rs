@@ -157,7 +157,8 @@ impl Executions {
                 KeyLookup::Resolved(accepted) => return Ok(accepted),
                 KeyLookup::Free(precondition) => {
                     let key = key.as_ref().zip(payload.as_ref());
-                    let (record, transaction) = self.new_record(new, key, precondition);
+                    let (record, transaction) =
+                        self.new_record(new, ExecutionId::at(new.accepted_at), key, precondition);
                     let queued = Accepted::Known(record.execution.id, Status::Queued);
                     match placement {
                         Some(Placement::Parked(parking)) => {
@@ -270,6 +271,30 @@ impl Executions {
         })
     }
 
+    /// Makes the record of a new execution, and a transaction that writes its idempotency key. Returns `None` if the key
+    /// is in use.
+    pub(super) async fn draft_if_new(
+        &self,
+        new: &NewExecution<'_>,
+        id: ExecutionId,
+    ) -> Result<Option<(Record, Transaction)>, Error> {
+        let Some(key) = &new.key else {
+            return Ok(Some(self.new_record(new, id, None, Precondition::Absent)));
+        };
+        let payload = hex::encode(Sha256::digest(key.payload));
+        let key = key_of(new, key);
+        match self.look_up_key(new, &key, &payload).await {
+            Ok(KeyLookup::Free(precondition)) => Ok(Some(self.new_record(
+                new,
+                id,
+                Some((&key, &payload)),
+                precondition,
+            ))),
+            Ok(_) | Err(Error::KeyReused(_)) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
     async fn look_up_key(
         &self,
         new: &NewExecution<'_>,
@@ -318,10 +343,10 @@ impl Executions {
     fn new_record(
         &self,
         new: &NewExecution<'_>,
+        id: ExecutionId,
         key: Option<(&String, &String)>,
         precondition: Precondition,
     ) -> (Record, Transaction) {
-        let id = ExecutionId::at(new.accepted_at);
         let record = Record {
             execution: Execution {
                 id,

@@ -7,13 +7,14 @@ use bytes::Bytes;
 use config::store::Write;
 use parking_lot::Mutex;
 use protocol::execution::{Attempt, Status, Trouble};
-use protocol::invocation::StartKind;
+use protocol::invocation::{JobAttempt, StartKind};
 use protocol::{ErrorCode, ExecutionId, Failure, Phases, Space, Version, api};
 use tokio_util::sync::CancellationToken;
 
 use super::{
     Error, Executions, LocalRuns, PendingNotification, Record, count, end, now_ms, result_key,
 };
+use crate::groups::Member;
 
 /// The number of most recent attempts that a record keeps.
 const ATTEMPTS_KEPT: usize = 10;
@@ -31,9 +32,18 @@ pub struct Run {
     started: OnceLock<(u32, u32)>,
     /// The version of the function that runs, if the call names one.
     version: Option<Version>,
+    /// Set by [`Executions::prepare`].
+    prepared: Option<Prepared>,
     cancelled: CancellationToken,
     place: u64,
     running: Arc<Mutex<LocalRuns>>,
+}
+
+/// What an attempt needs from the record of its execution.
+#[derive(Debug)]
+struct Prepared {
+    attempt: JobAttempt,
+    member: Option<Box<Member>>,
 }
 
 /// The outcome of [`Executions::prepare`].
@@ -75,6 +85,16 @@ impl Run {
         self.started.get().map(|(_, used)| *used)
     }
 
+    /// What the function is told about this attempt.
+    pub(crate) fn attempt(&self) -> Option<&JobAttempt> {
+        Some(&self.prepared.as_ref()?.attempt)
+    }
+
+    /// The execution's membership in its group.
+    pub(super) fn member(&self) -> Option<&Member> {
+        self.prepared.as_ref()?.member.as_deref()
+    }
+
     pub(super) fn note_start(&self, record: &Record) {
         self.started
             .get_or_init(|| (record.execution.attempts_made, record.attempts_used));
@@ -107,12 +127,16 @@ impl Executions {
         attempts_max: u32,
     ) -> Result<BeginOutcome, Error> {
         // Register before reading the record, so that any later cancellation finds the run.
-        let run = self.enter(space, id, fencing_token);
+        let mut run = self.enter(space, id, fencing_token);
         let may_start = |record: &Record| {
             record.is_open_for(fencing_token) && record.attempts_used() < attempts_max
         };
         let unstarted_since = self.running.lock().unstarted.get(&id).copied();
-        if unstarted_since.is_none() && self.recent.inspect(id, may_start).await == Some(true) {
+        let if_startable = |record: &Record| may_start(record).then(|| record.prepared());
+        if unstarted_since.is_none()
+            && let Some(Some(prepared)) = self.recent.inspect(id, if_startable).await
+        {
+            run.prepared = Some(prepared);
             return Ok(BeginOutcome::Run(run));
         }
         let changed = self.change(space, id, Duration::ZERO, |record| {
@@ -126,6 +150,7 @@ impl Executions {
             return Ok(BeginOutcome::Obsolete);
         };
         if may_start(&record) {
+            run.prepared = Some(record.prepared());
             return Ok(BeginOutcome::Run(run));
         }
         self.running.lock().unstarted.remove(&id);
@@ -328,6 +353,7 @@ impl Executions {
             fencing_token,
             started: OnceLock::new(),
             version: None,
+            prepared: None,
             cancelled,
             place,
             running: Arc::clone(&self.running),
@@ -350,6 +376,16 @@ impl Record {
     fn attempts_used(&self) -> u32 {
         self.attempts_used
             .max(u32::from(self.execution.status == Status::Running))
+    }
+
+    fn prepared(&self) -> Prepared {
+        Prepared {
+            attempt: JobAttempt {
+                number: self.attempts_used() + 1,
+                group: self.execution.group.clone(),
+            },
+            member: self.member.clone(),
+        }
     }
 
     /// Whether the execution is unfinished, and this fencing token is current.
@@ -397,6 +433,7 @@ impl Record {
             start: None,
             phases: Phases::default(),
             error: None,
+            next_attempt_at_ms: None,
         });
     }
 }

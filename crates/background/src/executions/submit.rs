@@ -122,40 +122,23 @@ pub async fn submit(
 ) -> Result<(ExecutionId, Option<Status>), Error> {
     let function = function(jobs, &request)?;
     let executions = jobs.executions();
-    let accepted_at = support::clock::now();
-    let delay_max = executions.settings().delay_max;
-    let not_before = options.start.not_before(accepted_at, delay_max)?;
-    let own_age_max = qualified_age_max(jobs, &request, qualifier.as_ref());
-    let function_age_max = own_age_max.unwrap_or_else(|| function.delivery.as_ref()?.age_max());
-    let key = options.key.as_deref();
-    let group = options.group.as_deref();
-    if let Some(Err(why)) = group.map(check_group) {
-        return Err(refused(ErrorCode::InvalidRequest, why));
-    }
-    let new = NewExecution {
-        space: &request.space,
-        function_id: &request.function_id,
-        qualifier: qualifier.as_ref(),
-        accepted_at,
-        not_before,
-        expires_at: not_before.unwrap_or(accepted_at) + function_age_max.unwrap_or(age_max),
-        callback: options.callback.as_deref(),
-        retry_of: options.retry_of,
-        group,
-        key: key.map(|text| IdempotencyKey {
-            text,
-            payload: &request.payload,
-        }),
-    };
+    let new = new_execution(
+        jobs,
+        &function,
+        (&request, qualifier.as_ref()),
+        options,
+        age_max,
+    )?;
+    let not_before = new.not_before;
     let is_grouped =
-        group.is_some() && groups::limit(jobs.node(), new.space, new.function_id).is_some();
+        new.group.is_some() && groups::limit(jobs.node(), new.space, new.function_id).is_some();
     let position = if is_grouped && not_before.is_none() {
         Some(Box::pin(jobs.groups().next_position()).await?)
     } else {
         None
     };
     // A workflow waits for its group as a job.
-    let name = key.filter(|_| function.is_durable());
+    let name = options.key.as_deref().filter(|_| function.is_durable());
     let workflow_name = name.map(protocol::workflow::name_of_key);
     if function.is_durable()
         && (!is_grouped || Box::pin(is_taken(jobs, &new, workflow_name.as_deref())).await?)
@@ -204,6 +187,41 @@ pub async fn submit(
             Ok((id, Some(executions.mark_queued(claim).await?)))
         }
     }
+}
+
+/// Validates the options of a request, and describes its execution.
+pub(super) fn new_execution<'a>(
+    jobs: &JobContext,
+    function: &Function,
+    (request, qualifier): (&'a invoker::Request, Option<&'a Qualifier>),
+    options: &'a Options,
+    age_max: Duration,
+) -> Result<NewExecution<'a>, Error> {
+    let accepted_at = support::clock::now();
+    let delay_max = jobs.executions().settings().delay_max;
+    let not_before = options.start.not_before(accepted_at, delay_max)?;
+    let own_age_max = qualified_age_max(jobs, request, qualifier);
+    let function_age_max = own_age_max.unwrap_or_else(|| function.delivery.as_ref()?.age_max());
+    let key = options.key.as_deref();
+    let group = options.group.as_deref();
+    if let Some(Err(why)) = group.map(check_group) {
+        return Err(refused(ErrorCode::InvalidRequest, why));
+    }
+    Ok(NewExecution {
+        space: &request.space,
+        function_id: &request.function_id,
+        qualifier,
+        accepted_at,
+        not_before,
+        expires_at: not_before.unwrap_or(accepted_at) + function_age_max.unwrap_or(age_max),
+        callback: options.callback.as_deref(),
+        retry_of: options.retry_of,
+        group,
+        key: key.map(|text| IdempotencyKey {
+            text,
+            payload: &request.payload,
+        }),
+    })
 }
 
 /// Whether a workflow of the function has this name.
@@ -258,7 +276,7 @@ async fn start_workflow(
     }
 }
 
-fn delivery(
+pub(super) fn delivery(
     request: &invoker::Request,
     new: &NewExecution<'_>,
     id: ExecutionId,
@@ -294,7 +312,10 @@ fn delivery(
 }
 
 /// Finds the function of a request, and checks the size of the payload.
-fn function(jobs: &JobContext, request: &invoker::Request) -> Result<Arc<Function>, Error> {
+pub(super) fn function(
+    jobs: &JobContext,
+    request: &invoker::Request,
+) -> Result<Arc<Function>, Error> {
     let registry = loaded(jobs.node())?;
     let space = &request.space;
     let id = &request.function_id;

@@ -1,21 +1,16 @@
 //! Advances a group: forgets the released members that have left, and queues the next ones. Any node may do so at any time.
 
 use config::retry_on_conflict;
-use config::store::{
-    Entry, Error as StoreError, Precondition, Transaction, Write, unless_conflict,
-};
+use config::store::{Error as StoreError, OPERATIONS_MAX, Transaction, Write, unless_conflict};
 use futures_util::future::join_all;
-use protocol::{Component, Effect, ErrorCode, Failure};
-use queue::{Origin, Priority};
-use serde::{Deserialize, Serialize};
-use support::clock::{self, now_ms};
+use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure};
+use queue::{Delivery, Origin, Priority};
+use support::clock;
 
-use super::check::{CHECK_AFTER_MS, Check};
-use super::timers::{self, LEASE_MS, deletion};
-use super::{Error, GroupDispatcher, GroupId, Groups, MemberRecord, Wakeup, admission, to_json};
-
-/// The name of the record that lists the released members. It sorts before their names.
-const HEAD: &str = "!";
+use super::check::Check;
+use super::timers::deletion;
+use super::view::View;
+use super::{Error, GroupDispatcher, GroupId, Groups, MemberRecord, Wakeup, admission};
 
 /// The concurrency at which a backlog drains after its function's limit is removed.
 const DRAIN_LIMIT: u32 = 100;
@@ -23,16 +18,8 @@ const DRAIN_LIMIT: u32 = 100;
 /// Members that one commit releases.
 const RELEASES_MAX: usize = 40;
 
-/// Obsolete timers that one transaction removes.
-const DELETIONS_MAX: usize = 100;
-
-/// A member that was released to a queue.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Released {
-    name: String,
-    at_ms: u64,
-}
+/// Obsolete timers that one transaction removes. They fit into a commit together with the releases.
+const DELETIONS_MAX: usize = 70;
 
 /// The work that remains after a group's head was updated.
 #[derive(Debug, Default)]
@@ -45,16 +32,32 @@ struct AdvancePlan {
 }
 
 impl GroupDispatcher {
-    /// Advances a group, and then removes the timers that would have done so.
-    pub(super) async fn advance(&self, group: &GroupId, timers: Vec<String>) -> Result<(), Error> {
+    /// Advances a group, and removes the timers that would have done so.
+    pub(super) async fn advance(
+        &self,
+        group: &GroupId,
+        mut timers: Vec<String>,
+    ) -> Result<(), Error> {
         let groups = &self.groups;
         let limit = groups.confirmed_limit(&*self.node, &group.space, &group.function_id);
         let limit = limit.await?.unwrap_or(DRAIN_LIMIT);
-        let mut step = groups.release_next(group, limit as usize).await?;
+        let unqueued = groups.states.lock(group).await.unqueued.take();
+        if let Some((check, delivery)) = unqueued {
+            // The member's check repeats a rejected delivery.
+            if self.queue.enqueue(vec![delivery]).await.is_ok() {
+                groups.first_checks.note_queued(check);
+            }
+            if limit == 1 && timers.is_empty() {
+                return Ok(());
+            }
+        }
+        if groups.defer_if_held(group, &mut timers).await? {
+            return Ok(());
+        }
+        let step = groups.release_next(group, limit as usize, timers).await?;
         if let Some(wakeup) = step.next {
             groups.wake(wakeup);
         }
-        step.obsolete_timers.extend(timers);
         let mut queueing = Vec::new();
         let mut removals = Vec::new();
         for (record, check, is_further) in step.members {
@@ -70,7 +73,7 @@ impl GroupDispatcher {
         queued.into_iter().collect()
     }
 
-    /// Queues a member that has just been released, and postpones its check.
+    /// Queues a member that has just been released.
     async fn queue_released(
         &self,
         record: MemberRecord,
@@ -78,14 +81,7 @@ impl GroupDispatcher {
         is_further: bool,
     ) -> Result<(), Error> {
         if Box::pin(self.queue_member(&record, record.fencing_token, is_further)).await? {
-            let at_ms = check.released_at_ms;
-            let first = timers::key(at_ms + LEASE_MS, &check.name);
-            let queued = Check {
-                is_queued: true,
-                ..check
-            };
-            let postponed = queued.replacing(first, at_ms + CHECK_AFTER_MS);
-            unless_conflict(self.groups.commits.commit(postponed).await)?;
+            self.groups.first_checks.note_queued(check);
         }
         Ok(())
     }
@@ -103,12 +99,9 @@ impl GroupDispatcher {
         let key = record.member.key();
         let parked = member.parked();
         let parked = parked.load_shared(&*groups.store, &groups.reads).await?;
-        let claimed = parked.and_then(|parked| match parked.origin {
-            Origin::Execution(id) => self.jobs.with_fencing_token(parked, id, fencing_token),
-            _ => Some(admission::with_ticket(parked, &key, fencing_token)),
-        });
+        let claim_job = |parked, id, token| self.jobs.with_fencing_token(parked, id, token);
+        let claimed = parked.and_then(|parked| claim(parked, &key, fencing_token, claim_job));
         let failure = if let Some(mut delivery) = claimed {
-            (delivery.accepted_at, delivery.not_before) = (clock::now(), None);
             if is_further {
                 delivery.priority = Priority::FurtherInGroup;
             }
@@ -139,92 +132,92 @@ impl GroupDispatcher {
 impl Groups {
     /// Updates a group's head, and releases as many members as the limit allows. A timer per member queues it if this
     /// node fails to.
-    async fn release_next(&self, group: &GroupId, limit: usize) -> Result<AdvancePlan, Error> {
-        let prefix = group.prefix();
-        let head_key = group.key(HEAD);
+    async fn release_next(
+        &self,
+        group: &GroupId,
+        limit: usize,
+        mut obsolete_timers: Vec<String>,
+    ) -> Result<AdvancePlan, Error> {
+        let mut state = self.states.lock(group).await;
+        let mut cached = state.view.take();
         retry_on_conflict!("a group", {
-            let mut page = self.reads.first_page(&prefix, limit + 1).await?;
-            let is_whole = page.len() <= limit;
-            let has_head = page.first().is_some_and(|first| first.key == head_key);
-            let head = has_head.then(|| page.remove(0));
-            let before: Vec<Released> = match &head {
-                Some(head) => head.decode()?,
-                None => Vec::new(),
-            };
+            let mut view = self.current_view(group, limit, cached.take()).await?;
+            let len = releases_of(&view, limit).min(view.waiting.len());
             let mut step = AdvancePlan::default();
-            let mut released = Vec::new();
-            let last_key = page
-                .last()
-                .filter(|_| !is_whole)
-                .map(|entry| entry.key.clone());
-            for member in before {
-                let key = group.key(&member.name);
-                let is_present = match page.binary_search_by(|entry| entry.key.cmp(&key)) {
-                    Ok(index) => {
-                        page.remove(index);
-                        true
-                    }
-                    Err(_) if last_key.as_ref().is_none_or(|last| key < *last) => false,
-                    // The member sorts after this page. Look it up only if the group may be below its limit.
-                    Err(_) => released.len() >= limit || self.store.get(&key).await?.is_some(),
-                };
-                if is_present {
-                    released.push(member);
-                } else {
-                    let check = timers::key(member.at_ms + CHECK_AFTER_MS, &member.name);
-                    step.obsolete_timers.push(check);
-                }
-            }
-            page.truncate(limit.saturating_sub(released.len()).min(RELEASES_MAX));
-            if page.is_empty() && step.obsolete_timers.is_empty() {
+            if len == 0 && view.departed.is_empty() {
+                state.view = Some(view);
+                step.obsolete_timers = obsolete_timers;
                 return Ok(step);
             }
-            let mut transaction = step.release(group, page, &mut released)?;
-            let unchanged =
-                head.map_or(Precondition::Absent, |head| Precondition::At(head.revision));
-            transaction
-                .preconditions
-                .push((head_key.clone(), unchanged));
-            transaction.writes.push(if released.is_empty() {
-                Write::Delete(head_key.clone())
-            } else {
-                Write::Put(head_key.clone(), to_json(&released))
-            });
-            if unless_conflict(self.commits.commit(transaction).await)?.is_some() {
+            let mut transaction = Transaction::default();
+            if len == RELEASES_MAX {
+                step.next = Some(Wakeup::store(group, &mut transaction.writes));
+            }
+            for _ in 0..len {
+                let is_further = !view.released.is_empty();
+                let released = view.release_first(&mut transaction)?;
+                let released = released.map(|(record, check)| (record, check, is_further));
+                step.members.extend(released);
+            }
+            view.write_head(group, &mut transaction);
+            for member in &view.departed {
+                obsolete_timers.extend(self.first_checks.take_timers(member));
+            }
+            // A repeated attempt names some timers again, and a transaction may write a key only once.
+            obsolete_timers.sort_unstable();
+            obsolete_timers.dedup();
+            let (now, later) = obsolete_timers.split_at(obsolete_timers.len().min(DELETIONS_MAX));
+            let deletions = now.iter().cloned().map(Write::Delete);
+            transaction.writes.extend(deletions);
+            if let Some(revision) = unless_conflict(self.commits.commit(transaction).await)? {
+                view.committed(revision);
+                state.view = Some(view);
+                step.obsolete_timers = later.to_vec();
                 return Ok(step);
             }
+            view.forget_waiting();
+            cached = Some(view);
         })
+    }
+
+    /// Reads which members of a group have left, and all that one commit can release. Uses the cached page of a long
+    /// group.
+    async fn current_view(
+        &self,
+        group: &GroupId,
+        limit: usize,
+        cached: Option<View>,
+    ) -> Result<View, StoreError> {
+        // Looking up more released members than one request holds is slower than reading the range.
+        let cached = cached.filter(|view| view.is_long && view.released.len() <= OPERATIONS_MAX);
+        let Some(mut view) = cached else {
+            return View::read(self, group, limit, false).await;
+        };
+        view.refresh(self, group).await?;
+        if view.waiting.len() >= releases_of(&view, limit) {
+            return Ok(view);
+        }
+        View::read(self, group, limit, true).await
     }
 }
 
-impl AdvancePlan {
-    /// Adds waiting members to the released ones. Returns the transaction with their timers.
-    fn release(
-        &mut self,
-        group: &GroupId,
-        waiting: Vec<Entry>,
-        released: &mut Vec<Released>,
-    ) -> Result<Transaction, StoreError> {
-        let mut transaction = Transaction::default();
-        let at_ms = now_ms();
-        if waiting.len() == RELEASES_MAX {
-            self.next = Some(Wakeup::store(group, &mut transaction.writes));
-        }
-        for entry in waiting {
-            let record: MemberRecord = entry.decode()?;
-            let name = record.member.name.clone();
-            let check = Check {
-                group: group.clone(),
-                name: name.clone(),
-                released_at_ms: at_ms,
-                is_queued: false,
-            };
-            transaction.writes.push(check.put(at_ms + LEASE_MS));
-            let unchanged = (entry.key, Precondition::At(entry.revision));
-            transaction.preconditions.push(unchanged);
-            self.members.push((record, check, !released.is_empty()));
-            released.push(Released { name, at_ms });
-        }
-        Ok(transaction)
-    }
+/// Prepares a member's parked delivery for the queue, and restarts its age. Returns `None` if it is damaged.
+pub(super) fn claim(
+    parked: Delivery,
+    member_key: &str,
+    fencing_token: u32,
+    claim_job: impl FnOnce(Delivery, ExecutionId, u32) -> Option<Delivery>,
+) -> Option<Delivery> {
+    let mut delivery = match parked.origin {
+        Origin::Execution(id) => claim_job(parked, id, fencing_token)?,
+        _ => admission::with_ticket(parked, member_key, fencing_token),
+    };
+    (delivery.accepted_at, delivery.not_before) = (clock::now(), None);
+    delivery.priority = Priority::FirstInGroup;
+    Some(delivery)
+}
+
+/// How many members the next commit may release.
+fn releases_of(view: &View, limit: usize) -> usize {
+    limit.saturating_sub(view.released.len()).min(RELEASES_MAX)
 }

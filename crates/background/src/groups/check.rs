@@ -3,19 +3,27 @@
 //! A released member that makes no progress is requeued with a new fencing token, which invalidates the earlier
 //! delivery. Checks back off exponentially, so a member that is merely waiting in a long queue eventually runs.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use config::Revision;
-use config::store::{Precondition, Transaction, Write, unless_conflict};
+use config::store::{Error as StoreError, Precondition, Transaction, Write, unless_conflict};
+use futures_util::future::try_join_all;
+use parking_lot::Mutex;
 use protocol::Function;
 use protocol::time::duration_ms;
 use serde::{Deserialize, Serialize};
+use support::clock;
 
 use super::timers::{self, LEASE_MS, Timer};
-use super::{Error, GroupDispatcher, GroupId, MemberRecord};
+use super::view::{Released, read_head, released_of};
+use super::{Error, GroupDispatcher, GroupId, Groups, MemberRecord};
 
 /// The time from the release of a member to its first check, once it is in a queue.
 pub(super) const CHECK_AFTER_MS: u64 = 600_000;
+
+/// How long after its release a queued member's first check is postponed. This leaves most of [`LEASE_MS`] for the commit.
+const POSTPONE_AFTER_MS: u64 = 2_000;
 
 /// The maximum interval between checks of a queued member.
 const CHECK_PAUSE_MAX_MS: u64 = 24 * 3_600_000;
@@ -36,6 +44,13 @@ pub(super) struct Check {
     /// Whether a queue has confirmed the member's delivery.
     pub(super) is_queued: bool,
 }
+
+/// The checks of the members that this node has just queued, by member name.
+///
+/// A release stores a check that is due after [`LEASE_MS`], in case its node dies before it has queued the member. Most
+/// members leave within seconds and delete that check, so postponing it can wait.
+#[derive(Debug, Default)]
+pub(super) struct FirstChecks(Mutex<HashMap<String, Check>>);
 
 /// The result of checking a released member.
 pub(crate) enum MemberState {
@@ -62,6 +77,46 @@ impl Check {
     }
 }
 
+impl FirstChecks {
+    /// Notes that a queue has confirmed the delivery of a released member.
+    pub(super) fn note_queued(&self, check: Check) {
+        self.0.lock().insert(check.name.clone(), check);
+    }
+
+    /// Forgets a member that is leaving, and returns the keys at which its check may be stored.
+    pub(super) fn take_timers(&self, member: &Released) -> Vec<String> {
+        let key_after = |delay_ms| timers::key(member.at_ms + delay_ms, &member.name);
+        if self.0.lock().remove(&member.name).is_some() {
+            vec![key_after(LEASE_MS)]
+        } else if clock::now_ms() < member.at_ms + LEASE_MS {
+            vec![key_after(LEASE_MS), key_after(CHECK_AFTER_MS)]
+        } else {
+            vec![key_after(CHECK_AFTER_MS)]
+        }
+    }
+
+    fn take_due(&self, now_ms: u64) -> Vec<Check> {
+        let mut checks = self.0.lock();
+        let due = checks.extract_if(|_, check| check.released_at_ms + POSTPONE_AFTER_MS <= now_ms);
+        due.map(|(_, check)| check).collect()
+    }
+}
+
+impl Groups {
+    /// Postpones the first checks of the queued members that have not left yet. If this fails, a check requeues its member
+    /// with a new fencing token, unless it has started.
+    pub(super) async fn postpone_first_checks(&self, now_ms: u64) -> Result<(), StoreError> {
+        let mut commits = Vec::new();
+        for mut check in self.first_checks.take_due(now_ms) {
+            let first = timers::key(check.released_at_ms + LEASE_MS, &check.name);
+            check.is_queued = true;
+            let postponed = check.replacing(first, check.released_at_ms + CHECK_AFTER_MS);
+            commits.push(async move { unless_conflict(self.commits.commit(postponed).await) });
+        }
+        try_join_all(commits).await.map(drop)
+    }
+}
+
 impl GroupDispatcher {
     /// Checks a released member, and replaces its leased timer.
     pub(super) async fn check_member(
@@ -75,6 +130,14 @@ impl GroupDispatcher {
             groups.wakeups.push(check.group, Some(leased));
             return Ok(());
         };
+        // A member that was recalled waits again, and gets a new check when it is released.
+        let released = released_of(read_head(groups, &check.group).await?.as_ref())?;
+        let is_own =
+            |listed: &Released| listed.name == check.name && listed.at_ms == check.released_at_ms;
+        if !released.iter().any(is_own) {
+            groups.wakeups.push(check.group, Some(leased));
+            return Ok(());
+        }
         let finding = self.examine(&record, revision, check.is_queued, now_ms);
         check.is_queued = match Box::pin(finding).await? {
             MemberState::Gone => {

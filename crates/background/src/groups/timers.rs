@@ -103,13 +103,17 @@ impl GroupDispatcher {
                     Ok(false) => {}
                     Err(error) => report(&error, &mut failures),
                 }
+            } else if let Err(error) = self.groups.postpone_first_checks(now_ms()).await {
+                report(&error.into(), &mut failures);
             }
+            self.groups.states.evict_unused();
             sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Leases a batch of due timers by moving them ahead, and fires them; true if more may be due.
     pub(super) async fn fire_timers(&self, now_ms: u64) -> Result<bool, Error> {
+        self.groups.postpone_first_checks(now_ms).await?;
         let store = &self.groups.store;
         let end = key(now_ms, "");
         let due = store.list_range(TIMERS, (None, end.as_str()), BATCH_LEN);
@@ -176,6 +180,12 @@ impl GroupDispatcher {
 
     async fn wake_raised(&self, before: &Limits, now: &Limits) -> Result<(), Error> {
         for (function, limit) in before {
+            if !now.contains_key(function) {
+                let (space, function_id) = function;
+                self.groups
+                    .record_lift(&*self.node, space, function_id)
+                    .await?;
+            }
             if now.get(function).is_none_or(|new| new > limit) {
                 self.wake_function(&function.0, &function.1).await?;
             }

@@ -3,7 +3,7 @@
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
-use config::store::Write;
+use config::store::{Transaction, Write};
 use parking_lot::Mutex;
 use support::clock::now_ms;
 use tokio::sync::Notify;
@@ -47,6 +47,18 @@ impl Wakeup {
         let value = Timer::Advance(group.clone()).encode();
         writes.push(Write::Put(timer.clone(), value));
         Self { group, timer }
+    }
+
+    /// Copies a transaction, but omits the write of this wakeup's timer.
+    pub(crate) fn without_timer(&self, transaction: &Transaction) -> Transaction {
+        let writes = transaction.writes.iter();
+        Transaction {
+            preconditions: transaction.preconditions.clone(),
+            writes: writes
+                .filter(|write| write.key() != self.timer)
+                .cloned()
+                .collect(),
+        }
     }
 }
 

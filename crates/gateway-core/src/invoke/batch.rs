@@ -1,5 +1,5 @@
 //! `POST /invoke/batch`: many asynchronous invocations of one function. All items are checked before any is stored; then each is
-//! submitted as a single call is, and has its own result.
+//! submitted, and has its own result.
 
 use std::time::Duration;
 
@@ -177,8 +177,13 @@ async fn submit(
         let call = (request.clone(), batch.qualifier.clone());
         executions::submit(shared, call, async_options, fields)
     };
+    let submit_together = move |indexes: Vec<usize>| {
+        let calls = indexes.iter().map(|&index| &batch.calls[index]).collect();
+        executions::submit_together(shared, calls, batch.qualifier.as_ref(), fields)
+    };
     let in_flight = (&shared.in_flight, shared.limits.in_flight_max);
-    let mut outcomes = rounds::submit_all(admitted, in_flight, deadline, submit_item).await;
+    let mut outcomes =
+        rounds::submit_all(admitted, in_flight, deadline, submit_item, submit_together).await;
     outcomes.extend(rate.refused);
     let mut response = respond(outcomes);
     if let Some(status) = &rate.status {

@@ -1,3 +1,5 @@
+use std::future::ready;
+
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -80,7 +82,13 @@ async fn run(
         }
     };
     let in_flight = Semaphore::new(permits);
-    let outcomes = rounds::submit_all(items, (&in_flight, permits), begun + TIMEOUT, submit_item);
+    let outcomes = rounds::submit_all(
+        items,
+        (&in_flight, permits),
+        begun + TIMEOUT,
+        submit_item,
+        |_| ready(Ok(Vec::new())),
+    );
     let outcomes = outcomes.await;
     assert_eq!(in_flight.available_permits(), permits);
     let statuses = outcomes.iter().map(|outcome| match outcome {
@@ -131,4 +139,35 @@ async fn items_after_the_timeout_are_refused() {
     let (seconds, statuses) = run(&items, 100, &[]).await;
     assert_eq!(statuses[29..], [202, 503, 503]);
     assert_eq!(seconds[30], None);
+}
+
+#[tokio::test]
+async fn items_of_a_group_share_commits_until_one_fails() {
+    let len = background::executions::TOGETHER_MAX;
+    let items = Vec::from_iter((0..3 * len).map(|_| item("", "a")));
+    let id = ExecutionId::at(std::time::UNIX_EPOCH);
+    let singles = Mutex::new(Vec::new());
+    let submit_item = |index: usize| {
+        singles.lock().push(index);
+        ready(Ok((id, None)))
+    };
+    // The first commit leaves out its last item, and the second one fails.
+    let submit_together = |indexes: Vec<usize>| {
+        assert_eq!(indexes.len(), len);
+        ready(match indexes[0] {
+            0 => Ok(vec![id; len - 1]),
+            _ => Err(Error::draining()),
+        })
+    };
+    let in_flight = (&Semaphore::new(100), 100);
+    let deadline = Instant::now() + TIMEOUT;
+    let outcomes = rounds::submit_all(&items, in_flight, deadline, submit_item, submit_together);
+    let outcomes = outcomes.await;
+    assert_eq!(*singles.lock(), [len - 1]);
+    assert!(outcomes[..len].iter().all(Result::is_ok));
+    for (index, outcome) in outcomes.iter().enumerate().skip(len) {
+        let message = outcome.as_ref().unwrap_err().item_body().message;
+        let is_skipped = message.contains(&format!("not submitted, because items[{len}]"));
+        assert_eq!(is_skipped, index >= 2 * len, "{index}: {message}");
+    }
 }

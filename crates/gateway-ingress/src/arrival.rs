@@ -75,20 +75,11 @@ impl BufferedRequest {
 
     /// Builds the `http` event for functions and subscribers of system events.
     pub(crate) fn http_event(&self, id: &InvocationId, body: Payload, params: Params) -> Event {
-        let data = HttpData {
-            headers: self.joined_headers(),
-            query: target::query(&self.parts.uri),
-            body,
-            host: &self.target.host,
-            path: &self.target.path,
-            method: self.parts.method.as_str(),
-            params,
-        };
         Event {
             id: id.as_str().to_owned(),
             event_type: event::HTTP.to_owned(),
             received_at_ms: self.received_at_ms,
-            data: data.to_payload(),
+            data: self.http_data(body, params).to_payload(),
             data_type: self.data_type(),
             attributes: event::Attributes {
                 source: self.target.escaped_path.clone(),
@@ -96,6 +87,29 @@ impl BufferedRequest {
                 chain: self.chain(),
                 ..event::Attributes::default()
             },
+        }
+    }
+
+    /// Encodes the envelope of [`Self::http_event`] without building the event.
+    pub(crate) fn http_envelope(
+        &self,
+        id: &InvocationId,
+        body: Payload,
+        params: Params,
+    ) -> EncodedEvent {
+        let data = self.http_data(body, params);
+        data.encode_envelope(id.as_str(), self.received_at_ms, &self.data_type())
+    }
+
+    fn http_data(&self, body: Payload, params: Params) -> HttpData<'_> {
+        HttpData {
+            headers: self.joined_headers(),
+            query: target::query(&self.parts.uri),
+            body,
+            host: &self.target.host,
+            path: &self.target.path,
+            method: self.parts.method.as_str(),
+            params,
         }
     }
 

@@ -26,7 +26,8 @@ pub(crate) async fn answer(
 ) -> Result<Response<AnswerBody>, Error> {
     shared.events.received_http.increment(1);
     let mut payload = None;
-    if shared.emitter.is_observed() {
+    let is_observed = shared.emitter.is_observed();
+    if is_observed {
         payload = Some(Box::pin(notify_observers(shared, id, arrival)).await?);
     }
     let arrival = &*arrival;
@@ -73,7 +74,7 @@ pub(crate) async fn answer(
         typed_request.limit(subscription);
     }
     if payload.is_none()
-        && (is_queued || route.is_none_or(|route| typed_request.needs_event(route)))
+        && (is_queued || route.is_none_or(|route| typed_request.needs_payload(route)))
     {
         payload = Some(read_payload(shared, arrival)?);
     }
@@ -99,6 +100,14 @@ pub(crate) async fn answer(
     match matched {
         Some((subscription, params)) => {
             let answered = match payload {
+                Some(payload)
+                    if !is_observed && typed_request.needs_only_envelope(&subscription) =>
+                {
+                    let envelope = arrival.http_envelope(id, payload, params);
+                    typed_request
+                        .answer_encoded(&subscription, envelope, fields)
+                        .await
+                }
                 Some(payload) => {
                     typed_request
                         .answer_request(&subscription, params, payload, fields)

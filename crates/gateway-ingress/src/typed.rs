@@ -20,8 +20,8 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 pub(crate) mod authorizer;
+mod direct;
 mod function;
-mod raw;
 
 use self::authorizer::{AuthorizedCaller, AuthorizerCall, Authorizers, Verdict};
 use crate::arrival::{BufferedRequest, Params};

@@ -140,7 +140,7 @@ impl EncodedEvent {
         }
     }
 
-    fn envelope(payload: Bytes, content_type: &str) -> Self {
+    pub(super) fn envelope(payload: Bytes, content_type: &str) -> Self {
         let mut encoded = Self::new(payload, content_type);
         encoded.call.answer = AnswerRule::Envelope;
         encoded

@@ -6,26 +6,34 @@ use super::cloudevents::OWN_EXTENSION;
 use super::payload::write_text;
 use super::{Event, HTTP};
 
-impl Event {
-    /// Writes the event as Event Gateway's functions expect it: `event`, `id`, `receivedAt`, `data` and `dataType`. An
-    /// authorized request also has `extensions`, which holds the authorizer's response.
-    pub fn to_envelope(&self) -> Bytes {
-        let plain = self.plain();
-        let texts = self.event_type.len() + self.id.len() + self.data_type.len();
-        let mut json = Vec::with_capacity(plain.data.json_len() + texts + 96);
+/// The members of an envelope, except its data.
+pub(super) struct Envelope<'a> {
+    pub(super) event_type: &'a str,
+    pub(super) id: &'a str,
+    pub(super) received_at_ms: u64,
+    pub(super) data_type: &'a str,
+    /// The gateway's own extension, as JSON.
+    pub(super) extension: Option<&'a str>,
+}
+
+impl Envelope<'_> {
+    /// Writes the envelope around its data, for which `write_data` appends about `data_len` bytes of JSON.
+    pub(super) fn write(&self, data_len: usize, write_data: impl FnOnce(&mut Vec<u8>)) -> Bytes {
+        let texts_len = self.event_type.len() + self.id.len() + self.data_type.len();
+        // Growing the buffer after the data was written would copy the data again.
+        let extension_len = self.extension.map_or(0, |extension| extension.len() + 32);
+        let mut json = Vec::with_capacity(data_len + texts_len + extension_len + 96);
         json.extend_from_slice(br#"{"event":"#);
-        write_text(&self.event_type, &mut json);
+        write_text(self.event_type, &mut json);
         json.extend_from_slice(br#","id":"#);
-        write_text(&self.id, &mut json);
+        write_text(self.id, &mut json);
         json.extend_from_slice(br#","receivedAt":"#);
         json.extend_from_slice(self.received_at_ms.to_string().as_bytes());
         json.extend_from_slice(br#","data":"#);
-        plain.data.write_json(&mut json);
+        write_data(&mut json);
         json.extend_from_slice(br#","dataType":"#);
-        write_text(&self.data_type, &mut json);
-        // Functions may trust this extension, so include it only in `http` events, where clients cannot set it.
-        let extension = self.attributes.json_extensions.get(OWN_EXTENSION);
-        if let Some(extension) = extension.filter(|_| self.event_type == HTTP) {
+        write_text(self.data_type, &mut json);
+        if let Some(extension) = self.extension {
             json.extend_from_slice(br#","extensions":{"#);
             write_text(OWN_EXTENSION, &mut json);
             json.push(b':');
@@ -34,6 +42,25 @@ impl Event {
         }
         json.push(b'}');
         json.into()
+    }
+}
+
+impl Event {
+    /// Writes the event as Event Gateway's functions expect it: `event`, `id`, `receivedAt`, `data` and `dataType`. An
+    /// authorized request also has `extensions`, which holds the authorizer's response.
+    pub fn to_envelope(&self) -> Bytes {
+        let extension = self.attributes.json_extensions.get(OWN_EXTENSION);
+        // Functions may trust this extension, so include it only in `http` events, where clients cannot set it.
+        let extension = extension.filter(|_| self.event_type == HTTP);
+        let envelope = Envelope {
+            event_type: &self.event_type,
+            id: &self.id,
+            received_at_ms: self.received_at_ms,
+            data_type: &self.data_type,
+            extension: extension.map(String::as_str),
+        };
+        let plain = self.plain();
+        envelope.write(plain.data.json_len(), |json| plain.data.write_json(json))
     }
 }
 

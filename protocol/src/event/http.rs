@@ -4,8 +4,9 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use super::Payload;
+use super::envelope::Envelope;
 use super::payload::write_text;
+use super::{EncodedEvent, HTTP, Payload};
 
 /// The request carried by an `http` event. Names are unique within each list.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,25 +30,53 @@ pub struct HttpData<'a> {
 impl HttpData<'_> {
     /// Serializes the request as a JSON object with exactly these fields.
     pub fn to_payload(&self) -> Payload {
-        let lengths = self
-            .headers
-            .iter()
-            .map(|(name, text)| name.len() + text.len() + 8);
-        let mut json = Vec::with_capacity(self.body.json_len() + lengths.sum::<usize>() + 256);
+        let mut json = Vec::with_capacity(self.estimate_json_len());
+        self.write_json(&mut json);
+        Payload::Json(Bytes::from(json))
+    }
+
+    /// Encodes the request as the envelope of an `http` event. Building an [`Event`](super::Event) first gives the same
+    /// result, but copies the body twice.
+    pub fn encode_envelope(&self, id: &str, received_at_ms: u64, data_type: &str) -> EncodedEvent {
+        let envelope = Envelope {
+            event_type: HTTP,
+            id,
+            received_at_ms,
+            data_type,
+            extension: None,
+        };
+        let json = envelope.write(self.estimate_json_len(), |json| self.write_json(json));
+        EncodedEvent::envelope(json, "application/json")
+    }
+
+    /// Includes every part of the request, because growing the buffer would copy the body again.
+    fn estimate_json_len(&self) -> usize {
+        let headers = self.headers.iter();
+        let headers = headers.map(|(name, text)| name.len() + text.len());
+        let query = self.query.iter();
+        let query = query.flat_map(|(name, values)| values.iter().chain([name]));
+        let params = self.params.iter().flatten();
+        let params = params.map(|(name, text)| name.len() + text.len());
+        let members = headers.chain(query.map(String::len)).chain(params);
+        let members_len: usize = members.map(|len| len + 8).sum();
+        self.body.json_len() + members_len + self.host.len() + self.path.len() + 256
+    }
+
+    fn write_json(&self, json: &mut Vec<u8>) {
         json.extend_from_slice(br#"{"headers":{"#);
         for (index, (name, text)) in self.headers.iter().enumerate() {
             if index > 0 {
                 json.push(b',');
             }
             let start = json.len() + 1;
-            write_text(name, &mut json);
+            write_text(name, json);
             capitalize_header(&mut json[start..]);
             json.push(b':');
-            write_text(text, &mut json);
+            write_text(text, json);
         }
         json.push(b'}');
         json.extend_from_slice(br#","query":"#);
-        write_object(&self.query, &mut json, |values, json| {
+        write_object(&self.query, json, |values, json| {
             json.push(b'[');
             for (index, value) in values.iter().enumerate() {
                 if index > 0 {
@@ -58,22 +87,21 @@ impl HttpData<'_> {
             json.push(b']');
         });
         json.extend_from_slice(br#","body":"#);
-        self.body.write_json(&mut json);
+        self.body.write_json(json);
         for (name, text) in [
             (br#","host":"#.as_slice(), &self.host),
             (br#","path":"#, &self.path),
             (br#","method":"#, &self.method),
         ] {
             json.extend_from_slice(name);
-            write_text(text, &mut json);
+            write_text(text, json);
         }
         json.extend_from_slice(br#","params":"#);
         match &self.params {
-            Some(params) => write_object(params, &mut json, |text, json| write_text(text, json)),
+            Some(params) => write_object(params, json, |text, json| write_text(text, json)),
             None => json.extend_from_slice(b"null"),
         }
         json.push(b'}');
-        Payload::Json(Bytes::from(json))
     }
 }
 
@@ -105,7 +133,9 @@ fn write_object<T>(
 
 #[cfg(test)]
 mod tests {
+    use super::super::{AwsAccount, Event};
     use super::*;
+    use crate::function::EventFormat;
 
     fn pairs(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
         let pairs = pairs.iter();
@@ -137,5 +167,38 @@ mod tests {
         };
         let expected = r#"{"headers":{},"query":{},"body":"","host":"example.com:4000","path":"/a b","method":"POST","params":null}"#;
         assert_eq!(bare.to_payload().bytes(), expected);
+    }
+
+    fn request_with(body: Payload, text: &str) -> HttpData<'_> {
+        HttpData {
+            headers: vec![("cookie", text.into())],
+            query: vec![(text.into(), vec![text.into(), text.into()])],
+            body,
+            host: text,
+            path: text,
+            method: "POST",
+            params: Some(pairs(&[(text, text)])),
+        }
+    }
+
+    #[test]
+    fn envelope_of_a_request_equals_the_envelope_of_its_event() {
+        for (body, data_type) in [
+            (Payload::Json(r#"[{"n": 1.0}]"#.into()), "application/json"),
+            (Payload::Bytes("text".into()), "text/plain; a=\"b\""),
+            (Payload::Bytes(Bytes::new()), "application/json"),
+        ] {
+            let data = request_with(body, "a\"é");
+            let event = Event::new(HTTP, "/", data.to_payload(), data_type, 7);
+            let expected = event.encode(EventFormat::Envelope, AwsAccount::example());
+            assert_eq!(Ok(data.encode_envelope(&event.id, 7, data_type)), expected);
+        }
+    }
+
+    #[test]
+    fn estimated_length_covers_every_part_of_a_request() {
+        let long = "a".repeat(1_000);
+        let data = request_with(Payload::Bytes(long.clone().into()), &long);
+        assert!(data.to_payload().bytes().len() <= data.estimate_json_len());
     }
 }

@@ -26,6 +26,8 @@ impl Payload {
     ///
     /// # Errors
     /// When a body with a JSON media type is not valid JSON.
+    // Inlined, so that the scan is compiled for speed in the gateway, and not for size in this crate.
+    #[inline]
     pub fn parse(content_type: Option<&str>, body: Bytes) -> Result<Self, MalformedJson> {
         if body.is_empty() || !content_type.is_some_and(is_json) {
             return Ok(Self::Bytes(body));

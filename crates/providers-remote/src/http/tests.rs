@@ -13,6 +13,7 @@ use super::*;
 mod headers;
 mod kept;
 mod redirects;
+mod unread_payloads;
 
 pub(crate) fn limits() -> AnswerLimits {
     AnswerLimits {

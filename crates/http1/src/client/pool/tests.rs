@@ -121,15 +121,31 @@ async fn send_large(scene: &Scene, len: usize) -> TcpStream {
 async fn probed(does_server_close: bool) -> Scene {
     let scene = Scene::new().await;
     scene.pool.clear();
+    send_until_probed(&scene, does_server_close).await;
+    scene
+}
+
+async fn send_until_probed(scene: &Scene, does_server_close: bool) {
     for _ in 1..PROBE_INTERVAL {
-        send_large(&scene, 70_000).await;
+        send_large(scene, 70_000).await;
     }
-    let mut watched = send_large(&scene, 70_000).await;
+    let mut watched = send_large(scene, 70_000).await;
     if does_server_close {
         watched.shutdown().await.unwrap();
     }
     assert_eq!(watched.read(&mut [0]).await.unwrap(), 0);
-    scene
+}
+
+/// A webhook can be redeployed at any time, so its earlier calls say nothing about the next one.
+#[tokio::test]
+async fn webhook_connection_is_never_kept_after_a_large_payload() {
+    let scene = Scene {
+        pool: Pool::new(1, Some(Duration::from_secs(60)), None),
+        ..Scene::new().await
+    };
+    send_until_probed(&scene, false).await;
+    send_large(&scene, 70_000).await;
+    assert_eq!(scene.pool.idle_count(), 0);
 }
 
 #[tokio::test]

@@ -113,3 +113,39 @@ tests:
             exp_annotations:
               summary: Workflows failed or timed out
               runbook_url: docs/operate/troubleshooting.md#a-workflow-fails
+
+  - interval: 1m
+    external_labels: { hearth_docs: docs }
+    input_series:
+      # One stuck group, to which nothing is added.
+      - { series: 'hearth_function_queued{space="shop", function="ledger"}', values: 137+0x40 }
+      - { series: 'hearth_function_queued_in_groups{space="shop", function="ledger"}', values: 136+0x40 }
+      - { series: 'hearth_function_queued_oldest_seconds{space="shop", function="ledger"}', values: 0+60x40 }
+      # A group that drains.
+      - { series: 'hearth_function_queued{space="shop", function="mail"}', values: 137-1x40 }
+      - { series: 'hearth_function_queued_in_groups{space="shop", function="mail"}', values: 136-1x40 }
+      - { series: 'hearth_function_queued_oldest_seconds{space="shop", function="mail"}', values: 0+60x40 }
+      # One job with a long backoff.
+      - { series: 'hearth_function_queued{space="shop", function="pay"}', values: 1+0x40 }
+      - { series: 'hearth_function_queued_in_groups{space="shop", function="pay"}', values: 0+0x40 }
+      - { series: 'hearth_function_queued_oldest_seconds{space="shop", function="pay"}', values: 0+60x40 }
+      - { series: 'hearth_queue_etcd_bytes{job="hearth", instance="n1"}', values: 700+10x40 }
+      - { series: 'hearth_queue_etcd_bytes_max{job="hearth", instance="n1"}', values: 1000+0x40 }
+    alert_rule_test:
+      - alertname: HearthQueueBehind
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: { severity: warning, space: shop, function: ledger }
+            exp_annotations:
+              summary: The queue of shop/ledger is old and not shrinking
+              runbook_url: docs/operate/troubleshooting.md#events-do-not-arrive
+      - alertname: HearthQueueStorageFilling
+        eval_time: 10m
+        exp_alerts: []
+      - alertname: HearthQueueStorageFilling
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: hearth }
+            exp_annotations:
+              summary: etcd is near or above the size at which events and jobs are rejected
+              runbook_url: docs/operate/troubleshooting.md#events-do-not-arrive

@@ -46,11 +46,23 @@ groups:
       - alert: HearthQueueBehind
         expr: |
           max by (job, space, function) (hearth_function_queued_oldest_seconds) > 900
-            and sum by (job, space, function) (delta(hearth_function_queued[15m])) > 0
+            and (
+              sum by (job, space, function) (delta(hearth_function_queued[15m])) > 0
+              or sum by (job, space, function) (hearth_function_queued_in_groups) > 0
+                and sum by (job, space, function) (delta(hearth_function_queued_in_groups[15m])) >= 0
+            )
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "The queue of {{ $labels.space }}/{{ $labels.function }} is old and growing"
+          summary: "The queue of {{ $labels.space }}/{{ $labels.function }} is old and not shrinking"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/operate/troubleshooting.md#events-do-not-arrive"
+
+      - alert: HearthQueueStorageFilling
+        expr: max by (job) (hearth_queue_etcd_bytes / hearth_queue_etcd_bytes_max) > 0.8
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "etcd is near or above the size at which events and jobs are rejected"
           runbook_url: "{{ $externalLabels.hearth_docs }}/operate/troubleshooting.md#events-do-not-arrive"
 
       - alert: HearthEventsRefused

@@ -8,6 +8,7 @@ use utoipa::ToSchema;
 
 use crate::cors::CorsRecord;
 use crate::destination::Destination;
+use crate::domain::DomainName;
 use crate::event_type::EventTypeRecord;
 use crate::execution::{self, Execution, ExecutionId};
 use crate::function::Function;
@@ -23,6 +24,7 @@ mod capabilities;
 mod drain;
 mod findings;
 mod function_check;
+mod groups;
 mod invoke;
 mod key_rotation;
 mod machines;
@@ -37,6 +39,7 @@ pub use capabilities::Capabilities;
 pub use drain::{DrainProgress, DrainRequested};
 pub use findings::{Finding, Findings, Severity};
 pub use function_check::{CheckFunction, FunctionChecked};
+pub use groups::{CancelGroups, GroupedEvent, GroupedEvents, GroupsCancelled};
 pub use invoke::{InvokeBody, InvokeRequest};
 pub use key_rotation::KeyRotation;
 pub use machines::{
@@ -237,6 +240,9 @@ pub struct Secret {
     /// The workers among `functions`. A new value is not tested on workers. Absent if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub workers: Vec<FunctionId>,
+    /// The domains whose `basicAuth` uses the secret. Absent if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub domains: Vec<DomainName>,
 }
 
 /// The response to `GET /v1/dead-letters`: the dead letters that the responding node stores, oldest first.
@@ -272,6 +278,9 @@ pub struct DeadLetter {
     /// The destination that was to be notified.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub destination: Option<Destination>,
+    /// The event's `partitionkey`, which names its group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
     /// The event's id.
     pub event_id: String,
     /// The event's name.

@@ -124,6 +124,9 @@ pub struct Attempt {
     /// Why the attempt failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<Trouble>,
+    /// When the backoff after this attempt ends, and the next attempt may start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_attempt_at_ms: Option<u64>,
 }
 
 /// Why an execution or an attempt failed.
@@ -141,6 +144,20 @@ pub struct Trouble {
     /// The beginning of the function's error response.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub answer: String,
+}
+
+impl Execution {
+    /// Whether the execution is waiting to be retried after a failed attempt.
+    pub fn is_in_backoff(&self) -> bool {
+        let last = self.attempts.last();
+        self.status == Status::Queued && last.is_some_and(|last| last.error.is_some())
+    }
+
+    /// When the backoff ends, if the execution is in backoff and its node has recorded the time.
+    pub fn next_attempt_at_ms(&self) -> Option<u64> {
+        let last = self.attempts.last().filter(|_| self.is_in_backoff());
+        last?.next_attempt_at_ms
+    }
 }
 
 impl Status {
@@ -199,14 +216,19 @@ impl From<&Failure> for Trouble {
 crate::schema::text_schema!(ExecutionId);
 
 impl ExecutionId {
-    /// Creates the id of an execution that is accepted at this time.
+    /// Creates the id of an execution that is accepted at this time. Ids sort by time to a quarter of a microsecond, so
+    /// that they give the order of acceptance within a batch.
     pub fn at(accepted_at: SystemTime) -> Self {
         let millis = unix_ms(accepted_at);
         let random_uuid = uuid::Uuid::new_v4().into_bytes();
         let mut random = [0; 10];
         // Skip the bytes that hold the UUID's version and variant.
-        random[..6].copy_from_slice(&random_uuid[..6]);
-        random[6..].copy_from_slice(&random_uuid[12..]);
+        random[2..8].copy_from_slice(&random_uuid[..6]);
+        random[8..].copy_from_slice(&random_uuid[14..]);
+        // The first 12 bits hold the fraction of the millisecond (RFC 9562, section 6.2).
+        let since_epoch = accepted_at.duration_since(UNIX_EPOCH).unwrap_or_default();
+        let fraction = (since_epoch.subsec_nanos() % 1_000_000) * 4096 / 1_000_000;
+        random[..2].copy_from_slice(&fraction.to_be_bytes()[2..]);
         Self(uuid::Builder::from_unix_timestamp_millis(millis, &random).into_uuid())
     }
 
@@ -314,6 +336,8 @@ mod tests {
         assert_eq!(ids.map(ExecutionId::created_at), moments);
         let now = SystemTime::now();
         assert_ne!(ExecutionId::at(now), ExecutionId::at(now));
+        let close = (0..2_000).map(|micros| ExecutionId::at(now + Duration::from_micros(micros)));
+        assert!(close.is_sorted());
     }
 
     #[test]

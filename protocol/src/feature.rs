@@ -126,11 +126,13 @@ pub enum Feature {
     DomainOptions,
     /// A trust rule limits the triggers or the workflow of CI jobs.
     TrustTriggers,
+    /// A node counts the work in groups, holds groups during a cancellation, and ends a job's backoff on request.
+    GroupBacklog,
 }
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 61] = [
+    pub const ALL: [Self; 62] = [
         Self::DiskLimit,
         Self::StoredImages,
         Self::LoopLimit,
@@ -192,6 +194,7 @@ impl Feature {
         Self::JwtOptions,
         Self::DomainOptions,
         Self::TrustTriggers,
+        Self::GroupBacklog,
     ];
 
     /// The name used in gossip and messages. A released name must never change.
@@ -258,6 +261,7 @@ impl Feature {
             Self::JwtOptions => "jwt.options",
             Self::DomainOptions => "domains.options",
             Self::TrustTriggers => "trust.triggers",
+            Self::GroupBacklog => "groups.backlog",
         }
     }
 

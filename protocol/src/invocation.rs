@@ -12,6 +12,7 @@ mod call;
 mod chain;
 mod deadline;
 mod headers;
+mod job;
 mod request_stream;
 mod run_exit;
 
@@ -20,6 +21,7 @@ pub use call::{AnswerRule, Call, RedirectRule, is_hop_by_hop};
 pub use chain::{Chain, WaitingCall};
 pub use deadline::Deadline;
 pub use headers::Headers;
+pub use job::JobAttempt;
 pub use request_stream::{RequestChunks, RequestStream, StreamKind};
 pub use run_exit::{Outcome, RunExit};
 
@@ -52,6 +54,11 @@ impl Invocation {
         self.call.as_ref().is_some_and(|call| call.is_visit)
     }
 
+    /// The attempt, if this invocation runs a job.
+    pub fn job(&self) -> Option<&JobAttempt> {
+        self.trace.chain.as_ref()?.job.as_ref()
+    }
+
     /// The stream that the client sends instead of a payload, if any.
     pub fn request_stream(&self) -> Option<&RequestStream> {
         self.call.as_deref()?.stream.as_ref()
@@ -67,7 +74,7 @@ pub struct TraceContext {
     /// The `tracestate` header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
-    /// The calls and deliveries that caused the invocation, unless a client made it. Not passed to functions.
+    /// The calls and deliveries that caused the invocation, unless a client made it. Functions see only its `job`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chain: Option<Arc<Chain>>,
 }

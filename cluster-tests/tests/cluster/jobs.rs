@@ -277,6 +277,38 @@ async fn stopping_node_hands_over_jobs_in_nats() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn backoff_ends_with_a_retry_or_the_deletion_of_the_function() {
+    let sandbox = Sandbox::processes(2).await;
+    let webhook = Webhook::start(Reaction::Fail).await;
+    let backoff = json!({ "initialSeconds": 1800, "maxSeconds": 3600 });
+    let record = Record::http("work", webhook.url()).delivery("backoff", backoff);
+    sandbox.register(&record).await;
+    let node = sandbox.node(0);
+    let other = sandbox.node(1);
+    let id = job(&node, 1).await;
+    let backs_off_after = async |attempt: usize| {
+        until("the next attempt has a time", WAIT_MAX, || async {
+            let execution = reaches(&other, &id, "queued").await;
+            execution["attempts"][attempt - 1]["nextAttemptAtMs"].is_u64()
+        })
+        .await;
+    };
+    backs_off_after(1).await;
+    let retry = format!("{}/retry", path(&id));
+    let retried = other.try_config(Method::POST, &retry, None).await.unwrap();
+    assert_eq!(retried.json()["execution"], id);
+    backs_off_after(2).await;
+
+    let function = "/v1/spaces/default/functions/work";
+    let deleted = other.try_config(Method::DELETE, function, None).await;
+    assert_eq!(deleted.unwrap().status, 204);
+    sandbox.register(&record).await;
+    let failed = reaches(&node, &id, "failed").await;
+    assert_eq!(failed["error"]["code"], "function_not_found");
+    assert_eq!(failed["attemptsMade"], 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn failed_execution_shows_its_payload_and_is_retried_once() {
     let sandbox = Sandbox::processes(2).await;
     let fixed = sandbox.dir().join("fixed");

@@ -19,3 +19,9 @@ export const hasFailed = ({ status }) => status === 'failed' || status === 'expi
  */
 export const executionState = ({ status, workflow }) =>
   status === 'running' && workflow?.isWaiting ? 'waiting' : status;
+
+/**
+ * Whether it is waiting to be retried after a failed attempt.
+ * @param {Api['Execution']} execution
+ */
+export const isInBackoff = ({ status, attempts }) => status === 'queued' && Boolean(attempts.at(-1)?.error);

@@ -12,8 +12,8 @@ use tokio::time::Instant;
 use crate::access::{AccessRules, Privilege};
 use crate::registry::Registry;
 use crate::{
-    Catalog, Change, Error, Guarded, Index, Previous, Rules, Versioned, alias_targets, archives,
-    domains, event_sources, event_types, guards, schedules, subscriptions,
+    Catalog, Change, DeletedFunction, Error, Guarded, Index, Previous, Rules, Versioned,
+    alias_targets, archives, domains, event_sources, event_types, guards, schedules, subscriptions,
 };
 
 /// Precedes the field of a template in the error about an unknown secret.
@@ -244,6 +244,7 @@ impl Rules for Function {
                 .await?;
         }
         change.delete(FunctionUrl::key_of(space, id));
+        DeletedFunction::add_to(change, space, id);
         event_sources::delete_mappings_with(catalog, space, id, change).await?;
         catalog.delete_versions_with(space, id, change).await
     }

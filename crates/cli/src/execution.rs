@@ -20,6 +20,7 @@ use crate::table::table;
 mod callback;
 mod cancel;
 mod each;
+mod events;
 mod filter;
 mod reference;
 mod resume;
@@ -42,7 +43,7 @@ const WAITING: &str = "waiting";
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum ExecutionCommand {
-    /// List executions, newest first
+    /// List executions, newest first, or the events that wait in groups
     List(ListArgs),
 
     /// Print an execution as JSON: its attempts, its result and, after a failure, its payload
@@ -57,11 +58,11 @@ pub enum ExecutionCommand {
     /// Wait for an execution to finish and print its result; exits with 1 unless it succeeded
     Wait(WaitArgs),
 
-    /// Cancel executions that are waiting or running
+    /// Cancel executions that are waiting or running, and events that wait in groups
     #[command(visible_alias = "stop", after_help = each::after_help(cancel::HELP))]
     Cancel(CancelArgs),
 
-    /// Run failed or expired executions again, each as a new execution with the same payload
+    /// Run failed or expired jobs again as new executions, or run jobs in backoff now
     #[command(after_help = each::after_help(retry::HELP))]
     Retry(RetryArgs),
 
@@ -110,6 +111,10 @@ pub struct ListArgs {
     /// Maximum number of executions to list
     #[arg(long, value_name = "N", default_value_t = 100)]
     limit: usize,
+
+    /// List the events in groups instead, in the order in which they run
+    #[arg(long, conflicts_with = "status")]
+    events: bool,
 }
 
 /// What `--status` selects.
@@ -124,6 +129,35 @@ impl From<Status> for StatusFilter {
     fn from(status: Status) -> Self {
         let is_waiting = false;
         Self { status, is_waiting }
+    }
+}
+
+impl ListArgs {
+    /// The filters as query parameters, each preceded by `&`.
+    fn query(&self) -> String {
+        let mut wanted = String::new();
+        if let Some(function) = &self.function {
+            wanted.push_str(&format!("&function={function}"));
+        }
+        if let Some(group) = &self.group {
+            wanted.push_str("&group=");
+            wanted.extend(form_urlencoded::byte_serialize(group.as_bytes()));
+        }
+        if let Some(StatusFilter { status, .. }) = self.status {
+            wanted.push_str(&format!("&status={status}"));
+        }
+        if let Some(since) = self.since {
+            let moment = SystemTime::now().checked_sub(since).unwrap_or(UNIX_EPOCH);
+            let since_1970 = moment.duration_since(UNIX_EPOCH).unwrap_or_default();
+            wanted.push_str(&format!("&since={}", since_1970.as_millis()));
+        }
+        wanted
+    }
+
+    /// Whether the status filter includes events in groups, which count as queued.
+    fn may_match_events(&self) -> bool {
+        self.status
+            .is_none_or(|wanted| wanted.status == Status::Queued)
     }
 }
 
@@ -198,6 +232,7 @@ pub(crate) async fn running(
         status: Some(Status::Running.into()),
         since: None,
         limit: PAGE_LEN,
+        events: false,
     };
     all(api, options, &running).await
 }
@@ -278,7 +313,15 @@ async fn list(
     args: &ListArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
+    if args.events {
+        return events::list(api, options, args, console).await;
+    }
     let found = all(api, options, args).await?;
+    if args.may_match_events() && events::exist(api, options, args).await {
+        options
+            .warnings
+            .add("events are also waiting in groups: list them with --events");
+    }
     if found.len() >= args.limit {
         options
             .warnings
@@ -348,22 +391,7 @@ fn print_list(
 
 async fn all(api: &Api, options: &Options, args: &ListArgs) -> Result<Vec<Execution>, Failure> {
     let path = paths::executions(&options.space);
-    let mut wanted = String::new();
-    if let Some(function) = &args.function {
-        wanted.push_str(&format!("&function={function}"));
-    }
-    if let Some(group) = &args.group {
-        wanted.push_str("&group=");
-        wanted.extend(form_urlencoded::byte_serialize(group.as_bytes()));
-    }
-    if let Some(StatusFilter { status, .. }) = args.status {
-        wanted.push_str(&format!("&status={status}"));
-    }
-    if let Some(since) = args.since {
-        let moment = SystemTime::now().checked_sub(since).unwrap_or(UNIX_EPOCH);
-        let since_1970 = moment.duration_since(UNIX_EPOCH).unwrap_or_default();
-        wanted.push_str(&format!("&since={}", since_1970.as_millis()));
-    }
+    let wanted = args.query();
     let mut found = Vec::new();
     let mut after = None::<ExecutionId>;
     while found.len() < args.limit {

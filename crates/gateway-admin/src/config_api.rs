@@ -45,6 +45,7 @@ mod filter;
 mod findings;
 mod function_check;
 mod functions;
+mod groups;
 mod health;
 mod images;
 mod issuers;
@@ -183,6 +184,9 @@ pub(crate) fn executions() -> OpenApiRouter<Arc<GatewayState>> {
         .routes(routes!(executions::list))
         .routes(routes!(executions::read, executions::cancel))
         .routes(routes!(executions::retry))
+        .routes(routes!(groups::list_events))
+        .routes(routes!(groups::cancel_event))
+        .routes(routes!(groups::cancel))
         .routes(routes!(workflows::resume))
         .routes(routes!(workflows::operations))
         .routes(routes!(workflows::succeed))

@@ -19,7 +19,9 @@ mod selectors;
 const CONTROL_HEADERS: [&str; 4] = ["idempotency-key", "if-match", "if-none-match", "prefer"];
 
 /// The last segments of the `POST` routes that delete or replace data.
-const DESTRUCTIVE_ACTIONS: [&str; 5] = ["delete", "import", "releases", "restore", "rollback"];
+const DESTRUCTIVE_ACTIONS: [&str; 6] = [
+    "cancel", "delete", "import", "releases", "restore", "rollback",
+];
 
 /// Identity providers add parameters of their own to this route.
 const SIGN_IN_CALLBACK: &str = "/api/v1/oidc/callback";

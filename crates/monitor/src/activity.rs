@@ -31,6 +31,8 @@ struct FunctionReport {
     failed_workflows_last_hour: u64,
     placement: Placement,
     queue: Option<QueueDepth>,
+    /// The work that waits in the function's groups, in the whole cluster.
+    groups: Option<QueueDepth>,
 }
 
 impl Monitor {
@@ -74,9 +76,20 @@ impl Monitor {
             let key = (backlog.space.clone(), backlog.function_id.clone());
             functions.entry(key).or_default().queue = Some(QueueDepth {
                 waiting: backlog.waiting,
+                in_groups: 0,
                 running: backlog.leased,
                 oldest_at_ms: unix_ms(backlog.oldest),
                 failing: backlog.is_failing,
+            });
+        }
+        for backlog in &sampled.groups {
+            let key = (backlog.space.clone(), backlog.function_id.clone());
+            functions.entry(key).or_default().groups = Some(QueueDepth {
+                waiting: backlog.waiting,
+                in_groups: backlog.waiting,
+                running: 0,
+                oldest_at_ms: backlog.oldest_at_ms,
+                failing: false,
             });
         }
         NodeReport {
@@ -209,8 +222,11 @@ fn merge_function(key: &FunctionKey, reports: &[(&str, &FunctionReport)]) -> Fun
             .reduce(ResourceUsage::merge),
         queue: all()
             .filter_map(|report| report.queue.clone())
+            // Two nodes report the groups for a moment when one takes over from the other.
+            .chain(all().find_map(|report| report.groups.clone()))
             .reduce(|left, right| QueueDepth {
                 waiting: left.waiting + right.waiting,
+                in_groups: left.in_groups + right.in_groups,
                 running: left.running + right.running,
                 oldest_at_ms: left.oldest_at_ms.min(right.oldest_at_ms),
                 failing: left.failing || right.failing,
@@ -241,6 +257,20 @@ mod tests {
             &[("n1", &earlier), ("n2", &current), ("n3", &current)],
         );
         assert_eq!(merged.usage.unwrap().memory_bytes, 10);
+    }
+
+    #[test]
+    fn work_in_groups_is_added_once() {
+        let key: FunctionKey = ("default".parse().unwrap(), "f".parse().unwrap());
+        let mut part = report(r#"{"waiting":1,"running":0,"oldestAtMs":9}"#);
+        let groups = r#"{"waiting":45,"inGroups":45,"running":0,"oldestAtMs":2}"#;
+        part.groups = serde_json::from_str(groups).unwrap();
+        let merged = merge_function(&key, &[("n1", &part), ("n2", &part)]);
+        let queue = merged.queue.unwrap();
+        assert_eq!(
+            (queue.waiting, queue.in_groups, queue.oldest_at_ms),
+            (47, 45, 2)
+        );
     }
 
     #[test]

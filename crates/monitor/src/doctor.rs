@@ -104,6 +104,17 @@ impl Doctor {
         let mut peers = members.values();
         !peers.any(|member| member.is_alive && member.id < self.args.node_id)
     }
+
+    /// Whether no live node with this feature has a lower ID.
+    pub(crate) fn is_first_node_with(&self, feature: protocol::Feature) -> bool {
+        let members = self.args.members.borrow();
+        !members.values().any(|member| {
+            let mut features = member.state.features.iter();
+            member.is_alive
+                && member.id < self.args.node_id
+                && features.any(|name| name == feature.name())
+        })
+    }
 }
 
 impl Monitor {
@@ -151,6 +162,7 @@ impl Monitor {
         let probed = self.doctor.probe_containers(readiness, &registry);
         let (mut facts, probed) = tokio::join!(Box::pin(facts), probed);
         facts.containers = probed;
+        facts.groups.clone_from(&self.sampled.lock().groups);
         let report = rules::apply(&facts);
         let checks = CHECKS.iter().copied().filter(|check| *check != WORKLOADS);
         export(checks, &report.findings);

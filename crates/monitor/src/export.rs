@@ -3,10 +3,12 @@
 use std::collections::{BTreeMap, HashMap};
 
 use actors::calls::{FUNCTIONS_MAX, FunctionKey, Sample, buckets};
+use background::backlog::GroupBacklog;
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 use queue::backend::Backlog;
 
 use crate::api::Placement;
+use crate::groups;
 
 /// The bounds of the exported buckets, as powers of two of microseconds: 256 µs to 67 s.
 const BOUND_POWERS: [u32; 16] = [8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 22, 24, 26];
@@ -31,6 +33,7 @@ struct Series {
     warm: Gauge,
     frozen: Gauge,
     queued: Gauge,
+    in_groups: Gauge,
     oldest: Gauge,
 }
 
@@ -40,6 +43,7 @@ struct GaugeValues {
     warm: u32,
     frozen: u32,
     queued: usize,
+    in_groups: usize,
     oldest: std::time::Duration,
 }
 
@@ -71,6 +75,7 @@ impl Exporter {
         &mut self,
         placements: &BTreeMap<FunctionKey, Placement>,
         backlogs: &[Backlog],
+        grouped: &[GroupBacklog],
     ) {
         let mut all = HashMap::<_, GaugeValues>::new();
         for (key, placement) in placements {
@@ -88,11 +93,20 @@ impl Exporter {
                     .unwrap_or_default(),
             );
         }
+        for backlog in grouped {
+            let key = (backlog.space.clone(), backlog.function_id.clone());
+            let levels = all.entry(self.register(Some(key))).or_default();
+            let age = groups::age(backlog, support::clock::now_ms());
+            levels.queued += backlog.waiting;
+            levels.in_groups += backlog.waiting;
+            levels.oldest = levels.oldest.max(age);
+        }
         for (key, series) in &self.0 {
             let levels = all.remove(key).unwrap_or_default();
             series.warm.set(levels.warm);
             series.frozen.set(levels.frozen);
             series.queued.set(levels.queued as f64);
+            series.in_groups.set(levels.in_groups as f64);
             series.oldest.set(levels.oldest);
         }
     }
@@ -135,6 +149,7 @@ impl Series {
             warm: gauge!("hearth_function_instances", &with("state", "warm")),
             frozen: gauge!("hearth_function_instances", &with("state", "frozen")),
             queued: gauge!("hearth_function_queued", &labels),
+            in_groups: gauge!("hearth_function_queued_in_groups", &labels),
             oldest: gauge!("hearth_function_queued_oldest_seconds", &labels),
         }
     }
@@ -145,6 +160,33 @@ mod tests {
     use metrics_exporter_prometheus::PrometheusBuilder;
 
     use super::*;
+
+    #[test]
+    fn work_in_groups_is_queued_until_it_has_drained() {
+        let recorder = PrometheusBuilder::new().build_recorder();
+        let mut exporter = Exporter::default();
+        let mut export = |grouped: &[GroupBacklog]| {
+            metrics::with_local_recorder(&recorder, || {
+                exporter.set_gauges(&BTreeMap::new(), &[], grouped);
+            });
+            let text = recorder.handle().render();
+            ["", "_in_groups", "_oldest_seconds"].map(|suffix| {
+                let start = format!("hearth_function_queued{suffix}{{");
+                let line = text.lines().find(|line| line.starts_with(&start)).unwrap();
+                line.rsplit(' ').next().unwrap().to_owned()
+            })
+        };
+        let [queued, in_groups, age] = export(&[GroupBacklog {
+            space: "shop".parse().unwrap(),
+            function_id: "mail".parse().unwrap(),
+            waiting: 136,
+            oldest_at_ms: support::clock::now_ms() - 901_000,
+            oldest_group: None,
+        }]);
+        assert_eq!([queued, in_groups], ["136", "136"]);
+        assert!(age.parse::<f64>().unwrap() > 900.0, "{age}");
+        assert_eq!(export(&[]), ["0", "0", "0"]);
+    }
 
     #[test]
     fn durations_are_a_histogram_that_agrees_with_the_counters() {

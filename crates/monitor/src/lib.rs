@@ -21,6 +21,7 @@ pub mod dead_letters;
 mod doctor;
 mod event_steps;
 mod export;
+mod groups;
 mod history;
 mod live;
 mod logs;

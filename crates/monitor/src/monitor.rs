@@ -6,6 +6,7 @@ use std::time::Duration;
 use actors::Control;
 use actors::calls::{FunctionKey, Sample};
 use background::Emitter;
+use background::backlog::GroupBacklog;
 use parking_lot::Mutex;
 use protocol::{FunctionId, Space};
 use queue::backend::Backlog;
@@ -48,6 +49,8 @@ pub(crate) struct SamplerState {
     pub(crate) history: History,
     pub(crate) unsaved: UnsavedCounts,
     pub(crate) backlogs: Vec<Backlog>,
+    /// The work that waits in the groups of the whole cluster. Empty on all nodes but one.
+    pub(crate) groups: Vec<GroupBacklog>,
 }
 
 /// Saves the last counts when the sampler ends.
@@ -89,7 +92,11 @@ impl Monitor {
 
     /// Moves the node's counts into the history and the metrics, and measures its instances, until the future is dropped.
     pub async fn run_sampler(self: Arc<Self>) {
-        tokio::join!(self.sample_calls(), self.sample_usage());
+        tokio::join!(
+            self.sample_calls(),
+            self.sample_usage(),
+            self.sample_groups()
+        );
     }
 
     async fn sample_calls(&self) {
@@ -113,7 +120,7 @@ impl Monitor {
                 self.control.availability.sample();
                 let placements = self.placements();
                 let mut sampled = self.sampled.lock();
-                exporter.set_gauges(&placements, &sampled.backlogs);
+                exporter.set_gauges(&placements, &sampled.backlogs, &sampled.groups);
                 let registry = self.control.registry.get();
                 let is_registered = |key: &FunctionKey| registry.function(&key.0, &key.1).is_some();
                 sampled.unsaved.retain(is_registered);

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use http::header::{CONNECTION, CONTENT_LENGTH};
 use http::header::{CONTENT_TYPE, HOST, HeaderMap, HeaderName, HeaderValue};
 use http1::{RetryHints, write_field};
-use protocol::invocation::{Headers, is_hop_by_hop};
+use protocol::invocation::{Headers, JobAttempt, is_hop_by_hop};
 use protocol::text::truncate_middle;
 use protocol::time::duration_ms;
 use protocol::{FailureResponse, Function, Invocation, shown_origin};
@@ -65,6 +65,10 @@ impl EventHeaders {
             headers.insert(CONTENT_TYPE, content_type(&invocation.content_type));
         }
         headers.insert(INVOCATION, id);
+        for (name, value) in invocation.job().into_iter().flat_map(JobAttempt::headers) {
+            let value = HeaderValue::try_from(value).expect("a job's headers are visible ASCII");
+            headers.insert(name, value);
+        }
         let trace = &invocation.trace;
         for (name, value) in [(TRACE_PARENT, &trace.parent), (TRACE_STATE, &trace.state)] {
             if let Some(value) = value
@@ -98,6 +102,11 @@ impl EventHeaders {
             write_field(head, "content-type", content_type.as_bytes());
         }
         write_field(head, "x-hearth-invocation", id);
+        if let Some(job) = invocation.job() {
+            for (name, value) in job.headers() {
+                write_field(head, name, value.as_bytes());
+            }
+        }
         let trace = &invocation.trace;
         for (name, value) in [("traceparent", &trace.parent), ("tracestate", &trace.state)] {
             if let Some(value) = value
@@ -210,7 +219,7 @@ const MESSAGE_CHARS_MAX: usize = 512;
 
 #[cfg(test)]
 mod tests {
-    use protocol::invocation::TraceContext;
+    use protocol::invocation::{Chain, TraceContext};
     use protocol::{Deadline, Hop, InvocationId};
 
     use super::*;
@@ -220,6 +229,11 @@ mod tests {
         let record =
             r#"{"space":"default","functionId":"f","type":"process","provider":{"command":["x"]}}"#;
         let events = EventHeaders::new(&serde_json::from_str(record).unwrap());
+        let mut chain = Chain::default();
+        chain.job = Some(JobAttempt {
+            number: 2,
+            group: Some("é".to_owned()),
+        });
         for (content_type, parent, state) in [
             ("application/json", None, None),
             ("text/plain", Some("00-a-b-01"), Some("bad\r\nvalue: x")),
@@ -237,7 +251,7 @@ mod tests {
                 trace: TraceContext {
                     parent: parent.map(str::to_owned),
                     state: state.map(str::to_owned),
-                    chain: None,
+                    chain: Some(chain.clone().into()),
                 },
             };
             let mut written = Vec::new();
@@ -251,6 +265,8 @@ mod tests {
             lines.sort_unstable();
             expected.sort_unstable();
             assert_eq!(lines, expected);
+            assert_eq!(map["x-hearth-attempt"], "2");
+            assert_eq!(map["x-hearth-group"], "%C3%A9");
         }
     }
 }

@@ -90,6 +90,16 @@ impl Delivery {
         matches!(self.origin, Origin::Workflow(_))
     }
 
+    /// Whether this is accepted work that waited in the config store for its group or its delay.
+    fn is_released(&self) -> bool {
+        let was_delayed = matches!(self.origin, Origin::Execution(_)) && self.not_before.is_some();
+        was_delayed
+            || matches!(
+                self.priority,
+                Priority::FirstInGroup | Priority::FurtherInGroup
+            )
+    }
+
     /// Computes [`LeasedDelivery::age`] from the time spent in the queue.
     fn age_after(&self, queued_us: u64) -> Duration {
         let due = self
@@ -104,9 +114,14 @@ impl Delivery {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Priority {
     Normal,
+    /// Released from a group in which no other member is queued or running. Stored as [`Priority::Normal`].
+    FirstInGroup,
     /// An earlier member of the same group is queued or running. These deliveries wait in a separate lane, so that a large
     /// group does not delay the first member of another group.
     FurtherInGroup,
+    /// Becomes a dead letter without an attempt, because its function's groups are full. Stored as
+    /// [`Priority::Normal`].
+    Overflow,
 }
 
 /// What a delivery belongs to.
@@ -382,6 +397,14 @@ pub trait Queue: Send + Sync + fmt::Debug + 'static {
         None
     }
 
+    /// Checks that the storage which the queue shares with the config store has space for new work. Cheap.
+    ///
+    /// # Errors
+    /// [`Error::Full`].
+    fn check_storage(&self) -> Result<(), Error> {
+        Ok(())
+    }
+
     /// Returns the reason if the NATS stream was full and rejected deliveries in the last few minutes. Cheap.
     fn recent_overflow(&self) -> Option<String> {
         None
@@ -392,6 +415,10 @@ pub trait Queue: Send + Sync + fmt::Debug + 'static {
 
     /// Whether this delivery waits on this node. Cheap.
     fn has_waiting(&self, id: DeliveryId) -> bool;
+
+    /// Makes a delivery that waits on this node due now. Returns `false` if it does not wait here. The change is not
+    /// stored, so a crash restores the earlier time. Cheap.
+    fn promote(&self, id: DeliveryId) -> bool;
 
     /// The maximum size of a batch, as measured by [`Delivery::encode`]. Cheap.
     fn batch_bytes_max(&self) -> usize {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::Deadline;
+use super::{Deadline, JobAttempt};
 use crate::application::ReleaseId;
 use crate::id::FunctionId;
 
@@ -28,6 +28,9 @@ pub struct Chain {
     /// The release to which unqualified synchronous calls are pinned. Cleared when a job or event is delivered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<ReleaseId>,
+    /// Set if the invocation runs a job. The calls and events that the job makes do not inherit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job: Option<JobAttempt>,
     /// The deadline of the waiting parent call. Not preserved in queues.
     #[serde(skip)]
     pub caller_deadline: Option<Deadline>,
@@ -112,6 +115,7 @@ impl PartialEq for Chain {
         self.hops == other.hops
             && self.functions == other.functions
             && self.release == other.release
+            && self.job == other.job
     }
 }
 
@@ -136,6 +140,19 @@ mod tests {
             chain = Chain::next_hop(Some(&chain), &id("c"));
         }
         assert_eq!((chain.hops, chain.functions.len()), (102, FUNCTIONS_MAX));
+    }
+
+    #[test]
+    fn job_reaches_a_peer_but_not_nested_calls() {
+        let mut chain = Chain::next_hop(None, &id("a"));
+        chain.job = Some(JobAttempt {
+            number: 3,
+            group: Some("é".to_owned()),
+        });
+        let sent = rmp_serde::to_vec_named(&chain).unwrap();
+        assert_eq!(rmp_serde::from_slice::<Chain>(&sent).unwrap(), chain);
+        assert_eq!(Chain::made_by(Some(&chain), &id("a")).job, None);
+        assert_eq!(Chain::next_hop(Some(&chain), &id("b")).job, None);
     }
 
     #[test]

@@ -50,7 +50,7 @@ const ACTIONS = [
     send: (path) => request('DELETE', path),
     view: () => html`
       <p>Both waiting and running executions are cancelled immediately. They cannot be retried or resumed.</p>
-      <${Field} label="Type the number of executions to confirm" name="typed" inputmode="numeric" required />
+      <${Field} label="Type the number selected to confirm" name="typed" inputmode="numeric" required />
     `,
   },
 ];

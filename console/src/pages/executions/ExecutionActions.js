@@ -1,12 +1,12 @@
 import { DialogButton } from '../../components/DialogButton.js';
 import { request } from '../../lib/api.js';
-import { executionState, hasEnded, hasFailed } from '../../lib/executions.js';
+import { executionState, hasEnded, hasFailed, isInBackoff } from '../../lib/executions.js';
 import { html } from '../../lib/html.js';
 import { pageUrl, spacePath } from '../../lib/paths.js';
 import { LatestNotice, ResumeChoices, resumeOptions } from './ResumeChoices.js';
 
 /**
- * Cancels an execution that has not ended, retries a failed job, or resumes a workflow.
+ * Cancels an execution that has not ended, retries a job, or resumes a workflow.
  * @param {{ execution: Api['ExecutionDetail'], onChanged: () => void }} props
  */
 export function ExecutionActions({ execution, onChanged }) {
@@ -24,6 +24,12 @@ export function ExecutionActions({ execution, onChanged }) {
     const accepted = await request('POST', `${path}/retry`);
     location.assign(pageUrl(space, ['executions', accepted.execution]));
     return 'Queued again, as a new execution.';
+  }
+
+  async function retryNow() {
+    await request('POST', `${path}/retry`);
+    onChanged();
+    return 'The next attempt is due now.';
   }
 
   /** @param {Fields} fields */
@@ -56,7 +62,13 @@ export function ExecutionActions({ execution, onChanged }) {
     `;
   }
   if (!hasEnded(execution)) {
+    const wake = html`
+      <${DialogButton} key="wake" label="Retry now" tone="primary" onSubmit=${retryNow}>
+        <p>The next attempt starts without waiting for the backoff, and counts towards the limit of attempts.</p>
+      <//>
+    `;
     return html`
+      ${isInBackoff(execution) && wake}
       <${DialogButton} key="cancel" label="Cancel execution" tone="danger" onSubmit=${cancel}>
         <p>The execution is cancelled immediately and cannot be retried.</p>
       <//>

@@ -7,7 +7,7 @@ import { Page } from '../../components/Page.js';
 import { Payload } from '../../components/Payload.js';
 import { Pending } from '../../components/Pending.js';
 import { Time } from '../../components/Time.js';
-import { executionState, hasEnded, hasFailed } from '../../lib/executions.js';
+import { executionState, hasEnded, hasFailed, isInBackoff } from '../../lib/executions.js';
 import { html } from '../../lib/html.js';
 import { spacePath } from '../../lib/paths.js';
 import { useResource } from '../../lib/resource.js';
@@ -38,6 +38,7 @@ export function ExecutionPage({ space, id, query }) {
 /** @param {{ execution: Api['ExecutionDetail'], after?: string }} props */
 function Details({ execution, after }) {
   const { space, id, functionId, error, payload, result, retryOf, retriedAs, workflow } = execution;
+  const nextAttemptAtMs = isInBackoff(execution) ? execution.attempts.at(-1)?.nextAttemptAtMs : undefined;
   const facts = {
     Status: html`<span aria-live="polite"><${Badge} state=${executionState(execution)} /></span>`,
     Function: html`<${FunctionLink} space=${space} functionId=${functionId} />`,
@@ -50,6 +51,7 @@ function Details({ execution, after }) {
     [workflow ? 'Invocations' : 'Attempts']: execution.attemptsMade,
     Accepted: html`<${Time} at=${execution.acceptedAtMs} />`,
     'Earliest start': execution.notBeforeMs && html`<${Time} at=${execution.notBeforeMs} />`,
+    'Next attempt': nextAttemptAtMs && html`<${Time} at=${nextAttemptAtMs} />`,
     Finished: execution.endedAtMs && html`<${Time} at=${execution.endedAtMs} />`,
     'Retry of': retryOf && html`<${ExecutionLink} space=${space} id=${retryOf} />`,
     'Retried as': retriedAs && html`<${ExecutionLink} space=${space} id=${retriedAs} />`,

@@ -1,6 +1,6 @@
 // Finds the executions that match a filter, and sends a request for each.
 
-import { ApiError } from '../../lib/api.js';
+import { ApiError, request } from '../../lib/api.js';
 import { spacePath, withQuery } from '../../lib/paths.js';
 import { readBody } from '../../lib/resource.js';
 
@@ -31,6 +31,45 @@ export async function findMatching(space, { functionId, statuses, applies }, sig
     } while (after);
   }
   return [...ids].sort();
+}
+
+/**
+ * Counts the events in the groups of a space, or of one function.
+ * @param {string} space
+ * @param {string | undefined} functionId
+ * @param {AbortSignal} signal
+ */
+export async function countGroupedEvents(space, functionId, signal) {
+  const query = { function: functionId, limit: PAGE_LEN };
+  let count = 0;
+  let after = '';
+  do {
+    /** @type {Api['GroupedEvents']} */
+    const page = await readBody(withQuery(spacePath(space, 'groups', 'events'), { ...query, after }), signal);
+    count += page.events.length;
+    after = page.next ?? '';
+  } while (after);
+  return count;
+}
+
+/**
+ * Has the node cancel the work in groups, which keeps their next members from starting.
+ * @param {string} space
+ * @param {{ function?: string, keepRunning: boolean }} selection
+ * @param {AbortSignal} signal
+ */
+export async function cancelGroups(space, selection, signal) {
+  const cancelled = { executions: /** @type {Set<string>} */ (new Set()), events: 0 };
+  /** @type {string | undefined} */
+  let after;
+  do {
+    /** @type {Api['GroupsCancelled']} */
+    const part = await request('POST', spacePath(space, 'groups', 'cancel'), { ...selection, after });
+    for (const id of part.executions) cancelled.executions.add(id);
+    cancelled.events += part.events;
+    after = part.next ?? undefined;
+  } while (after && !signal.aborted);
+  return cancelled;
 }
 
 /**

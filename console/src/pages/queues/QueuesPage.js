@@ -11,9 +11,10 @@ import { html } from '../../lib/html.js';
 import { useLive } from '../../lib/live.js';
 import { pageUrl, widestPath } from '../../lib/paths.js';
 import { isAdmin } from '../../lib/session.js';
+import { GroupedEvents } from './GroupedEvents.js';
 
 /** @param {Route} route */
-export function QueuesPage({ space }) {
+export function QueuesPage({ space, query }) {
   const live = useLive(widestPath(space));
   const { functions, atMs = 0 } = live.activity ?? {};
   const rows = functions
@@ -28,6 +29,7 @@ export function QueuesPage({ space }) {
         html`<${FunctionBadges} state=${row.failing ? 'failing' : functionState(row)} isPaused=${row.paused} />`,
     },
     { title: 'Waiting', kind: 'number', cell: (row) => formatCount(row.waiting) },
+    { title: 'Of these, in groups', kind: 'number', cell: (row) => formatCount(row.inGroups ?? 0) },
     { title: 'Running', kind: 'number', cell: (row) => formatCount(row.running) },
     { title: 'Oldest entry', kind: 'number', cell: (row) => html`<${Time} at=${row.oldestAtMs} />` },
     { title: 'Age', kind: 'number', cell: (row) => formatDuration(atMs - row.oldestAtMs) },
@@ -41,6 +43,7 @@ export function QueuesPage({ space }) {
           <//>
         <//>
       <//>
+      <${GroupedEvents} space=${space} after=${query.after} />
     <//>
   `;
 }

@@ -96,6 +96,11 @@ fn marks(record: &Record, now: u64) -> Vec<Write> {
     keys.into_iter().map(put).collect()
 }
 
+/// The write that makes any node remove this delivery from its queue. With the token 0, the two kinds of ID are equal.
+pub(crate) fn removal_mark(id: DeliveryId) -> Write {
+    Write::Put(format!("{CANCELLED}{id}/0"), now_ms().to_string().into())
+}
+
 /// Extracts the execution IDs and fencing tokens of new cancellations.
 fn marked(events: Vec<WatchEvent>) -> Vec<(ExecutionId, u32)> {
     let mut marked = Vec::new();

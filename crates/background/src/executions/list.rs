@@ -4,6 +4,7 @@
 use std::cmp::Reverse;
 
 use protocol::execution::Status;
+use protocol::workflow::Workflow;
 use protocol::{Execution, ExecutionId, FunctionId, Space, api};
 
 use super::{EXECUTIONS, Error, Executions, PAGE, Record, delayed, execution_id, key_under, parse};
@@ -19,6 +20,8 @@ pub struct Filter {
     pub status: Option<Status>,
     /// Accepted at this moment or later, in milliseconds since 1970.
     pub since_ms: Option<u64>,
+    /// Only jobs that become a workflow with this name when their group lets them start. They are listed as workflows.
+    pub workflow_name: Option<String>,
 }
 
 impl Executions {
@@ -87,9 +90,17 @@ impl Executions {
             scanned += entries.len();
             after = entries.last().map(|entry| entry.key.clone());
             for entry in &entries {
-                let Some(Record { execution, .. }) = parse(entry) else {
+                let Some(Record {
+                    mut execution,
+                    workflow_name,
+                    ..
+                }) = parse(entry)
+                else {
                     continue;
                 };
+                if filter.workflow_name.is_some() {
+                    execution.workflow = workflow_name.map(unstarted_workflow);
+                }
                 if filter
                     .since_ms
                     .is_some_and(|since| execution.accepted_at_ms < since)
@@ -128,6 +139,19 @@ impl Filter {
             .is_none_or(|id| *id == execution.function_id)
             && (self.group.is_none() || self.group == execution.group)
             && status.is_none_or(|status| status == execution.status)
+            && self.workflow_name.as_ref()
+                == execution.workflow.as_ref().map(|workflow| &workflow.name)
+    }
+}
+
+fn unstarted_workflow(name: String) -> Workflow {
+    Workflow {
+        name,
+        version: None,
+        is_waiting: false,
+        details_removed: false,
+        is_moving: false,
+        move_error: None,
     }
 }
 

@@ -1,16 +1,18 @@
-//! Runs a failed execution again, as a new one with the same payload.
+//! Runs a failed execution again, as a new one with the same payload, or ends the backoff of an unfinished one.
 
 use std::time::Duration;
 
 use actors::invoker::Request;
 use protocol::execution::Status;
 use protocol::invocation::TraceContext;
-use protocol::{ExecutionId, Space};
+use protocol::{ExecutionId, Feature, Space};
 
 use super::{Error, JobContext, Options, not_found, submit};
 
 /// Resubmits a failed or expired execution with the same payload, function, qualifier, callback and group. This is
 /// idempotent: another call returns the same new execution. See [`submit()`] for `age_max` and the result.
+///
+/// A job in backoff instead gets its next attempt now, and keeps its ID and its place in its group.
 ///
 /// # Errors
 /// Returns [`Error::NotFound`], [`Error::NotRetryable`], or any error of [`submit()`].
@@ -23,6 +25,16 @@ pub async fn retry(
     let executions = jobs.executions();
     let stored = executions.read(space, id).await?;
     let failed = stored.ok_or_else(|| not_found(space, id))?.record.execution;
+    if failed.is_in_backoff() {
+        if !jobs.node().cluster_supports(Feature::GroupBacklog) {
+            let why =
+                "it is in backoff, which can be ended only after all nodes are upgraded".to_owned();
+            return Err(Error::NotRetryable { id, why });
+        }
+        // If the backoff has just ended by itself, the attempt has started as requested.
+        let status = executions.end_backoff(space, id).await?;
+        return Ok((id, status));
+    }
     if let Some(new) = failed.retried_as {
         let stored = executions.read(space, new).await?;
         return Ok((new, stored.map(|stored| stored.record.execution.status)));
@@ -30,7 +42,7 @@ pub async fn retry(
     let Some(submitted) = executions.read_payload(&failed).await? else {
         let why = match failed.status {
             Status::Failed | Status::Expired => "its payload is not kept (executions.payloads_len_max, executions.payloads_bytes_max)".to_owned(),
-            status => format!("its status is {status}, expected failed or expired"),
+            status => format!("its status is {status}, expected failed or expired, or a job in backoff"),
         };
         return Err(Error::NotRetryable { id, why });
     };

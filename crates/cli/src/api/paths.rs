@@ -126,6 +126,10 @@ paths! {
     timeline(space: &Space, id: ExecutionId) -> Timeline = execution(space, id) / "operations";
     retry_execution(space: &Space, id: ExecutionId) -> api::Accepted = execution(space, id) / "retry";
     resume_execution(space: &Space, id: ExecutionId) = execution(space, id) / "resume";
+    groups(space: &Space) = space(space) / "groups";
+    cancel_groups(space: &Space) -> api::GroupsCancelled = groups(space) / "cancel";
+    grouped_events(space: &Space) -> api::GroupedEvents = groups(space) / "events";
+    grouped_event(space: &Space, id: &str) -> api::GroupedEvent = grouped_events(space) / id;
     callback(space: &Space, id: &str) = executions(space) / "callbacks" / id;
     complete_callback(space: &Space, id: &str) = callback(space, id) / "succeed";
     fail_callback(space: &Space, id: &str) = callback(space, id) / "fail";

@@ -1,19 +1,25 @@
-//! `hearth execution cancel`: cancels waiting or running executions.
+//! `hearth execution cancel`: cancels waiting or running executions, and events that wait in groups.
+
+use std::collections::HashSet;
+use std::str::FromStr;
+use std::time::SystemTime;
 
 use clap::Args;
 use protocol::execution::Status;
-use protocol::{ExecutionId, Space};
+use protocol::time::unix_ms;
+use protocol::{ExecutionId, Space, api};
 use reqwest::{Method, StatusCode};
 
-use super::each::{self, Outcome, ReportLabels};
-use super::filter::{FilterArgs, print_dry_run};
-use super::{Reference, request_execution};
+use super::each::{self, Done, Outcome, ReportLabels};
+use super::filter::FilterArgs;
+use super::{ListArgs, Reference, events, print_list, request_execution};
 use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
 
-pub(super) const HELP: &str = "You can cancel executions that are accepted, queued, running or waiting. A cancelled execution cannot be retried or resumed.";
+pub(super) const HELP: &str = "You can cancel executions that are accepted, queued, running or waiting. A cancelled execution cannot be retried or resumed. \
+ --all also cancels the events that wait in the selected groups, and starts nothing in those groups while it works.";
 
 const LABELS: ReportLabels = ReportLabels {
     done: "cancelled",
@@ -25,9 +31,10 @@ const UNFINISHED: [Status; 3] = [Status::Accepted, Status::Queued, Status::Runni
 
 #[derive(Debug, Clone, Args)]
 pub struct CancelArgs {
-    /// Execution ID from `invoke --async` or `execution list`, or a workflow's `FUNCTION/NAME`
+    /// Execution ID from `invoke --async` or `execution list`, a workflow's `FUNCTION/NAME`, or an ID from
+    /// `execution list --events`
     #[arg(value_name = "ID", required_unless_present_any = FilterArgs::IDS)]
-    named: Option<Reference>,
+    named: Option<Target>,
 
     #[command(flatten)]
     filter: FilterArgs,
@@ -35,6 +42,18 @@ pub struct CancelArgs {
     /// Confirm --all; without this flag, the matching executions are only counted
     #[arg(long, conflicts_with = "named")]
     yes: bool,
+
+    /// Cancel only the events in groups (requires --all)
+    #[arg(long, conflicts_with_all = ["named", "status"])]
+    events: bool,
+}
+
+/// What a single ID names.
+#[derive(Debug, Clone)]
+enum Target {
+    Execution(Reference),
+    /// An event in a group.
+    Event(String),
 }
 
 impl CancelArgs {
@@ -43,7 +62,18 @@ impl CancelArgs {
     }
 }
 
-/// Cancels the executions that the arguments select.
+impl FromStr for Target {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        if text.contains(':') && !text.contains('/') {
+            return Ok(Self::Event(text.to_owned()));
+        }
+        text.parse().map(Self::Execution)
+    }
+}
+
+/// Cancels the executions and events that the arguments select.
 ///
 /// # Errors
 /// When a request failed, the named execution has ended, `--all` lacks `--yes`, or the user stopped the command.
@@ -53,47 +83,141 @@ pub(super) async fn run(
     args: &CancelArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    if let Some(named) = &args.named {
-        let id = named.resolve(api, options).await?;
-        writeln!(
-            console.err,
-            "cancelling execution {id} in space {}",
-            options.space
-        )?;
-        let response = request_execution(api, options, Method::DELETE, id).await?;
-        if options.json {
-            return Ok(console.json(&response.text())?);
+    let space = &options.space;
+    let (id, response) = match &args.named {
+        None => return cancel_all(api, options, args, console).await,
+        Some(Target::Execution(named)) => {
+            let id = named.resolve(api, options).await?;
+            writeln!(console.err, "cancelling execution {id} in space {space}")?;
+            let response = request_execution(api, options, Method::DELETE, id).await?;
+            (id.to_string(), response)
         }
-        return Ok(console.text(&format!("cancelled {id}"))?);
+        Some(Target::Event(id)) => {
+            writeln!(console.err, "cancelling an event in space {space}")?;
+            let response = api
+                .request(paths::grouped_event(space, id).delete())
+                .await?;
+            (id.clone(), response)
+        }
+    };
+    if options.json {
+        return Ok(console.json(&response.text())?);
     }
-    let found = args.filter.find(api, options, &UNFINISHED, true).await?;
+    Ok(console.text(&format!("cancelled {id}"))?)
+}
+
+async fn cancel_all(
+    api: &Api,
+    options: &Options,
+    args: &CancelArgs,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let space = &options.space;
+    let filter = args.filter.to_list();
+    let statuses = if args.events { &[][..] } else { &UNFINISHED };
+    let found = args.filter.find(api, options, statuses, true).await?;
+    let mut waiting = Vec::new();
+    if filter.may_match_events() {
+        let listed = events::find(api, options, &filter).await?;
+        if listed.is_none() && args.events {
+            return Err(events::unsupported());
+        }
+        waiting = listed.unwrap_or_default();
+    }
+    let and_events = match waiting.len() {
+        0 => String::new(),
+        1 => " and 1 event".to_owned(),
+        len => format!(" and {len} events"),
+    };
+    let count = found.len();
     if args.filter.dry_run {
-        return print_dry_run(found, LABELS.done, options, console);
+        // With `--json`, the output is one list.
+        if args.events || !options.json {
+            events::print(waiting, options, console)?;
+        }
+        if !args.events {
+            print_list(found, options, console)?;
+        }
+        return Ok(writeln!(
+            console.err,
+            "would be cancelled: {count}{and_events}"
+        )?);
     }
-    if !args.yes && !found.is_empty() {
-        let count = found.len();
-        let space = &options.space;
+    if !args.yes && count + waiting.len() > 0 {
         let message = format!(
-            "nothing was cancelled: the filter selects {count} in space {space}, whose work would be lost"
+            "nothing was cancelled: the filter selects {count}{and_events} in space {space}, whose work would be lost"
         );
         let hint = "list them with --dry-run, and confirm with --yes";
         return Err(Failure::new(Exit::Failed, message).hint(hint));
     }
     writeln!(
         console.err,
-        "executions to cancel in space {}: {}",
-        options.space,
-        found.len()
+        "executions to cancel in space {space}: {count}{and_events}"
     )?;
+    let has_groups = !waiting.is_empty() || found.iter().any(|execution| execution.group.is_some());
+    let mut in_groups = api::GroupsCancelled::default();
+    if has_groups && filter.may_match_events() {
+        let cancelling = cancel_groups(api, space, selection(&filter, args.events), &mut in_groups);
+        if let Err(failure) = cancelling.await {
+            let executions = in_groups.executions.len();
+            let events = in_groups.events;
+            return Err(failure.hint(format!(
+                "at least {executions} executions and {events} events were cancelled: repeat the command, or the groups continue in 30 s"
+            )));
+        }
+    }
+    let done: HashSet<_> = in_groups.executions.iter().collect();
     // Newest first: otherwise each cancellation would let the next selected execution start.
-    let ids: Vec<_> = found
-        .into_iter()
-        .rev()
-        .map(|execution| execution.id)
-        .collect();
-    let request = move |id| cancel(api, &options.space, id);
-    let report = each::send_all(LABELS, &ids, request, console.is_watched).await;
+    let ids = found.iter().rev().map(|execution| execution.id);
+    let ids: Vec<_> = ids.filter(|id| !done.contains(id)).collect();
+    let request = move |id| cancel(api, space, id);
+    let mut report = each::send_all(LABELS, &ids, request, console.is_watched).await;
+    let retried_as = None;
+    report.done.extend(
+        in_groups
+            .executions
+            .iter()
+            .map(|&id| Done { id, retried_as }),
+    );
+    report.cancelled_events = in_groups.events;
     report.finish(options, console)
+}
+
+fn selection(filter: &ListArgs, events_only: bool) -> api::CancelGroups {
+    let since = |period| SystemTime::now().checked_sub(period).map_or(0, unix_ms);
+    api::CancelGroups {
+        function: filter.function.clone(),
+        group: filter.group.clone(),
+        since_ms: filter.since.map(since),
+        events_only,
+        keep_running: filter.status.is_some(),
+        after: None,
+    }
+}
+
+/// Has the node cancel the work in groups, which keeps their next members from starting. Adds the results to `total`.
+async fn cancel_groups(
+    api: &Api,
+    space: &Space,
+    mut request: api::CancelGroups,
+    total: &mut api::GroupsCancelled,
+) -> Result<(), Failure> {
+    loop {
+        let response = api
+            .call(paths::cancel_groups(space).post().json(&request))
+            .await?;
+        // An older node has no such route. The caller then cancels each execution.
+        if response.status == StatusCode::NOT_FOUND && request.after.is_none() {
+            return Ok(());
+        }
+        let part: api::GroupsCancelled = response.accept()?.json()?;
+        total.executions.extend(part.executions);
+        total.events += part.events;
+        if part.next.is_none() {
+            return Ok(());
+        }
+        request.after = part.next;
+    }
 }
 
 async fn cancel(api: &Api, space: &Space, id: ExecutionId) -> Result<Outcome, Failure> {

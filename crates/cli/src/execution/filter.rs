@@ -68,11 +68,8 @@ impl FilterArgs {
         let mut found = Vec::new();
         for status in self.statuses(statuses, allows_waiting)? {
             let list = ListArgs {
-                function: self.function.clone(),
-                group: self.group.clone(),
                 status: Some(status),
-                since: self.since,
-                limit: usize::MAX,
+                ..self.to_list()
             };
             found.extend(super::all(api, options, &list).await?);
         }
@@ -87,6 +84,18 @@ impl FilterArgs {
         // An execution whose status changed meanwhile may be in two lists.
         found.dedup_by_key(|execution| execution.id);
         Ok(found)
+    }
+
+    /// The same filters for a listing without a limit.
+    pub(super) fn to_list(&self) -> ListArgs {
+        ListArgs {
+            function: self.function.clone(),
+            group: self.group.clone(),
+            status: self.status,
+            since: self.since,
+            limit: usize::MAX,
+            events: false,
+        }
     }
 
     fn statuses(

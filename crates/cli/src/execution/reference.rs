@@ -37,7 +37,13 @@ impl Reference {
         let name = name_of_key(key);
         let path = paths::executions(space);
         let query = format!("function={function}&name={name}");
-        let page = api.fetch(path.get().query(&query)).await?;
+        let mut page = api.fetch(path.get().query(&query)).await?;
+        // A workflow that waits for its group is searched for among the jobs, which can take several requests.
+        while let Some(after) = page.next.filter(|_| page.executions.is_empty()) {
+            page = api
+                .fetch(path.get().query(&format!("{query}&after={after}")))
+                .await?;
+        }
         // An older node ignores the name, and lists other executions.
         let mut listed = page.executions.into_iter();
         let found = listed.find(|execution| {

@@ -1,6 +1,7 @@
 use crate::testing::{Server, check_ok, parse};
 
 mod filters;
+mod groups;
 mod workflows;
 
 const ID: &str = "01935b9e-7c1a-7000-8000-000000000001";

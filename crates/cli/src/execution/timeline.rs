@@ -182,6 +182,10 @@ fn summary(execution: &Execution, content: &ExecutionContent) -> String {
         ),
         ("status", Some(shown_status(execution).to_owned())),
         ("accepted", Some(format_time(execution.accepted_at_ms))),
+        (
+            "next attempt",
+            execution.next_attempt_at_ms().map(format_time),
+        ),
         ("ended", execution.ended_at_ms.map(format_time)),
         ("input", input.map(|input| one_line(input.value.get()))),
         ("result", result.map(|result| one_line(result.value.get()))),

@@ -102,19 +102,29 @@ impl Page {
             group: self.group,
             status: self.status.as_deref().map(parse_status).transpose()?,
             since_ms: self.since,
+            workflow_name: self.name.clone(),
         };
         let after = self.after.as_deref().map(parse_id).transpose();
         let after = after.map_err(|why| Error::invalid(format!("after: {why}")))?;
-        let page = if let Some(name) = &self.name {
-            check_name(name, &filter)?;
-            let executions = Vec::new();
-            let next = None;
-            api::Executions { executions, next }
-        } else {
-            let executions = shared.emitter.executions();
-            executions.list(space, &filter, after, limit).await?
+        let jobs = shared
+            .emitter
+            .executions()
+            .list(space, &filter, after, limit);
+        let Some(name) = self.name else {
+            return add_to_page(shared, (space, &filter, None), (after, limit), jobs.await?).await;
         };
-        add_to_page(shared, (space, &filter, self.name), (after, limit), page).await
+        check_name(&name, &filter)?;
+        let empty = api::Executions {
+            executions: Vec::new(),
+            next: None,
+        };
+        let started =
+            add_to_page(shared, (space, &filter, Some(name)), (after, limit), empty).await?;
+        if !started.executions.is_empty() {
+            return Ok(started);
+        }
+        // A workflow that waits for its group is still a job, which only a scan can find.
+        Ok(jobs.await?)
     }
 }
 
@@ -209,7 +219,7 @@ pub(super) async fn cancel(
     }))
 }
 
-/// Run a failed or expired execution again, as a new one with the same payload.
+/// Run a failed or expired execution again, as a new one with the same payload, or run a job in backoff now.
 #[utoipa::path(
     post,
     operation_id = "retry_execution",
@@ -217,9 +227,9 @@ pub(super) async fn cancel(
     tag = "executions",
     params(("space" = Space, Path, description = "The space"), ("id" = ExecutionId, Path, description = "The execution's id")),
     responses(
-        (status = 202, description = "The new execution; a repeated request returns the same one", body = Accepted),
+        (status = 202, description = "The new execution; a repeated request returns the same one. A job in backoff keeps its ID", body = Accepted),
         (status = 404, description = "There is no such execution, or its function is gone", body = ErrorBody),
-        (status = 409, description = "The execution has not failed, or its payload is not kept", body = ErrorBody),
+        (status = 409, description = "The execution has not failed and is not in backoff, or its payload is not kept", body = ErrorBody),
     ),
 )]
 pub(super) async fn retry(

@@ -113,6 +113,9 @@ pub struct ResourceUsage {
 pub struct QueueDepth {
     /// Deliveries that wait for their turn, their start time or another attempt.
     pub waiting: usize,
+    /// The part of `waiting` that is behind other work of the same group.
+    #[serde(default)]
+    pub in_groups: usize,
     /// Deliveries in progress.
     pub running: usize,
     /// When the oldest delivery was accepted or redriven, in milliseconds since 1970.

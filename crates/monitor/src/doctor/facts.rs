@@ -9,6 +9,7 @@ use std::time::Duration;
 use actors::availability::FunctionAvailability;
 use actors::calls::FunctionKey;
 use background::PausedFunction;
+use background::backlog::GroupBacklog;
 use catalog::progress::FailedRun;
 use config::Settings;
 use config::etcd::MemberHealth;
@@ -70,6 +71,8 @@ pub(super) struct Facts<'a> {
     pub(super) queue_stats: Stats,
     /// The function with the most deliveries waiting on this node.
     pub(super) largest_backlog: Option<Backlog>,
+    /// The work that waits in the groups of the whole cluster. Empty on all nodes but one.
+    pub(super) groups: Vec<GroupBacklog>,
     pub(super) paused_functions: Vec<PausedFunction>,
     /// The enabled schedules whose last run failed; `None` if the store was not queried or did not respond.
     pub(super) failed_runs: Option<Vec<(Arc<ScheduleRecord>, FailedRun)>>,

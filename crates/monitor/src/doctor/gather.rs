@@ -182,6 +182,7 @@ impl Doctor {
             queue_overflow: emitter.queue().recent_overflow(),
             queue_stats: emitter.queue().stats(),
             largest_backlog: backlogs.into_iter().max_by_key(|backlog| backlog.waiting),
+            groups: Vec::new(),
             paused_functions: emitter.paused_functions(),
             failed_runs,
         }

@@ -62,6 +62,7 @@ where
         events_have_their_bound,
         duplicate_deliveries_are_enqueued_once,
         retried_delivery_returns_after_its_pause,
+        promoted_delivery_is_leased_once,
         waiting_delivery_can_be_cancelled,
         leased_delivery_can_be_cancelled,
         delayed_delivery_waits_for_its_time,
@@ -244,6 +245,24 @@ pub async fn leases_what_was_enqueued_once_and_in_order(queue: &dyn Queue) {
     let stats = queue.stats();
     assert_eq!((stats.waiting, stats.waiting_bytes), (0, 0));
     assert_eq!(stats.leased, 3);
+}
+
+/// A delivery in backoff can be made due. It keeps its attempts, and repeating the request does not duplicate it.
+pub async fn promoted_delivery_is_leased_once(queue: &dyn Queue) {
+    queue.enqueue(deliveries("f", 1)).await.unwrap();
+    let lease = next(queue).await[0].lease;
+    assert!(!queue.promote(lease.id), "it is leased");
+    let retry = Outcome::Retry {
+        after: Duration::from_secs(3_600),
+        counts: true,
+    };
+    queue.settle(&lease, retry).await.unwrap();
+    assert!(queue.lease(MANY).await.unwrap().is_empty());
+    assert!(queue.promote(lease.id) && queue.promote(lease.id));
+    let leased = next(queue).await;
+    assert_eq!((leased.len(), leased[0].attempts), (1, 1));
+    assert!(queue.lease(MANY).await.unwrap().is_empty());
+    assert!(!queue.promote(DeliveryId::random()));
 }
 
 /// The permits of the caller limit the number of leases.

@@ -461,6 +461,15 @@ impl Queue for EmbeddedQueue {
         self.shared.index.lock().lease_table.has_waiting(id)
     }
 
+    fn promote(&self, id: DeliveryId) -> bool {
+        let mut index = self.shared.index.lock();
+        let is_waiting = index.lease_table.promote(id, self.shared.clock.now());
+        if is_waiting {
+            self.shared.changed.notify_one();
+        }
+        is_waiting
+    }
+
     fn batch_bytes_max(&self) -> usize {
         BATCH_BYTES_MAX
     }

@@ -364,6 +364,10 @@ impl Queue for EtcdQueue {
         self.shared.state.lock().stats()
     }
 
+    fn check_storage(&self) -> Result<(), Error> {
+        self.shared.state.lock().check_storage()
+    }
+
     fn problem(&self) -> Option<String> {
         let state = self.shared.state.lock();
         let refusal = state.accepting().err().filter(|_| !state.is_closing);
@@ -380,6 +384,15 @@ impl Queue for EtcdQueue {
 
     fn has_waiting(&self, id: DeliveryId) -> bool {
         self.shared.state.lock().held.lease_table.has_waiting(id)
+    }
+
+    fn promote(&self, id: DeliveryId) -> bool {
+        let mut state = self.shared.state.lock();
+        let is_waiting = state.held.lease_table.promote(id, self.shared.clock.now());
+        if is_waiting {
+            self.shared.changed.notify_one();
+        }
+        is_waiting
     }
 
     fn batch_bytes_max(&self) -> usize {

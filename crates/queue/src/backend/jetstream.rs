@@ -443,6 +443,15 @@ impl Queue for JetStreamQueue {
         self.shared.held.lock().lease_table.has_waiting(id)
     }
 
+    fn promote(&self, id: DeliveryId) -> bool {
+        let mut held = self.shared.held.lock();
+        let is_waiting = held.lease_table.promote(id, self.shared.clock.now());
+        if is_waiting {
+            self.shared.changed.notify_one();
+        }
+        is_waiting
+    }
+
     fn batch_bytes_max(&self) -> usize {
         self.shared.record_bytes_max()
     }

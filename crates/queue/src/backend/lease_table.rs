@@ -420,6 +420,20 @@ impl<K: Clone> LeaseTable<K> {
         entry.is_some_and(|entry| entry.status == Status::Waiting)
     }
 
+    /// Makes a waiting delivery due; false if it does not wait.
+    pub(super) fn promote(&mut self, id: DeliveryId, now: u64) -> bool {
+        let entry = self.entries.get_mut(&id);
+        let Some(entry) = entry.filter(|entry| entry.status == Status::Waiting) else {
+            return false;
+        };
+        if entry.due > now {
+            // Its entry in `paused` no longer matches, and is skipped.
+            entry.due = now;
+            self.lanes.push(&entry.lane, id);
+        }
+        true
+    }
+
     /// The deliveries that wait or are leased, by function.
     pub(super) fn backlogs(&self) -> Vec<Backlog> {
         let is_open = |entry: &&Entry<K>| !matches!(entry.status, Status::Dead(_));

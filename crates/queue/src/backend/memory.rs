@@ -199,6 +199,15 @@ impl Queue for MemoryQueue {
         self.state.lock().table.has_waiting(id)
     }
 
+    fn promote(&self, id: DeliveryId) -> bool {
+        let mut state = self.state.lock();
+        let is_waiting = state.table.promote(id, self.clock.now());
+        if is_waiting {
+            self.changed.notify_one();
+        }
+        is_waiting
+    }
+
     async fn audit(&self) -> Result<Audit, Error> {
         let state = self.state.lock();
         Ok(Audit {

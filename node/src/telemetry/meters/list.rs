@@ -124,12 +124,17 @@ pub const METERS: &[Meter] = &[
     gauge(
         "hearth_function_queued",
         OF_FUNCTION,
-        "waiting and running deliveries in this node's queue",
+        "waiting and running deliveries in this node's queue, plus `hearth_function_queued_in_groups`",
+    ),
+    gauge(
+        "hearth_function_queued_in_groups",
+        OF_FUNCTION,
+        "jobs, events and workflows that wait for their turn in a group; one node reports them for the whole cluster",
     ),
     gauge(
         "hearth_function_queued_oldest_seconds",
         OF_FUNCTION,
-        "age of the function's oldest delivery in this node's queue, including any requested delay",
+        "age of the function's oldest work in `hearth_function_queued`; in the node's queue, this includes any requested delay",
     ),
     counter(
         "hearth_streams_total",
@@ -432,6 +437,11 @@ pub const METERS: &[Meter] = &[
         &[],
         "with `etcd`: bytes that etcd uses; at half of `queue.storage_max`, events are rejected with 503",
     ),
+    gauge(
+        "hearth_queue_etcd_bytes_max",
+        &[],
+        "with `etcd`: the value of `hearth_queue_etcd_bytes` at which events are rejected",
+    ),
     counter(
         "hearth_queue_sessions_lost_total",
         &[],
@@ -445,7 +455,7 @@ pub const METERS: &[Meter] = &[
     counter(
         "hearth_deliveries_ungrouped_total",
         &[],
-        "deliveries of events that were queued out of order, because the store could not add them to their groups",
+        "deliveries of events that could not join their groups, and were rejected or became dead letters",
     ),
     counter(
         "hearth_group_requeues_total",

@@ -3,6 +3,7 @@ use serde_json::{Value, json};
 use crate::testing::{Server, check_ok, parse};
 
 const PATH: &str = "/v1/spaces/default/executions";
+const NO_EVENTS: &str = r#"{"events":[]}"#;
 const REFUNDED: &str = r#"{"errors":[{"message":"step refund ran after the failure"}]}"#;
 
 fn id(number: u8) -> String {
@@ -115,7 +116,9 @@ fn pending_move_is_neither_resumed_nor_an_end() {
 
 #[test]
 fn cancel_by_filter_needs_confirmation() {
-    let server = Server::new(&[("200 OK", &[], &page(&[job(1, "queued")]))]);
+    let jobs = page(&[job(1, "queued")]);
+    let jobs = ("200 OK", &[][..], jobs.as_str());
+    let server = Server::new(&[jobs, jobs, jobs, ("200 OK", &[], NO_EVENTS)]);
     let outcome = server.run("execution cancel --all");
     assert_eq!((outcome.code, changes(&server).len()), (1, 0));
     for text in ["selects 1 in space default", "--yes"] {
@@ -127,6 +130,7 @@ fn cancel_by_filter_needs_confirmation() {
 fn execution_that_ends_before_its_cancellation_is_no_failure() {
     let server = Server::new(&[
         ("200 OK", &[], &page(&[job(2, "queued"), job(1, "queued")])),
+        ("200 OK", &[], NO_EVENTS),
         ("409 Conflict", &[], "{}"),
         ("200 OK", &[], "{}"),
     ]);
@@ -171,11 +175,19 @@ fn group_limits_the_selection_even_if_the_node_ignores_it() {
     let server = Server::new(&[("200 OK", &[], &page(&jobs))]);
     let outcome = server.run("execution list --group a&b");
     assert_eq!(outcome.out.lines().skip(1).count(), 1, "{outcome:?}");
-    assert!(server.request().line.ends_with("&group=a%26b"));
+    assert!(server.requests()[0].line.ends_with("&group=a%26b"));
 
-    let outcome = server.run("execution cancel --all --group a&b --yes");
+    // Such a node also lacks the routes for groups.
+    let server = Server::new(&[
+        ("200 OK", &[], &page(&jobs)),
+        ("404 Not Found", &[], "{}"),
+        ("404 Not Found", &[], "{}"),
+        ("200 OK", &[], "{}"),
+    ]);
+    let outcome = server.run("execution cancel --all --group a&b --status queued --yes");
     check_ok(&outcome, "cancelled: 1\n");
-    assert_eq!(changes(&server), [format!("DELETE {PATH}/{}", id(3))]);
+    assert_eq!(changes(&server)[0], format!("DELETE {PATH}/{}", id(3)));
+    assert_eq!(changes(&server).len(), 2);
     assert!(parse(&format!("execution list --group {}", "a".repeat(129))).is_err());
 }
 

@@ -1,12 +1,27 @@
-//! Rules about the storage limits for delayed executions, groups and idempotency keys.
+//! Rules about stuck groups, and the storage limits for delayed executions, groups and idempotency keys.
 
+use std::time::Duration;
+
+use background::backlog::GroupBacklog;
 use protocol::api::Severity::Warning;
+use protocol::text::truncate_middle;
 
+use super::functions::LISTED_MAX;
 use super::{Outcome, Problem, format_time};
 use crate::doctor::facts::Facts;
+use crate::groups::age;
 
 /// Warns before usage reaches 80%, at which a space's requests can be rejected.
 const WARNING_PERCENT: u64 = 70;
+
+/// Warns before one function has used its share of the storage for groups, which is 60%.
+const GROUPS_WARNING_PERCENT: u64 = 50;
+
+/// Work that has waited in a group for this long is reported, as by the alert `HearthQueueBehind`.
+const WAIT_MAX: Duration = Duration::from_secs(900);
+
+/// The length to which a group name is truncated.
+const NAME_CHARS_MAX: usize = 128;
 
 pub(super) fn delayed(facts: &Facts<'_>) -> Outcome {
     let is_tight = facts.executions.as_ref()?.delayed_percent >= WARNING_PERCENT;
@@ -21,16 +36,50 @@ pub(super) fn delayed(facts: &Facts<'_>) -> Outcome {
 }
 
 pub(super) fn groups(facts: &Facts<'_>) -> Outcome {
-    let is_tight = facts.executions.as_ref()?.grouped_percent >= WARNING_PERCENT;
-    let problem = is_tight.then(|| {
+    let is_tight = facts
+        .executions
+        .as_ref()
+        .map(|capacity| capacity.grouped_percent >= GROUPS_WARNING_PERCENT);
+    let storage = is_tight.unwrap_or_default().then(|| {
         let text = format!(
-            "jobs and events waiting in groups use over {WARNING_PERCENT}% of their storage limit; at 80%, the \
-             spaces that use the most have their jobs rejected and their events delivered out of order"
+            "jobs and events waiting in groups use over {GROUPS_WARNING_PERCENT}% of their storage limit; at 60%, \
+             a single function cannot add more"
         );
-        let remedy = "raise executions.grouped_bytes_max, or run `hearth execution list --status queued` to find what is blocking the groups";
+        let remedy = "raise executions.grouped_bytes_max, or find the backlog on the console's Queues page and fix or cancel it";
         Problem::new(Warning, text, remedy)
     });
-    Some(problem.into_iter().collect())
+    let stuck = facts
+        .groups
+        .iter()
+        .filter_map(|backlog| stuck_group(facts, backlog));
+    let problems: Vec<_> = storage.into_iter().chain(stuck.take(LISTED_MAX)).collect();
+    (is_tight.is_some() || !problems.is_empty()).then_some(problems)
+}
+
+fn stuck_group(facts: &Facts<'_>, backlog: &GroupBacklog) -> Option<Problem> {
+    let space = &backlog.space;
+    let id = &backlog.function_id;
+    // The check of paused functions reports their backlog.
+    let mut paused = facts.paused_functions.iter();
+    if age(backlog, facts.now_ms) < WAIT_MAX
+        || paused.any(|paused| paused.space == *space && paused.function_id == *id)
+    {
+        return None;
+    }
+    let waiting = backlog.waiting;
+    let since = format_time(backlog.oldest_at_ms);
+    let group = backlog.oldest_group.as_deref();
+    let group = group
+        .map(|name| format!(" in group {:?}", truncate_middle(name, NAME_CHARS_MAX)))
+        .unwrap_or_default();
+    let text = format!(
+        "function {id} in space {space} has {waiting} waiting in its groups, the oldest{group} since {since}"
+    );
+    let remedy = format!(
+        "find the work ahead of it with `hearth execution list --function {id} --space {space}`, also with --events, and retry or cancel that"
+    );
+    let problem = Problem::new(Warning, text, remedy);
+    Some(problem.in_space(space).about(format!("function/{id}")))
 }
 
 pub(super) fn idempotency_keys(facts: &Facts<'_>) -> Outcome {

@@ -6,7 +6,7 @@ use super::{Outcome, Problem, format_time};
 use crate::doctor::facts::Facts;
 
 /// The maximum number of functions to report.
-const LISTED_MAX: usize = 20;
+pub(super) const LISTED_MAX: usize = 20;
 
 pub(super) fn paused(facts: &Facts<'_>) -> Outcome {
     let listed = facts.paused_functions.iter().take(LISTED_MAX);
@@ -15,7 +15,9 @@ pub(super) fn paused(facts: &Facts<'_>) -> Outcome {
         let id = &paused.function_id;
         let queued = paused.queued;
         let since = format_time(paused.paused_at_ms);
-        let text = format!("function {id} in space {space} has been paused since {since}, with {queued} waiting in the node's queue");
+        let grouped = facts.groups.iter().find(|backlog| backlog.space == *space && backlog.function_id == *id);
+        let grouped = grouped.map(|backlog| format!(" and {} in its groups", backlog.waiting)).unwrap_or_default();
+        let text = format!("function {id} in space {space} has been paused since {since}, with {queued} waiting in the node's queue{grouped}");
         let remedy = format!("run `hearth function resume {id} --space {space}`");
         let problem = Problem::new(Warning, text, remedy).here(facts);
         problem.in_space(space).about(format!("function/{id}"))

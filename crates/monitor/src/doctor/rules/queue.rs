@@ -87,7 +87,7 @@ fn etcd_storage(facts: &Facts<'_>) -> Option<Problem> {
     };
     let quota = ByteSize::b(quota);
     let text = format!("events and jobs {state} of its quota of {quota} (queue.storage_max)");
-    let remedy = "fix the functions with a backlog, delete dead letters with `hearth dead-letter purge --all`, defragment \
-                  etcd, or raise both etcd's quota and queue.storage_max";
+    let remedy = "fix the functions with a backlog, delete dead letters with `hearth dead-letter purge --all`, cancel \
+                  delayed or grouped work with `hearth execution cancel --all`, defragment etcd, or raise both etcd's quota and queue.storage_max";
     Some(Problem::new(severity, text, remedy).about("etcd"))
 }

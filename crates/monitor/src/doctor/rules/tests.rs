@@ -128,6 +128,7 @@ pub(super) fn healthy(settings: &Settings) -> Facts<'_> {
         queue_stats: ::queue::backend::Stats::default(),
         largest_backlog: None,
         closed_records: Vec::new(),
+        groups: Vec::new(),
         paused_functions: Vec::new(),
         failed_runs: Some(Vec::new()),
     }
@@ -203,7 +204,7 @@ fn tight_room_for_waiting_work_and_evicted_keys_are_warnings() {
     let fill = |facts: &mut Facts<'_>| {
         facts.executions = Some(background::executions::Capacity {
             delayed_percent: 70,
-            grouped_percent: 70,
+            grouped_percent: 50,
             evictions: vec![background::KeyEviction {
                 kind: "events",
                 at_ms: NOW_MS,
@@ -356,6 +357,42 @@ fn paused_function_is_a_warning_with_its_backlog() {
     for text in ["with 12 waiting", "function resume mail --space shop"] {
         check(&by_hand(), pause, "warning paused_functions a", text);
     }
+}
+
+fn backlog_since(oldest_at_ms: u64) -> background::backlog::GroupBacklog {
+    background::backlog::GroupBacklog {
+        space: "shop".parse().unwrap(),
+        function_id: "mail".parse().unwrap(),
+        waiting: 136,
+        oldest_at_ms,
+        oldest_group: Some("a\n".to_owned()),
+    }
+}
+
+#[test]
+fn group_is_a_warning_once_its_work_has_waited_long() {
+    let settings = by_hand();
+    let mut facts = healthy(&settings);
+    facts.groups.push(backlog_since(NOW_MS - 899_000));
+    assert_eq!(apply(&facts).findings, []);
+    let stuck = |facts: &mut Facts<'_>| facts.groups.push(backlog_since(NOW_MS - 900_000));
+    let text = r#"136 waiting in its groups, the oldest in group "a\n""#;
+    check(&settings, stuck, "warning groups -", text);
+}
+
+#[test]
+fn paused_function_reports_its_groups_once() {
+    let pause = |facts: &mut Facts<'_>| {
+        facts.groups.push(backlog_since(NOW_MS - DAY_MS));
+        facts.paused_functions.push(background::PausedFunction {
+            space: "shop".parse().unwrap(),
+            function_id: "mail".parse().unwrap(),
+            paused_at_ms: NOW_MS,
+            queued: 1,
+        });
+    };
+    let text = "1 waiting in the node's queue and 136 in its groups";
+    check(&by_hand(), pause, "warning paused_functions a", text);
 }
 
 #[test]

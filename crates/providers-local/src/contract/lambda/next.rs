@@ -57,6 +57,11 @@ impl NextHead {
             }
         };
         field("Lambda-Runtime-Aws-Request-Id", id.as_str().as_bytes());
+        if let Some(job) = invocation.job() {
+            for (name, value) in job.headers() {
+                field(name, value.as_bytes());
+            }
+        }
         let content_type = match invocation.content_type.as_str() {
             "" => "application/json",
             content_type => content_type,

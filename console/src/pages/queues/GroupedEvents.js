@@ -1,0 +1,60 @@
+import { Card } from '../../components/Card.js';
+import { DialogButton } from '../../components/DialogButton.js';
+import { FunctionLink } from '../../components/FunctionLink.js';
+import { Table } from '../../components/Table.js';
+import { Time } from '../../components/Time.js';
+import { request } from '../../lib/api.js';
+import { plain } from '../../lib/format.js';
+import { html } from '../../lib/html.js';
+import { pageUrl, spacePath, withQuery } from '../../lib/paths.js';
+import { useResource } from '../../lib/resource.js';
+
+const PAGE_LEN = 50;
+
+/**
+ * The events in the groups of a space, each group in the order in which it runs. Shows nothing if there are none.
+ * @param {{ space: string, after?: string }} props
+ */
+export function GroupedEvents({ space, after }) {
+  const path = spacePath(space, 'groups', 'events');
+  /** @type {Resource<Api['GroupedEvents']>} */
+  const list = useResource(withQuery(path, { after, limit: PAGE_LEN }));
+  const { events = [], next } = list.data ?? {};
+  if (!events.length && !next && !after) return null;
+
+  /** @param {string} id */
+  async function cancel(id) {
+    await request('DELETE', spacePath(space, 'groups', 'events', id));
+    list.reload();
+    return 'Cancelled the event.';
+  }
+
+  /** @type {Column<Api['GroupedEvent']>[]} */
+  const columns = [
+    { title: 'Function', cell: (row) => html`<${FunctionLink} space=${space} functionId=${row.functionId} />` },
+    { title: 'Group', cell: (row) => plain(row.group) },
+    { title: 'Type', cell: (row) => plain(row.eventType) },
+    { title: 'Event', kind: 'wide', cell: (row) => plain(row.eventId) },
+    { title: 'Accepted', kind: 'number', cell: (row) => html`<${Time} at=${row.acceptedAtMs} />` },
+    { title: 'Last attempt', kind: 'number', cell: (row) => html`<${Time} at=${row.startedAtMs} />` },
+    {
+      title: 'Actions',
+      cell: (row) => html`
+        <${DialogButton} label="Cancel event" tone="danger" onSubmit=${() => cancel(row.id)}>
+          <p>The event is not delivered to this function again, and the next one in its group may start.</p>
+        <//>
+      `,
+    },
+  ];
+  return html`
+    <${Card} title="Events in the groups of space ${plain(space)}">
+      <${Table} label="Events in groups" columns=${columns} rows=${events} keys=${['id']}>
+        <p class="muted">No events on this page.</p>
+      <//>
+      <p>
+        ${after && html`<a href=${pageUrl(space, ['queues'])}>First page</a> `}
+        ${next && html`<a href=${pageUrl(space, ['queues'], { after: next })}>Next page</a>`}
+      </p>
+    <//>
+  `;
+}

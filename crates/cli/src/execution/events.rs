@@ -1,0 +1,136 @@
+//! Lists the events that wait in groups. They are not executions, but `execution list` and `cancel` include them.
+
+use protocol::api::{GroupedEvent, GroupedEvents};
+use reqwest::StatusCode;
+use url::form_urlencoded;
+
+use super::{ListArgs, PAGE_LEN, format_time};
+use crate::api::{Api, paths};
+use crate::console::Console;
+use crate::failure::{Exit, Failure};
+use crate::options::Options;
+use crate::table::table;
+
+/// `hearth execution list --events`.
+pub(super) async fn list(
+    api: &Api,
+    options: &Options,
+    args: &ListArgs,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let found = find(api, options, args).await?.ok_or_else(unsupported)?;
+    if found.len() >= args.limit {
+        options
+            .warnings
+            .add("there may be more events: raise --limit");
+    }
+    if found.is_empty() && !options.json {
+        let space = &options.space;
+        writeln!(
+            console.err,
+            "no matching events wait in the groups of space {space}"
+        )?;
+    }
+    print(found, options, console)
+}
+
+/// Finds up to `args.limit` events. Returns `None` if the node's version cannot list them.
+pub(super) async fn find(
+    api: &Api,
+    options: &Options,
+    args: &ListArgs,
+) -> Result<Option<Vec<GroupedEvent>>, Failure> {
+    let mut found = Vec::new();
+    let mut after = None;
+    while found.len() < args.limit {
+        let len = (args.limit - found.len()).min(PAGE_LEN);
+        let Some(page) = read_page(api, options, args, after.as_deref(), len).await? else {
+            return Ok(None);
+        };
+        found.extend(page.events);
+        after = page.next;
+        if after.is_none() {
+            break;
+        }
+    }
+    Ok(Some(found))
+}
+
+/// Whether a single request finds a matching event. Errors are ignored, because the result is only a hint.
+pub(super) async fn exist(api: &Api, options: &Options, args: &ListArgs) -> bool {
+    let page = read_page(api, options, args, None, 1).await;
+    matches!(page, Ok(Some(page)) if !page.events.is_empty())
+}
+
+/// Prints events as JSON, or as a table if there are any.
+pub(super) fn print(
+    events: Vec<GroupedEvent>,
+    options: &Options,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    if options.json {
+        let text = serde_json::to_string(&events).expect("events have a JSON form");
+        return Ok(console.json(&text)?);
+    }
+    if events.is_empty() {
+        return Ok(());
+    }
+    let rows = events.into_iter().map(|event| {
+        [
+            event.function_id.to_string(),
+            printable(&event.group),
+            printable(&event.event_type),
+            printable(&event.event_id),
+            format_time(event.accepted_at_ms),
+            event.started_at_ms.map(format_time).unwrap_or_default(),
+            event.id,
+        ]
+    });
+    let heading = [
+        "FUNCTION",
+        "GROUP",
+        "TYPE",
+        "EVENT",
+        "ACCEPTED",
+        "LAST ATTEMPT",
+        "ID",
+    ];
+    Ok(console.text(&table(heading, rows))?)
+}
+
+pub(super) fn unsupported() -> Failure {
+    Failure::new(
+        Exit::Failed,
+        "this node cannot list or cancel the events in groups",
+    )
+    .hint("upgrade the node")
+}
+
+async fn read_page(
+    api: &Api,
+    options: &Options,
+    args: &ListArgs,
+    after: Option<&str>,
+    len: usize,
+) -> Result<Option<GroupedEvents>, Failure> {
+    let filters = ListArgs {
+        status: None,
+        ..args.clone()
+    };
+    let mut query = format!("limit={len}{}", filters.query());
+    if let Some(after) = after {
+        query.push_str("&after=");
+        query.extend(form_urlencoded::byte_serialize(after.as_bytes()));
+    }
+    let path = paths::grouped_events(&options.space);
+    let response = api.call(path.get().query(&query)).await?;
+    if response.status == StatusCode::NOT_FOUND {
+        return Ok(None);
+    }
+    response.accept()?.json().map(Some)
+}
+
+/// Senders choose these texts, so they must not reach the terminal as control characters.
+fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}

@@ -99,6 +99,18 @@ pub const INVOKE: &str = "invoke";
 pub const DEFAULT_DATA_TYPE: &str = "application/octet-stream";
 
 impl Event {
+    /// The `partitionkey` extension, which names the event's group. An empty or null key counts as absent.
+    pub fn partition_key(&self) -> Option<&str> {
+        let attributes = &self.attributes;
+        let json = attributes.json_extensions.get(cloudevents::PARTITION_KEY);
+        let json = json.filter(|json| *json != "null");
+        let key = attributes
+            .extensions
+            .get(cloudevents::PARTITION_KEY)
+            .or(json);
+        key.map(String::as_str).filter(|key| !key.is_empty())
+    }
+
     /// Creates an event with a random ID. `source` is a URI reference.
     pub fn new(
         event_type: impl Into<String>,

@@ -55,10 +55,10 @@ section! {
         #[serde(with = "size")]
         pub delayed_bytes_max: ByteSize = ByteSize::mib(384),
         /// Maximum total size of waiting and running grouped jobs and events in the config store. One space may use up
-        /// to 80% of the capacity that other spaces are not using. Sizes are counted, and the default shrinks, as for
-        /// `delayed_bytes_max`.
+        /// to 80% of the capacity that other spaces are not using, and one function up to 75% of what the space's
+        /// other functions leave of that. Sizes are counted, and the default shrinks, as for `delayed_bytes_max`.
         #[serde(with = "size")]
-        pub grouped_bytes_max: ByteSize = ByteSize::mib(256),
+        pub grouped_bytes_max: ByteSize = ByteSize::mib(384),
         /// Time for which a node tries to store the result of an execution while the config store is unreachable. Afterwards, the attempt counts as interrupted.
         #[serde(with = "humantime_serde")]
         pub record_timeout: Duration = Duration::from_secs(60),
@@ -66,8 +66,8 @@ section! {
 }
 
 impl ExecutionsSettings {
-    /// Scales the default size limits down to a smaller etcd quota. The etcd queue rejects deliveries once half of the
-    /// quota is used, including those that would free the storage of waiting work.
+    /// Scales the default size limits down to a smaller etcd quota. The etcd queue rejects new work once half of the
+    /// quota is used.
     pub(super) fn fit_defaults(&mut self, quota: ByteSize, is_given: impl Fn(&str) -> bool) {
         for (name, bytes_max) in [
             ("delayed_bytes_max", &mut self.delayed_bytes_max),
@@ -101,12 +101,12 @@ mod tests {
         let etcd = "store.etcd.endpoints = ['http://127.0.0.1:1']\ncluster.secret_file = '/secret'";
         let parse = |text: &str| Settings::parse(text, Origin::Default).unwrap();
         for (text, expected_mib) in [
-            (String::new(), (384, 256)),
-            (etcd.to_owned(), (96, 64)),
-            (format!("{etcd}\nqueue.storage_max = '8GiB'"), (384, 256)),
+            (String::new(), (384, 384)),
+            (etcd.to_owned(), (96, 96)),
+            (format!("{etcd}\nqueue.storage_max = '8GiB'"), (384, 384)),
             (
                 format!("{etcd}\nexecutions.delayed_bytes_max = '384MiB'"),
-                (384, 64),
+                (384, 96),
             ),
         ] {
             let sizes = parse(&text).executions;

@@ -11,8 +11,9 @@ use protocol::invocation::{AnswerRule, Chain, RedirectRule, TraceContext};
 use protocol::text::truncate_middle;
 use protocol::{
     Component, Destination, Effect, ErrorCode, Event, Failure, FailureResponse, Function,
-    InvocationId, subscription,
+    InvocationId, Record, subscription,
 };
+use queue::backend::WaitCause;
 use queue::delivery::{FunctionState, RetryOverride};
 use queue::{
     Attempt, Completion as Settled, Deliver, Delivery, DeliveryGuarantee, LeasedDelivery, Origin,
@@ -25,7 +26,7 @@ use crate::callee::{Callee, alias_of, delivery_settings};
 use crate::destinations::{self, CompletionNotice};
 use crate::emit::Emitter;
 use crate::event_log::StepKind;
-use crate::groups::{EventMember, GroupAdmission};
+use crate::groups::{self, EventMember, GroupAdmission, requeue};
 use crate::scheduler::overlap;
 use crate::{content, loops, node, pause, workflows};
 
@@ -180,6 +181,60 @@ impl DeliveryInvoker {
         })
     }
 
+    async fn dispatch(&self, attempt: &Attempt<'_>) -> Result<Settled, Failure> {
+        let emitter = &self.emitter;
+        let leased = attempt.leased;
+        let delivery = &leased.delivery;
+        match delivery.origin {
+            Origin::Execution(id) => {
+                let executions = emitter.executions();
+                executions.check_not_deleted(&delivery.space, &delivery.function_id, id)?;
+                let function = self.callee(delivery)?.current;
+                if let Some(limit) = function.concurrent_per_group() {
+                    let deferring = emitter.executions().defer_to_group(delivery, id, limit);
+                    if Box::pin(deferring).await.map_err(|error| requeue(&error))? {
+                        return Ok(Settled::Void);
+                    }
+                }
+                execution::run(emitter, attempt, id, &function).await
+            }
+            Origin::Workflow(id) => Box::pin(workflows::deliver(emitter, attempt, id)).await,
+            Origin::End(_) => self.deliver_end(attempt).await.map(|()| Settled::Delivered),
+            Origin::Subscription(_) => self.deliver_event(attempt).await,
+        }
+    }
+
+    /// Whether the store confirms that a delivery's function does not exist. This node's registry may merely lag.
+    async fn is_deleted(&self, delivery: &Delivery) -> bool {
+        let key = Function::key_of(delivery.space.as_str(), delivery.function_id.as_str());
+        matches!(self.emitter.executions().store().get(&key).await, Ok(None))
+    }
+
+    /// Marks a function with groups as failing, if this outcome is its fault.
+    async fn record_failure(&self, leased: &LeasedDelivery, outcome: &Outcome) {
+        let delivery = &leased.delivery;
+        let pause = match *outcome {
+            Outcome::Retry {
+                after,
+                counts: true,
+            } => after,
+            Outcome::Wait {
+                at_least,
+                cause: WaitCause::Failing,
+            } => at_least,
+            Outcome::DeadLetter { .. } if !leased.handling.is_overflow => Duration::ZERO,
+            _ => return,
+        };
+        if let Ok(Callee { current, .. }) = self.callee(delivery)
+            && current.concurrent_per_group().is_some()
+        {
+            let failing = &self.emitter.jobs().groups().failing;
+            failing
+                .record_failure(delivery, pause + current.limits().timeout)
+                .await;
+        }
+    }
+
     /// Delivers an event to a subscriber, if its group allows that.
     async fn deliver_event(&self, attempt: &Attempt<'_>) -> Result<Settled, Failure> {
         let delivery = &attempt.leased.delivery;
@@ -189,10 +244,20 @@ impl DeliveryInvoker {
             GroupAdmission::Stale => return Ok(Settled::Void),
             GroupAdmission::Failed(reason) => return Err(*reason),
         };
+        let event = read(delivery)?;
+        if let Some(limit) = self.group_limit(delivery) {
+            let is_deferred = match &member {
+                Some(member) => Box::pin(member.defer(attempt.leased, limit)).await?,
+                None => Box::pin(self.emitter.adopt(attempt.leased, &event)).await?,
+            };
+            if is_deferred {
+                return Ok(Settled::Void);
+            }
+        }
         if let Some(member) = &member {
             member.check_attempts(attempt)?;
         }
-        self.call_and_notify(attempt, read(delivery)?, member.as_deref())
+        self.call_and_notify(attempt, event, member.as_deref())
             .await?;
         overlap::end_run(self.emitter.jobs(), delivery, overlap::RunEnd::Succeeded).await;
         if let Some(member) = member {
@@ -319,6 +384,10 @@ impl Deliver for DeliveryInvoker {
         pause::function_state(&self.emitter.node().registry(), delivery)
     }
 
+    fn group_limit(&self, delivery: &Delivery) -> Option<u32> {
+        groups::limit(self.emitter.node(), &delivery.space, &delivery.function_id)
+    }
+
     async fn failed(
         &self,
         leased: &LeasedDelivery,
@@ -326,6 +395,13 @@ impl Deliver for DeliveryInvoker {
         outcome: Outcome,
     ) -> Outcome {
         let delivery = &leased.delivery;
+        if let Some(after) = groups::postponement(failure) {
+            let counts = false;
+            return Outcome::Retry { after, counts };
+        }
+        if is_call(delivery) {
+            Box::pin(self.record_failure(leased, &outcome)).await;
+        }
         if let Origin::Execution(id) = delivery.origin {
             return execution::failed(&self.emitter, delivery, id, failure, outcome).await;
         }
@@ -383,20 +459,18 @@ impl Deliver for DeliveryInvoker {
 
     async fn deliver(&self, attempt: &Attempt<'_>) -> Result<Settled, Failure> {
         let delivery = &attempt.leased.delivery;
-        match delivery.origin {
-            Origin::Execution(id) => {
-                let function = self.callee(delivery)?.current;
-                execution::run(&self.emitter, attempt, id, &function).await
+        let mut outcome = self.dispatch(attempt).await;
+        match &mut outcome {
+            Ok(Settled::Delivered) if is_call(delivery) => {
+                let failing = &self.emitter.jobs().groups().failing;
+                failing.record_success(delivery).await;
             }
-            Origin::Workflow(id) => {
-                let node = self.emitter.node();
-                let leased = attempt.leased;
-                let functions = workflows::Functions { node, leased };
-                Box::pin(self.emitter.workflows()?.deliver(attempt, id, &functions)).await
+            Err(failure) if failure.code == ErrorCode::FunctionNotFound => {
+                failure.is_last |= Box::pin(self.is_deleted(delivery)).await;
             }
-            Origin::End(_) => self.deliver_end(attempt).await.map(|()| Settled::Delivered),
-            Origin::Subscription(_) => self.deliver_event(attempt).await,
+            _ => {}
         }
+        outcome
     }
 }
 
@@ -428,6 +502,14 @@ impl StartGate for EventGate<'_> {
             _ => Trigger::Event(self.event_type),
         }
     }
+}
+
+/// Whether a delivery is a job or an event.
+fn is_call(delivery: &Delivery) -> bool {
+    matches!(
+        delivery.origin,
+        Origin::Execution(_) | Origin::Subscription(_)
+    )
 }
 
 fn read(delivery: &Delivery) -> Result<Event, Failure> {

@@ -9,6 +9,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use catalog::Registry;
 use config::settings::LambdaSettings;
+use config::store::Transaction;
 use metrics::Counter;
 use plugins::{Hooks, Stage};
 use protocol::event::AwsAccount;
@@ -19,6 +20,7 @@ use tokio::sync::watch;
 use workflows::Workflows;
 
 mod internal;
+mod redrive;
 mod scheduled;
 mod system;
 
@@ -64,13 +66,23 @@ pub struct Emission<'a> {
     pub is_unreadable: bool,
 }
 
+/// What became of the events of a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Emitted {
+    /// No event had a subscriber.
+    Unsubscribed,
+    Queued,
+    /// Some wait in groups, and the receipt was committed with them.
+    Grouped,
+}
+
 /// Why events were not accepted.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A subscriber needs uncompressed data, but the event cannot be decompressed.
     #[error("a subscriber needs uncompressed data, but the event cannot be decompressed")]
     Unreadable,
-    /// The node has not loaded the subscribers yet, or the queue is full.
+    /// The node has not loaded the subscribers yet, the queue is full, or an event cannot join its group.
     #[error(transparent)]
     Failed(#[from] Failure),
 }
@@ -123,15 +135,22 @@ impl Emitter {
         &self.jobs
     }
 
-    /// Queues delayed jobs when they are due, and group members when it is their turn. No timers fire while `paused` is
-    /// true. Never returns.
+    /// Queues delayed jobs when they are due, and group members when it is their turn. Also applies holds, early retries and
+    /// deletions of functions to this node. No timers fire while `paused` is true. Never returns.
     ///
     /// # Cancel safety
     /// Cancel safe: another node, or this one after a restart, completes the work.
     pub async fn run_timers(self: Arc<Self>, paused: watch::Receiver<bool>) {
         let timers = self.jobs.delay_timers();
         let groups = self.jobs.group_dispatcher();
-        tokio::join!(timers.run(&paused), groups.run(&paused));
+        let executions = self.executions();
+        tokio::join!(
+            timers.run(&paused),
+            groups.run(&paused),
+            Box::pin(self.jobs.groups().follow_holds()),
+            Box::pin(executions.follow_wakeups(self.queue())),
+            Box::pin(executions.follow_deletions()),
+        );
     }
 
     /// Enables durable functions.
@@ -214,23 +233,26 @@ impl Emitter {
     /// `space`, or in all spaces if it is `None`. `path` is the decoded request path.
     ///
     /// # Errors
-    /// Fails if the queue is full, or if a subscriber needs uncompressed data and the event cannot be decompressed.
+    /// Fails if the queue is full, if an event cannot join its group, or if a subscriber needs uncompressed data and the
+    /// event cannot be decompressed.
     pub async fn emit(
         &self,
         emissions: &[Emission<'_>],
         space: Option<&Space>,
         path: &str,
     ) -> Result<(), Error> {
-        self.queue_events(emissions, space, path).await.map(|_| ())
+        let emitted = self.queue_events(emissions, space, path, Transaction::default());
+        emitted.await.map(drop)
     }
 
-    /// Like [`Emitter::emit`]; false if no event had a subscriber.
+    /// Like [`Emitter::emit`]. If an event joins a group, `receipt` is committed with it.
     pub(crate) async fn queue_events(
         &self,
         emissions: &[Emission<'_>],
         space: Option<&Space>,
         path: &str,
-    ) -> Result<bool, Error> {
+        receipt: Transaction,
+    ) -> Result<Emitted, Error> {
         let count = emissions.len() as u64;
         self.meters.received.increment(count);
         let registry = loaded(self.node())?;
@@ -238,7 +260,7 @@ impl Emitter {
         let mut grouped = Vec::new();
         let mut unsubscribed = 0;
         let mut steps = Vec::new();
-        for emission in emissions {
+        for (index, emission) in emissions.iter().enumerate() {
             let before = deliveries.len();
             Self::add_deliveries(&registry, emission, space, path, &mut deliveries);
             emission.check_readers(&registry, &deliveries[before..])?;
@@ -249,21 +271,23 @@ impl Emitter {
                 let space = space.cloned().unwrap_or_else(Space::default_space);
                 steps.push(Step::unmatched(emission.event, space));
             }
-            let members = groups::take_grouped(&registry, emission.event, &mut deliveries, before);
-            grouped.extend(members);
+            let event = (index, emission.event);
+            grouped.extend(groups::take_grouped(
+                &registry,
+                event,
+                &mut deliveries,
+                before,
+            ));
         }
         let queue = self.jobs.queue();
-        let queued = if !grouped.is_empty() {
-            Box::pin(
-                self.jobs
-                    .groups()
-                    .enqueue_events(queue, deliveries, grouped),
-            )
-            .await
+        let (emitted, queued) = if !grouped.is_empty() {
+            let groups = self.jobs.groups();
+            let joining = Box::pin(groups.enqueue_events(queue, deliveries, grouped, receipt));
+            (Emitted::Grouped, joining.await)
         } else if !deliveries.is_empty() {
-            queue.enqueue(deliveries).await
+            (Emitted::Queued, queue.enqueue(deliveries).await)
         } else {
-            Ok(())
+            (Emitted::Unsubscribed, Ok(()))
         };
         if let Err(failure) = queued {
             self.meters.dropped.increment(count);
@@ -273,7 +297,7 @@ impl Emitter {
         if unsubscribed > 0 {
             self.meters.processed.increment(unsubscribed);
         }
-        Ok(unsubscribed < count)
+        Ok(emitted)
     }
 
     /// Adds a delivery for each subscriber. The event is encoded lazily, and once for all subscribers that receive the

@@ -2,7 +2,8 @@
 //!
 //! A request claims its key, queues its events, and then marks the key as queued. Only a marked key suppresses a later
 //! request, and a request that finds a claim waits for it. No event is therefore lost. An event is queued twice only if
-//! its node failed to store the mark in time, or never learned whether the queue accepted it.
+//! its node failed to store the mark in time, or never learned whether the queue accepted it. Events in groups are
+//! stored together with the mark, so a retry does not add them again.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use config::Revision;
 use config::store::retry::OUTAGE_BACKOFF;
-use config::store::{Entry, Error as StoreError, Precondition};
+use config::store::{Entry, Error as StoreError, Precondition, Transaction, Write};
 use protocol::time::duration_ms;
 use protocol::{Component, Effect, ErrorCode, Event, Failure, Space, Subscription};
 use serde::{Deserialize, Serialize};
@@ -21,7 +22,7 @@ use support::clock::now_ms;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
-use crate::emit::{self, Emission, Emitter};
+use crate::emit::{self, Emission, Emitted, Emitter};
 use crate::key_retention;
 
 mod sweep;
@@ -138,12 +139,12 @@ impl Emitter {
         let task = tasks.spawn(async move {
             let emissions: Vec<_> = owned.iter().map(OwnedEmission::borrowed).collect();
             let emitted = emitter
-                .queue_events(&emissions, space.as_ref(), &path)
+                .queue_events(&emissions, space.as_ref(), &path, claim.receipt())
                 .await;
-            if matches!(emitted, Ok(true)) {
-                emitter.mark_key_queued(claim).await;
-            } else {
-                emitter.release_key(claim).await;
+            match emitted {
+                Ok(Emitted::Grouped) => {}
+                Ok(Emitted::Queued) => emitter.mark_key_queued(claim).await,
+                Ok(Emitted::Unsubscribed) | Err(_) => emitter.release_key(claim).await,
             }
             emitted.map(|_| ())
         });
@@ -242,6 +243,20 @@ impl EventKey<'_> {
         }
         let space = self.space.map_or(ALL_SPACES, Space::as_str);
         format!("{PREFIX}{space}/{}", hex::encode(hasher.finalize()))
+    }
+}
+
+impl KeyClaim {
+    /// The transaction that marks the key as queued, unless the claim was released or taken over.
+    fn receipt(&self) -> Transaction {
+        let key = &self.store_key;
+        Transaction {
+            preconditions: vec![(key.clone(), Precondition::At(self.revision))],
+            writes: vec![Write::Put(
+                key.clone(),
+                KeyRecord::encode(&self.digest, true),
+            )],
+        }
     }
 }
 

@@ -7,7 +7,7 @@
 //! - `results/<space>/<id>`: the function's result.
 //! - `idempotency/<space>/<function>/<hash>`: the execution for an idempotency key.
 //!
-//! `cancel.rs`, `delayed.rs`, `index.rs` and `payloads.rs` describe further keys.
+//! `backoff.rs`, `cancel.rs`, `delayed.rs`, `index.rs` and `payloads.rs` describe further keys.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -36,10 +36,13 @@ use crate::parked::{DELAYED_AREA, ParkedUsage};
 
 mod accept;
 mod atomic_enqueue;
+mod backoff;
+mod batch;
 mod cancel;
 mod context;
 pub(crate) mod conversion;
 mod delayed;
+mod deleted;
 mod grouped;
 mod index;
 mod list;
@@ -47,6 +50,7 @@ mod maintenance;
 mod notification;
 mod payloads;
 mod recent;
+mod rejoin;
 mod retry;
 mod run;
 mod submit;
@@ -57,6 +61,8 @@ mod tests;
 mod timers;
 
 pub use accept::{Accepted, EnqueueClaim, IdempotencyKey, NewExecution};
+pub use batch::{TOGETHER_MAX, submit_together};
+pub(crate) use cancel::removal_mark;
 pub use context::JobContext;
 pub use list::Filter;
 pub use maintenance::Capacity;
@@ -90,6 +96,7 @@ pub struct Executions {
     untrimmed_bytes: Arc<AtomicU64>,
     delayed_usage: Arc<ParkedUsage>,
     groups: Arc<Groups>,
+    deletions: Arc<deleted::DeletionTimes>,
     /// Notified when this node has stored a timer that is due soon.
     timer_stored: Arc<Notify>,
     /// Set by [`JobContext`], together with `queue`.
@@ -248,6 +255,7 @@ impl Executions {
         Self {
             commits,
             groups: Arc::new(groups),
+            deletions: Arc::default(),
             recent: Arc::default(),
             untrimmed_bytes: Arc::default(),
             delayed_usage: Arc::new(ParkedUsage::new(Arc::clone(&store), DELAYED_AREA)),
@@ -417,21 +425,24 @@ impl Executions {
         }
         let has_ended = record.execution.status.is_end();
         let leaving = record.member.take_if(|_| has_ended);
-        let wakeup = leaving.map(|member| member.leave(&mut writes));
+        let leaving = leaving.map(|member| (member.leave(&mut writes), member));
         let value = record.write();
         writes.push(Write::Put(key, value.clone()));
         let transaction = Transaction {
             preconditions: vec![(read_key, Precondition::At(revision))],
             writes,
         };
-        let committed = self.commits.commit(transaction).await;
+        let committed = match leaving {
+            Some((wakeup, member)) => {
+                let status = record.execution.status;
+                Box::pin(self.commit_leave(&member, status, transaction, wakeup)).await
+            }
+            None => self.commits.commit(transaction).await,
+        };
         if matches!(committed, Err(StoreError::Unavailable { .. })) {
             unconfirmed.push(value);
         }
         let revision = committed?;
-        if let Some(wakeup) = wakeup {
-            self.groups.wake(wakeup);
-        }
         Ok(VersionedRecord { record, revision })
     }
 }

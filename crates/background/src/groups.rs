@@ -15,7 +15,6 @@ use config::store::{
     Error as StoreError, GroupCommit, GroupRead, Precondition, Transaction, Write,
 };
 use config::{Revision, Store};
-use parking_lot::Mutex;
 use protocol::{
     Component, Effect, ErrorCode, ExecutionId, Failure, Function, FunctionId, Record, Space,
 };
@@ -23,27 +22,37 @@ use queue::Delivery;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use support::clock::now_ms;
-use support::failure_log::FailureLog;
 
 use crate::node::Node;
-use crate::parked::{DELAYED_AREA, Parked, ParkedUsage};
+use crate::parked::{DELAYED_AREA, Parked, ParkedUsage, Reservation, Share, charge};
 use crate::quota_queue::QuotaQueue;
 
 mod admission;
 mod advance;
 mod check;
+mod count;
 mod events;
+mod failing;
+mod holds;
+mod members;
+mod rejoin;
 mod sequence;
+mod serial;
 #[cfg(test)]
 mod tests;
 mod timers;
+mod view;
 mod wakeups;
 
-pub(crate) use admission::{EventMember, GroupAdmission};
+pub(crate) use admission::{EventMember, GroupAdmission, requeue};
 pub(crate) use check::MemberState;
 pub(crate) use events::take_grouped;
+use failing::FailingFunctions;
+pub(crate) use members::{Selection, StoredMember, waiting_since_ms};
+pub(crate) use rejoin::{Place, PreparedMember, postponed, postponement};
 pub(crate) use sequence::Position;
 use sequence::Sequence;
+pub(crate) use serial::SerialGroups;
 use timers::Timer;
 pub(crate) use wakeups::Wakeup;
 use wakeups::Wakeups;
@@ -66,8 +75,11 @@ pub(crate) struct Groups {
     bytes_max: u64,
     sequence: Sequence,
     wakeups: Wakeups,
-    /// Throttles the warning about events that could not join their groups.
-    ungrouped: Mutex<FailureLog>,
+    holds: holds::Holds,
+    states: view::GroupStates,
+    first_checks: check::FirstChecks,
+    pub(crate) failing: FailingFunctions,
+    adoptions: rejoin::RecentAdoptions,
 }
 
 /// Queues the members of groups when it is their turn, and replaces lost deliveries.
@@ -166,12 +178,16 @@ impl Groups {
         Self {
             usage: ParkedUsage::new(Arc::clone(&store), AREA),
             reads: GroupRead::new(Arc::clone(&store)),
+            failing: FailingFunctions::new(Arc::clone(&store), commits.clone()),
             store,
             commits,
             bytes_max,
             sequence: Sequence::default(),
             wakeups: Wakeups::default(),
-            ungrouped: Mutex::default(),
+            holds: holds::Holds::default(),
+            states: view::GroupStates::default(),
+            first_checks: check::FirstChecks::default(),
+            adoptions: rejoin::RecentAdoptions::default(),
         }
     }
 
@@ -199,24 +215,43 @@ impl Groups {
         Ok(function.map_or(Some(1), |function| function.concurrent_per_group()))
     }
 
-    /// Reserves storage for a new member's delivery, and returns the transaction that parks it. All but the last part
-    /// of a large delivery are written immediately.
+    /// Reserves storage for a new member's delivery, and returns the transaction that parks it.
     pub(crate) async fn park(
         &self,
         member: &Member,
         encoded: &Bytes,
     ) -> Result<Transaction, Error> {
-        let space = &member.group.space;
-        let parked = member.parked();
-        let bytes_max = self.bytes_max;
-        if !self.usage.reserve(space, &parked, bytes_max).await? {
-            let why = format!(
-                "space {space} has used its share of the {bytes_max} bytes for work in groups (executions.grouped_bytes_max)"
-            );
-            let code = ErrorCode::Overloaded;
-            let store = Component::Store;
-            return Err(Failure::new(code, store, Effect::Refused, why).into());
+        self.reserve(&member.group, charge(member.bytes)).await?;
+        self.upload(member, encoded).await
+    }
+
+    /// Reserves storage for the function of a group.
+    async fn reserve(&self, group: &GroupId, bytes: u64) -> Result<(), Error> {
+        let owner = match self.usage.reserve(self.reservation(group, bytes)).await? {
+            None => return Ok(()),
+            Some(Share::Space) => format!("space {}", group.space),
+            Some(Share::Function) => format!("function {}", group.function_id),
+        };
+        let why = format!(
+            "{owner} has used its share of the {} bytes for work in groups (executions.grouped_bytes_max)",
+            self.bytes_max
+        );
+        let code = ErrorCode::Overloaded;
+        Err(Failure::new(code, Component::Store, Effect::Refused, why).into())
+    }
+
+    fn reservation<'a>(&self, group: &'a GroupId, bytes: u64) -> Reservation<'a> {
+        Reservation {
+            space: &group.space,
+            function_id: Some(&group.function_id),
+            bytes,
+            bytes_max: self.bytes_max,
         }
+    }
+
+    /// Returns the transaction that parks a delivery. All but the last part of a large one are written immediately.
+    async fn upload(&self, member: &Member, encoded: &Bytes) -> Result<Transaction, Error> {
+        let parked = member.parked();
         let mut parts = parked.writes(encoded);
         let mut transaction = Transaction::default();
         transaction.writes.extend(parts.pop());
@@ -282,6 +317,19 @@ impl Groups {
     }
 }
 
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Failed(failure) => failure,
+            Error::Contended(_) | Error::Store(StoreError::Precondition { .. }) => {
+                let code = ErrorCode::Overloaded;
+                Self::new(code, Component::Store, Effect::Refused, error.to_string())
+            }
+            Error::Store(error) => Self::from(&error),
+        }
+    }
+}
+
 impl GroupDispatcher {
     pub(crate) fn new(
         groups: Arc<Groups>,
@@ -303,8 +351,22 @@ impl GroupId {
         Self {
             space: space.clone(),
             function_id: function_id.clone(),
-            hash: hex::encode(&Sha256::digest(name)[..16]),
+            hash: Self::hash_of(name),
         }
+    }
+
+    fn hash_of(name: &str) -> String {
+        hex::encode(&Sha256::digest(name)[..16])
+    }
+
+    /// The group of the member with this key.
+    pub(crate) fn of_member_key(key: &str) -> Option<Self> {
+        let mut segments = key.strip_prefix(PREFIX)?.split('/');
+        Some(Self {
+            space: segments.next()?.parse().ok()?,
+            function_id: segments.next()?.parse().ok()?,
+            hash: segments.next()?.to_owned(),
+        })
     }
 
     fn prefix(&self) -> String {

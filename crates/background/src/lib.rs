@@ -10,6 +10,7 @@
 //!   stores the result. A delayed job waits in the store (`parked.rs`) until `executions/timers.rs` queues it.
 //! - **Groups:** members wait in the store (`groups.rs`). `groups/advance.rs` queues the next ones when a member joins
 //!   or leaves, and `groups/check.rs` replaces lost deliveries.
+//! - **Backlogs:** `backlog.rs` counts, lists and cancels the work in groups.
 //! - **Notifications:** `destinations.rs` queues them, and `destinations/deliver.rs` posts or emits them.
 //! - **Schedules:** `scheduler.rs` claims each due slot in the store, queues its event, and records the progress.
 //! - **SQS:** `sources/leases.rs` picks the polling node, `sources/poller.rs` controls concurrency, and
@@ -31,6 +32,7 @@
 //! - The top-level modules form no import cycle, so each can be read without those above it. In particular, `emit`
 //!   builds on `executions`, which builds on `groups`.
 
+pub mod backlog;
 mod callee;
 pub mod content;
 mod deliver;
@@ -44,6 +46,7 @@ mod fixtures;
 mod groups;
 mod key_retention;
 mod loops;
+mod mirror;
 mod node;
 mod parked;
 mod pause;

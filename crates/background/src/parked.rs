@@ -74,6 +74,27 @@ pub(crate) struct ParkedUsage {
     counts: Mutex<Option<Counts>>,
 }
 
+/// A request for storage.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Reservation<'a> {
+    pub(crate) space: &'a Space,
+    /// Set if the function's own share applies, besides that of its space.
+    pub(crate) function_id: Option<&'a FunctionId>,
+    /// The sum of [`charge`] over the deliveries.
+    pub(crate) bytes: u64,
+    /// The capacity of the area.
+    pub(crate) bytes_max: u64,
+}
+
+/// The share of an area that a reservation would exceed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Share {
+    /// 80% of the capacity that other spaces leave unused.
+    Space,
+    /// 75% of what the other functions of the space leave of its share.
+    Function,
+}
+
 /// The usage in bytes at one time, with what this node has reserved since.
 #[derive(Debug)]
 struct Counts {
@@ -84,6 +105,8 @@ struct Counts {
     /// The part of the total that this node has reserved.
     added: u64,
     spaces: HashMap<Space, u64>,
+    /// Counted only in spaces that have used most of their share.
+    functions: HashMap<(Space, FunctionId), u64>,
 }
 
 impl Parked {
@@ -141,19 +164,10 @@ impl Parked {
 
     fn keys(&self) -> Vec<String> {
         let Self { area, path, .. } = self;
-        let classes = self.classes().enumerate();
+        let classes = classes(self.bytes).enumerate();
         classes
             .map(|(number, class)| format!("{PREFIX}{area}/{class}/{path}/{number}"))
             .collect()
-    }
-
-    /// The class of each part.
-    fn classes(&self) -> impl Iterator<Item = u32> + use<> {
-        let bytes = self.bytes;
-        (0..bytes).step_by(PART_BYTES).map(move |start| {
-            let size = (bytes - start).min(PART_BYTES);
-            size.next_power_of_two().ilog2().max(*CLASSES.start())
-        })
     }
 }
 
@@ -167,30 +181,29 @@ impl ParkedUsage {
         }
     }
 
-    /// Reserves storage for a delivery. Returns `false` if its space would exceed 80% of the capacity that other spaces
-    /// leave unused, so that no space can fill the area.
+    /// Reserves storage, or returns the share that is used up. Counts again before it gives up, because storage may
+    /// have been freed since the last count.
     pub(crate) async fn reserve(
         &self,
-        space: &Space,
-        parked: &Parked,
-        bytes_max: u64,
-    ) -> Result<bool, StoreError> {
-        let bytes: u64 = parked.classes().map(room).sum();
-        let reserving = async {
-            if self.try_reserve(space, bytes, bytes_max, None).await? {
-                return Ok(true);
+        reservation: Reservation<'_>,
+    ) -> Result<Option<Share>, StoreError> {
+        within_timeout(async {
+            if self.try_reserve(reservation, None).await?.is_none() {
+                return Ok(None);
             }
-            // Storage may have been freed since the last count.
             let refused_at = Some(Instant::now());
             sleep(RECOUNT_PAUSE).await;
-            self.try_reserve(space, bytes, bytes_max, refused_at).await
-        };
-        timeout(COUNT_TIMEOUT, reserving).await.unwrap_or_else(|_| {
-            Err(StoreError::Unavailable {
-                why: "timed out measuring the storage used by delayed or grouped work".to_owned(),
-                effect: Effect::Refused,
-            })
+            self.try_reserve(reservation, refused_at).await
         })
+        .await
+    }
+
+    /// Like [`ParkedUsage::reserve`], but relies on the cached counts.
+    pub(crate) async fn reserve_without_recount(
+        &self,
+        reservation: Reservation<'_>,
+    ) -> Result<Option<Share>, StoreError> {
+        within_timeout(self.try_reserve(reservation, None)).await
     }
 
     /// The bytes that all spaces use.
@@ -210,11 +223,15 @@ impl ParkedUsage {
 
     async fn try_reserve(
         &self,
-        space: &Space,
-        bytes: u64,
-        bytes_max: u64,
+        reservation: Reservation<'_>,
         counted_after: Option<Instant>,
-    ) -> Result<bool, StoreError> {
+    ) -> Result<Option<Share>, StoreError> {
+        let Reservation {
+            space,
+            function_id,
+            bytes,
+            bytes_max,
+        } = reservation;
         let mut known = self.counts.lock().await;
         let current = known.take().filter(|counts| {
             let age_max = if counts.total < bytes_max / 2 && counts.added < bytes_max / 100 {
@@ -234,15 +251,33 @@ impl ParkedUsage {
             let (own, _) = self.count(counts.classes.clone(), &path).await?;
             counts.spaces.insert(space.clone(), own);
         }
-        let own = counts.spaces.entry(space.clone()).or_default();
-        let left = bytes_max.saturating_sub(counts.total.saturating_sub(*own));
-        if *own + bytes > left - left / 5 {
-            return Ok(false);
+        let of_space = counts.spaces.entry(space.clone()).or_default();
+        let left = bytes_max.saturating_sub(counts.total.saturating_sub(*of_space));
+        let space_share = left - left / 5;
+        if *of_space + bytes > space_share {
+            return Ok(Some(Share::Space));
         }
-        *own += bytes;
+        if let Some(function_id) = function_id {
+            let key = (space.clone(), function_id.clone());
+            // Below this, no function of the space can exceed its share.
+            let is_tight = *of_space + bytes > function_share(space_share);
+            if is_tight && !counts.functions.contains_key(&key) {
+                let path = format!("{space}/{function_id}/");
+                let (own, _) = self.count(CLASSES.collect(), &path).await?;
+                counts.functions.insert(key.clone(), own);
+            }
+            if let Some(own) = counts.functions.get_mut(&key) {
+                let of_others = of_space.saturating_sub(*own);
+                if *own + bytes > function_share(space_share.saturating_sub(of_others)) {
+                    return Ok(Some(Share::Function));
+                }
+                *own += bytes;
+            }
+        }
+        *of_space += bytes;
         counts.total += bytes;
         counts.added += bytes;
-        Ok(true)
+        Ok(None)
     }
 
     async fn count_all(&self) -> Result<Counts, StoreError> {
@@ -254,6 +289,7 @@ impl ParkedUsage {
             total,
             added: 0,
             spaces: HashMap::new(),
+            functions: HashMap::new(),
         })
     }
 
@@ -287,6 +323,34 @@ pub(crate) fn check_size(bytes: usize, batch_max: usize) -> Result<(), Failure> 
     let code = ErrorCode::PayloadTooLarge;
     let queue = Component::Queue;
     Err(Failure::new(code, queue, Effect::Refused, why))
+}
+
+/// The bytes that a delivery with this encoded size counts towards the limits.
+pub(crate) fn charge(bytes: usize) -> u64 {
+    classes(bytes).map(room).sum()
+}
+
+/// The class of each part of a delivery with this encoded size.
+fn classes(bytes: usize) -> impl Iterator<Item = u32> {
+    (0..bytes).step_by(PART_BYTES).map(move |start| {
+        let size = (bytes - start).min(PART_BYTES);
+        size.next_power_of_two().ilog2().max(*CLASSES.start())
+    })
+}
+
+fn function_share(available: u64) -> u64 {
+    available - available / 4
+}
+
+async fn within_timeout<T>(
+    counting: impl Future<Output = Result<T, StoreError>>,
+) -> Result<T, StoreError> {
+    timeout(COUNT_TIMEOUT, counting).await.unwrap_or_else(|_| {
+        Err(StoreError::Unavailable {
+            why: "timed out measuring the storage used by delayed or grouped work".to_owned(),
+            effect: Effect::Refused,
+        })
+    })
 }
 
 /// The bytes charged for a part of this size class.

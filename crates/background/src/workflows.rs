@@ -7,21 +7,23 @@ use protocol::destination::QueuedNotification;
 use protocol::event::cloudevents::PARTITION_KEY;
 use protocol::execution::check_group;
 use protocol::workflow::hashed_name;
-use protocol::{Effect, Event, Failure};
-use queue::{Delivery, LeasedDelivery};
+use protocol::{Effect, Event, ExecutionId, Failure};
+use queue::{Attempt, Completion, Delivery, LeasedDelivery};
 use workflows::{CompletionOptions, EndHook, EndedWorkflow, Error, Head, StartOptions};
 
 use crate::callee::{Callee, alias_of};
 use crate::destinations;
 use crate::emit::Emitter;
-use crate::groups::EventMember;
+use crate::groups::{EventMember, requeue};
 use crate::node::{Node, admit};
 use crate::scheduler::overlap;
 
+mod grouped;
+
 /// Calls functions for the delivery of a workflow.
-pub(crate) struct Functions<'a> {
-    pub(crate) node: &'a dyn Node,
-    pub(crate) leased: &'a LeasedDelivery,
+struct Functions<'a> {
+    node: &'a dyn Node,
+    leased: &'a LeasedDelivery,
 }
 
 #[boxed_async]
@@ -45,16 +47,39 @@ impl EndHook for Emitter {
     }
 
     async fn run(&self, ended: EndedWorkflow) -> Result<Vec<QueuedNotification>, Failure> {
-        // When a resumed workflow finishes again, it has already left its group.
         if let Some(member) = ended.head.notify().member {
-            let left = self.jobs().groups().leave(&member).await;
-            left.map_err(|error| Failure {
-                effect: Effect::Refused,
-                ..Failure::from(&error)
-            })?;
+            self.leave_group(&member).await?;
         }
         destinations::workflow::notify_end(self, ended).await
     }
+
+    async fn leave_group(&self, member_key: &str) -> Result<(), Failure> {
+        let left = self.jobs().groups().leave(member_key).await;
+        left.map_err(|error| requeue(&error))
+    }
+}
+
+/// Runs the due work of a workflow, unless it must wait for its group.
+///
+/// # Errors
+/// Fails if the store fails, or the function has no free slot.
+pub(crate) async fn deliver(
+    emitter: &Emitter,
+    attempt: &Attempt<'_>,
+    id: ExecutionId,
+) -> Result<Completion, Failure> {
+    let leased = attempt.leased;
+    if leased.delivery.group_ticket.is_some() {
+        Box::pin(grouped::take_turn(emitter, leased, id)).await?;
+        return Ok(Completion::Void);
+    }
+    let is_new = leased.delivery.ordinal == Delivery::NEW_WORKFLOW;
+    if is_new && Box::pin(grouped::adopt(emitter, &leased.delivery, id)).await? {
+        return Ok(Completion::Void);
+    }
+    let node = emitter.node();
+    let functions = Functions { node, leased };
+    emitter.workflows()?.deliver(attempt, id, &functions).await
 }
 
 /// Starts exactly one workflow for an event, however often the event is delivered or emitted. The workflow takes over
@@ -103,6 +128,11 @@ pub(crate) async fn start(
     // Otherwise an earlier copy of the event has started the workflow.
     if let Some(member) = member.filter(|member| head.notify().member == Some(member.key())) {
         member.hand_over(id).await?;
+        // The event may have been cancelled while its workflow was being stored.
+        let is_member = emitter.jobs().groups().has_member(&member.key()).await;
+        if is_member.is_ok_and(|is_member| !is_member) {
+            Box::pin(emitter.stop_workflow(&request.space, id)).await?;
+        }
     }
     let extended = overlap::extend_run(emitter.jobs(), delivery, id).await;
     extended.map_err(|error| Failure {

@@ -1,10 +1,12 @@
-//! Sends one request per ID with bounded concurrency, stopping at the first failure or Ctrl-C.
+//! Sends one request per item with bounded concurrency, stopping at the first failure or Ctrl-C.
 
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::hash::Hash;
 use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::stream::FuturesOrdered;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep_until};
@@ -22,7 +24,7 @@ const QUIET_COUNT_MAX: usize = 500;
 
 /// The outcome of a batch of requests.
 pub(crate) struct BatchOutcome<T> {
-    /// The results of the requests that did not fail, in the order of the IDs.
+    /// The results of the requests that did not fail, in the order of the items.
     pub(crate) outcomes: Vec<T>,
     /// Number of requests that never received a response.
     pub(crate) open: usize,
@@ -31,16 +33,31 @@ pub(crate) struct BatchOutcome<T> {
     pub(crate) is_stopped: bool,
 }
 
-/// Sends a request for each ID, in order, until `stop` resolves.
-pub(crate) async fn send_all<'a, Id, T, Request>(
-    ids: &'a [Id],
-    request: impl Fn(&'a Id) -> Request,
+/// Sends a request for each item until `stop` resolves. Items of the same group are sent one at a time and in order, so
+/// that the node accepts them in that order.
+pub(crate) async fn send_all<'a, Item, Group, T, Request>(
+    items: &'a [Item],
+    group_of: impl Fn(&'a Item) -> Option<Group>,
+    request: impl Fn(&'a Item) -> Request,
     bar: &ProgressBar,
     stop: impl Future<Output = ()>,
 ) -> BatchOutcome<T>
 where
+    Group: Eq + Hash,
     Request: Future<Output = Result<T, Failure>>,
 {
+    let mut ready = BTreeSet::new();
+    let mut successors = HashMap::new();
+    let mut last_of_group = HashMap::new();
+    for (index, item) in items.iter().enumerate() {
+        if let Some(previous) = group_of(item).and_then(|group| last_of_group.insert(group, index))
+        {
+            successors.insert(previous, index);
+        } else {
+            ready.insert(index);
+        }
+    }
+    let mut outcomes = BTreeMap::new();
     let mut tally = BatchOutcome {
         outcomes: Vec::new(),
         open: 0,
@@ -49,22 +66,26 @@ where
     };
     let mut stop = pin!(stop);
     let mut deadline = None;
-    let mut waiting = ids.iter();
-    let mut in_flight = FuturesOrdered::new();
+    let mut in_flight = FuturesUnordered::new();
     loop {
         while in_flight.len() < CONCURRENCY && deadline.is_none() {
-            let Some(id) = waiting.next() else { break };
-            in_flight.push_back(request(id));
+            let Some(index) = ready.pop_first() else {
+                break;
+            };
+            in_flight.push(request(&items[index]).map(move |ended| (index, ended)));
         }
         if in_flight.is_empty() {
-            return tally;
+            break;
         }
         tokio::select! {
             biased;
-            Some(ended) = in_flight.next() => {
+            Some((index, ended)) = in_flight.next() => {
                 bar.inc(1);
                 match ended {
-                    Ok(outcome) => tally.outcomes.push(outcome),
+                    Ok(outcome) => {
+                        outcomes.insert(index, outcome);
+                        ready.extend(successors.remove(&index));
+                    }
                     Err(failure) => {
                         tally.failure.get_or_insert(failure);
                         deadline.get_or_insert_with(|| Instant::now() + STOP_TIME);
@@ -77,10 +98,12 @@ where
             }
             () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
                 tally.open = in_flight.len();
-                return tally;
+                break;
             }
         }
     }
+    tally.outcomes.extend(outcomes.into_values());
+    tally
 }
 
 /// Resolves on Ctrl-C. The handler is installed by this call; before it, Ctrl-C silently kills the process.
@@ -105,4 +128,53 @@ pub(crate) fn progress_bar(label: &'static str, count: usize, is_watched: bool) 
     ProgressBar::with_draw_target(Some(count as u64), ProgressDrawTarget::stderr())
         .with_style(style.progress_chars("=> "))
         .with_message(label)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+    use std::future::pending;
+
+    use super::*;
+    use crate::failure::Exit;
+
+    /// Sends `(group, number)` items whose earlier requests take longer. Returns them in the order of their responses.
+    async fn send(items: &[(Option<char>, u64)], failing: u64) -> (Vec<u64>, BatchOutcome<u64>) {
+        let answered = RefCell::new(Vec::new());
+        let log = &answered;
+        let request = |&(_, number): &(Option<char>, u64)| async move {
+            for _ in number..10 {
+                tokio::task::yield_now().await;
+            }
+            log.borrow_mut().push(number);
+            if number == failing {
+                return Err(Failure::new(Exit::Failed, "rejected"));
+            }
+            Ok(number)
+        };
+        let bar = ProgressBar::hidden();
+        let tally = send_all(items, |item| item.0, request, &bar, pending()).await;
+        (answered.take(), tally)
+    }
+
+    #[tokio::test]
+    async fn group_is_sent_in_order_while_other_items_overtake_it() {
+        let items = [
+            (Some('a'), 1),
+            (Some('a'), 2),
+            (None, 3),
+            (Some('b'), 8),
+            (Some('a'), 9),
+        ];
+        let (answered, tally) = send(&items, 0).await;
+        assert_eq!(answered, [8, 3, 1, 2, 9]);
+        assert_eq!(tally.outcomes, [1, 2, 3, 8, 9]);
+    }
+
+    #[tokio::test]
+    async fn nothing_overtakes_a_failed_request_of_its_group() {
+        let (answered, tally) = send(&[(Some('a'), 1), (Some('a'), 2), (Some('a'), 3)], 2).await;
+        assert_eq!(answered, [1, 2]);
+        assert!(tally.failure.is_some());
+    }
 }

@@ -12,6 +12,7 @@ use catalog::applications::{Deploy, ReleaseRequest};
 use futures_util::FutureExt;
 use gateway_core::{Error, GatewayState};
 use protocol::application::{ReleaseId, ReleasePlan};
+use protocol::{FunctionId, Space};
 
 use self::audit::OpenReleases;
 pub use self::audit::audit_name;
@@ -57,17 +58,37 @@ pub(crate) async fn start(
     request: ReleaseRequest,
 ) -> Result<ReleasePlan, Error> {
     let releases = shared.releases().on_behalf_of(caller);
-    let (plan, deploy) = releases.begin(&request).boxed().await?;
+    let (mut plan, deploy) = releases.begin(&request).boxed().await?;
     if let Some((deploy, release)) = deploy.zip(plan.release.as_ref()) {
         let id = ReleaseId {
-            space: request.space,
+            space: request.space.clone(),
             application: request.name,
             number: release.number,
         };
         let job = run(NodeVerifier(Arc::clone(shared)), deploy, id);
         shared.tasks.spawn(job.boxed());
     }
+    for id in &plan.lifted_group_limits {
+        let warning = lifted_limit_warning(shared, &request.space, id).boxed();
+        plan.warnings.extend(warning.await);
+    }
     Ok(plan)
+}
+
+/// The warning for a change that lifts a function's limit per group, unless its groups have no backlog.
+pub(crate) async fn lifted_limit_warning(
+    shared: &GatewayState,
+    space: &Space,
+    id: &FunctionId,
+) -> Option<String> {
+    let waiting = match shared.emitter.group_backlog(space, id).await {
+        Ok(0) => return None,
+        Ok(count) => count.to_string(),
+        Err(_) => "could not be counted".to_owned(),
+    };
+    Some(format!(
+        "this change lifts delivery.concurrentPerGroup of function {id}, so the work that waits in its groups ({waiting}) will run concurrently and out of order"
+    ))
 }
 
 async fn run(verifier: NodeVerifier, deploy: Deploy, id: ReleaseId) {

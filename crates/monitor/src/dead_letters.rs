@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use protocol::Space;
 use protocol::time::unix_ms;
+use protocol::{Failure, Space};
 use queue::DlqEntry;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -139,9 +139,13 @@ impl Monitor {
         // Collect all IDs first, so that a delivery that fails again immediately is not redriven twice.
         let mut ids = Vec::new();
         let error = self
-            .scan(selection, |entry| ids.push(entry.delivery.id))
+            .scan(selection, |entry| {
+                ids.push((summary(entry).accepted_at_ms, entry.delivery.id))
+            })
             .await
             .err();
+        // Events join their groups again in the order in which they were accepted.
+        ids.sort_by_key(|(accepted_at_ms, _)| *accepted_at_ms);
         let mut result = DeadLettersChanged {
             changed: 0,
             remaining: ids.len(),
@@ -149,10 +153,10 @@ impl Monitor {
         };
         let queue = self.emitter.queue();
         let until = Instant::now() + TIME_MAX;
-        for id in ids.into_iter().take_while(|_| Instant::now() < until) {
+        for (_, id) in ids.into_iter().take_while(|_| Instant::now() < until) {
             let outcome = match change {
-                Change::Redrive => queue.redrive(id).await,
-                Change::Delete => queue.purge(id).await,
+                Change::Redrive => Box::pin(self.emitter.redrive(id)).await,
+                Change::Delete => queue.purge(id).await.map_err(|error| Failure::from(&error)),
             };
             match outcome {
                 Ok(is_changed) => result.changed += usize::from(is_changed),

@@ -80,6 +80,12 @@ pub trait Deliver: Send + Sync + fmt::Debug + 'static {
         FunctionState::Active
     }
 
+    /// The function's limit of concurrent work per group. An attempt does not start if this changes while it waits for
+    /// a slot. Runs twice for every delivery, so it must be cheap.
+    fn group_limit(&self, _delivery: &Delivery) -> Option<u32> {
+        None
+    }
+
     /// Records a failed attempt before the delivery is settled. Returns the outcome to settle it with.
     async fn failed(
         &self,

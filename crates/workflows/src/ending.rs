@@ -4,7 +4,7 @@ use protocol::Qualifier;
 use protocol::destination::QueuedNotification;
 use serde::{Deserialize, Serialize};
 
-use crate::Head;
+use crate::{Head, Status};
 
 /// How long a delivery's claim on the hook lasts. Shorter than the delay before a timer is requeued.
 const CLAIM_MS: u64 = 15_000;
@@ -24,7 +24,7 @@ pub struct CompletionOptions {
     /// The name of its group.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
-    /// The key of the workflow's group membership, which it holds until it first finishes.
+    /// The key of the workflow's group membership, which it keeps until it finishes. A resume replaces it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub member: Option<String>,
 }
@@ -43,6 +43,9 @@ pub(crate) struct Ending {
     /// The notifications queued for the latest completion.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) told: Vec<QueuedNotification>,
+    /// Since when the workflow waits for its turn in its group. Earlier versions drop this field, and run the workflow.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) held_at_ms: Option<u64>,
 }
 
 impl Ending {
@@ -82,6 +85,34 @@ impl Head {
         ending
             .map(|ending| ending.notify.clone())
             .unwrap_or_default()
+    }
+
+    /// Whether the workflow has neither been invoked nor joined a group.
+    pub fn is_unstarted_outside_group(&self) -> bool {
+        self.status == Status::Running && self.invocations == 0 && self.notify().member.is_none()
+    }
+
+    /// Since when the workflow waits for its turn in its group. Nothing runs or times out meanwhile.
+    pub(crate) fn held_at_ms(&self) -> Option<u64> {
+        self.ending.as_ref()?.held_at_ms
+    }
+
+    /// Holds the workflow until its group releases the member with this key.
+    pub(crate) fn hold(&mut self, member_key: &str, now_ms: u64) {
+        let ending = self.ending.get_or_insert_default();
+        ending.notify.member = Some(member_key.to_owned());
+        ending.held_at_ms = Some(now_ms);
+    }
+
+    /// Ends the hold, if any. The time that it lasted does not count towards the timeout.
+    pub(crate) fn lift_hold(&mut self, now_ms: u64) {
+        let held_at_ms = self
+            .ending
+            .as_mut()
+            .and_then(|ending| ending.held_at_ms.take());
+        if let Some(held_at_ms) = held_at_ms.filter(|_| self.status == Status::Running) {
+            self.deadline_ms += now_ms.saturating_sub(held_at_ms);
+        }
     }
 
     /// Returns the 1-based number of the completion whose hook is pending.

@@ -197,7 +197,7 @@ impl Head {
 
 impl Status {
     /// Whether it has failed or timed out.
-    pub(crate) fn is_failure(self) -> bool {
+    pub fn is_failure(self) -> bool {
         matches!(self, Self::Failed | Self::TimedOut)
     }
 }

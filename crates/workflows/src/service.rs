@@ -31,6 +31,7 @@ mod end;
 mod failures;
 #[cfg(feature = "test-util")]
 mod fill;
+mod hold;
 mod index;
 mod keys;
 mod list;
@@ -48,6 +49,7 @@ pub use deliver::FunctionCaller;
 pub use end::{EndHook, EndedWorkflow};
 #[cfg(feature = "test-util")]
 pub use fill::{FixtureSample, WorkflowFixture};
+pub use hold::Membership;
 pub use list::{Filter, Page};
 pub use start::StartOptions;
 

@@ -1,5 +1,6 @@
 //! Runs queued executions.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use actors::calls::Trigger;
@@ -113,11 +114,14 @@ pub(super) async fn run(
     };
     let call = async {
         let before_call = |failure| Box::new(failed_before_call(failure));
-        let request = request.map_err(before_call)?;
+        let mut request = request.map_err(before_call)?;
+        Arc::make_mut(request.trace.chain.get_or_insert_default()).job = run.attempt().cloned();
         let _admitted = admit(node, function, attempt.leased)
             .await
             .map_err(before_call)?;
-        node.invoke_job(request, &gate).await
+        let (outcome, ()) =
+            tokio::join!(node.invoke_job(request, &gate), executions.read_ahead(&run));
+        outcome
     };
     let outcome = tokio::select! {
         biased;
@@ -282,6 +286,10 @@ pub(super) async fn failed(
     failure: &Failure,
     outcome: Outcome,
 ) -> Outcome {
+    if let Outcome::Retry { after, .. } = outcome {
+        let executions = emitter.executions();
+        Box::pin(executions.record_backoff(&delivery.space, id, after)).await;
+    }
     if !matches!(outcome, Outcome::DeadLetter { .. }) {
         return outcome;
     }
@@ -381,8 +389,6 @@ pub(super) fn stored_result(
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use protocol::Phases;
     use protocol::invocation::{Body, StartKind};
 

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::timers::POLL_INTERVAL_MS;
 use super::{Error, Executions, PAGE, Record, count, key_under, now_ms, parse};
-use crate::parked::{self, DELAYED_AREA, Parked};
+use crate::parked::{self, DELAYED_AREA, Parked, Reservation};
 
 pub(super) const RECORDS: &str = "delayed/";
 pub(super) const TIMERS: &str = "execution-timers/";
@@ -97,9 +97,12 @@ impl Executions {
         }
     }
 
-    /// Checks that a delivery of this size fits both the store and the queue.
+    /// Checks that a delivery of this size fits both the store and the queue, and that etcd has space for new work.
     pub(super) fn check_parked_size(&self, bytes: usize) -> Result<(), Failure> {
         let queue = self.queue.as_ref();
+        if let Some(Err(error)) = queue.map(|queue| queue.check_storage()) {
+            return Err(Failure::from(&error));
+        }
         let batch_max = queue.map_or(usize::MAX, |queue| queue.batch_bytes_max());
         parked::check_size(bytes, batch_max)
     }
@@ -108,13 +111,14 @@ impl Executions {
     async fn admit_delayed(&self, timer: &Timer) -> Result<(), Error> {
         self.check_parked_size(timer.bytes)?;
         let space = &timer.space;
-        let parked = timer.parked();
         let bytes_max = self.settings.delayed_bytes_max.as_u64();
-        if self
-            .delayed_usage
-            .reserve(space, &parked, bytes_max)
-            .await?
-        {
+        let reservation = Reservation {
+            space,
+            function_id: None,
+            bytes: parked::charge(timer.bytes),
+            bytes_max,
+        };
+        if self.delayed_usage.reserve(reservation).await?.is_none() {
             return Ok(());
         }
         let why = format!(

@@ -3,7 +3,7 @@
 //! A node leases a batch of due timers by moving them into the future, so they fire again if it dies. For each timer,
 //! it increments the execution's fencing token to invalidate earlier deliveries, queues the parked delivery, and then
 //! deletes the parked copy and the timer. If the queue is full, the timer moves to its function's overdue list, of
-//! which only the oldest entries are retried.
+//! which only the oldest entries are retried. Executions that must wait for their groups go through `rejoin.rs` instead.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -142,6 +142,13 @@ impl DelayTimers {
 
     /// Leases and fires timers. Returns `false` if another node leased them first, or the queue rejected a delivery.
     async fn fire_batch(&self, timers: Vec<Entry>, now_ms: u64) -> Result<bool, Error> {
+        let joining = Box::pin(self.executions.join_due(&*self.node, timers));
+        let Some(timers) = joining.await? else {
+            return Ok(false);
+        };
+        if timers.is_empty() {
+            return Ok(true);
+        }
         let mut lease = Transaction::default();
         let mut firing = Vec::new();
         for timer in timers {
@@ -187,15 +194,11 @@ impl DelayTimers {
         Ok(is_taken)
     }
 
-    /// Moves a due execution from the store into the queue or its group. This is idempotent, and every delayed
-    /// execution passes through it.
+    /// Moves a due execution from the store into the queue. This is idempotent.
     async fn release(&self, timer: &Timer) -> Result<FireOutcome, Error> {
         let executions = &self.executions;
         let space = &timer.space;
         let id = timer.id;
-        if timer.has_group && Box::pin(self.release_to_group(timer)).await? {
-            return Ok(FireOutcome::Done);
-        }
         let parked = timer.parked();
         let claimed = executions.change(space, id, Duration::ZERO, |record| {
             // If an earlier version has started or ended it, the write only removes the parked delivery.
@@ -234,17 +237,6 @@ impl DelayTimers {
             .give_up(space, id, fencing_token, &failure, true)
             .await?;
         Ok(FireOutcome::Done)
-    }
-
-    /// Adds a due execution to its group; false if its function has no limit for groups, or it is no longer parked.
-    async fn release_to_group(&self, timer: &Timer) -> Result<bool, Error> {
-        // Take the position first, so that the timers of a batch keep their order.
-        let position = self.executions.groups.next_position().await?;
-        let limit =
-            self.executions
-                .groups
-                .confirmed_limit(&*self.node, &timer.space, &timer.function_id);
-        Ok(limit.await?.is_some() && self.executions.join_group(timer, position).await?)
     }
 
     /// Removes the parked delivery, now that the queue has it.

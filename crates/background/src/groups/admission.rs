@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use protocol::time::{duration_ms, unix_ms};
 use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure};
 use queue::delivery::attempts_exhausted;
-use queue::{Attempt, Delivery, DeliveryId, GroupTicket, LeasedDelivery};
+use queue::{Attempt, Delivery, DeliveryId, GroupTicket, LeasedDelivery, Origin, Priority};
 use serde::{Deserialize, Serialize};
 use support::clock::now_ms;
 use tokio::time::{Instant, sleep};
@@ -34,7 +34,7 @@ const TOMBSTONE_AGE_MAX_MS: u64 = 30 * 86_400_000;
 /// Whether an event's group allows a delivery to run.
 #[derive(Debug)]
 pub(crate) enum GroupAdmission<'a> {
-    /// The event has no group, or left its group as a dead letter and was redriven.
+    /// The event is not a member: it never joined a group, or it left as a dead letter and was requeued by the queue.
     Ungrouped,
     /// The event may run.
     Admitted(Box<EventMember<'a>>),
@@ -165,6 +165,34 @@ impl EventMember<'_> {
         }
     }
 
+    /// Returns the member to its group if it may not run yet under this limit. Returns `true` if it did, which makes the
+    /// delivery obsolete.
+    pub(crate) async fn defer(&self, leased: &LeasedDelivery, limit: u32) -> Result<bool, Failure> {
+        let groups = self.groups;
+        let record = &self.record;
+        // Its workflow is running already.
+        if record.execution.is_some() {
+            return Ok(false);
+        }
+        let released = match leased.delivery.origin {
+            // A workflow's delivery has no stored priority.
+            Origin::Workflow(_) => (Priority::FurtherInGroup, record.fencing_token),
+            _ => (leased.delivery.priority, record.fencing_token),
+        };
+        let has_turn = groups.has_turn(&record.member, released, limit).await;
+        if has_turn.map_err(|error| refusal(&error))? {
+            return Ok(false);
+        }
+        let unchanged = Transaction {
+            preconditions: vec![(self.key(), Precondition::At(self.revision()))],
+            writes: Vec::new(),
+        };
+        let fencing_token = record.fencing_token + 1;
+        let recalled = groups.recall(&record.member, fencing_token, leased.attempts, unchanged);
+        recalled.await.map_err(requeue)?;
+        Ok(true)
+    }
+
     /// Records the start of an attempt. The function must not be called if this fails.
     pub(crate) async fn start(&self) -> Result<(), Failure> {
         let started = MemberRecord {
@@ -254,13 +282,17 @@ pub(super) fn with_ticket(parked: Delivery, key: &str, fencing_token: u32) -> De
         member_key: key.to_owned(),
         fencing_token,
     };
-    let id =
-        u128::from_be_bytes(parked.id.into_bytes()) ^ u128::from(fencing_token.saturating_sub(1));
     Delivery {
-        id: DeliveryId::from_bytes(id.to_be_bytes()),
+        id: delivery_id(parked.id, fencing_token),
         group_ticket: Some(Box::new(ticket)),
         ..parked
     }
+}
+
+/// The ID that an event's parked delivery has in a queue.
+pub(super) fn delivery_id(parked: DeliveryId, fencing_token: u32) -> DeliveryId {
+    let id = u128::from_be_bytes(parked.into_bytes()) ^ u128::from(fencing_token.saturating_sub(1));
+    DeliveryId::from_bytes(id.to_be_bytes())
 }
 
 fn tombstone_key(member_key: &str) -> String {
@@ -283,4 +315,12 @@ fn refusal(error: &StoreError) -> Failure {
         _ => ErrorCode::StoreUnavailable,
     };
     Failure::new(code, Component::Store, Effect::Refused, error.to_string())
+}
+
+/// Converts an error from before the function was called, so that it requeues the delivery without using an attempt.
+pub(crate) fn requeue(error: impl Into<Failure>) -> Failure {
+    Failure {
+        effect: Effect::Refused,
+        ..error.into()
+    }
 }

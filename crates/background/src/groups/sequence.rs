@@ -6,13 +6,14 @@
 
 use std::fmt::Display;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use config::store::retry::STORE_TIMEOUT;
 use config::store::{Error as StoreError, Precondition, unless_conflict};
 use config::{Revision, Store, retry_on_conflict};
 use protocol::Effect;
+use protocol::time::unix_ms;
 use serde::{Deserialize, Serialize};
 use support::clock::now_ms;
 use tokio::sync::Mutex;
@@ -28,7 +29,7 @@ const EPOCH: &str = "group-epoch/number";
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A place in the order of all members.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct Position {
     epoch: u64,
     revision: u64,
@@ -59,6 +60,14 @@ impl Position {
             number,
         } = self;
         format!("{epoch:012x}{revision:012x}{number:012x}{index:06x}-{id}")
+    }
+
+    /// A name that sorts after all members up to this position's revision, and by time among other such names.
+    pub(super) fn name_by_time(self, time: SystemTime, id: impl Display) -> String {
+        let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+        let number = unix_ms(time);
+        let nanos = since_epoch.subsec_nanos() % 1_000_000;
+        Self { number, ..self }.name(nanos as usize, id)
     }
 }
 

@@ -19,6 +19,9 @@ use crate::emit::{Emission, Emitter};
 use crate::executions::{Error, Options, StartTime, submit};
 use crate::fixtures::{TestNode, emitter, until};
 
+mod acceptance;
+mod rejoining;
+
 const DAY: Duration = Duration::from_secs(86_400);
 
 struct Cluster {
@@ -82,7 +85,13 @@ impl Cluster {
         fire(&self.nodes[0], 86_400_000).await;
         self.work().await;
         let mut len = 0;
-        for prefix in [PREFIX, "parked/", "group-timers/", "group-failures/"] {
+        for prefix in [
+            PREFIX,
+            "parked/",
+            "group-timers/",
+            "group-failures/",
+            "group-rejoins/",
+        ] {
             len += self.store.count(prefix).await.unwrap();
         }
         len
@@ -121,17 +130,25 @@ async fn send(node: &Emitter, group: &str, mark: char) -> ExecutionId {
     sent.await.unwrap()
 }
 
-async fn emit(node: &Emitter, group: &str, mark: char) {
-    let mut event = Event::of_json("a", "/", &format!("mark-{mark}"), 0);
+fn event(group: &str, data: &str) -> Event {
+    let mut event = Event::of_json("a", "/", &data, now_ms());
     let extensions = &mut event.attributes.extensions;
     extensions.insert(PARTITION_KEY.to_owned(), group.to_owned());
-    let emissions = [Emission {
-        event: &event,
+    event
+}
+
+fn emission(event: &Event) -> Emission<'_> {
+    Emission {
+        event,
         typed: Vec::new(),
         is_custom: true,
         is_unreadable: false,
-    }];
-    node.emit(&emissions, None, "/").await.unwrap();
+    }
+}
+
+async fn emit(node: &Emitter, group: &str, mark: char) {
+    let event = event(group, &format!("mark-{mark}"));
+    node.emit(&[emission(&event)], None, "/").await.unwrap();
 }
 
 /// Advances the groups that a node has changed, and leases all of its queue.
@@ -170,9 +187,9 @@ async fn jobs_and_events_of_two_nodes_run_one_at_a_time_in_order() {
     send(second, "a", '3').await;
     emit(first, "a", '4').await;
     send(first, "a", '5').await;
-    let running = release(second).await;
-    assert_eq!((running.len(), release(first).await.len()), (1, 0));
-    deliver(second, &running[0]).await.unwrap();
+    let running = release(first).await;
+    assert_eq!((running.len(), release(second).await.len()), (1, 0));
+    deliver(first, &running[0]).await.unwrap();
     cluster.work().await;
     assert_eq!(cluster.runs(), "12345");
     assert_eq!(cluster.leftovers().await, 0);
@@ -208,11 +225,11 @@ async fn another_node_replaces_a_missed_release_and_a_lost_delivery() {
         send(dead, "a", '2').await;
         fire(alive, LEASE_MS).await;
         let lost = release(alive).await.remove(0);
-        fire(alive, CHECK_AFTER_MS).await;
+        fire(alive, 2 * LEASE_MS + CHECK_AFTER_MS).await;
         let again = release(alive).await.remove(0);
         assert_eq!(deliver(alive, &lost).await, Ok(Completion::Void));
         assert_eq!(deliver(alive, &again).await, Ok(Completion::Delivered));
-        cluster.work().await;
+        deliver(alive, &release(alive).await[0]).await.unwrap();
         assert_eq!(deliver(alive, &again).await, Ok(Completion::Void));
         assert_eq!(cluster.runs(), "12");
     }
@@ -282,12 +299,16 @@ async fn dead_letter_lets_the_next_event_run_and_survives_a_crash() {
     let repeated = deliver(node, &leased).await.unwrap_err();
     assert!(repeated.is_last && repeated.message == "no stock");
     assert_eq!(cluster.runs(), "2");
-    // A redriven event runs outside its group, both before and after its tombstone expires.
+    // An event that the queue itself has redriven joins its group again, once.
+    emit(node, "a", '3').await;
     Arc::make_mut(&mut leased.delivery).is_redriven = true;
-    assert_eq!(deliver(node, &leased).await, Ok(Completion::Delivered));
+    for _ in 0..2 {
+        assert_eq!(deliver(node, &leased).await, Ok(Completion::Void));
+    }
     invocations.dead_letter_stored(&leased.delivery).await;
+    cluster.work().await;
+    assert_eq!(cluster.runs(), "231");
     assert_eq!(cluster.leftovers().await, 0);
-    assert_eq!(deliver(node, &leased).await, Ok(Completion::Delivered));
 }
 
 #[tokio::test]
@@ -344,7 +365,7 @@ async fn delayed_job_joins_its_group_when_it_is_due() {
 }
 
 #[tokio::test]
-async fn job_is_refused_without_room_and_event_is_accepted_without_the_store() {
+async fn job_is_rejected_when_the_storage_is_full() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
     let large = || format!("mark-1{}", "x".repeat(1_000_000));
@@ -360,12 +381,6 @@ async fn job_is_refused_without_room_and_event_is_accepted_without_the_store() {
     );
     cluster.work().await;
     assert_eq!(cluster.leftovers().await, 0);
-
-    let is_down = &cluster.store.is_down;
-    is_down.store(true, std::sync::atomic::Ordering::Relaxed);
-    emit(node, "a", '2').await;
-    cluster.work().await;
-    assert_eq!(cluster.runs(), "12");
 }
 
 #[tokio::test]

@@ -24,11 +24,15 @@ use crate::scheduler::{Fire, Slot, SlotOutcome};
 use crate::testing::Posts;
 use crate::{DeliveryInvoker, Destinations, Executions};
 
+mod grouped;
+
 /// A node whose functions end their workflows with this status.
 #[derive(Debug)]
 struct Scripted {
     registry: Reader<Registry>,
     status: Mutex<&'static str>,
+    /// The payloads of its invocations.
+    payloads: Mutex<Vec<String>>,
 }
 
 #[boxed_async]
@@ -37,7 +41,9 @@ impl Node for Scripted {
         self.registry.get()
     }
 
-    async fn invoke(&self, _: Request) -> Result<CompletedInvocation, Box<FailedInvocation>> {
+    async fn invoke(&self, request: Request) -> Result<CompletedInvocation, Box<FailedInvocation>> {
+        let payload = String::from_utf8_lossy(&request.payload).into_owned();
+        self.payloads.lock().push(payload);
         let status = *self.status.lock();
         let answer =
             json!({"Status": status, "Result": "7", "Error": {"ErrorMessage": "no stock"}});
@@ -109,6 +115,7 @@ impl Shop {
         let node = Arc::new(Scripted {
             registry: records.registry.clone(),
             status: Mutex::new("FAILED"),
+            payloads: Mutex::default(),
         });
         let emitter = Emitter::new(
             Arc::clone(&node) as _,

@@ -24,7 +24,7 @@ use super::plan::{
     Ownership, Planner, dropped_functions, has_new_check, has_new_command, live_release,
 };
 use super::verify::{drop_default_job_check, invoked_functions};
-use super::{Releases, cron_defaults, generated_secrets, in_field, unmounted};
+use super::{Releases, cron_defaults, generated_secrets, in_field, protection, unmounted};
 use crate::diff::record_change;
 use crate::error::refused;
 use crate::records::describe;
@@ -87,6 +87,7 @@ struct PreparedRelease {
     commands: BTreeMap<FunctionId, Version>,
     rechecked: BTreeSet<FunctionId>,
     warnings: Vec<String>,
+    lifted_group_limits: Vec<FunctionId>,
 }
 
 impl Releases {
@@ -156,6 +157,7 @@ impl Releases {
                 ..of_defaults.clone()
             };
             plan.warnings.extend(prepared.warnings);
+            plan.lifted_group_limits = prepared.lifted_group_limits;
             if request.mode != ReleaseMode::Apply {
                 plan.invokes =
                     invoked_functions(&release, &application.functions, &prepared.rechecked);
@@ -534,6 +536,8 @@ impl Releases {
         }
         release.changes = changes;
         let mut warnings = unmounted::warnings(&self.catalog, &live, release).await?;
+        let weakened = protection::warnings(&self.catalog, &planner.catalog, release);
+        warnings.extend(weakened.boxed().await?);
         warnings.extend(super::needs::port_warnings(release));
         warnings.extend(generated_secrets::warnings(&self.catalog, release, &generated).await?);
         Ok(PreparedRelease {
@@ -542,8 +546,21 @@ impl Releases {
             commands,
             rechecked,
             warnings,
+            lifted_group_limits: lifted_group_limits(&live, release),
         })
     }
+}
+
+/// The functions for which a release lifts the limit per group.
+fn lifted_group_limits(
+    live: &BTreeMap<FunctionId, ReleasedFunction>,
+    release: &Release,
+) -> Vec<FunctionId> {
+    let lifted = release.functions.iter().filter(|(id, function)| {
+        live.get(*id)
+            .is_some_and(|earlier| function.record.lifts_group_limit_of(&earlier.record))
+    });
+    lifted.map(|(id, _)| id.clone()).collect()
 }
 
 pub(super) fn require_unclaimed(application: &Application) -> Result<(), Error> {

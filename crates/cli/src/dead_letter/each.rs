@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use indicatif::ProgressBar;
-use protocol::Space;
+use protocol::{FunctionId, Space};
 use reqwest::StatusCode;
 
 use super::{SelectionArgs, is_forbidden, pages, require_space};
@@ -25,6 +25,22 @@ Exit codes:
 pub(super) enum Action {
     Redrive,
     Purge,
+}
+
+/// A selected dead letter.
+#[derive(Debug, Clone)]
+pub(super) struct Selected {
+    pub(super) id: String,
+    pub(super) group: Group,
+}
+
+/// What is known about the group of a dead letter. Those of one group are redriven one at a time.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) enum Group {
+    None,
+    Named(Space, FunctionId, String),
+    /// The user named the dead letter, so it may share a group with any other.
+    Unknown,
 }
 
 /// Redrives or purges the dead letters that the arguments name.
@@ -55,14 +71,14 @@ pub(super) async fn run(
     print_summary(action, ids.len(), tally, console)
 }
 
-/// Returns the selected IDs and, where known, their spaces. The list is complete before the first redrive, because a
+/// Returns the selection in order of acceptance and, where known, its spaces. The list is complete before the first redrive, because a
 /// redriven delivery may fail and be listed again.
 async fn select_ids(
     api: &Api,
     action: Action,
     args: &SelectionArgs,
     space: Option<&Space>,
-) -> Result<(Vec<String>, BTreeSet<Space>), Failure> {
+) -> Result<(Vec<Selected>, BTreeSet<Space>), Failure> {
     if !args.all {
         for id in &args.ids {
             require_space(api, id, space).await?;
@@ -71,16 +87,34 @@ async fn select_ids(
             (Action::Purge, None) => spaces_of(api, &args.ids).await,
             _ => space.into_iter().cloned().collect(),
         };
-        return Ok((args.ids.clone(), spaces));
+        let named = args.ids.iter().map(|id| Selected {
+            id: id.clone(),
+            group: Group::Unknown,
+        });
+        return Ok((named.collect(), spaces));
     }
-    let mut ids = Vec::new();
+    let mut letters = Vec::new();
     let mut spaces = BTreeSet::new();
     pages(api, space, |page| {
         spaces.extend(page.iter().map(|letter| letter.space.clone()));
-        ids.extend(page.into_iter().map(|letter| letter.id));
+        letters.extend(page.into_iter().map(|letter| {
+            let group = match letter.group {
+                Some(name) => Group::Named(letter.space, letter.function_id, name),
+                None => Group::None,
+            };
+            (
+                letter.accepted_at_ms,
+                Selected {
+                    id: letter.id,
+                    group,
+                },
+            )
+        }));
     })
     .await?;
-    Ok((ids, spaces))
+    letters.sort_by_key(|(accepted_at_ms, _)| *accepted_at_ms);
+    let selected = letters.into_iter().map(|(_, selected)| selected);
+    Ok((selected.collect(), spaces))
 }
 
 /// Looks up the spaces of dead letters. It ignores errors, because the purge that follows reports them.
@@ -98,17 +132,25 @@ async fn spaces_of(api: &Api, ids: &[String]) -> BTreeSet<Space> {
     spaces
 }
 
-/// Sends a request for each ID, in order, until `stop` resolves. An outcome is false for a dead letter that expired, or that
+/// Sends a request for each dead letter until `stop` resolves. An outcome is false for a dead letter that expired, or that
 /// somebody else redrove or purged, after it was listed.
 pub(super) async fn process_all(
     api: &Api,
     action: Action,
-    ids: &[String],
+    letters: &[Selected],
     may_be_gone: bool,
     bar: &ProgressBar,
     stop: impl Future<Output = ()>,
 ) -> BatchOutcome<bool> {
-    bulk::send_all(ids, move |id| action.call(api, id, may_be_gone), bar, stop).await
+    let is_ordered = matches!(action, Action::Redrive);
+    bulk::send_all(
+        letters,
+        |letter| (is_ordered && letter.group != Group::None).then_some(&letter.group),
+        move |letter| action.call(api, &letter.id, may_be_gone),
+        bar,
+        stop,
+    )
+    .await
 }
 
 /// Prints how many dead letters were processed, and returns an error if the run stopped early.

@@ -113,7 +113,11 @@ async fn ctrl_c_stops_and_reports_the_count() {
     let line = ["hearth", "--api", &server.url, "ready"];
     let options = Hearth::parse_from(line).options.with_context(None);
     let api = Api::config(&options).unwrap();
-    let ids = vec!["d".to_owned(); 20];
+    let letter = each::Selected {
+        id: "d".to_owned(),
+        group: each::Group::None,
+    };
+    let ids = vec![letter; 20];
     let bar = indicatif::ProgressBar::hidden();
     let tally = each::process_all(
         &api,

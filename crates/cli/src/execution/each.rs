@@ -1,6 +1,8 @@
 //! Cancels, retries or resumes executions concurrently, and reports the outcomes.
 
-use protocol::ExecutionId;
+use std::collections::HashMap;
+
+use protocol::{Execution, ExecutionId};
 use reqwest::StatusCode;
 use serde::Serialize;
 use serde_json::json;
@@ -61,6 +63,8 @@ pub(super) struct Report {
     refused: Vec<Refused>,
     pending: Vec<ExecutionId>,
     pub(super) skipped: usize,
+    /// The events in groups that were cancelled together with the executions.
+    pub(super) cancelled_events: usize,
     /// Whether a rejected execution fails the command.
     pub(super) fails_on_refusal: bool,
     /// Why the command stopped early.
@@ -72,7 +76,16 @@ pub(super) fn after_help(own: &str) -> String {
     format!("{own}\n\n{HELP}")
 }
 
-/// Sends a request for each execution, in order.
+/// The function and group of each execution that has a group, as one name.
+pub(super) fn groups_of(executions: &[Execution]) -> HashMap<ExecutionId, String> {
+    let grouped = executions.iter().filter_map(|execution| {
+        let group = execution.group.as_ref()?;
+        Some((execution.id, format!("{}/{group}", execution.function_id)))
+    });
+    grouped.collect()
+}
+
+/// Sends a request for each execution, several at once.
 pub(super) async fn send_all<Request>(
     labels: ReportLabels,
     ids: &[ExecutionId],
@@ -82,9 +95,30 @@ pub(super) async fn send_all<Request>(
 where
     Request: Future<Output = Result<Outcome, Failure>>,
 {
+    send_in_order(labels, ids, &HashMap::new(), request, is_watched).await
+}
+
+/// Like [`send_all`], but sends the executions of each of these groups one at a time.
+pub(super) async fn send_in_order<Request>(
+    labels: ReportLabels,
+    ids: &[ExecutionId],
+    groups: &HashMap<ExecutionId, String>,
+    request: impl Fn(ExecutionId) -> Request,
+    is_watched: bool,
+) -> Report
+where
+    Request: Future<Output = Result<Outcome, Failure>>,
+{
     let count = ids.len();
     let bar = bulk::progress_bar(labels.done, count, is_watched);
-    let tally = bulk::send_all(ids, move |id| request(*id), &bar, bulk::ctrl_c()).await;
+    let tally = bulk::send_all(
+        ids,
+        |id| groups.get(id),
+        move |id| request(*id),
+        &bar,
+        bulk::ctrl_c(),
+    )
+    .await;
     bar.finish_and_clear();
     let mut report = Report {
         labels,
@@ -93,6 +127,7 @@ where
         refused: Vec::new(),
         pending: Vec::new(),
         skipped: 0,
+        cancelled_events: 0,
         fails_on_refusal: true,
         failure: stop_reason(tally.failure, count - tally.outcomes.len(), count),
     };
@@ -163,6 +198,9 @@ impl Report {
         if !self.pending.is_empty() {
             report["pending"] = json!(self.pending);
         }
+        if self.cancelled_events > 0 {
+            report["cancelledEvents"] = json!(self.cancelled_events);
+        }
         report.to_string()
     }
 
@@ -171,6 +209,9 @@ impl Report {
             writeln!(console.err, "{id}: {message}")?;
         }
         console.text(&format!("{}: {}", self.labels.done, self.done.len()))?;
+        if self.cancelled_events > 0 {
+            console.text(&format!("cancelled events: {}", self.cancelled_events))?;
+        }
         if !self.pending.is_empty() {
             let count = self.pending.len();
             console.text(&format!("waiting for the trial of the live code: {count}"))?;

@@ -81,9 +81,10 @@ pub(super) async fn run(
         return print_dry_run(found, LABELS.done, options, console);
     }
     let had_failed = found.iter().all(|execution| execution.status.is_end());
+    let groups = each::groups_of(&found);
     let ids: Vec<_> = found.into_iter().map(|execution| execution.id).collect();
     let request = move |id| resume(api, options, args, id, had_failed);
-    let report = each::send_all(LABELS, &ids, request, console.is_watched).await;
+    let report = each::send_in_order(LABELS, &ids, &groups, request, console.is_watched).await;
     report.finish(options, console)
 }
 

@@ -81,6 +81,8 @@ pub(super) async fn read(
 }
 
 /// Redrive a dead letter: deliver its event again.
+///
+/// An event with a `partitionkey` joins its group at the end.
 #[utoipa::path(
     post,
     operation_id = "redrive_dead_letter",
@@ -96,7 +98,7 @@ pub(super) async fn redrive(
     State(shared): State<Arc<GatewayState>>,
     PathParams(id): PathParams<String>,
 ) -> Result<StatusCode, Error> {
-    let is_redriven = shared.emitter.queue().redrive(parse(&id)?).await;
+    let is_redriven = Box::pin(shared.emitter.redrive(parse(&id)?)).await?;
     no_content(&shared, &id, is_redriven)
 }
 
@@ -117,16 +119,16 @@ pub(super) async fn purge(
     PathParams(id): PathParams<String>,
 ) -> Result<StatusCode, Error> {
     let is_purged = shared.emitter.queue().purge(parse(&id)?).await;
-    no_content(&shared, &id, is_purged)
+    no_content(
+        &shared,
+        &id,
+        is_purged.map_err(|error| Failure::from(&error))?,
+    )
 }
 
 /// The response to a change: 204, unless this node has no such dead letter.
-fn no_content(
-    shared: &GatewayState,
-    id: &str,
-    changed: Result<bool, queue::Error>,
-) -> Result<StatusCode, Error> {
-    if changed.map_err(|error| Failure::from(&error))? {
+fn no_content(shared: &GatewayState, id: &str, is_changed: bool) -> Result<StatusCode, Error> {
+    if is_changed {
         Ok(StatusCode::NO_CONTENT)
     } else {
         Err(not_found(shared, id))

@@ -114,8 +114,18 @@ pub(super) async fn replace(
     let (function, unknown) = parse(&space, Some(&id), &body)?;
     let catalog = shared.catalog().on_behalf_of(&caller);
     let expected = etag::expected_revision::<Function>(&shared, &space, &id, &fields).await?;
+    let before = shared.node.registry();
+    let earlier = before.function(&function.space, &function.function_id);
+    let mut of_backlog = None;
+    // Count first, because the backlog starts to drain with the update.
+    if earlier.is_some_and(|earlier| function.lifts_group_limit_of(&earlier.function)) {
+        let warning =
+            crate::releases::lifted_limit_warning(&shared, &function.space, &function.function_id);
+        of_backlog = Box::pin(warning).await;
+    }
     let stored = catalog.update(function, expected).await?;
     let mut found = record_warnings::of_function(&stored.record, &body, &unknown);
+    found.extend(of_backlog);
     let registry = shared.node.registry();
     let function = &stored.record;
     if let Some(application) = registry.application_of(&function.space, &function.function_id) {

@@ -51,7 +51,18 @@ pub(super) async fn operations(
         .emitter
         .workflows()?
         .read(&space, id, |state| state.timeline(after, len));
-    Ok(JsonLine(read.await?))
+    let timeline = read.await;
+    if let Err(workflows::Error::NotFound(_)) = timeline
+        && let Ok((job, _)) = shared.emitter.executions().get(&space, id).await
+        && let Some(group) = job.group.filter(|_| !job.status.is_end())
+    {
+        let why = format!(
+            "execution {id} has no operations: it is a job, or a workflow that is waiting for its turn in group {group:?}"
+        );
+        let code = ErrorCode::NotFound;
+        return Err(Failure::new(code, Component::Gateway, Effect::Refused, why).into());
+    }
+    Ok(JsonLine(timeline?))
 }
 
 /// Continue a failed or timed-out workflow at the operation that failed, or move a workflow to the live code.
@@ -78,14 +89,14 @@ pub(super) async fn resume(
     let sent = body::read(&fields, &mut sent, &shared.limits).await?;
     let (space, id) = parse_path(&space, &id)?;
     let options = parse_resume(&decode(sent)?)?;
-    let Some(workflows) = find(&shared, &space, id).await? else {
+    if find(&shared, &space, id).await?.is_none() {
         shared.emitter.executions().get(&space, id).await?;
         let why = format!("execution {id} is not a workflow: retry it instead");
         let code = ErrorCode::Conflict;
         let effect = Effect::Refused;
         return Err(Failure::new(code, Component::Gateway, effect, why).into());
-    };
-    let head = Box::pin(workflows.resume(&space, id, options)).await?;
+    }
+    let head = Box::pin(shared.emitter.resume_workflow(&space, id, options)).await?;
     let status = if head.is_moving() {
         StatusCode::ACCEPTED
     } else {

@@ -34,6 +34,12 @@ fn to_api(dead: &DlqEntry) -> (api::DeadLetter, Option<Event>) {
         None => (None, rmp_serde::from_slice(&delivery.event).ok()),
     };
     let event_text = |field: fn(&Event) -> &String| event.as_ref().map(field).cloned();
+    // The time in a delivery restarts when its group releases it.
+    let grouped = event.as_ref().filter(|_| delivery.group_ticket.is_some());
+    let accepted_at_ms = grouped.map_or_else(
+        || unix_ms(delivery.accepted_at),
+        |event| event.received_at_ms,
+    );
     let letter = api::DeadLetter {
         id: delivery.id.to_string(),
         position: dead.position,
@@ -45,9 +51,13 @@ fn to_api(dead: &DlqEntry) -> (api::DeadLetter, Option<Event>) {
             Origin::Execution(_) | Origin::End(_) | Origin::Workflow(_) => None,
         },
         destination,
+        group: event
+            .as_ref()
+            .and_then(Event::partition_key)
+            .map(str::to_owned),
         event_id: event_text(|event| &event.id).unwrap_or_default(),
         event_type: event_text(|event| &event.event_type).unwrap_or_default(),
-        accepted_at_ms: unix_ms(delivery.accepted_at),
+        accepted_at_ms,
         died_at_ms: unix_ms(dead.died_at),
         attempts: dead.attempts,
         code: reason.code.to_string(),

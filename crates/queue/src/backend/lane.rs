@@ -108,10 +108,12 @@ impl LaneKey {
 
 impl LaneKind {
     pub(super) fn of(origin: &Origin, ordinal: u32, priority: Priority) -> Self {
-        let is_further = priority == Priority::FurtherInGroup;
         match origin {
-            Origin::Subscription(_) | Origin::Execution(_) if is_further => Self::FurtherInGroup,
-            Origin::Subscription(_) | Origin::Execution(_) => Self::Calls,
+            Origin::Subscription(_) | Origin::Execution(_) => match priority {
+                Priority::Normal | Priority::FirstInGroup => Self::Calls,
+                Priority::FurtherInGroup => Self::FurtherInGroup,
+                Priority::Overflow => Self::Overflow,
+            },
             Origin::End(_) => Self::Notices,
             Origin::Workflow(_) if ordinal == Delivery::NEW_WORKFLOW => Self::NewWorkflows,
             Origin::Workflow(_) => Self::Workflows,

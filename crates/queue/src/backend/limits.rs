@@ -42,7 +42,7 @@ impl Limits {
     ) -> Result<Vec<(LaneKey, usize)>, Error> {
         let before = *held;
         let mut added = Vec::with_capacity(deliveries.len());
-        let mut events = deliveries.chunk_by(|_, next| next.ordinal > 0);
+        let mut events = deliveries.chunk_by(|previous, next| next.ordinal > previous.ordinal);
         let refusal = events.find_map(|event| self.admit_event(held, lanes, event, &mut added));
         let Some(bound) = refusal else {
             return Ok(added);
@@ -55,7 +55,7 @@ impl Limits {
     }
 
     /// Reserves capacity for one event's deliveries, or returns the exceeded limit. A delivery may overflow only if
-    /// another delivery of the event is queued normally.
+    /// another delivery of the event is queued normally, or has joined a group. Those in groups have the first ordinals.
     fn admit_event<T>(
         &self,
         held: &mut Usage,
@@ -64,7 +64,7 @@ impl Limits {
         added: &mut Vec<(LaneKey, usize)>,
     ) -> Option<Bound> {
         let mut overflowed = None;
-        let mut is_taken = false;
+        let mut is_taken = deliveries.first().is_some_and(|first| first.ordinal > 0);
         for delivery in deliveries {
             let mut key = LaneKey::of(delivery);
             let bytes = room(delivery);

@@ -251,7 +251,9 @@ impl<'a> Put<'a> {
                 end_of,
                 workflow_id,
                 ordinal: match delivery.priority {
-                    Priority::Normal => delivery.ordinal,
+                    Priority::Normal | Priority::FirstInGroup | Priority::Overflow => {
+                        delivery.ordinal
+                    }
                     Priority::FurtherInGroup => delivery.ordinal | FURTHER_IN_GROUP,
                 },
                 accepted_at: micros(delivery.accepted_at),

@@ -19,6 +19,8 @@ pub struct Attempt<'a> {
     paused: watch::Receiver<bool>,
     /// Knows whether the function is paused.
     deliver: Option<&'a dyn Deliver>,
+    /// The function's limit per group when the attempt was created.
+    group_limit: Option<u32>,
     is_started: AtomicBool,
 }
 
@@ -37,13 +39,16 @@ impl<'a> Attempt<'a> {
             queue,
             paused,
             deliver: None,
+            group_limit: None,
             is_started: AtomicBool::new(false),
         }
     }
 
-    /// Keeps the attempt from starting if its function is paused while it waits for a slot.
+    /// Keeps the attempt from starting if its function is paused, or gets another limit per group, while it waits for
+    /// a slot.
     pub(super) fn made_by(mut self, deliver: &'a dyn Deliver) -> Self {
         self.deliver = Some(deliver);
+        self.group_limit = deliver.group_limit(&self.leased.delivery);
         self
     }
 
@@ -55,17 +60,9 @@ impl<'a> Attempt<'a> {
         if *self.paused.borrow() {
             return Err(draining());
         }
-        if let Some(deliver) = self.deliver
-            && deliver.function_state(&self.leased.delivery) == FunctionState::Paused
-        {
+        if let Some(why) = self.reason_to_wait() {
             let code = ErrorCode::FunctionBusy;
-            let queue = Component::Queue;
-            return Err(Failure::new(
-                code,
-                queue,
-                Effect::Refused,
-                "the function is paused",
-            ));
+            return Err(Failure::new(code, Component::Queue, Effect::Refused, why));
         }
         self.is_started.store(true, Ordering::Release);
         let started = self
@@ -93,6 +90,16 @@ impl<'a> Attempt<'a> {
         let is_needed = |max| handling.is_suspect || attempts + 1 >= max;
         !matches!(delivery.origin, Origin::Execution(_) | Origin::Workflow(_))
             && self.attempts_max.is_some_and(is_needed)
+    }
+
+    fn reason_to_wait(&self) -> Option<&'static str> {
+        let deliver = self.deliver?;
+        let delivery = &self.leased.delivery;
+        if deliver.function_state(delivery) == FunctionState::Paused {
+            return Some("the function is paused");
+        }
+        let is_changed = deliver.group_limit(delivery) != self.group_limit;
+        is_changed.then_some("the function's limit per group has changed")
     }
 
     pub(super) fn is_started(&self) -> bool {

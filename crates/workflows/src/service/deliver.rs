@@ -408,6 +408,9 @@ impl Run<'_> {
             }
         };
         self.finish(&gate.request_id, read, &answer).await?;
+        if gate.trial_ms.is_some() {
+            Box::pin(self.workflows.leave_group_after_trial(self.key)).await?;
+        }
         Ok(Completion::Delivered)
     }
 

@@ -27,6 +27,15 @@ pub trait EndHook: Send + Sync + fmt::Debug + 'static {
     /// # Errors
     /// The hook is retried after an error.
     async fn run(&self, ended: EndedWorkflow) -> Result<Vec<QueuedNotification>, Failure>;
+
+    /// Removes a member from its group. This runs instead of [`EndHook::run`] when a failed workflow stays failed,
+    /// because its trial of new code was rejected.
+    ///
+    /// # Errors
+    /// After an error, the group's own check removes the member.
+    async fn leave_group(&self, _member_key: &str) -> Result<(), Failure> {
+        Ok(())
+    }
 }
 
 /// One completion of a workflow.
@@ -107,6 +116,21 @@ impl Workflows {
         state.head.settle_end(number, &told);
         state.schedule(now_ms());
         self.write(&mut state, Some((&before, revision)), 1).await?;
+        Ok(())
+    }
+
+    /// Frees the place in its group that a failed workflow took for a trial, if that was rejected.
+    pub(super) async fn leave_group_after_trial(
+        &self,
+        (space, id): (&Space, ExecutionId),
+    ) -> Result<(), Error> {
+        let head = self.head(space, id).await?;
+        if head.is_settled()
+            && let Some(member) = head.notify().member
+            && let Some(hook) = self.end_hook.get().and_then(Weak::upgrade)
+        {
+            hook.leave_group(&member).await?;
+        }
         Ok(())
     }
 

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::start::resolve_call;
 use super::storage::Read;
-use super::{EndedWorkflow, Workflows};
+use super::{EndedWorkflow, Membership, Workflows};
 use crate::head::Caller;
 use crate::resumption::{Code, Resumption};
 use crate::{Error, ErrorObject, Head, Outcome, Status, TransitionError};
@@ -17,6 +17,9 @@ use crate::{Error, ErrorObject, Head, Outcome, Status, TransitionError};
 /// How long a request waits for the trial of a move, which goes on without it.
 const TRIAL_WAIT: Duration = Duration::from_secs(20);
 const TRIAL_BACKOFF: Backoff = Backoff::capped(Duration::from_millis(10), Duration::from_secs(1));
+
+/// How long a request waits for a trial that has not had its turn in a group.
+const TURN_WAIT: Duration = Duration::from_secs(1);
 
 /// Maximum called workflows that a request validates. The rest are validated when their calls resume.
 const CALLED_CHECKED_MAX: usize = 1000;
@@ -32,6 +35,22 @@ impl Workflows {
         id: ExecutionId,
         options: Resume,
     ) -> Result<Head, Error> {
+        let head = self.request_resume(space, id, options, None).await?;
+        self.await_trial(head).await
+    }
+
+    /// Like [`Workflows::resume`], but does not wait for a trial. With a membership, a failed workflow is held until
+    /// [`Workflows::lift_hold`].
+    ///
+    /// # Errors
+    /// As [`Workflows::resume`].
+    pub async fn request_resume(
+        &self,
+        space: &Space,
+        id: ExecutionId,
+        options: Resume,
+        membership: Option<Membership>,
+    ) -> Result<Head, Error> {
         let supported = self
             .args
             .catalog
@@ -43,13 +62,21 @@ impl Workflows {
         self.usage.admit_progress(space)?;
         let (resumption, called) = Box::pin(self.prepare_resumption((space, id), options)).await?;
         Box::pin(self.check_called(space, called, options)).await?;
-        let mut head = Box::pin(self.store_resumption((space, id), &resumption)).await?;
-        let is_paused = self.registry()?.is_paused(space, &head.function_id);
-        let until = Instant::now() + TRIAL_WAIT;
+        Box::pin(self.store_resumption((space, id), &resumption, membership)).await
+    }
+
+    /// Waits for a while for the trial that [`Workflows::request_resume`] asked for, if any.
+    ///
+    /// # Errors
+    /// [`TransitionError::NotResumable`] if the trial was rejected, or a store error.
+    pub async fn await_trial(&self, mut head: Head) -> Result<Head, Error> {
+        let is_paused = self.registry()?.is_paused(&head.space, &head.function_id);
+        let began = Instant::now();
+        let wait_max = |head: &Head| head.held_at_ms().map_or(TRIAL_WAIT, |_| TURN_WAIT);
         let mut backoff = TRIAL_BACKOFF;
-        while head.is_moving() && !is_paused && Instant::now() < until {
+        while head.is_moving() && !is_paused && began.elapsed() < wait_max(&head) {
             backoff.sleep().await;
-            head = self.head(space, id).await?;
+            head = self.head(&head.space, head.id).await?;
         }
         match head.trial_error.take() {
             Some(why) => Err(TransitionError::NotResumable(why).into()),
@@ -80,7 +107,7 @@ impl Workflows {
         if is_failed_workflow(&head) && head.ended_at_ms <= Some(resumed_at_ms) {
             let resumed = Box::pin(async {
                 let (resumption, _) = self.prepare_resumption((space, id), options).await?;
-                self.store_resumption((space, id), &resumption).await
+                self.store_resumption((space, id), &resumption, None).await
             });
             match resumed.await {
                 // After a refusal, the call fails as before.
@@ -150,7 +177,7 @@ impl Workflows {
     }
 
     /// Refuses a resumption that a called workflow would refuse.
-    async fn check_called(
+    pub(super) async fn check_called(
         &self,
         space: &Space,
         mut called: Vec<ExecutionId>,
@@ -161,10 +188,15 @@ impl Workflows {
             match self.prepare_resumption((space, id), options).await {
                 Ok((_, further)) => called.extend(further),
                 Err(Error::Refused(TransitionError::NotResumable(why))) => {
+                    // Somebody may have resumed it since its caller was read.
+                    let head = self.head(space, id).await?;
+                    if !is_failed_workflow(&head) || head.is_moving() {
+                        continue;
+                    }
                     let why = format!("in the called workflow {id}, {why}");
                     return Err(TransitionError::NotResumable(why).into());
                 }
-                // Somebody has resumed it meanwhile.
+                // It was resumed meanwhile, and has finished.
                 Err(Error::Refused(_)) => {}
                 Err(error) => return Err(error),
             }
@@ -176,9 +208,16 @@ impl Workflows {
         &self,
         key: (&Space, ExecutionId),
         resumption: &Resumption,
+        membership: Option<Membership>,
     ) -> Result<Head, Error> {
-        let stored = self.change(key, Read::IfNeeded, |state, now_ms| {
+        let (member_key, joining) = membership.map(|new| (new.key, new.transaction)).unzip();
+        let joining = joining.unwrap_or_default();
+        let stored = self.change_with(key, Read::IfNeeded, joining, |state, now_ms| {
+            let had_ended = state.head.is_settled();
             state.resume(resumption, self.rules, now_ms)?;
+            if let Some(member_key) = member_key.as_deref().filter(|_| had_ended) {
+                state.head.hold(member_key, now_ms);
+            }
             Ok(state.head.clone())
         });
         stored.await

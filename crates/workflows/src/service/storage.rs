@@ -75,8 +75,20 @@ impl Workflows {
     /// The change may still be stored. The timer index then recovers any work that was not queued.
     pub(super) async fn change<T>(
         &self,
+        key: (&Space, ExecutionId),
+        read: Read,
+        decide: impl FnMut(&mut State, u64) -> Result<T, TransitionError>,
+    ) -> Result<T, Error> {
+        self.change_with(key, read, Transaction::default(), decide)
+            .await
+    }
+
+    /// Like [`Self::change`]. If the execution changes, `more` is part of the same commit.
+    pub(super) async fn change_with<T>(
+        &self,
         (space, id): (&Space, ExecutionId),
         read: Read,
+        more: Transaction,
         mut decide: impl FnMut(&mut State, u64) -> Result<T, TransitionError>,
     ) -> Result<T, Error> {
         let slot = self.cache.slot(space, id);
@@ -104,7 +116,12 @@ impl Workflows {
                 continue;
             }
             let written = self
-                .write(state, Some((&before, loaded.revision)), events_len)
+                .write_with(
+                    state,
+                    Some((&before, loaded.revision)),
+                    events_len,
+                    more.clone(),
+                )
                 .await;
             loaded.committed_at = written.is_ok().then(Instant::now);
             if let Ok(revision) = written {

@@ -57,7 +57,7 @@ impl State {
     pub(crate) fn needs_invocation(&self, now_ms: u64) -> bool {
         let head = &self.head;
         let is_due = head.invoke_at_ms.is_some_and(|at_ms| at_ms <= now_ms);
-        head.invocation.is_none() && (is_due || head.is_moving())
+        head.invocation.is_none() && head.held_at_ms().is_none() && (is_due || head.is_moving())
     }
 
     /// Whether this is the invocation that may write.
@@ -81,6 +81,7 @@ impl State {
             || head.invocation.is_some()
             || head.invocations != invocations
             || head.is_moving()
+            || head.held_at_ms().is_some()
             || is_resumed
         {
             return false;

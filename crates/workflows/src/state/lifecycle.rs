@@ -18,6 +18,9 @@ use crate::{CompletionOptions, ErrorObject, Head, Outcome, Status, TransitionErr
 /// How long a call waits for the invocation that made it to return. Most return at once, and need not be invoked twice then.
 const CALL_DELAY_MS: u64 = 500;
 
+/// How far ahead the timer of a held execution is set. Its group, not the timer, ends the hold.
+const HOLD_TIMER_MS: u64 = 10 * 365 * 86_400_000;
+
 /// The most bytes of an error's type, and of its message, in the head.
 pub(super) const HEAD_ERROR_BYTES_MAX: usize = 256;
 
@@ -96,6 +99,9 @@ impl State {
 
     /// Applies expired timers and deadlines. Call this before any other change.
     pub(crate) fn advance(&mut self, rules: Rules, now_ms: u64) {
+        if self.head.held_at_ms().is_some() {
+            return;
+        }
         if self.head.status != Status::Running {
             // A finished execution may still have a running trial.
             return self.expire_invocation(rules, now_ms);
@@ -177,6 +183,9 @@ impl State {
 
     /// The first call that is not known to be started, with its position.
     pub(crate) fn next_call(&self) -> Option<(usize, &CallOptions)> {
+        if self.head.held_at_ms().is_some() {
+            return None;
+        }
         let position = *self.calls.get(self.head.calls_started)?;
         match &self.operations[position].options {
             Options::Call(call) if self.head.status == Status::Running => Some((position, call)),
@@ -243,6 +252,7 @@ impl State {
     pub(super) fn end(&mut self, status: Status, outcome: Outcome, now_ms: u64) {
         self.complete_invocation(None, now_ms);
         let head = &mut self.head;
+        head.lift_hold(now_ms);
         if head.trial.take().is_some() {
             head.trial_error = Some(format!("it ended as {status} before it was moved"));
         }
@@ -268,6 +278,9 @@ impl State {
 
     fn due_ms(&self) -> u64 {
         let head = &self.head;
+        if let Some(held_at_ms) = head.held_at_ms() {
+            return held_at_ms + HOLD_TIMER_MS;
+        }
         let trial_ms = head.trial.as_ref().map(|trial| trial.requested_at_ms);
         if let Some(ended_at_ms) = head.ended_at_ms {
             return if head.is_settled() {

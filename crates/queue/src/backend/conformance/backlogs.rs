@@ -106,11 +106,22 @@ pub(super) async fn failing_subscriber_overflows_for_a_healthy_one(queue: &dyn Q
     let two_events = [event(&["up"], true), event(&["down"], true)].concat();
     assert_eq!(queue.enqueue(two_events).await, full);
     queue.enqueue(event(&["down", "up"], true)).await.unwrap();
-    let leased = next(queue).await;
-    assert_eq!(leased.len(), 2);
+    // The event's first delivery waits in a group.
+    let beside_group = event(&["grouped", "down"], true).split_off(1);
+    queue.enqueue(beside_group).await.unwrap();
+    let of_full_group = Delivery {
+        priority: crate::Priority::Overflow,
+        ..delivery("full", 0, 100)
+    };
+    queue.enqueue(vec![of_full_group]).await.unwrap();
+    let mut leased = Vec::new();
+    while leased.len() < 4 {
+        leased.extend(next(queue).await);
+    }
+    assert_eq!(leased.len(), 4);
     for leased in leased {
         let function_id = &leased.delivery.function_id;
-        assert_eq!(leased.handling.is_overflow, function_id.as_str() == "down");
+        assert_eq!(leased.handling.is_overflow, function_id.as_str() != "up");
         let outcome = if leased.handling.is_overflow {
             Outcome::DeadLetter {
                 reason: overflow_reason(function_id),

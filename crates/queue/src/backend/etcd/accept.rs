@@ -30,8 +30,10 @@ impl Shared {
         let written = {
             let mut state = self.state.lock();
             let session = state.accepting()?;
-            if deliveries.iter().all(Delivery::is_of_workflow) {
-                state.room_for_workflows()?;
+            let is_accepted =
+                |delivery: &Delivery| delivery.is_of_workflow() || delivery.is_released();
+            if deliveries.iter().all(is_accepted) {
+                state.room_for_accepted()?;
             } else {
                 state.room_for(bytes as u64, self.options.cluster_bytes_max)?;
             }

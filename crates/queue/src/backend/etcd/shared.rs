@@ -90,7 +90,7 @@ pub(super) struct Cluster {
     pub(super) bytes_elsewhere: u64,
     /// Why no events are accepted, when etcd lacks space.
     pub(super) storage: Option<String>,
-    /// Whether etcd is so near its quota that the deliveries of running workflows are refused too.
+    /// Whether etcd is so near its quota that the deliveries of accepted work are rejected too.
     pub(super) is_near_quota: bool,
     /// The revision of the last transaction of this node's session.
     pub(super) written_at: i64,
@@ -319,9 +319,7 @@ impl State {
     /// # Errors
     /// [`Error::Full`].
     pub(super) fn room_for(&self, bytes: u64, bytes_max: u64) -> Result<(), Error> {
-        if let Some(why) = &self.cluster.storage {
-            return Err(Error::Full(Bound::Storage(why.clone())));
-        }
+        self.check_storage()?;
         let waiting = self.held.lease_table.stats().waiting_bytes as u64;
         if waiting + self.cluster.bytes_elsewhere + bytes > bytes_max {
             Err(Error::Full(Bound::Cluster(bytes_max)))
@@ -330,12 +328,24 @@ impl State {
         }
     }
 
-    /// Checks that etcd has space for deliveries of running workflows. These bypass the limits on events, because the
-    /// events that fill the queue may be waiting for workflows to finish. The workflow quota bounds their number.
+    /// Checks that etcd has space for new work.
     ///
     /// # Errors
     /// [`Error::Full`].
-    pub(super) fn room_for_workflows(&self) -> Result<(), Error> {
+    pub(super) fn check_storage(&self) -> Result<(), Error> {
+        match &self.cluster.storage {
+            Some(why) => Err(Error::Full(Bound::Storage(why.clone()))),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that etcd has space for work that was accepted earlier: running workflows, and grouped or delayed work
+    /// whose turn has come. It bypasses the limits on new work, because only finishing it frees its storage. Its own
+    /// quotas bound its size.
+    ///
+    /// # Errors
+    /// [`Error::Full`].
+    pub(super) fn room_for_accepted(&self) -> Result<(), Error> {
         match &self.cluster.storage {
             Some(why) if self.cluster.is_near_quota => {
                 Err(Error::Full(Bound::Storage(why.clone())))

@@ -82,7 +82,7 @@ async fn full_queue(etcd: &Etcd, megabytes: usize) -> EtcdQueue {
 }
 
 #[tokio::test]
-async fn workflows_go_on_until_etcd_is_near_its_quota() {
+async fn accepted_work_continues_until_etcd_is_near_its_quota() {
     for (megabytes, is_accepted) in [(9, true), (16, false)] {
         let etcd = Etcd::temporary().await;
         let queue = full_queue(&etcd, megabytes).await;
@@ -90,6 +90,11 @@ async fn workflows_go_on_until_etcd_is_near_its_quota() {
         work[0].origin = Origin::Workflow(ExecutionId::at(SystemTime::now()));
         let result = queue.enqueue(work).await;
         assert_eq!(result.is_ok(), is_accepted, "{megabytes} MB: {result:?}");
+        let mut released = large(10);
+        released[0].priority = queue::Priority::FirstInGroup;
+        let result = queue.enqueue(released).await;
+        assert_eq!(result.is_ok(), is_accepted, "{megabytes} MB: {result:?}");
+        assert!(queue.check_storage().is_err());
     }
 }
 

@@ -191,3 +191,13 @@ async fn called_workflow_that_is_removed_after_the_resumption_does_not_start_ane
     let refused = shop.resume(id, Resume::default()).await.unwrap_err();
     assert!(refused.to_string().contains("--force"), "{refused}");
 }
+
+#[tokio::test]
+async fn child_that_was_resumed_meanwhile_does_not_reject_its_parent() {
+    let (shop, child) = Shop::with_failed(json!(1)).await;
+    shop.resume(child, Resume::default()).await.unwrap();
+    // The parent's request read the child while it had still failed.
+    let workflows = &shop.node.workflows;
+    let checked = workflows.check_called(&shop.node.space, vec![child], Resume::default());
+    Box::pin(checked).await.unwrap();
+}

@@ -10,7 +10,8 @@ use protocol::domain::{hosted, pattern};
 use protocol::json::read_exported;
 use protocol::stored::encode;
 use protocol::{
-    Alias, Domain, ErrorCode, Function, FunctionId, Record, SecretName, SecretRecord, Space,
+    Alias, Domain, DomainName, ErrorCode, Function, FunctionId, Record, SecretName, SecretRecord,
+    Space,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -118,6 +119,10 @@ impl Indexed for Domain {
 
     fn stored(entry: &Versioned<Self>) -> Versioned<Self> {
         entry.clone()
+    }
+
+    fn references(&self) -> Vec<&str> {
+        Vec::from_iter(self.basic_auth.as_ref().map(|auth| auth.secret.as_str()))
     }
 }
 
@@ -268,16 +273,26 @@ pub(crate) async fn using_secret(
     change: &mut Change,
 ) -> Result<Vec<String>, Error> {
     let domains = read_guarded(catalog, space, change).await?;
-    let users = domains.iter().filter(|stored| {
-        let required = stored.record.basic_auth.as_ref();
-        required.is_some_and(|required| required.secret.as_str() == name)
-    });
+    let users = domains
+        .iter()
+        .filter(|stored| stored.record.references().contains(&name));
     Ok(users
         .map(|stored| format!("domain {}", stored.record.name))
         .collect())
 }
 
 impl Secrets<'_> {
+    /// Lists the domains whose password is in a secret, according to this node's registry.
+    pub fn domains_using(self, secret: &SecretRecord) -> Vec<DomainName> {
+        let registry = self.catalog.registry.load();
+        registry
+            .table::<Domain>()
+            .naming(secret.space.as_str(), secret.name.as_str())
+            .into_iter()
+            .map(|stored| stored.record.name.clone())
+            .collect()
+    }
+
     /// Decrypts a domain's password from this node's registry. Returns `None` if the secret is missing or unreadable.
     pub async fn open_password(self, space: &Space, name: &SecretName) -> Option<Plaintext> {
         let secret = {

@@ -282,7 +282,7 @@ async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failur
             "space {} has no secrets; `hearth secret set` creates one",
             options.space
         ),
-        heading: ["SECRET", "VERSION", "SET", "FUNCTIONS"],
+        heading: ["SECRET", "VERSION", "SET", "USED BY"],
         row,
     };
     list.print(options, console).await
@@ -294,8 +294,15 @@ fn row(secret: &Value) -> [String; 4] {
         text(&secret["name"]),
         version,
         text(&secret["updatedAt"]),
-        functions(secret),
+        users(secret),
     ]
+}
+
+/// The functions that use a secret, followed by the domains whose password it holds.
+fn users(secret: &Value) -> String {
+    let names = |field: &str| secret[field].as_array().into_iter().flatten().map(text);
+    let domains = names("domains").map(|name| format!("domain {name}"));
+    Vec::from_iter(names("functions").chain(domains)).join(", ")
 }
 
 fn functions(secret: &Value) -> String {

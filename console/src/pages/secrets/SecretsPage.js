@@ -32,7 +32,7 @@ export function SecretsPage({ space }) {
   /** @type {Column<Api['Secret']>[]} */
   const columns = [
     { title: 'Secret', cell: (row) => row.name },
-    { title: 'Used by', cell: (row) => row.functions.join(', ') || '–' },
+    { title: 'Used by', cell: (row) => [...row.functions, ...(row.domains ?? [])].join(', ') || '–' },
     { title: 'Updated', cell: (row) => html`<${Time} at=${row.updatedAt} />` },
     {
       title: 'Actions',

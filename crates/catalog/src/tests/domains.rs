@@ -235,6 +235,9 @@ async fn secret_exists_as_long_as_it_is_a_domains_password() {
     let stored = store.get(&record.key()).await.unwrap().unwrap();
     let stored: Value = serde_json::from_slice(&stored.value).unwrap();
     assert_eq!(stored["requires"], json!(["basicAuth"]));
+    let secret = node.catalog.read("default", "password").await.unwrap();
+    let users = node.catalog.secrets().domains_using(&secret.unwrap());
+    assert_eq!(json!(users), json!(["a.example"]));
 
     let delete = || {
         other

@@ -94,6 +94,13 @@ fn invalid_arguments_are_refused_without_a_request() {
 }
 
 #[test]
+fn list_names_the_domains_that_use_a_secret() {
+    let listed = r#"{"secrets":[{"name":"pw","functions":["api"],"domains":["a.example"]}]}"#;
+    let outcome = Server::new(&[("200 OK", &[], listed)]).run("secret list");
+    assert!(outcome.out.contains("api, domain a.example"), "{outcome:?}");
+}
+
+#[test]
 fn secrets_are_listed_and_deleted() {
     let listed = format!(r#"{{"secrets":[{SET}]}}"#);
     let server = Server::new(&[("200 OK", &[], &listed)]);

@@ -287,7 +287,7 @@ fn value_of(mut fields: Map<String, Value>) -> Result<Plaintext, String> {
     }
 }
 
-/// A secret without its value, with the functions that use it as far as this node knows.
+/// A secret without its value, with the functions and domains that use it as far as this node knows.
 fn secret_view(shared: &GatewayState, stored: &Versioned<SecretRecord>) -> api::Secret {
     let secret = &stored.record;
     api::Secret {
@@ -297,6 +297,7 @@ fn secret_view(shared: &GatewayState, stored: &Versioned<SecretRecord>) -> api::
         updated_at: rfc3339(secret.updated_at_ms),
         functions: shared.catalog().secrets().functions_using(secret),
         workers: shared.catalog().secrets().residents_using(secret),
+        domains: shared.catalog().secrets().domains_using(secret),
     }
 }
 

@@ -4,7 +4,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
+use self::ci_service::CiService;
 use crate::jwt::{check_issuer, check_text};
+
+mod ci_service;
 
 const NAME_LEN_MAX: usize = 64;
 const TRIGGERS_MAX: usize = 20;
@@ -61,7 +64,7 @@ pub struct TrustRule {
 pub struct JobClaims<'a>(pub &'a Value);
 
 impl TrustRule {
-    /// Checks that the fields are valid and the rule is specific enough.
+    /// Checks that the fields of a new rule are valid, and that the rule is specific enough.
     ///
     /// # Errors
     /// A message that begins with the invalid field.
@@ -107,6 +110,7 @@ impl TrustRule {
             return Err(format!("{field} is {value:?}, expected {expected}"));
         }
         self.triggers.as_deref().map_or(Ok(()), check_triggers)?;
+        CiService::of_issuer(&self.issuer).map_or(Ok(()), |service| service.check(self))?;
         if self.branch.is_some() && self.tag.is_some() {
             return Err("branch and tag are both set, expected one: no job has both".to_owned());
         }
@@ -115,6 +119,14 @@ impl TrustRule {
             return Err("subject is absent: set subject, or set repositoryId with a branch, a tag or an environment".to_owned());
         }
         Ok(())
+    }
+
+    /// Describes likely mistakes that [`check`](Self::check) cannot reject, because the issuer is not a known service.
+    pub fn warnings(&self) -> Vec<String> {
+        match CiService::of_issuer(&self.issuer) {
+            Some(_) => Vec::new(),
+            None => ci_service::warnings(self),
+        }
     }
 
     /// Whether the rule applies to the job's issuer, repository and subject.

@@ -67,7 +67,7 @@ pub(super) async fn create(
     rule.check().map_err(Error::invalid)?;
     note.target(&rule.name);
     shared.catalog().require_features([Feature::Oidc])?;
-    let mut problems = Vec::new();
+    let mut problems = rule.warnings();
     match shared.catalog().require_features([Feature::TrustTriggers]) {
         Ok(()) => rule.apply_default_triggers(),
         Err(error) if rule.is_restricted() => return Err(error.into()),

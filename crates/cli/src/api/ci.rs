@@ -4,12 +4,14 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures_util::future::BoxFuture;
 use http_client::UrlSource;
 use protocol::Space;
 use reqwest::header::HeaderValue;
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -42,7 +44,10 @@ enum Source {
 }
 
 struct Exchange {
+    /// The space that the command asked for.
     space: Space,
+    /// The space of the rule that accepted the job.
+    granted_space: Option<Space>,
     authorization: Result<HeaderValue, Failure>,
     renew_at: Instant,
 }
@@ -102,9 +107,14 @@ impl CiJob {
             let pause = exchanged.as_ref().map_or(RETRY_INTERVAL, |issued| {
                 Duration::from_secs(issued.expires_in_seconds.into()) / 2
             });
+            let granted_space = exchanged
+                .as_ref()
+                .ok()
+                .and_then(|issued| issued.space.clone());
             let authorization = exchanged.and_then(|issued| token::of_login(&issued.token));
             *last = Some(Exchange {
                 space: options.space.clone(),
+                granted_space,
                 authorization: authorization.clone(),
                 renew_at: Instant::now() + pause,
             });
@@ -112,13 +122,20 @@ impl CiJob {
         })
     }
 
+    /// Returns a hint if the job's token is for another space than the command used.
+    pub(crate) fn space_hint(&self) -> Option<String> {
+        let last = self.last.try_lock().ok()?;
+        let last = last.as_ref()?;
+        let granted = last.granted_space.as_ref()?;
+        (*granted != last.space).then(|| {
+            format!("the job's trust rule is for space {granted}; add --space {granted}, or set HEARTH_SPACE")
+        })
+    }
+
     async fn exchange(&self, options: &Options) -> Result<ExchangedToken, Failure> {
         let audience = default_audience(options);
         let (token, hint) = match &self.source {
-            Source::Variable(token) => (
-                token.clone(),
-                "the token was read from HEARTH_ID_TOKEN".to_owned(),
-            ),
+            Source::Variable(token) => (token.clone(), audience_hint(token)),
             Source::GitHub { url, credential } => {
                 let token = request_from_github(url, credential, &audience)
                     .await
@@ -134,7 +151,7 @@ impl CiJob {
                 (
                     token,
                     format!(
-                        "the token has the audience {audience}; set HEARTH_OIDC_AUDIENCE to change it"
+                        "the token has the audience {audience}; set HEARTH_OIDC_AUDIENCE to the trust rule's audience"
                     ),
                 )
             }
@@ -168,6 +185,18 @@ impl CiJob {
     }
 }
 
+/// Says which audience the token in `HEARTH_ID_TOKEN` has, and where to change it.
+fn audience_hint(token: &str) -> String {
+    let audience = token.split('.').nth(1).and_then(|claims| {
+        let claims: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(claims).ok()?).ok()?;
+        claims.get("aud").map(|aud| format!("the audience {aud}"))
+    });
+    format!(
+        "the token in HEARTH_ID_TOKEN has {}; request it for the trust rule's audience, on GitLab with `aud` in `id_tokens`",
+        audience.as_deref().unwrap_or("no audience")
+    )
+}
+
 async fn request_from_github(
     url: &str,
     credential: &str,
@@ -192,5 +221,55 @@ fn variable(name: &str) -> Option<String> {
 impl fmt::Debug for CiJob {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("CiJob").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{Server, install_provider, parse};
+
+    /// Exchanges a token whose audience is `sts`. Returns the job, and the hints if the exchange fails.
+    async fn exchange(flags: &str, status: &str, body: &str) -> (CiJob, Vec<String>) {
+        install_provider();
+        let server = Server::new(&[(status, &[], body)]);
+        let line = format!(
+            "--api {0} --functions-api {0} {flags} secret list",
+            server.url
+        );
+        let mut options = parse(&line).unwrap().options.with_context(None);
+        options.space = options
+            .selected_space
+            .clone()
+            .unwrap_or_else(Space::default_space);
+        let claims = URL_SAFE_NO_PAD.encode(r#"{"aud":"sts"}"#);
+        let job = CiJob {
+            source: Source::Variable(format!("header.{claims}.signature")),
+            last: Mutex::default(),
+        };
+        let failure = job.authorization(&options).await.err();
+        (
+            job,
+            failure.map(|failure| failure.hints).unwrap_or_default(),
+        )
+    }
+
+    #[tokio::test]
+    async fn job_without_a_space_learns_the_space_of_its_rule() {
+        let issued = r#"{"token":"t","expiresInSeconds":900,"space":"shop"}"#;
+        let (job, _) = exchange("", "201 Created", issued).await;
+        assert!(job.space_hint().unwrap().contains("add --space shop"));
+        let (job, _) = exchange("--space shop", "201 Created", issued).await;
+        assert_eq!(job.space_hint(), None);
+    }
+
+    #[tokio::test]
+    async fn job_with_a_wrong_audience_learns_where_to_change_it() {
+        let rejected = r#"{"error":"the token is for another audience"}"#;
+        let (_, hints) = exchange("", "401 Unauthorized", rejected).await;
+        assert!(
+            hints[0].contains(r#"the audience "sts"; request it"#),
+            "{hints:?}"
+        );
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! Each declares only the fields that a command reads, so that it also parses responses from older and newer nodes.
 
+use protocol::Space;
 use protocol::api::DeadLetter;
 use protocol::application::{ApplicationView, ReleaseView};
 use protocol::package::Digest;
@@ -165,4 +166,5 @@ pub(crate) struct SignInStarted {
 pub(crate) struct ExchangedToken {
     pub(crate) token: String,
     pub(crate) expires_in_seconds: u32,
+    pub(crate) space: Option<Space>,
 }

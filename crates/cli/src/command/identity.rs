@@ -55,8 +55,14 @@ pub(super) async fn log_in(options: &Options, command: &Command) -> Result<Optio
     })
 }
 
-/// Tells a rejected user how to find their spaces. The stored login does not record memberships.
-pub(super) fn hint_at_spaces(options: &Options, failure: Failure) -> Failure {
+/// Tells a rejected CI job its space, and a rejected user how to find theirs. The stored login does not record
+/// memberships.
+pub(super) fn hint_at_spaces(options: &Options, mut failure: Failure) -> Failure {
+    if let Some(job) = &options.ci_job
+        && failure.exit == Exit::Unauthorised
+    {
+        failure.hints.extend(job.space_hint());
+    }
     let about = format!("in space {}", options.space);
     match &options.login {
         Some(login) if failure.exit == Exit::Unauthorised && failure.message.contains(&about) => {

@@ -17,6 +17,7 @@ mod generated_secrets;
 mod lease;
 mod needs;
 mod plan;
+mod protection;
 mod retained;
 #[cfg(test)]
 mod tests;

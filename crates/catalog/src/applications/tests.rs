@@ -19,6 +19,7 @@ mod manual_guards;
 mod private_ports;
 mod privileges;
 mod protected_memory;
+mod protection;
 mod retention;
 mod rollback;
 mod scheduled_jobs;

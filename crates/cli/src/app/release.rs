@@ -54,17 +54,17 @@ pub(crate) async fn finish(
     for change in plan.changes.iter().filter(|_| !options.json) {
         console.text(&describe(change))?;
     }
+    // Older nodes do not warn about this. Newer ones send the same text, which is then printed once.
     for change in &plan.changes {
         for guard in change
             .fields
             .iter()
             .filter_map(|field| field.strip_suffix(" removed"))
         {
-            writeln!(
-                console.err,
-                "warning: {} {} loses its {guard}, so it will accept requests that it used to reject",
+            options.warnings.add(&format!(
+                "{} {} loses its {guard}, so it will accept requests that it used to reject",
                 change.kind, change.name
-            )?;
+            ));
         }
     }
     for note in plan.notes.iter().filter(|_| !options.json) {

@@ -30,8 +30,8 @@ mod files;
 mod image;
 mod mismatch;
 pub(crate) mod schema;
+mod secrets;
 mod server;
-mod templates;
 mod volumes;
 
 pub(crate) use self::application::Application;

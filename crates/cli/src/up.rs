@@ -30,6 +30,7 @@ mod application;
 mod candidate;
 mod output;
 mod pin;
+mod secrets;
 mod trial;
 mod workflow;
 
@@ -208,7 +209,7 @@ pub(crate) async fn run(
     outcome
 }
 
-/// Checks that a single function has its command or its files, and the secrets of its templates.
+/// Checks that a single function has its command or its files, and its secrets.
 async fn check_inputs(
     options: &Options,
     manifest: &Manifest,
@@ -222,18 +223,7 @@ async fn check_inputs(
     for warning in manifest.file_warnings(is_process) {
         options.warnings.add(&warning);
     }
-    let wanted = manifest.template_secrets(&options.space, is_process)?;
-    if wanted.is_empty() {
-        return Ok(());
-    }
-    let call = paths::secrets(&options.space).get();
-    let response = Api::config(options)?.call(call).await?;
-    let known = response.accept()?.list("secrets")?;
-    let is_known = |name: &str| known.iter().any(|secret| secret["name"] == name);
-    match wanted.into_iter().find(|(name, _)| !is_known(name)) {
-        Some((_, failure)) => Err(hint_at_secret(options, failure)),
-        None => Ok(()),
-    }
+    secrets::check(options, manifest, is_process).await
 }
 
 /// Whether schedules are the only triggers of a single function. Its manifest cannot list triggers, so the cluster is asked.
@@ -454,21 +444,8 @@ async fn register(
     } else if says("already registered") || says("changed meanwhile") || says("not found") {
         failure.hint("somebody else changed the function during the build; check it with `hearth function get`, and run this command again")
     } else {
-        hint_at_secret(options, failure)
+        secrets::hint_at_reported(options, failure)
     })
-}
-
-/// If the API reports a missing secret, suggests the command that sets it.
-fn hint_at_secret(options: &Options, failure: Failure) -> Failure {
-    let missing = failure
-        .message
-        .split_once("\", expected a secret that is set");
-    let Some((_, name)) = missing.and_then(|(before, _)| before.rsplit_once('"')) else {
-        return failure;
-    };
-    let space = &options.space;
-    let hint = format!("set it with `hearth secret set {name} --space {space}`");
-    failure.hint(hint)
 }
 
 #[cfg(test)]

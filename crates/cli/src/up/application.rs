@@ -11,7 +11,7 @@ use serde_json::Value;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 
-use super::{UpArgs, compile, hint_at_secret, send_image};
+use super::{UpArgs, compile, secrets, send_image};
 use crate::api::{Api, ApiPath, is_loopback, paths};
 use crate::app::release;
 use crate::build::{self, Images};
@@ -89,9 +89,10 @@ pub(super) async fn run(
         unbuilt = deploy.hash_sources()?;
     }
     let checked = deploy.post(&deploy.spec(&unbuilt)?, DRY_RUN, console).await;
-    let explain =
-        |failure: Failure| hint_at_space(hint_at_secret(options, application.locate(failure)));
-    let checked = checked.map_err(explain)?;
+    let checked = match checked {
+        Ok(checked) => checked,
+        Err(failure) => return Err(Box::pin(deploy.explain(failure)).await),
+    };
     // Warn before the build, while the user can still interrupt the deploy.
     release::print_warnings(options, &checked, console);
     let (builds, images) = if args.process {
@@ -113,7 +114,10 @@ pub(super) async fn run(
     } else {
         Box::pin(deploy.send(&spec, images, console)).await
     };
-    let plan = plan.map_err(explain)?;
+    let plan = match plan {
+        Ok(plan) => plan,
+        Err(failure) => return Err(Box::pin(deploy.explain(failure)).await),
+    };
     release::finish(options, &application.name, plan, args.dry_run, console).await?;
     if !args.dry_run && !options.json {
         deploy.print_urls(&spec, console).await?;
@@ -176,6 +180,12 @@ impl Deploy<'_> {
             }
             sleep(OTHER_RELEASE_POLL_INTERVAL).await;
         }
+    }
+
+    /// Adds the line of the manifest and hints to an error of the API.
+    async fn explain(&self, failure: Failure) -> Failure {
+        let failure = hint_at_space(self.application.locate(failure));
+        secrets::hint_at_all(self.options, self.application, self.args.process, failure).await
     }
 
     async fn build_programs(&self, console: &mut Console<'_>) -> Result<Builds, Failure> {

@@ -101,6 +101,21 @@ mod workflow;
 const FUNCTION: &str = "/v1/spaces/default/functions/greet";
 
 #[test]
+fn all_missing_secrets_of_a_function_are_named_before_the_build() {
+    let work = Work::new(&format!(
+        "secrets = [{{ name = 'a', env = 'A' }}, {{ name = 'b', env = 'B' }}, {{ name = 'c', env = 'C' }}]\n{SHORT}"
+    ));
+    let server = Server::new(&[("200 OK", &[], r#"{"secrets":[{"name":"b"}]}"#)]);
+    let outcome = work.with_engine(&server, "up", "");
+    let expected = "hearth.toml:1: secrets[0].name is \"a\", expected a secret that is set in the space\n\
+                    hint: 2 secrets are missing; set them with:\n  \
+                    hearth secret set a --space default\n  hearth secret set c --space default\n";
+    assert!(outcome.err.ends_with(expected), "{}", outcome.err);
+    assert_eq!(outcome.code, 1);
+    assert!(work.engine_calls().is_empty());
+}
+
+#[test]
 fn new_function_is_built_registered_and_invoked() {
     let work = Work::new(SHORT);
     let server = Server::new(&[

@@ -181,6 +181,37 @@ fn missing_secret_names_the_command_that_sets_it() {
 }
 
 #[test]
+fn all_missing_secrets_are_named_at_once() {
+    let work = Work::new(&format!(
+        "{SHOP}secrets = [{{ name = 'db', env = 'A' }}, {{ name = 'known', env = 'B' }}]\n\
+         basicAuth = {{ user = 'team', secret = 'password' }}\n\
+         [functions.job]\nprocess.command = ['./job']\nenv.URL = {{ template = '${{db}}${{key}}${{generated}}' }}\n\
+         [secrets.generated]\ngenerate = true\n"
+    ));
+    let missing = r#"{"errors":[{"message":"functions.web.function.provider.secrets[0].name is \"db\", expected a secret that is set in the space"}]}"#;
+    let known = r#"{"secrets":[{"name":"known"}]}"#;
+    let server = Server::new(&[("400 Bad Request", &[], missing), ("200 OK", &[], known)]);
+    let outcome = work.run(&server, "up", "--process");
+    let hint = "hint: 3 secrets are missing; set them with:\n  hearth secret set db --space default\n  \
+                hearth secret set key --space default\n  hearth secret set password --space default\n";
+    assert!(outcome.err.ends_with(hint), "{}", outcome.err);
+    assert_eq!(outcome.code, 1);
+}
+
+#[test]
+fn removed_authentication_is_reported_once_with_old_and_new_nodes() {
+    let warning =
+        "domain a.example loses its jwt, so it will accept requests that it used to reject";
+    let change = json!({"action": "update", "kind": "domain", "name": "a.example", "fields": ["jwt removed"]});
+    for warnings in [json!([]), json!([warning])] {
+        let plan = json!({"changes": [change], "warnings": warnings}).to_string();
+        let server = Server::new(&[("200 OK", &[], &plan)]);
+        let outcome = Work::new(SHOP).run(&server, "up", "--process --dry-run");
+        assert_eq!(outcome.err, format!("warning: {warning}\n"));
+    }
+}
+
+#[test]
 fn directory_of_a_function_names_the_file_of_its_application() {
     let work = Work::new(SHOP);
     fs::create_dir(work.path("web")).unwrap();

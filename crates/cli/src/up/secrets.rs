@@ -1,0 +1,99 @@
+//! Finds all secrets that a deploy lacks. The API reports only the first.
+
+use std::collections::BTreeSet;
+
+use protocol::Space;
+
+use crate::api::{Api, paths};
+use crate::failure::Failure;
+use crate::manifest::{Application, Manifest};
+use crate::options::Options;
+
+/// Checks that the space has the secrets of a single function.
+pub(super) async fn check(
+    options: &Options,
+    manifest: &Manifest,
+    is_process: bool,
+) -> Result<(), Failure> {
+    let wanted = manifest.required_secrets(&options.space, is_process)?;
+    let missing = find_missing(options, wanted).await?;
+    let Some((_, first)) = missing.first() else {
+        return Ok(());
+    };
+    let names = missing.iter().map(|(name, _)| name.as_str()).collect();
+    Err(first
+        .clone()
+        .hint(describe_commands(&options.space, &names)))
+}
+
+/// If the API reports a missing secret, suggests the command that sets it.
+pub(super) fn hint_at_reported(options: &Options, failure: Failure) -> Failure {
+    let Some(name) = reported_name(&failure) else {
+        return failure;
+    };
+    let hint = describe_commands(&options.space, &BTreeSet::from([name]));
+    failure.hint(hint)
+}
+
+/// Like [`hint_at_reported`], but includes the other secrets that the application lacks and does not generate.
+pub(super) async fn hint_at_all(
+    options: &Options,
+    application: &Application,
+    is_process: bool,
+    failure: Failure,
+) -> Failure {
+    let Some(reported) = reported_name(&failure) else {
+        return failure;
+    };
+    let is_generated = |name: &str| {
+        let mut declared = application.secrets.iter();
+        declared.any(|(known, secret)| secret.generate && known.as_str() == name)
+    };
+    let wanted = application
+        .functions
+        .iter()
+        .flat_map(|function| function.required_secrets(&options.space, is_process))
+        .flatten()
+        .filter(|(name, _)| !is_generated(name))
+        .collect();
+    // If the secrets cannot be listed, the API's error is still the one to show.
+    let missing = find_missing(options, wanted).await.unwrap_or_default();
+    let others = missing.iter().map(|(name, _)| name.as_str());
+    let hint = describe_commands(&options.space, &others.chain([reported]).collect());
+    failure.hint(hint)
+}
+
+async fn find_missing(
+    options: &Options,
+    mut wanted: Vec<(String, Failure)>,
+) -> Result<Vec<(String, Failure)>, Failure> {
+    if !wanted.is_empty() {
+        let call = paths::secrets(&options.space).get();
+        let response = Api::config(options)?.request(call).await?;
+        let known = response.list("secrets")?;
+        wanted.retain(|(name, _)| known.iter().all(|secret| secret["name"] != *name));
+    }
+    Ok(wanted)
+}
+
+fn reported_name(failure: &Failure) -> Option<&str> {
+    let (before, _) = failure
+        .message
+        .split_once("\", expected a secret that is set")?;
+    before.rsplit_once('"').map(|(_, name)| name)
+}
+
+fn describe_commands(space: &Space, names: &BTreeSet<&str>) -> String {
+    let commands: Vec<_> = names
+        .iter()
+        .map(|name| format!("hearth secret set {name} --space {space}"))
+        .collect();
+    match commands.as_slice() {
+        [only] => format!("set it with `{only}`"),
+        _ => format!(
+            "{} secrets are missing; set them with:\n  {}",
+            commands.len(),
+            commands.join("\n  ")
+        ),
+    }
+}

@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+pub(crate) use self::credentials::env_file_has_secret;
 use self::function::{Context, Domain, FunctionWriter};
 use self::load::{Loader, parent};
 use self::network::Endpoint;
@@ -21,6 +22,7 @@ use self::storage::{Mounts, Storage};
 use self::table::{Table, key, quoted};
 use self::variables::Variables;
 use self::yaml::{Node, relative};
+use crate::build::context::find_env_files;
 use crate::failure::Failure;
 use crate::init::name_of;
 use crate::manifest::{FILE, Project};
@@ -301,11 +303,7 @@ fn private_paths_of_builds(
 ) -> Vec<(PathBuf, String, Vec<PathBuf>)> {
     let builds = services.iter().filter_map(|service| service.build.as_ref());
     let builds = builds.filter(|build| build.context.is_dir()).map(|build| {
-        let own = build.context.join(".env");
-        let paths = private_paths
-            .iter()
-            .chain([&own])
-            .filter(|path| path.exists());
+        let paths = private_paths.iter().filter(|path| path.exists());
         let paths = paths.filter_map(|path| path.strip_prefix(&build.context).ok());
         // A build that names a path would fail without it.
         let copied: Vec<_> = build
@@ -319,7 +317,8 @@ fn private_paths_of_builds(
                 .any(|source| Path::new(source.trim_start_matches("./")).starts_with(path))
         };
         let paths = paths.filter(|path| !(build.context.join(path).is_dir() && is_copied(path)));
-        let paths: BTreeSet<_> = paths.map(Path::to_owned).collect();
+        let mut paths: BTreeSet<_> = paths.map(Path::to_owned).collect();
+        paths.extend(find_env_files(&build.context));
         (
             build.context.clone(),
             build.dockerfile.clone(),

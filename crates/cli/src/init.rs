@@ -28,6 +28,8 @@ prints how the result differs, and how to set its secrets.
 Otherwise, each Dockerfile in the directory or an immediate subdirectory becomes a function. If it has an EXPOSE instruction, the function \
 uses that port and gets a .localhost domain.
 
+In both cases, the command adds .env files to .dockerignore, to keep passwords and keys out of images.
+
 Exit codes:
   0 created, 1 cannot write the file or convert everything, 64 invalid usage or file, nothing to convert, or hearth.toml exists";
 
@@ -130,8 +132,8 @@ fn from_compose(
         .chain(conversion.new_files.keys())
         .find(|file| file.exists())
     {
-        let failure = Failure::usage(format!("{} already exists", existing.display()));
-        return Err(failure.hint("to convert the Compose file again, delete or rename it first"));
+        return Err(already_exists(existing)
+            .hint("to convert the Compose file again, delete or rename it first"));
     }
     // The manifest comes last, so that no image can be built before its secrets are excluded.
     for (context, dockerfile, paths) in &conversion.builds {
@@ -189,6 +191,7 @@ fn from_dockerfiles(
 ) -> Result<(), Failure> {
     let app = name_of(&dir.file_name().unwrap_or_default().to_string_lossy());
     let mut functions = BTreeMap::new();
+    let mut contexts = Vec::new();
     for subdirectory in subdirectories(dir).map_err(|error| unreadable(&args.dir, &error))? {
         let path = dir.join(&subdirectory).join("Dockerfile");
         if !path.is_file() {
@@ -212,6 +215,7 @@ fn from_dockerfiles(
         let dockerfile = String::from_utf8_lossy(&dockerfile);
         let table = function_table(&id, &subdirectory, &host, &dockerfile);
         functions.insert(id, table);
+        contexts.push(dir.join(&subdirectory));
     }
     if functions.is_empty() {
         let dir = args.dir.display();
@@ -226,7 +230,11 @@ fn from_dockerfiles(
         "# The application for `hearth dev` and `hearth up`. `hearth schema` prints all fields.\napp = \"{app}\"\n{tables}"
     );
     let path = args.dir.join(FILE);
-    create(&path, &text)?;
+    if path.exists() {
+        return Err(already_exists(&path));
+    }
+    // The manifest comes last, so that no image can be built before its secrets are excluded.
+    exclude_env_files(&contexts, console)?;
     if dir.join("Dockerfile").is_file() {
         // This also protects a `docker build` that the user runs directly.
         context::exclude(
@@ -237,12 +245,35 @@ fn from_dockerfiles(
             console,
         )?;
     }
+    create(&path, &text)?;
     let ids: Vec<_> = functions.into_keys().collect();
     if options.json {
         let made = serde_json::json!({ "app": app, "functions": ids });
         return Ok(console.json(&made.to_string())?);
     }
     Ok(console.text(&summary(&path, &app, &ids, &[]))?)
+}
+
+/// Keeps the `.env` files of each build context out of its image, and says how functions get their values instead.
+fn exclude_env_files(contexts: &[PathBuf], console: &mut Console<'_>) -> Result<(), Failure> {
+    let mut has_env_file = false;
+    for dir in contexts {
+        let files = context::find_env_files(dir);
+        context::exclude(dir, "Dockerfile", &files, "passwords and keys", console)?;
+        has_env_file |= !files.is_empty();
+    }
+    if has_env_file {
+        writeln!(
+            console.err,
+            "note: functions cannot read excluded .env files; list their values under `env` and `secrets` in {FILE}, \
+             and set the secrets with `hearth secret import FILE`"
+        )?;
+    }
+    Ok(())
+}
+
+fn already_exists(path: &Path) -> Failure {
+    Failure::usage(format!("{} already exists", path.display()))
 }
 
 fn summary(path: &Path, app: &str, functions: &[String], first_steps: &[String]) -> String {
@@ -330,7 +361,7 @@ fn exposed(dockerfile: &str) -> Option<&str> {
 fn create(path: &Path, text: &str) -> Result<(), Failure> {
     let shown = path.display();
     let failed = |error: io::Error| match error.kind() {
-        io::ErrorKind::AlreadyExists => Failure::usage(format!("{shown} already exists")),
+        io::ErrorKind::AlreadyExists => already_exists(path),
         _ => Failure::new(Exit::Failed, format!("cannot create {shown}: {error}")),
     };
     fs::create_dir_all(path.parent().unwrap_or(path)).map_err(failed)?;
@@ -358,6 +389,41 @@ mod tests {
         ] {
             assert_eq!(exposed(dockerfile), expected, "{dockerfile}");
         }
+    }
+
+    #[test]
+    fn env_files_with_secrets_stay_out_of_each_image() {
+        let parent = tempfile::tempdir().unwrap();
+        let dir = parent.path().join("shop");
+        fs::create_dir_all(dir.join("api")).unwrap();
+        let files = [
+            (".env", "MODE=fast", true),
+            (".env.local", "export API_TOKEN='hunter22'", true),
+            ("prod.env", "URL=postgres://shop:hunter22@db/shop", true),
+            ("api/.env", "DB_PASSWORD=hunter22", true),
+            (".env.production", "VITE_URL=https://shop.example", false),
+            (".env.example", "DB_PASSWORD=changeme", false),
+            ("Dockerfile", "FROM a\nCOPY . .", false),
+            ("api/Dockerfile", "FROM a\nCOPY . .", false),
+            (".dockerignore", "mine", false),
+            (FILE, "mine", false),
+        ];
+        for (name, content, _) in files {
+            fs::write(dir.join(name), content).unwrap();
+        }
+        let init = || run_line(&format!("init {}", dir.display()), "", false);
+        let rules = || fs::read_to_string(dir.join(".dockerignore")).unwrap();
+        assert_eq!((init().code, rules().as_str()), (64, "mine"));
+
+        fs::remove_file(dir.join(FILE)).unwrap();
+        let outcome = init();
+        assert!(outcome.err.contains("hearth secret import"), "{outcome:?}");
+        assert!(rules().starts_with("mine\n"));
+        let is_ignored = |dir: &Path, name| context::is_ignored(dir, "Dockerfile", Path::new(name));
+        for (name, _, expected) in files {
+            assert_eq!(is_ignored(&dir, name), expected, "{name}");
+        }
+        assert!(is_ignored(&dir.join("api"), ".env"));
     }
 
     #[test]

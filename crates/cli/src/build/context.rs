@@ -9,6 +9,7 @@ use ignore::gitignore::GitignoreBuilder;
 use support::data_dir::is_data_dir;
 use support::input::{self, BYTE_ORDER_MARK, TEXT_BYTES_MAX};
 
+use crate::compose::env_file_has_secret;
 use crate::console::Console;
 use crate::failure::Failure;
 
@@ -20,6 +21,9 @@ pub(crate) const NODE_DATA: &str = "the node's secrets";
 
 /// Large directories that are not worth searching for node data.
 const SKIPPED_DIRS: [&str; 4] = [".git", ".venv", "node_modules", "target"];
+
+/// The endings of `.env` files that hold sample values. Builds often copy them.
+const SAMPLE_ENDINGS: [&str; 4] = [".dist", ".example", ".sample", ".template"];
 
 /// Excludes node data directories from a build context. Only warns about `.env`, because the program may need it.
 ///
@@ -93,6 +97,29 @@ pub(crate) fn is_ignored(dir: &Path, dockerfile: &str, relative: &Path) -> bool 
         dir.join(".dockerignore")
     };
     read_rules(&file).is_ok_and(|rules| excludes(&rules, relative))
+}
+
+/// Finds the context's own `.env` file, and those such as `.env.local` or `api/.env` that contain a secret. Builds of
+/// web pages need the public values in the others.
+pub(crate) fn find_env_files(dir: &Path) -> Vec<PathBuf> {
+    let walk = WalkBuilder::new(dir)
+        .standard_filters(false)
+        .sort_by_file_name(Ord::cmp)
+        .filter_entry(|entry| !SKIPPED_DIRS.iter().any(|name| entry.file_name() == *name))
+        .build();
+    let is_private = |path: &Path| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let is_env_file = (name.starts_with(".env.") || name.ends_with(".env"))
+            && !SAMPLE_ENDINGS.iter().any(|ending| name.contains(ending))
+            && path.is_file();
+        is_env_file
+            && (path == dir.join(".env")
+                || input::read_text(path).map_or(true, |text| env_file_has_secret(&text)))
+    };
+    walk.flatten()
+        .filter(|entry| is_private(entry.path()))
+        .filter_map(|entry| Some(entry.path().strip_prefix(dir).ok()?.to_owned()))
+        .collect()
 }
 
 fn find_data_dirs(dir: &Path) -> Vec<PathBuf> {

@@ -68,6 +68,16 @@ pub(super) fn is_secret(name: &str, value: &str) -> bool {
     is_login || is_random || value.contains("PRIVATE KEY-----")
 }
 
+/// Whether a line of a `.env` file sets a password or a key. Comments count, because they often keep an earlier value.
+pub(crate) fn env_file_has_secret(text: &str) -> bool {
+    let mut entries = text.lines().filter_map(|line| line.split_once('='));
+    entries.any(|(name, value)| {
+        let name = name.split_whitespace().next_back().unwrap_or_default();
+        let value = value.trim().trim_matches(['"', '\'']);
+        is_secret(name, value) || !embedded(value, Syntax::Value).is_empty()
+    })
+}
+
 /// Whether the argument after `flag` is secret. `command` is the whole command.
 pub(super) fn is_secret_flag(flag: &str, command: &str) -> bool {
     match flag {

@@ -589,7 +589,7 @@ impl FunctionWriter<'_, '_> {
                     );
                 }
             } else if let Some(secret) = secrets
-                .whole(&variable.value)
+                .name_of_placeholder(&variable.value)
                 .filter(|_| is_identifier && listed.len() < SECRETS_MAX)
             {
                 secrets.mark_used(&secret);

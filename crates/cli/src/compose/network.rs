@@ -255,15 +255,25 @@ fn public_port(
     } in published
     {
         let port = *targets.start();
+        let shown = if targets.len() == 1 {
+            format!("port {port}")
+        } else {
+            format!("the port range {port}-{}", targets.end())
+        };
         if !is_public {
             report.note(
                 at,
-                "a port that is bound to one address, such as loopback, stays private",
+                format!(
+                    "{shown} stays private, because it is bound to one address, such as loopback"
+                ),
             );
         } else if is_private(port) {
-            report.note(at, "the port of a database or debugger stays private");
+            report.note(
+                at,
+                format!("{shown} stays private, because it belongs to a database or debugger"),
+            );
         } else if is_tls_port(port) && chosen.is_some() {
-            report.note(at, format!("port {port} stays private, because Hearth terminates TLS; turn off the server's own redirect to HTTPS"));
+            report.note(at, format!("{shown} stays private, because Hearth terminates TLS; turn off the server's own redirect to HTTPS"));
         } else if Some(port) != chosen || !is_tcp {
             let protocol = if *is_tcp { "TCP" } else { "UDP" };
             report.problem(at, format!("{protocol} port {port} cannot be public: Hearth publishes one plain HTTP port per function"));

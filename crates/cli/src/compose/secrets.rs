@@ -88,7 +88,7 @@ impl Secrets {
         ordered.sort_by_key(|service| !service.is_database());
         for service in &mut ordered {
             for (name, variable) in &mut service.env {
-                secrets.hide_whole(name, variable);
+                secrets.hide_secret_variable(name, variable);
             }
         }
         for service in ordered {
@@ -124,7 +124,8 @@ impl Secrets {
                 let is_repeated = value.len() >= UNIQUE_LEN_MIN
                     || (is_password(&name) && is_password(known_name));
                 value == known
-                    && (**known_name == name || (matches!(origin, Origin::Line(_)) && is_repeated))
+                    && (**known_name == name
+                        || (matches!(origin, Origin::Line(_) | Origin::Default(_)) && is_repeated))
             }
             (Secret::Given { .. }, _) | (_, Secret::Given { .. }) => false,
             _ => **known_name == name,
@@ -148,7 +149,7 @@ impl Secrets {
     }
 
     /// Returns the secret's name if the text consists of one placeholder.
-    pub(super) fn whole(&self, text: &str) -> Option<String> {
+    pub(super) fn name_of_placeholder(&self, text: &str) -> Option<String> {
         let index = placeholders(text)
             .next()
             .filter(|index| placeholder(*index) == text)?;
@@ -206,7 +207,7 @@ impl Secrets {
     /// Whether the file with this name in messages contains the value of a secret.
     pub(super) fn are_written_in(&self, file: &str) -> bool {
         let mut secrets = self.secrets.values();
-        secrets.any(|secret| matches!(secret, Secret::Given { origin: Origin::Line(at), .. } if at.source.shown == file))
+        secrets.any(|secret| matches!(secret, Secret::Given { origin: Origin::Line(at) | Origin::Default(at), .. } if at.source.shown == file))
     }
 
     pub(super) fn generated(&self) -> impl Iterator<Item = &String> {
@@ -235,6 +236,10 @@ impl Secrets {
                     Origin::ImportableLine(at) | Origin::Line(at) => {
                         commands.push(format!("{set}  # {what} at {}", at.file_and_line()));
                     }
+                    Origin::Default(at) => commands.push(format!(
+                        "{set}  # choose a value; the default at {} is not copied",
+                        at.file_and_line()
+                    )),
                     Origin::Shell => commands.push(format!("{set}  # {what} in your shell")),
                     Origin::File(path) => {
                         commands.push(format!("{set} --file {}", shell_word(&relative(dir, path))));
@@ -372,11 +377,11 @@ impl Secrets {
         placeholder(index)
     }
 
-    fn hide_whole(&mut self, name: &str, variable: &mut Variable) {
+    fn hide_secret_variable(&mut self, name: &str, variable: &mut Variable) {
         let text = &variable.value;
         let has_unset = placeholders(text).any(|index| self.references[index].value.is_none());
         let is_template = text.contains(MARK)
-            && (has_unset || !is_secret_name(name) || self.whole(text).is_some());
+            && (has_unset || !is_secret_name(name) || self.name_of_placeholder(text).is_some());
         let value = reveal(text, &self.references);
         if !is_template && is_secret(name, &value) {
             variable.value = self.hide("the value of", name, &value, &variable.origin);

@@ -522,6 +522,41 @@ fn dockerfile_wins_without_the_flag_and_nothing_is_overwritten() {
     assert!(sample.init("--compose").err.contains("site already exists"));
 }
 
+#[test]
+fn messages_name_the_default_and_the_private_ports() {
+    let compose = "
+services:
+  db:
+    image: postgres
+    environment:
+      POSTGRES_PASSWORD: ${DB_PASSWORD:-changeme}
+    ports: ['5432:5432', '127.0.0.1:7000-7002:7000-7002']
+  web:
+    build: .
+    ports: ['127.0.0.1:8080:8000']
+";
+    let files = [
+        ("Dockerfile", "FROM a"),
+        (".env.local", "API_TOKEN=hunter22"),
+    ];
+    let (conversion, _) = converted(compose, &files);
+    assert_eq!(
+        conversion.secret_commands,
+        [
+            "hearth secret set DB_PASSWORD  # choose a value; the default at compose.yaml:6 is not copied"
+        ]
+    );
+    for expected in [
+        "port 5432 stays private, because it belongs to a database",
+        "the port range 7000-7002 stays private, because it is bound",
+        "port 8000 stays private, because it is bound",
+    ] {
+        assert_any(&conversion.notes, expected);
+    }
+    let (_, _, excluded) = &conversion.builds[0];
+    assert_eq!(*excluded, [".env.local", "compose.yaml"].map(PathBuf::from));
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 

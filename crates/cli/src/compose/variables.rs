@@ -34,6 +34,8 @@ pub(super) enum Origin {
     Line(Location),
     /// A line of a `.env` file that `hearth secret import` reads in the same way.
     ImportableLine(Location),
+    /// The default in a reference such as `${NAME:-DEFAULT}`.
+    Default(Location),
     /// A whole file.
     File(PathBuf),
 }
@@ -280,7 +282,7 @@ impl Variables {
             }
             variable = Some(Variable {
                 value: self.expand(default, at, depth + 1)?,
-                origin: Origin::Line(at.clone()),
+                origin: Origin::Default(at.clone()),
             });
         }
         Ok(self.refer(name, variable, is_required, at))

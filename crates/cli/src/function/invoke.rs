@@ -5,17 +5,20 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use protocol::{ErrorCode, FunctionId, Qualifier, Space, api};
+use protocol::execution::Status;
+use protocol::{ErrorCode, ExecutionId, FunctionId, Qualifier, Space, api};
 use reqwest::header::HeaderValue;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use crate::api::{Api, ApiResponse, paths};
 use crate::console::{Console, shown};
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::options::{self, Options};
 
 mod batch;
+
+const NEW_KEY_HINT: &str = "to run a cancelled invocation again, give it a new idempotency key";
 
 /// An invocation can run for at most 24 h, and the node stops it soon after, so no response can arrive later than this.
 pub(crate) const INVOKE_TIMEOUT: Duration = Duration::from_secs(25 * 60 * 60);
@@ -196,14 +199,43 @@ pub(crate) async fn run(
         return Err(failure(options, &args.function.id, &response));
     }
     if options.json {
-        return Ok(console.json(&response.text())?);
+        console.json(&response.text())?;
     }
     if args.is_async {
-        let accepted: api::Accepted = response.json()?;
-        return Ok(console.text(&accepted.execution.to_string())?);
+        let api::Accepted { execution, status } = response.json()?;
+        check_repeat(options, execution, status)
+            .map_err(|why| Failure::new(Exit::Failed, why).hint(NEW_KEY_HINT))?;
+        if !options.json {
+            console.text(&execution.to_string())?;
+        }
+        return Ok(());
+    }
+    if options.json {
+        return Ok(());
     }
     let InvokeResult { result } = response.json()?;
     print(&result, console)
+}
+
+/// Checks the execution that an asynchronous invocation returned, which is an earlier one if its key is repeated. Warns
+/// if that has finished without success.
+///
+/// # Errors
+/// When the execution was cancelled, since the user then expects a new one.
+fn check_repeat(options: &Options, id: ExecutionId, status: Option<Status>) -> Result<(), String> {
+    let describe = |outcome: &str| {
+        format!(
+            "nothing was queued, because the idempotency key belongs to execution {id}, which {outcome}"
+        )
+    };
+    let outcome = match status {
+        Some(Status::Cancelled) => return Err(describe("was cancelled")),
+        Some(Status::Failed) => "has failed",
+        Some(Status::Expired) => "has expired",
+        _ => return Ok(()),
+    };
+    options.warnings.add(&describe(outcome));
+    Ok(())
 }
 
 /// Explains a long wait if the function is durable, then stays pending forever. Errors are ignored: this is only a

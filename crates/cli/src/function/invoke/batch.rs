@@ -4,7 +4,7 @@ use std::path::Path;
 
 use protocol::api::{BATCH_ITEMS_MAX, BatchItem, BatchRequest, BatchResults};
 
-use super::{InvokeTarget, failure};
+use super::{InvokeTarget, NEW_KEY_HINT, check_repeat, failure};
 use crate::api::{Api, paths};
 use crate::console::{Console, shown};
 use crate::failure::{Exit, Failure};
@@ -13,7 +13,7 @@ use crate::options::Options;
 /// Queues the invocations, and prints the ID of each execution.
 ///
 /// # Errors
-/// When the file is invalid, no response came, or an invocation was not accepted.
+/// When the file is invalid, no response came, or an invocation was rejected or repeats a cancelled one.
 pub(super) async fn run(
     options: &Options,
     function: &InvokeTarget,
@@ -40,21 +40,37 @@ pub(super) async fn run(
         console.json(&response.text())?;
     }
     let mut refused = 0;
+    let mut cancelled = 0;
     for (line, result) in lines.iter().zip(&results) {
         if let Some(error) = &result.error {
             refused += 1;
             let message = with_line(&error.message, &lines);
             writeln!(console.err, "line {line}: {message}")?;
-        } else if let Some(execution) = result.execution.filter(|_| !options.json) {
-            console.text(&execution.to_string())?;
+        } else if let Some(execution) = result.execution {
+            if let Err(why) = check_repeat(options, execution, result.status) {
+                cancelled += 1;
+                writeln!(console.err, "line {line}: {why}")?;
+            } else if !options.json {
+                console.text(&execution.to_string())?;
+            }
         }
     }
-    if refused == 0 {
+    let unqueued = refused + cancelled;
+    if unqueued == 0 {
         return Ok(());
     }
-    let message = format!("{refused} of {} invocations were not accepted", lines.len());
-    Err(Failure::new(Exit::Failed, message)
-        .hint("send only these lines again, or the whole file if each line has an idempotency_key"))
+    let message = format!(
+        "{unqueued} of {} invocations were not accepted",
+        lines.len()
+    );
+    let mut failure = Failure::new(Exit::Failed, message);
+    if refused > 0 {
+        failure = failure.hint("send only the rejected lines again, or the whole file if each line has an idempotency_key");
+    }
+    if cancelled > 0 {
+        failure = failure.hint(NEW_KEY_HINT);
+    }
+    Err(failure)
 }
 
 /// Parses a batch file into line numbers and their items.
@@ -144,6 +160,38 @@ mod tests {
         assert_eq!((outcome.code, outcome.out.trim()), (1, ID));
         assert!(outcome.err.contains("line 3: full"), "{}", outcome.err);
         assert_eq!(with_line("items[1]: too long", &[1, 3]), "line 3: too long");
+    }
+
+    #[test]
+    fn batch_without_an_accepted_item_fails() {
+        let response =
+            r#"{"results":[{"error":{"status":503,"code":"overloaded","message":"full"}}]}"#;
+        let server = Server::new(&[("207 Multi-Status", &[], response)]);
+        let outcome = run_against(&server.url, COMMAND, "{}", false);
+        assert_eq!((outcome.code, outcome.out.as_str()), (1, ""));
+        assert!(outcome.err.contains("1 of 1 invocations were not accepted"));
+    }
+
+    #[test]
+    fn repeated_key_of_an_unsuccessful_execution_is_reported() {
+        for (status, code, expected) in [
+            ("cancelled", 1, NEW_KEY_HINT),
+            ("failed", 0, "warning: nothing was queued"),
+            ("expired", 0, "which has expired"),
+        ] {
+            let single = format!(r#"{{"execution":"{ID}","status":"{status}"}}"#);
+            let batch = format!(r#"{{"results":[{single}]}}"#);
+            for (command, response) in [
+                (COMMAND, &batch),
+                ("function invoke f --async --idempotency-key k", &single),
+            ] {
+                let server = Server::new(&[("202 Accepted", &[], response)]);
+                let outcome = run_against(&server.url, command, "{}", false);
+                assert_eq!(outcome.code, code, "{outcome:?}");
+                assert_eq!(outcome.out.contains(ID), code == 0, "{outcome:?}");
+                assert!(outcome.err.contains(expected), "{outcome:?}");
+            }
+        }
     }
 
     #[test]

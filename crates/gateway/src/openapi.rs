@@ -15,10 +15,10 @@ use gateway_core::{Error, GatewayState, headers};
 use http::{HeaderMap, StatusCode, header};
 use utoipa::OpenApi;
 use utoipa::openapi::path::{Operation, PathItem};
-use utoipa::openapi::schema::AnyOfBuilder;
+use utoipa::openapi::schema::{AnyOfBuilder, KnownFormat, ObjectBuilder, SchemaFormat, Type};
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme};
 use utoipa::openapi::server::{Server, ServerBuilder};
-use utoipa::openapi::{ContentBuilder, Ref, RefOr, Response, ResponseBuilder, Schema};
+use utoipa::openapi::{Content, ContentBuilder, Ref, RefOr, Response, ResponseBuilder, Schema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use utoipa_swagger_ui::{Config, Url};
@@ -217,6 +217,7 @@ fn document() -> utoipa::openapi::OpenApi {
             item.servers = Some(vec![api.server()]);
             for operation in operations(item) {
                 complete(operation);
+                describe_binary_bodies(operation);
             }
         }
         merge(&mut document, described, api);
@@ -271,6 +272,38 @@ fn complete(operation: &mut Operation) {
             .entry(status.to_string())
             .or_insert(RefOr::Ref(reference));
     }
+}
+
+/// Gives uploads and downloads a schema. OpenAPI 3.1 needs none, but generators skip a body without one.
+fn describe_binary_bodies(operation: &mut Operation) {
+    for content in contents(operation) {
+        content.schema.get_or_insert_with(|| {
+            let binary = ObjectBuilder::new()
+                .schema_type(Type::String)
+                .format(Some(SchemaFormat::KnownFormat(KnownFormat::Binary)));
+            RefOr::T(Schema::Object(binary.build()))
+        });
+    }
+}
+
+/// The bodies of an operation's request and responses, except those behind a reference.
+fn contents(operation: &mut Operation) -> impl Iterator<Item = &mut Content> {
+    fn inline<T>(item: &mut RefOr<T>) -> Option<&mut T> {
+        match item {
+            RefOr::T(item) => Some(item),
+            RefOr::Ref(_) => None,
+        }
+    }
+    let request = operation.request_body.iter_mut().filter_map(inline);
+    let responses = operation
+        .responses
+        .responses
+        .values_mut()
+        .filter_map(inline);
+    request
+        .flat_map(|body| body.content.values_mut())
+        .chain(responses.flat_map(|response| response.content.values_mut()))
+        .filter_map(inline)
 }
 
 /// The description as it is served, and as docs/openapi.json has it.

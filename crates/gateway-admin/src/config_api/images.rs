@@ -60,7 +60,7 @@ struct ImportedImage {
     operation_id = "import_images",
     tag = "config",
     params(ImportQuery),
-    request_body(description = "An archive of `docker save`, `podman save` or `buildah push`, which may be compressed", content(("application/x-tar"))),
+    request_body(description = "An archive of `docker save`, `podman save` or `buildah push`, which may be compressed", content(("application/octet-stream"))),
     responses(
         (status = 200, description = "The images are stored", body = ImportedImages),
         (status = 400, description = "The archive or the name is invalid", body = Errors),

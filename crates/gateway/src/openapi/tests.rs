@@ -18,6 +18,29 @@ fn openapi_file_in_docs_is_current() {
 }
 
 #[test]
+fn generators_find_the_uploads_and_the_keys_of_events() {
+    let document: serde_json::Value = serde_json::from_str(&JSON).unwrap();
+    let paths = &document["paths"];
+    for (path, method) in [
+        ("/v1/images", "post"),
+        ("/v1/images/blobs/{sha256}", "put"),
+        ("/v1/spaces/{space}/archives/{sha256}", "put"),
+        ("/v1/spaces/{space}/blobs/{sha256}", "put"),
+    ] {
+        let content = &paths[path][method]["requestBody"]["content"];
+        let schema = &content["application/octet-stream"]["schema"];
+        assert_eq!(schema["format"], "binary", "{path}");
+    }
+    let parameters = paths["/"]["post"]["parameters"].as_array().unwrap();
+    for name in ["idempotency-key", "ce-partitionkey"] {
+        assert!(
+            parameters.iter().any(|known| known["name"] == name),
+            "{name}"
+        );
+    }
+}
+
+#[test]
 fn every_operation_has_unique_id_and_summary() {
     let mut document = document();
     let mut names = BTreeSet::new();

@@ -68,7 +68,7 @@ fn invoke() {}
     request_body = BatchRequest,
     responses(
         (status = 202, description = "All items are queued", body = BatchResults, headers(("x-hearth-warning" = Option<String>, description = "Input that was ignored"))),
-        (status = 207, description = "Some or all items have an `error`", body = BatchResults),
+        (status = 207, description = "Some or all items were rejected, so check each result for an `error`", body = BatchResults),
         (status = 404, description = "There is no such function", body = InvokeError),
     ),
 )]
@@ -91,12 +91,15 @@ fn invoke_batch() {}
         ("ce-type" = Option<String>, Header, description = "The type of the CloudEvent"),
         ("ce-source" = Option<String>, Header, description = "The source of the CloudEvent"),
         ("ce-id" = Option<String>, Header, description = "The id of the CloudEvent"),
+        ("ce-partitionkey" = Option<String>, Header, description = "The event's group. The events of a group are delivered in order"),
+        ("idempotency-key" = Option<String>, Header, description = "Events with the same key are queued only once"),
     ),
     request_body(content = Value, description = "The event's data"),
     responses(
         (status = 200, description = "The subscribed function's response"),
         (status = 202, description = "The event is queued for each of its subscribers", headers(("x-hearth-warning" = Option<String>, description = "Set if the event has no subscribers"))),
         (status = 404, description = "No function is subscribed to this request", body = Errors),
+        (status = 422, description = "The idempotency key was already used with a different body", body = Errors),
     ),
 )]
 #[expect(dead_code, reason = "it carries the description")]

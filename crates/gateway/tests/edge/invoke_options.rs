@@ -91,6 +91,17 @@ async fn delay_requires_an_asynchronous_call() {
 }
 
 #[tokio::test]
+async fn option_of_a_wrong_type_is_rejected_by_name() {
+    let sandbox = sandbox(&[]);
+    for field in ["group", "callback", "idempotency_key"] {
+        let answer = post(&sandbox, "/invoke", json!({"async": true, field: 7}), &[]).await;
+        assert_eq!(answer.status, 400);
+        let expected = format!("{field}: invalid type: integer `7`, expected a string");
+        assert!(answer.text().contains(&expected), "{}", answer.text());
+    }
+}
+
+#[tokio::test]
 async fn synchronous_call_reports_what_it_ignores() {
     let sandbox = sandbox(&[]);
     for (body, warnings) in [

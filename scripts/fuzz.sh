@@ -25,11 +25,11 @@ for target in "${targets[@]}"; do
   [[ " ${known[*]} " == *" $target "* ]] || die "no target '$target'; the targets are ${known[*]}"
 done
 
-# The targets that unpack archives change their root directory, which an ordinary user may do in a user namespace.
+# The targets that use files change their root directory, which an ordinary user may do in a user namespace.
 as_root=()
-if [ "$(id -u)" -ne 0 ] && [[ " ${targets[*]} " =~ \ (layer|zip-archive)\  ]]; then
+if [ "$(id -u)" -ne 0 ] && [[ " ${targets[*]} " =~ \ (compose|layer|zip-archive)\  ]]; then
   as_root=(unshare --map-root-user)
-  "${as_root[@]}" true || die 'the targets layer and zip-archive need root or a user namespace;' \
+  "${as_root[@]}" true || die 'the targets compose, layer and zip-archive need root or a user namespace;' \
     'on Ubuntu: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0'
 fi
 

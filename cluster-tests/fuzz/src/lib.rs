@@ -5,6 +5,7 @@
 // Empty otherwise, so that a build of the whole workspace enables no `test-util` feature in the node.
 #![cfg(any(test, feature = "libfuzzer"))]
 
+pub mod compose;
 pub mod gossip;
 pub mod http_request;
 pub mod http_response;

@@ -107,6 +107,7 @@ mod tests {
     #[test]
     fn seeds_pass_their_targets() {
         for target in [
+            crate::compose::TARGET,
             crate::gossip::TARGET,
             crate::http_request::TARGET,
             crate::http_response::TARGET,

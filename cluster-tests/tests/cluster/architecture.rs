@@ -108,6 +108,7 @@ const BESIDE: &[(&str, &[&str])] = &[
             "container-images",
             "blob-store",
             "cluster",
+            "cli",
         ],
     ),
 ];

@@ -75,6 +75,8 @@ mod subscription;
 mod suggestions;
 mod table;
 mod template;
+#[cfg(feature = "test-util")]
+pub mod test_util;
 #[cfg(test)]
 mod testing;
 mod trust;

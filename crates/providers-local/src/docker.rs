@@ -303,7 +303,7 @@ impl Launch for Docker {
     /// Omits containers whose `start` or `run` is in progress in this process: that removes them itself if it fails.
     async fn list(&self) -> Result<Vec<FoundInstance>, Error> {
         // The caller may remove the containers that it finds.
-        crate::containers::volumes::keep_hostnames(self).await;
+        crate::containers::volumes::save_hostnames(self).await;
         let setup = &self.shared.setup;
         let secrets = setup.secrets.names();
         let mut starting = self.shared.instances.starting.lock().clone();

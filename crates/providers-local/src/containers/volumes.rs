@@ -16,7 +16,7 @@ use providers::{
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::hostname::{hostname_for, keep_hostnames};
+pub(crate) use self::hostname::{hostname_for, save_hostnames};
 use self::store::{DiskLock, DiskState, DiskStore};
 use crate::contract::ready::ready_until;
 use crate::{Error, LaunchSpec};
@@ -307,7 +307,7 @@ impl<S: Storage> Disks for NodeDisks<S> {
     }
 
     async fn list(&self) -> Result<Vec<DiskStatus>, Error> {
-        keep_hostnames(&self.0).await;
+        save_hostnames(&self.0).await;
         let mut listed = Vec::new();
         for state in self.0.store().states().map_err(volume_error)? {
             let is_own = self.0.store().is_own(&state);

@@ -26,7 +26,7 @@ pub(crate) async fn hostname_for(
 }
 
 /// Saves the random host names of all disks. An engine forgets a name when the container is removed.
-pub(crate) async fn keep_hostnames(storage: &impl Storage) {
+pub(crate) async fn save_hostnames(storage: &impl Storage) {
     let store = storage.store();
     for state in store.states().unwrap_or_default() {
         let disk = &state.volume.disk;

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Upgrades three nodes of an earlier commit one by one, under load behind haproxy. Fails if a request fails, an event is lost,
-# or a job or workflow that waits during the upgrade does not end correctly.
+# a job or workflow that waits during the upgrade does not end correctly, a group loses its order, or a volume its data. Needs root.
 #
 # usage: [OLD_BINARY=FILE] [HEARTH_BIN=FILE] scripts/test-upgrade.sh COMMIT
 #
@@ -24,8 +24,7 @@ cd "$(dirname "$0")/.."
 source scripts/dev-build.sh
 
 old=${OLD_BINARY:-$(scripts/old-binary.sh "$commit")}
-scripts/deps.sh build upgrade
+scripts/deps.sh build test upgrade
 # The build of `make check` and `make test-system`. With fewer targets cargo chooses other features, and compiles a hundred crates again.
 cargo build "${with_clippy[@]}" --workspace --bins --tests --examples
-[ -n "${HEARTH_TEST_EXAMPLES:-}" ] || scripts/examples.sh sleep
-"${CARGO_TARGET_DIR:-target}/debug/upgrade" "$old"
+scripts/with-engine.sh "${CARGO_TARGET_DIR:-target}/debug/upgrade" "$old"

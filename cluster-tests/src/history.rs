@@ -123,7 +123,7 @@ pub struct Findings {
     pub interrupted_without_run: usize,
     /// The number of job slots affected by faults.
     pub slots_at_faults: usize,
-    /// The jobs in groups.
+    /// The jobs and events in groups.
     pub order: order::Counts,
     /// The longest time from the acceptance of an event to its first call.
     pub wait_ms_max: Option<u64>,
@@ -179,6 +179,7 @@ impl History {
             }
             Line::Slots(slots) => self.jobs.slots_at_faults += slots,
             Line::Grouped(job) => self.groups.add_accepted(job),
+            Line::GroupedEvent(event) => self.groups.add_accepted_event(event),
             Line::Run(run) => self.groups.add_run(run),
             Line::Invoke(call) => self.availability.invocations.push(call),
             Line::Fault(fault) => self.availability.faults.push(fault),

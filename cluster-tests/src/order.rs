@@ -1,8 +1,8 @@
-//! Checks job order within groups (`delivery.concurrentPerGroup = 1`), for `life` and the fault scenarios.
+//! Checks the order of jobs and events within groups (`delivery.concurrentPerGroup = 1`), for `life` and the fault scenarios.
 //!
 //! A group's sender numbers its jobs, and retries each with its idempotency key until it receives 202 before sending
-//! the next. The numbers therefore match the order of acceptance, even if a response is lost. Times are milliseconds
-//! since the Unix epoch.
+//! the next. The numbers therefore match the order of acceptance, even if a response is lost. An event takes a number
+//! like a job, but is sent once, because a repeated event may run twice. Times are milliseconds since the Unix epoch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -11,7 +11,7 @@ use std::str::FromStr;
 
 use anyhow::bail;
 
-/// A job of a group. As text, it is `GROUP NUMBER`.
+/// A job or an event of a group. As text, it is `GROUP NUMBER`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Job {
     /// The group.
@@ -35,6 +35,8 @@ pub struct Run {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Groups {
     accepted: BTreeSet<Job>,
+    /// The accepted ones that were sent as events.
+    events: BTreeSet<Job>,
     runs: BTreeMap<Job, Vec<Run>>,
 }
 
@@ -49,14 +51,16 @@ pub(crate) enum Violation {
     Repeated,
 }
 
-/// Job counts for a report.
+/// Counts for a report.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Accepted jobs.
     pub jobs: usize,
-    /// Jobs that the next one of their group overtook or overlapped.
+    /// Accepted events.
+    pub events: usize,
+    /// Jobs and events that the next one of their group overtook or overlapped.
     pub out_of_order: usize,
-    /// Accepted jobs that never succeeded.
+    /// Accepted jobs and events that never succeeded.
     pub lost: usize,
 }
 
@@ -64,6 +68,12 @@ impl Groups {
     /// Adds a job that got 202.
     pub(crate) fn add_accepted(&mut self, job: Job) {
         self.accepted.insert(job);
+    }
+
+    /// Adds an event that got 202.
+    pub(crate) fn add_accepted_event(&mut self, event: Job) {
+        self.accepted.insert(event);
+        self.events.insert(event);
     }
 
     pub(crate) fn add_run(&mut self, run: Run) {
@@ -94,7 +104,8 @@ impl Groups {
                 .count()
         };
         let counts = Counts {
-            jobs: self.accepted.len(),
+            jobs: self.accepted.len() - self.events.len(),
+            events: self.events.len(),
             out_of_order: count(Violation::OutOfOrder),
             lost: count(Violation::Lost),
         };
@@ -158,13 +169,22 @@ impl Job {
         format!("group-{}-{}", self.group, self.number)
     }
 
-    /// The body of its asynchronous invocation. The payload has `group` and `number`.
+    /// The name of its group.
+    pub(crate) fn group_name(self) -> String {
+        format!("customer-{}", self.group)
+    }
+
+    pub(crate) fn payload(self) -> serde_json::Value {
+        serde_json::json!({ "group": self.group, "number": self.number })
+    }
+
+    /// The body of its asynchronous invocation.
     pub(crate) fn request(self, function: &str) -> serde_json::Value {
         serde_json::json!({
             "function_name": function,
             "async": true,
-            "group": format!("customer-{}", self.group),
-            "payload": { "group": self.group, "number": self.number },
+            "group": self.group_name(),
+            "payload": self.payload(),
         })
     }
 }
@@ -215,10 +235,14 @@ impl FromStr for Run {
 
 impl fmt::Display for Counts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} jobs", self.jobs)?;
+        if self.events > 0 {
+            write!(f, " and {} events", self.events)?;
+        }
         write!(
             f,
-            "{} jobs in groups, {} out of order, {} lost",
-            self.jobs, self.out_of_order, self.lost
+            " in groups, {} out of order, {} lost",
+            self.out_of_order, self.lost
         )
     }
 }
@@ -300,6 +324,20 @@ mod tests {
         assert_eq!(
             counts(1).to_string(),
             "3 jobs in groups, 1 out of order, 0 lost"
+        );
+    }
+
+    #[test]
+    fn event_that_overtakes_a_job_is_found() {
+        let mut groups = groups("0 10 20 ok, 1 20 30 ok, 3 30 40 ok, 2 40 50 ok");
+        groups.add_accepted_event(Job {
+            group: 0,
+            number: 3,
+        });
+        let (counts, _) = groups.evaluate(|_| true, |_| false);
+        assert_eq!(
+            counts.to_string(),
+            "3 jobs and 1 events in groups, 1 out of order, 0 lost"
         );
     }
 

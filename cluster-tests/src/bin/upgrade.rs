@@ -1,5 +1,5 @@
-//! Upgrades three nodes under load behind haproxy, and exits with 1 if a request failed, an event was lost, or a job or workflow
-//! did not end correctly. `scripts/test-upgrade.sh` runs it with the `hearth` of an earlier commit.
+//! Upgrades three nodes under load behind haproxy, and exits with 1 if a request failed, work was lost or ran out of order,
+//! or a volume lost its data. `scripts/test-upgrade.sh` runs it with the `hearth` of an earlier commit.
 
 use std::io::Write;
 use std::process::ExitCode;

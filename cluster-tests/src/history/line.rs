@@ -66,7 +66,9 @@ pub enum Line {
     Slots(usize),
     /// A job of a group was accepted.
     Grouped(Job),
-    /// A grouped job ran.
+    /// An event of a group was accepted.
+    GroupedEvent(Job),
+    /// A job or an event of a group ran.
     Run(Run),
     /// A client has made a synchronous call.
     Invoke(Invocation),
@@ -180,6 +182,7 @@ impl fmt::Display for Line {
             Self::Failed { id, code } => write!(f, "failed {id} {code}"),
             Self::Slots(slots) => write!(f, "slots {slots}"),
             Self::Grouped(job) => write!(f, "grouped {job}"),
+            Self::GroupedEvent(event) => write!(f, "grouped-event {event}"),
             Self::Run(run) => write!(f, "run {run}"),
             Self::Invoke(call) => write!(f, "invoke {call}"),
             Self::Fault(Injection {
@@ -233,6 +236,10 @@ impl FromStr for Line {
             },
             ["slots", slots] => Self::Slots(slots.parse()?),
             ["grouped", group, number] => Self::Grouped(Job {
+                group: group.parse()?,
+                number: number.parse()?,
+            }),
+            ["grouped-event", group, number] => Self::GroupedEvent(Job {
                 group: group.parse()?,
                 number: number.parse()?,
             }),
@@ -292,6 +299,7 @@ mod tests {
             "failed j-1 interrupted",
             "slots 2",
             "grouped 3 4",
+            "grouped-event 3 5",
             "run 3 4 17 18 succeeded",
             "run 3 4 17 18 failed",
             "emit e-1 accepted 17",

@@ -61,7 +61,7 @@ impl fmt::Display for Page<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let report = self.report;
         let order = report.order().map(|counts| {
-            format!("**{counts}.** Each group's jobs were sent through all nodes in turn.\n\n")
+            format!("**{counts}.** Each group's work was sent through all nodes in turn.\n\n")
         });
         let order = order.unwrap_or_default();
         writeln!(

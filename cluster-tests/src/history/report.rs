@@ -55,10 +55,11 @@ impl Report {
         outcomes.map(|outcome| count(&outcome.findings)).sum()
     }
 
-    /// The jobs in groups of all scenarios, if there were some.
+    /// The jobs and events in groups of all scenarios, if there were some.
     pub(super) fn order(&self) -> Option<Counts> {
         let counts = Counts {
             jobs: self.sum(|findings| findings.order.jobs),
+            events: self.sum(|findings| findings.order.events),
             out_of_order: self.sum(|findings| findings.order.out_of_order),
             lost: self.sum(|findings| findings.order.lost),
         };

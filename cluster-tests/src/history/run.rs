@@ -313,7 +313,7 @@ async fn start_callers(sandbox: &Sandbox, fault: Fault, ledger: &Arc<Ledger>) ->
     callers
 }
 
-/// Registers the webhook as a function, and subscribes it to its events, if it has some.
+/// Registers the webhook as a function, and subscribes it to its events.
 pub(super) async fn subscribe(sandbox: &Sandbox, subscriber: &Subscriber, behaviour: Behaviour) {
     let url = format!("http://{}/", subscriber.address);
     let record = Record::http(behaviour.name(), &url);
@@ -332,13 +332,10 @@ pub(super) async fn subscribe(sandbox: &Sandbox, subscriber: &Subscriber, behavi
             .delivery("concurrentPerGroup", json!(1)),
     };
     sandbox.register(&record).await;
-    if behaviour == Behaviour::Ordered {
-        return;
-    }
-    let event = if behaviour == Behaviour::Once {
-        "job"
-    } else {
-        "tick"
+    let event = match behaviour {
+        Behaviour::Steady | Behaviour::Picky | Behaviour::Moody => "tick",
+        Behaviour::Once => "job",
+        Behaviour::Ordered => behaviour.name(),
     };
     let subscription = json!({ "event": event, "functionId": behaviour.name() });
     sandbox.subscribe(&subscription).await;

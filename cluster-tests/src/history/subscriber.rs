@@ -49,7 +49,7 @@ pub enum Behaviour {
     Moody,
     /// Receives single-attempt jobs instead of the other subscribers' events. Each job succeeds after a delay.
     Once,
-    /// Receives grouped jobs and no events. A few jobs fail on their first attempt.
+    /// Receives the jobs and events of groups. A few fail on their first attempt.
     Ordered,
 }
 
@@ -166,7 +166,8 @@ impl SubscriberState {
         let envelope: Value =
             serde_json::from_slice(&body.to_bytes()).expect("an envelope is JSON");
         if self.behaviour == Behaviour::Ordered {
-            return answered(self.run_grouped_job(&envelope).await);
+            let payload = envelope.get("data").unwrap_or(&envelope);
+            return answered(self.run_grouped_job(payload).await);
         }
         if self.behaviour == Behaviour::Once {
             // The payload of an execution has no id; its invocation has that of the execution.

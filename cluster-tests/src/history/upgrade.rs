@@ -1,5 +1,8 @@
-//! Upgrades three nodes one by one, while clients call functions and emit events through haproxy, and jobs and workflows wait.
+//! Upgrades three nodes one by one, while clients call functions and emit events through haproxy. Jobs, workflows and
+//! groups wait meanwhile, and a volume holds data.
 
+mod groups;
+mod volume;
 mod waiting;
 
 use std::fmt;
@@ -24,6 +27,8 @@ use crate::proxy::LoadBalancer;
 use crate::record::Record;
 use crate::sandbox::Sandbox;
 use crate::wait::outage;
+use groups::Groups;
+use volume::Volume;
 use waiting::{ExecutionResults, Waiting};
 
 const NODES: usize = 3;
@@ -51,22 +56,26 @@ const DETAILS_MAX: usize = 5;
 #[derive(Debug, Default)]
 pub struct Outcome {
     calls: Vec<Call>,
-    /// The results of the emits that did not get 202.
+    /// The results of the events and grouped jobs that did not get 202.
     failed_emits: Vec<String>,
     findings: Findings,
     ends: ExecutionResults,
+    /// Whether the volume kept its data, or `None` if the old version has no volumes.
+    volume: Option<anyhow::Result<()>>,
     /// The directory with all logs and data, if the upgrade failed.
     kept: Option<PathBuf>,
 }
 
 impl Outcome {
-    /// Whether every request succeeded, every event was delivered, and every execution ended correctly. Delivery is at least
-    /// once, so duplicates of events are allowed.
+    /// Whether every request succeeded, every event was delivered, groups kept their order, every execution ended
+    /// correctly, and the volume kept its data. Delivery is at least once, so duplicates of events are allowed.
     pub fn is_ok(&self) -> bool {
         self.calls.iter().all(Call::is_ok)
             && self.failed_emits.is_empty()
             && self.findings.count(Broken::Lost) == 0
+            && self.findings.count(Broken::OutOfOrder) == 0
             && self.ends.wrong.is_empty()
+            && self.volume.as_ref().is_none_or(Result::is_ok)
     }
 }
 
@@ -85,16 +94,30 @@ impl fmt::Display for Outcome {
             writeln!(f, "{name:<18}{count:>7}")?;
         }
         write!(f, "{}", self.ends)?;
+        if self.findings.order.jobs == 0 {
+            writeln!(f, "no groups were tested: the old version has none")?;
+        } else {
+            writeln!(f, "{}", self.findings.order)?;
+        }
+        match &self.volume {
+            None => writeln!(f, "no volume was tested: the old version has none")?,
+            Some(Ok(())) => writeln!(f, "the volume kept its data")?,
+            Some(Err(error)) => writeln!(f, "broken volume: {error:#}")?,
+        }
         for call in failed_calls.iter().take(DETAILS_MAX) {
             writeln!(f, "failed call: {:?}", call.outcome)?;
         }
         for result in self.failed_emits.iter().take(DETAILS_MAX) {
             writeln!(f, "failed emit: {result}")?;
         }
-        let broken = self.findings.broken.iter();
-        let lost = broken.filter(|(what, _)| *what == Broken::Lost);
-        for (_, event) in lost.take(DETAILS_MAX) {
-            writeln!(f, "lost event: {event}")?;
+        for (kind, label) in [
+            (Broken::Lost, "lost event"),
+            (Broken::OutOfOrder, "out of order"),
+        ] {
+            let broken = self.findings.broken.iter();
+            for (_, what) in broken.filter(|found| found.0 == kind).take(DETAILS_MAX) {
+                writeln!(f, "{label}: {what}")?;
+            }
         }
         if let Some(dir) = &self.kept {
             writeln!(f, "all logs and data are kept in {}", dir.display())?;
@@ -107,7 +130,7 @@ impl fmt::Display for Outcome {
 /// `workflow` is the program of `src/bin/workflow`.
 ///
 /// # Errors
-/// When a file cannot be written, or the old nodes refuse a job or a workflow.
+/// When a file cannot be written, or the old nodes reject work.
 ///
 /// # Panics
 /// When a node does not start, does not drain, or does not find its peers, or an execution does not begin to wait.
@@ -117,7 +140,8 @@ pub async fn run(old: &Path, workflow: &Path, progress: fn(&str)) -> anyhow::Res
     let dir = tempfile::tempdir()?;
     let installed = dir.path().join("hearth");
     symlink(old, &installed)?;
-    let mut sandbox = Box::pin(start_cluster(&installed)).await;
+    let has_volumes = volume::is_supported(old)?;
+    let mut sandbox = Box::pin(start_cluster(&installed, has_volumes)).await;
     std::fs::remove_file(&installed)?;
     symlink(&new, &installed)?;
     progress(&format!("{NODES} nodes run {}", old.display()));
@@ -128,6 +152,12 @@ pub async fn run(old: &Path, workflow: &Path, progress: fn(&str)) -> anyhow::Res
     Box::pin(subscribe(&sandbox, &subscriber, Behaviour::Steady)).await;
     let balancer = LoadBalancer::start(&sandbox).await?;
     let entry = &balancer.entry;
+    let volume = if has_volumes {
+        Some(Box::pin(Volume::start(&sandbox)).await?)
+    } else {
+        None
+    };
+    let groups = Box::pin(Groups::start(&sandbox, &ledger)).await?;
     let waiting = Box::pin(Waiting::start(&sandbox, workflow)).await?;
 
     let loads = FUNCTIONS.map(|(id, ms)| {
@@ -150,8 +180,18 @@ pub async fn run(old: &Path, workflow: &Path, progress: fn(&str)) -> anyhow::Res
         stop.cancel();
         upgraded_ms
     });
-    let (failed_emits, upgraded_ms) = tokio::join!(join_all(writers), upgrade);
+    let senders = join_all(groups.iter().map(|groups| groups.send(entry, &stop)));
+    let (mut failed_emits, failed_sends, upgraded_ms) =
+        tokio::join!(join_all(writers), senders, upgrade);
+    failed_emits.extend(failed_sends);
     let calls = join_all(loads.map(Load::stop)).await;
+    if let Some(groups) = &groups {
+        groups.resume(entry).await?;
+    }
+    let volume = match volume {
+        Some(volume) => Some(Box::pin(volume.check(&sandbox)).await),
+        None => None,
+    };
     let ends = Box::pin(waiting.finish(upgraded_ms)).await;
     let findings = Box::pin(wait_delivered(&sandbox.nodes(), &ledger)).await;
 
@@ -160,6 +200,7 @@ pub async fn run(old: &Path, workflow: &Path, progress: fn(&str)) -> anyhow::Res
         failed_emits: failed_emits.into_iter().flatten().collect(),
         findings,
         ends,
+        volume,
         kept: None,
     };
     if !outcome.is_ok() {
@@ -170,13 +211,18 @@ pub async fn run(old: &Path, workflow: &Path, progress: fn(&str)) -> anyhow::Res
 }
 
 /// Starts etcd and the nodes, and registers the functions.
-async fn start_cluster(binary: &Path) -> Sandbox {
+async fn start_cluster(binary: &Path, has_volumes: bool) -> Sandbox {
     let mut builder = Sandbox::builder()
         .auth_required()
         // The subscriber is on loopback.
         .env("HEARTH_OUTBOUND__ALLOW", "127.0.0.1")
         // Earlier nodes refuse `node.processors`, as any setting that they do not know.
         .detect_processors();
+    if has_volumes {
+        builder = builder
+            .containers()
+            .env("HEARTH_CONTAINERS__RUNTIME", "native");
+    }
     for _ in 0..NODES {
         builder = builder.node(NodeOptions {
             binary: Some(binary.to_owned()),
@@ -261,6 +307,19 @@ mod tests {
         assert!(!lost.is_ok());
         assert!(lost.to_string().contains("lost event: e-1 for steady"));
         assert!(with_finding(Broken::Repeated).is_ok());
+    }
+
+    #[test]
+    fn wrong_order_or_broken_volume_fails_upgrade() {
+        let reordered = with_finding(Broken::OutOfOrder);
+        assert!(!reordered.is_ok());
+        assert!(reordered.to_string().contains("out of order: e-1"));
+        let broken = Outcome {
+            volume: Some(Err(anyhow::anyhow!("the file is missing"))),
+            ..Outcome::default()
+        };
+        assert!(!broken.is_ok());
+        assert!(broken.to_string().contains("volume: the file is missing"));
     }
 
     #[test]

@@ -21,8 +21,8 @@ chaos --judge FILE
                Needs root, and for etcd-full-disk an engine.
 --events N     emits at least N events in all scenarios together, instead of 10,000 in each.
 --grouped-jobs N
-               also sends at least N jobs in groups, in all scenarios together, and reports how many
-               ran out of order or were lost.
+               also sends at least N jobs in groups, in all scenarios together, with an event after every
+               nine, and reports how many ran out of order or were lost.
 --parallel N   runs N scenarios at a time.
 --report FILE  writes the report of the scenarios and of life to this Markdown file, and its plot beside it.
                The default is target/chaos/chaos.md.

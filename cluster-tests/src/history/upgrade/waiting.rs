@@ -92,7 +92,7 @@ impl Waiting {
         let webhook = Webhook::start(Reaction::Answer(RESULT)).await;
         let function = Record::http(JOB_FUNCTION, webhook.url());
         sandbox.register(&function).await;
-        let has_workflows = has_workflows(&sandbox.node(0)).await?;
+        let has_workflows = api_mentions(&sandbox.node(0), "/executions/callbacks/").await?;
         if has_workflows {
             let program = program.to_str().context("the path is not UTF-8")?;
             let function = Record::command(WORKFLOW_FUNCTION, [program]).lambda();
@@ -310,11 +310,11 @@ impl fmt::Display for ExecutionResults {
     }
 }
 
-/// Reads this from the description of the API, since earlier nodes have no `/v1/capabilities`.
-async fn has_workflows(node: &Node) -> anyhow::Result<bool> {
+/// Detects a feature in the description of the API, since earlier nodes have no `/v1/capabilities`.
+pub(super) async fn api_mentions(node: &Node, text: &str) -> anyhow::Result<bool> {
     let request = node.request(Method::GET, &node.config_url("/openapi.json"));
     let description = expect(request, 200).await?;
-    Ok(description.body.contains("/executions/callbacks/"))
+    Ok(description.body.contains(text))
 }
 
 /// The service that both steps of the failing workflow call. It responds to the second call with an error.
@@ -362,7 +362,7 @@ async fn read(node: &Node, id: &str) -> anyhow::Result<Value> {
 }
 
 /// Sends a request once, and fails at any other status.
-async fn expect(request: RequestBuilder, status: u16) -> anyhow::Result<Answer> {
+pub(super) async fn expect(request: RequestBuilder, status: u16) -> anyhow::Result<Answer> {
     let answer = Box::pin(send(request)).await;
     let answer = answer.map_err(|lost| anyhow!("no response: {}", lost.what))?;
     ensure!(answer.status == status, "expected {status}: {answer:?}");

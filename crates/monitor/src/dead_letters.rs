@@ -140,7 +140,7 @@ impl Monitor {
         let mut ids = Vec::new();
         let error = self
             .scan(selection, |entry| {
-                ids.push((summary(entry).accepted_at_ms, entry.delivery.id))
+                ids.push((summary(entry).accepted_at_ms, entry.delivery.id));
             })
             .await
             .err();

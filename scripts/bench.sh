@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
-# Builds with optimisation, then measures Hearth beside other proxies and the container engine, in one run; see
-# cluster-tests/bench.
+# Builds with optimisation, then measures Hearth beside other programs in one run; see docs/internals/bench.md.
 #
 # usage: scripts/bench.sh [ARGUMENT OF THE BENCH...]
 set -euo pipefail
@@ -35,6 +34,13 @@ if wants _https_ || grep --quiet --invert-match --extended-regexp '^(warm|forwar
   wrapper=(scripts/with-engine.sh)
   # Before the engine starts, since its network namespace has no way to a package registry.
   scripts/clients.sh
+fi
+if wants '^main_traefik_' && ! command -v traefik >/dev/null && [ ! -x target/traefik/bin/traefik ]; then
+  # Debian has no package of Traefik. Without it, the benchmark reports its rows as not measured.
+  if ! command -v micromamba >/dev/null \
+    || ! micromamba create --quiet --yes --override-channels --channel conda-forge --prefix "$PWD/target/traefik" traefik=3.7.1; then
+    echo 'bench: the rows main_traefik_* will be missing; put Traefik 3 on PATH (https://github.com/traefik/traefik/releases), or install micromamba' >&2
+  fi
 fi
 if wants '^steps_'; then
   scripts/workflow-clients.sh || echo 'bench: the rows steps_* will be missing' >&2

@@ -7,7 +7,8 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 # What the profile misses is optimised for size, so the training has each way in which calls are frequent.
-rows=warm_c1_added,warm_c64_rps,forward_c1_added,forward_c64_rps,http_event_c1_added,http_event_c64_rps
+rows=main_nginx_c64_rps,main_nginx_paced_p50
+rows+=,warm_c1_added,warm_c64_rps,forward_c1_added,forward_c64_rps,http_event_c1_added,http_event_c64_rps
 rows+=,warm_100k_c1_added,forward_100k_c1_added,http_event_100k_c1_added
 rows+=,warm_token_c64_rps,http_event_token_c64_rps,warm_ratelimit_c64_rps,two_threads_cpu
 rows+=,domain_c64_rps,tls_added,lambda_contract_added,emit_fanout10_rps

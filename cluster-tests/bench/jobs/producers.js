@@ -11,7 +11,7 @@ const POLL_INTERVAL_MS = 10;
 const JOBS_PER_MS_MAX = 30;
 const BATCH_JOBS = 1000;
 const GROUPS = 1000;
-const TEXT = 'x'.repeat(100);
+const ORDER = { customer: 'ada@example.com', items: [{ sku: 'LAMP-7', qty: 2 }], paid: true };
 
 function hearth(functionsPort, configPort) {
   return {
@@ -52,7 +52,7 @@ async function main() {
   const [producers, mode, name, ...ports] = process.argv.slice(2);
   const system = { hearth, bullmq }[name](...ports.map(Number));
   let submitted = 0;
-  const nextPayload = () => ({ number: submitted++, text: TEXT });
+  const nextPayload = () => ({ orderId: `ord_${submitted++}`, ...ORDER });
   const submit = {
     single: () => system.submit(nextPayload()),
     batches: (left) => system.submitBatch(Array.from({ length: Math.min(left, BATCH_JOBS) }, nextPayload)),

@@ -55,7 +55,7 @@ pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyho
         ensure!(after.1 > before.1, "changes of aliases are counted");
         means.push((after.0 - before.0) * 1e6 / (after.1 - before.1));
     }
-    let row = Row::alone(SWAP, median(means), "us", Some(1_000.0), RUNS);
+    let row = Row::alone(SWAP, median(means), "us", RUNS);
     report.row(row);
     Ok(())
 }

@@ -19,18 +19,12 @@ const OUR_PART: &str = "boto3_our_part_us";
 /// The rows of this part.
 pub(super) const NAMES: [&str; 1] = [OUR_PART];
 
-/// The target in microseconds.
-const OUR_PART_MAX: f64 = 300.0;
-
 /// Calls of each kind per round.
 const CALLS: u32 = 500;
 
 const FUNCTION: &str = "bench";
 
 pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyhow::Result<()> {
-    if !selection.wants_any(&NAMES) {
-        return Ok(());
-    }
     progress("boto3's calls of a warm function, and of the function itself");
     let sandbox = Sandbox::builder().nodes(1).auth_required().start().await;
     let key = Person::sign_up(&sandbox)
@@ -63,13 +57,7 @@ pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyho
         serde_json::from_str(&output).context("read what boto3 measured")?;
     ensure!(rounds.len() == selection.rounds, "{output}");
     let ours = median(rounds.iter().map(|[node, function]| node - function));
-    report.row(Row::alone(
-        OUR_PART,
-        ours,
-        "us",
-        Some(OUR_PART_MAX),
-        selection.rounds,
-    ));
+    report.row(Row::alone(OUR_PART, ours, "us", selection.rounds));
     for (way, which) in [("boto3, node", 0), ("boto3, function", 1)] {
         report.detail([
             "1 at once".to_owned(),

@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::progress;
-use super::report::{Report, Row, Target};
+use super::report::{Report, Row};
 use super::selection::Selection;
 use super::webhook::Webhook;
 
@@ -90,8 +90,7 @@ pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyho
             runs.push(Box::pin(work_off(limit)).await?);
         }
         let (ours, allowed): (Vec<_>, Vec<_>) = runs.into_iter().unzip();
-        let target = Some(Target::RatioAtLeast(0.9));
-        report.row(Row::paired(name, &ours, &allowed, "events/s", target));
+        report.row(Row::paired(name, &ours, &allowed, "events/s"));
     }
     for (names, builder) in [
         (TAKEOVER_ETCD, Sandbox::builder()),
@@ -100,12 +99,16 @@ pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyho
         if !selection.wants_any(&names) {
             continue;
         }
-        progress(&format!("the backlog of a killed node, for {}", names[1]));
-        let (first, all) = Box::pin(take_over(builder)).await?;
-        for (name, time, seconds_max) in [(names[0], first, 10.0), (names[1], all, 30.0)] {
-            if selection.wants(name) {
-                let seconds = time.as_secs_f64();
-                report.row(Row::alone(name, seconds, "s", Some(seconds_max), 1));
+        progress(&format!("the backlog of a killed node, for {}", names[0]));
+        let (first, all) = Box::pin(take_over(
+            builder,
+            selection.scaled(HELD_EVENTS),
+            selection.wants(names[1]),
+        ))
+        .await?;
+        for (name, time) in [(names[0], Some(first)), (names[1], all)] {
+            if let Some(time) = time.filter(|_| selection.wants(name)) {
+                report.row(Row::alone(name, time.as_secs_f64(), "s", 1));
             }
         }
     }
@@ -157,8 +160,13 @@ async fn work_off(limit: Limit) -> anyhow::Result<(f64, f64)> {
     Ok((rate(begun.elapsed()), rate(shortest)))
 }
 
-/// Kills a node with a backlog. Returns the time until its peers deliver the first event, and until they hold all.
-async fn take_over(builder: Builder) -> anyhow::Result<(Duration, Duration)> {
+/// Kills a node with a backlog. Returns the time until its peers deliver the first event, and with `waits_for_all`, until
+/// they hold all.
+async fn take_over(
+    builder: Builder,
+    events: u32,
+    waits_for_all: bool,
+) -> anyhow::Result<(Duration, Option<Duration>)> {
     let calls = Arc::new(CallsAfterKill::default());
     let counted = Arc::clone(&calls);
     let webhook = Webhook::start(move || Arc::clone(&counted).answer()).await?;
@@ -176,14 +184,23 @@ async fn take_over(builder: Builder) -> anyhow::Result<(Duration, Duration)> {
     subscribe(&sandbox, &record).await;
     let nodes = sandbox.nodes();
     let (holder, peers) = nodes.split_at(1);
-    emit(holder, HELD_EVENTS, &"x".repeat(HELD_BYTES)).await?;
-    eventually("one node holds all", WAIT_MAX, || calls.check_held(holder)).await;
+    emit(holder, events, &"x".repeat(HELD_BYTES)).await?;
+    eventually("one node holds all", WAIT_MAX, || {
+        calls.check_held(holder, events)
+    })
+    .await;
 
     let killed = Instant::now();
     holder[0].kill9();
     calls.is_killed.store(true, Ordering::Relaxed);
-    eventually("its peers hold all", WAIT_MAX, || calls.check_held(peers)).await;
-    let all = killed.elapsed();
+    let mut all = None;
+    if waits_for_all {
+        eventually("its peers hold all", WAIT_MAX, || {
+            calls.check_held(peers, events)
+        })
+        .await;
+        all = Some(killed.elapsed());
+    }
     let first = eventually("a peer delivers", WAIT_MAX, || {
         std::future::ready(calls.first.get().copied().ok_or("no call"))
     })
@@ -201,13 +218,13 @@ impl CallsAfterKill {
     }
 
     /// Checks that each event waits on one of these nodes, runs, or was delivered. The error is their number.
-    async fn check_held(&self, nodes: &[Node]) -> Result<(), f64> {
+    async fn check_held(&self, nodes: &[Node], events: u32) -> Result<(), f64> {
         let mut held = 0.0;
         for node in nodes {
             held += node.metric("gateway_events_backlog", "").await;
         }
         held += f64::from(self.count.load(Ordering::Relaxed));
-        if held >= f64::from(HELD_EVENTS - RUNNING_MAX) {
+        if held >= f64::from(events - RUNNING_MAX) {
             Ok(())
         } else {
             Err(held)

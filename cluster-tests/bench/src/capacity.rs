@@ -10,12 +10,12 @@ use anyhow::Context;
 use cluster_tests::ports::Ports;
 use tempfile::TempDir;
 
-use super::cell::Payload;
 use super::cores::Cores;
 use super::function::{self, Upstream};
 use super::load::{self, Sample, Shape, Subject};
+use super::payload::Payload;
 use super::proxies::Proxy;
-use super::report::{Report, Row, Target};
+use super::report::{Report, Row};
 use super::selection::Selection;
 use super::{nodes, progress};
 use cgroup::Cgroup;
@@ -98,8 +98,8 @@ impl Loads<'_> {
         if selection.wants_any(&[HAPROXY_RATE, HAPROXY_P99]) {
             let machines = machines(4)?;
             let (ours, haproxy) = self.beside_haproxy("4 machines", &machines, report).await?;
-            self.add_rate(report, HAPROXY_RATE, &ours, &haproxy, 0.9);
-            self.add_p99(report, HAPROXY_P99, &ours, &haproxy, 1.1);
+            self.add_rate(report, HAPROXY_RATE, &ours, &haproxy);
+            self.add_p99(report, HAPROXY_P99, &ours, &haproxy);
             four = Some(ours);
         }
         if !selection.wants_any(&[TWO_NODES, FOUR_NODES]) {
@@ -108,14 +108,14 @@ impl Loads<'_> {
         let one = self.nodes("1 machine", &machines(1)?, report).await?;
         if selection.wants(TWO_NODES) {
             let two = self.nodes("2 machines", &machines(2)?, report).await?;
-            self.add_rate(report, TWO_NODES, &two, &one, 1.85);
+            self.add_rate(report, TWO_NODES, &two, &one);
         }
         if selection.wants(FOUR_NODES) {
             let four = match four {
                 Some(measured) => measured,
                 None => self.nodes("4 machines", &machines(4)?, report).await?,
             };
-            self.add_rate(report, FOUR_NODES, &four, &one, 3.5);
+            self.add_rate(report, FOUR_NODES, &four, &one);
         }
         Ok(())
     }
@@ -125,7 +125,7 @@ impl Loads<'_> {
         machines.push(Cgroup::create(MACHINE_CORES / 3.0)?);
         let label = "4 machines, 1 slow";
         let (ours, haproxy) = self.beside_haproxy(label, &machines, report).await?;
-        self.add_p99(report, SLOW_NODE, &ours, &haproxy, 1.0);
+        self.add_p99(report, SLOW_NODE, &ours, &haproxy);
         Ok(())
     }
 
@@ -178,18 +178,16 @@ impl Loads<'_> {
         Ok(samples)
     }
 
-    fn add_rate(self, report: &mut Report, name: &str, ours: &Figures, other: &Figures, min: f64) {
+    fn add_rate(self, report: &mut Report, name: &str, ours: &Figures, other: &Figures) {
         if self.selection.wants(name) {
-            let target = Some(Target::RatioAtLeast(min));
-            let row = Row::paired(name, &ours.rps, &other.rps, "requests/s", target);
+            let row = Row::paired(name, &ours.rps, &other.rps, "requests/s");
             report.row(row);
         }
     }
 
-    fn add_p99(self, report: &mut Report, name: &str, ours: &Figures, other: &Figures, max: f64) {
+    fn add_p99(self, report: &mut Report, name: &str, ours: &Figures, other: &Figures) {
         if self.selection.wants(name) {
-            let target = Some(Target::RatioAtMost(max));
-            let row = Row::paired(name, &ours.p99_ms, &other.p99_ms, "ms", target);
+            let row = Row::paired(name, &ours.p99_ms, &other.p99_ms, "ms");
             report.row(row);
         }
     }

@@ -1,8 +1,6 @@
 //! The grid of loads: payload size, number of callers, and route.
 
-use bytes::Bytes;
-
-use super::report::Target;
+use super::payload::Payload;
 
 /// The route of a call to the function.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -28,13 +26,6 @@ pub(super) enum CallPath {
     Download,
     /// A domain, and a new TLS connection for each request.
     Handshake,
-}
-
-/// The size of the payload.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Payload {
-    Small,
-    Large,
 }
 
 /// The number of callers.
@@ -134,18 +125,6 @@ impl CallPath {
     }
 }
 
-impl Payload {
-    /// JSON of exactly this size.
-    pub(super) fn bytes(self) -> Bytes {
-        let len = match self {
-            Self::Small => 100,
-            Self::Large => 100 * 1024,
-        };
-        let frame = br#"{"text":""}"#.len();
-        format!(r#"{{"text":"{}"}}"#, "x".repeat(len - frame)).into()
-    }
-}
-
 impl Load {
     /// Whether its figure is a rate, and not a latency.
     pub(super) fn measures_rate(self) -> bool {
@@ -219,63 +198,5 @@ impl Comparison {
             Load::Callers(callers) => format!("{way}_{payload}c{callers}_rps"),
             Load::Paced => format!("{way}_{payload}paced_p99"),
         }
-    }
-
-    pub(super) fn target(self, cell: Cell) -> Option<Target> {
-        Some(match self.name(cell).as_str() {
-            "warm_c1_added" | "warm_paced_p99" | "forward_c1_added" | "http_event_c1_added" => {
-                Target::RatioAtMost(1.0)
-            }
-            "warm_c64_rps" => Target::RatioAtLeast(1.05),
-            "warm_100k_c64_rps" => Target::RatioAtLeast(0.8),
-            "forward_c64_rps" => Target::RatioAtLeast(1.1),
-            "http_event_c64_rps" => Target::RatioAtLeast(0.85),
-            "raw_c64_rps"
-            | "domain_c64_rps"
-            | "domain_https_c64_rps"
-            | "domain_100k_c64_rps"
-            | "domain_gzip_c64_rps" => Target::RatioAtLeast(1.0),
-            "domain_caddy_c64_rps" => Target::RatioAtLeast(1.5),
-            _ => return None,
-        })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn payloads_have_requested_length() {
-        assert_eq!(Payload::Small.bytes().len(), 100);
-        assert_eq!(Payload::Large.bytes().len(), 102_400);
-    }
-
-    #[test]
-    fn row_names_match_those_scripts_read() {
-        let row_names = |comparison: Comparison| {
-            let targeted = comparison
-                .cells()
-                .into_iter()
-                .filter(move |cell| comparison.target(*cell).is_some());
-            targeted
-                .map(|cell| comparison.name(cell))
-                .collect::<Vec<_>>()
-        };
-        assert_eq!(
-            row_names(WARM),
-            [
-                "warm_c1_added",
-                "warm_c64_rps",
-                "warm_paced_p99",
-                "warm_100k_c64_rps"
-            ]
-        );
-        assert_eq!(Comparison::all().flat_map(row_names).count(), 14);
-        assert_eq!(row_names(FORWARD), ["forward_c1_added", "forward_c64_rps"]);
-        assert_eq!(
-            row_names(HTTP_EVENT),
-            ["http_event_c1_added", "http_event_c64_rps"]
-        );
     }
 }

@@ -10,9 +10,10 @@ use serde_json::{Value, json};
 
 use super::cores::Cores;
 use super::load::{self, Sample, Shape, Subject};
+use super::payload::Payload;
 use super::report::{Report, Row};
 use super::selection::Selection;
-use super::{function, median, progress};
+use super::{function, median, progress, users};
 
 /// Added by a token.
 const AUTH: &str = "auth_added_us";
@@ -25,12 +26,6 @@ const LIMITS: &str = "limits_added_us";
 
 /// The rows of this part.
 pub(super) const NAMES: [&str; 3] = [AUTH, RATE, LIMITS];
-
-/// The target for the median that a token adds.
-const AUTH_US_MAX: f64 = 10.0;
-
-/// The target for the median that a rate limit adds.
-const RATE_US_MAX: f64 = 2.0;
 
 const FUNCTION: &str = "bench";
 
@@ -57,13 +52,12 @@ pub(super) async fn measure(
     }
     if selection.wants(RATE) {
         progress("warm calls of a function with a rate, and without");
-        let row = (RATE, Some(RATE_US_MAX));
-        let added = measure_limits(row, &rate_alone, selection, cores).await;
+        let added = measure_limits(RATE, &rate_alone, selection, cores).await;
         report.row(added.context(RATE)?);
     }
     if selection.wants(LIMITS) {
         progress("warm calls of a function with all limits, and without");
-        let added = measure_limits((LIMITS, None), &[all.clone(), all], selection, cores).await;
+        let added = measure_limits(LIMITS, &[all.clone(), all], selection, cores).await;
         report.row(added.context(LIMITS)?);
     }
     Ok(())
@@ -74,23 +68,16 @@ async fn measure_token(selection: &Selection, cores: &Cores) -> anyhow::Result<R
     let open = Server::open().await?;
     let locked = Server::locked().await?;
     let plain = open.function(OPEN_SPACE, None).await?;
-    let (user, token) = create_user(&locked.sandbox).await?;
+    let (user, token) = users::create(&locked.sandbox, None).await?;
     let checked = locked.function(&format!("u-{user}"), Some(token)).await?;
     let prepare = async |_| Ok(());
-    added(
-        (AUTH, Some(AUTH_US_MAX)),
-        [&plain, &checked],
-        prepare,
-        selection,
-        cores,
-    )
-    .await
+    added(AUTH, [&plain, &checked], prepare, selection, cores).await
 }
 
 /// Measures the limits of a function and of its space. They are set and removed between rounds, so that the same processes are
 /// called: two processes of one program differ by more than the cost of a limit.
 async fn measure_limits(
-    row: (&'static str, Option<f64>),
+    name: &str,
     [of_function, of_space]: &[Value; 2],
     selection: &Selection,
     cores: &Cores,
@@ -115,12 +102,12 @@ async fn measure_limits(
         );
         Ok(())
     };
-    added(row, [&called, &called], prepare, selection, cores).await
+    added(name, [&called, &called], prepare, selection, cores).await
 }
 
 /// Measures how much longer calls of the second subject take than those of the first, alternating.
 async fn added(
-    (name, target): (&'static str, Option<f64>),
+    name: &str,
     subjects: [&Subject; 2],
     prepare: impl AsyncFn(usize) -> anyhow::Result<()>,
     selection: &Selection,
@@ -139,7 +126,7 @@ async fn added(
     let [plain, checked] = &samples;
     let rounds = checked.iter().zip(plain);
     let added = median(rounds.map(|(checked, plain)| checked.p50_us - plain.p50_us));
-    Ok(Row::alone(name, added, "us", target, checked.len()))
+    Ok(Row::alone(name, added, "us", checked.len()))
 }
 
 impl Server {
@@ -190,7 +177,8 @@ impl Server {
             registered.status == 201,
             "the function is not registered: {registered:?}"
         );
-        let body = json!({ "function_name": FUNCTION, "space": space, "payload": "x".repeat(100) });
+        let body =
+            json!({ "function_name": FUNCTION, "space": space, "payload": Payload::Small.value() });
         let body = Bytes::from(serde_json::to_vec(&body)?);
         let subject = Subject {
             authorization,
@@ -211,39 +199,7 @@ impl Server {
     }
 }
 
-/// Creates a user and logs in; returns the user's id, and the token as a header.
-pub(super) async fn create_user(sandbox: &Sandbox) -> anyhow::Result<(String, HeaderValue)> {
-    let user = json!({ "email": "bench@example.com", "password": "password123" });
-    api(sandbox, Method::POST, "users", None, Some(&user)).await?;
-    let login = api(sandbox, Method::POST, "users/login", None, Some(&user)).await?;
-    let token = login["token"].as_str().context("a login gives a token")?;
-    let me = api(sandbox, Method::GET, "users/me", Some(token), None).await?;
-    let id = me["userId"].as_str().context("a user has an id")?;
-    let mut value = HeaderValue::from_str(&format!("Bearer {token}"))?;
-    value.set_sensitive(true);
-    Ok((id.to_owned(), value))
-}
-
 fn record() -> anyhow::Result<Record> {
     let program = function::program()?;
     Ok(Record::command(FUNCTION, [program.as_str(), "serve"]).max(1))
-}
-
-async fn api(
-    sandbox: &Sandbox,
-    method: Method,
-    path: &str,
-    token: Option<&str>,
-    body: Option<&Value>,
-) -> anyhow::Result<Value> {
-    let url = sandbox.node(0).functions_url(&format!("/api/v1/{path}"));
-    let mut request = sandbox.client().request(method, url);
-    if let Some(token) = token {
-        request = request.bearer_auth(token);
-    }
-    if let Some(body) = body {
-        request = request.json(body);
-    }
-    let response = request.send().await?.error_for_status()?;
-    Ok(response.json().await?)
 }

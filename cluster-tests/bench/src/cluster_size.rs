@@ -18,12 +18,12 @@ use super::{loss, median, progress, queues};
 
 const SIZES: [usize; 4] = [10, 24, 100, 500];
 
-/// The figures of each size, with unit and target.
-const FIGURES: [(&str, &str, Option<f64>); 4] = [
-    ("death_s", "s", Some(6.0)),
-    ("gossip_kb_s", "kB/s", Some(300.0)),
-    ("busiest", "of the mean", Some(1.25)),
-    ("routing_us", "us", None),
+/// The figures of each size, with their units.
+const FIGURES: [(&str, &str); 4] = [
+    ("death_s", "s"),
+    ("gossip_kb_s", "kB/s"),
+    ("busiest", "of the mean"),
+    ("routing_us", "us"),
 ];
 
 const REAL_NODES: usize = 24;
@@ -55,7 +55,7 @@ pub(super) fn names() -> Vec<String> {
 }
 
 fn names_of(nodes: usize) -> [String; 4] {
-    FIGURES.map(|(figure, ..)| format!("sim_{nodes}_{figure}"))
+    FIGURES.map(|(figure, _)| format!("sim_{nodes}_{figure}"))
 }
 
 pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyhow::Result<()> {
@@ -73,7 +73,7 @@ pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyho
             simulated.routing_us,
         ];
         let mut rows: Vec<_> = (names.iter().zip(figures).zip(FIGURES))
-            .map(|((name, ours), (_, unit, at_most))| Row::alone(name, ours, unit, at_most, 1))
+            .map(|((name, ours), (_, unit))| Row::alone(name, ours, unit, 1))
             .collect();
         if has_real {
             rows.extend(real_nodes(&simulated).await?);
@@ -137,8 +137,8 @@ async fn real_nodes(simulated: &Simulated) -> anyhow::Result<[Row; 2]> {
     let idle_gossip = simulated.idle_gossip_kb_s;
     let death = simulated.death_known_s;
     Ok([
-        Row::compared(REAL_GOSSIP, gossip, idle_gossip, "kB/s", None, 1),
-        Row::compared(REAL_DEATH, median(deaths), death, "s", None, REAL_RUNS),
+        Row::compared(REAL_GOSSIP, gossip, idle_gossip, "kB/s", 1),
+        Row::compared(REAL_DEATH, median(deaths), death, "s", REAL_RUNS),
     ])
 }
 

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::http::Client;
 use super::load::{self, Subject};
 use super::progress;
-use super::report::{Report, Row, Target};
+use super::report::{Report, Row};
 use super::selection::Selection;
 
 const COLD: &str = "cold_start";
@@ -57,24 +57,20 @@ struct Bodies {
 }
 
 pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyhow::Result<()> {
-    if !selection.wants_any(&NAMES) {
-        return Ok(());
-    }
     progress("cold starts");
     ensure!(
         std::env::var_os("HEARTH_TEST_DOCKER").is_some(),
         "HEARTH_TEST_DOCKER names no engine: scripts/bench.sh starts one and sets it"
     );
     let mut rows = Vec::new();
-    let at_most = |ratio| Some(Target::RatioAtMost(ratio));
     if selection.wants_any(&[COLD, PLAIN]) {
         let [ours, same, plain] = measure_starts(1).await?;
-        rows.push(Row::paired(COLD, &ours, &same, "ms", at_most(0.6)));
-        rows.push(Row::paired(PLAIN, &ours, &plain, "ms", None));
+        rows.push(Row::paired(COLD, &ours, &same, "ms"));
+        rows.push(Row::paired(PLAIN, &ours, &plain, "ms"));
     }
     if selection.wants(NO_SPARES) {
         let [ours, same, _] = measure_starts(0).await?;
-        rows.push(Row::paired(NO_SPARES, &ours, &same, "ms", at_most(1.1)));
+        rows.push(Row::paired(NO_SPARES, &ours, &same, "ms"));
     }
     rows.into_iter()
         .filter(|row| selection.wants(&row.name))

@@ -92,7 +92,6 @@ pub(super) async fn measure(
                 ours,
                 reference,
                 "per request",
-                None,
                 1,
             ));
         }

@@ -13,7 +13,6 @@ use super::cores::Cores;
 use super::load::{self, Shape, Subject};
 use super::progress;
 use super::report::{Report, Row};
-use super::selection::Selection;
 use super::site::{self, Site};
 
 const DROPPED: &str = "domain_dropped_records";
@@ -42,14 +41,7 @@ struct ListedCall {
     started_at_ms: u64,
 }
 
-pub(super) async fn measure(
-    selection: &Selection,
-    cores: &Cores,
-    report: &mut Report,
-) -> anyhow::Result<()> {
-    if !selection.wants_any(&NAMES) {
-        return Ok(());
-    }
+pub(super) async fn measure(cores: &Cores, report: &mut Report) -> anyhow::Result<()> {
     Cores::pin(cores.servers)?;
     progress(DROPPED);
     let site = Site::start(CallPath::Domain, None, cores).await?;
@@ -73,7 +65,7 @@ pub(super) async fn measure(
     );
     report.note(format!("domain, {PACED_RATE} requests/s: {counts}"));
     report.detail_of_rounds(DROPPED, "domain", &[sample]);
-    report.row(Row::alone(DROPPED, dropped, "records", Some(0.0), 1));
+    report.row(Row::alone(DROPPED, dropped, "records", 1));
     cores.release()
 }
 

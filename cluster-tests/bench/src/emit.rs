@@ -21,9 +21,9 @@ use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::TaskTracker;
 
-use super::cell::Payload;
 use super::cores::Cores;
 use super::load::{self, Shape, Subject};
+use super::payload::Payload;
 use super::report::{Report, Row};
 use super::selection::Selection;
 use super::{median, progress};
@@ -84,7 +84,7 @@ async fn accept(selection: &Selection, cores: &Cores, report: &mut Report) -> an
         rates.push(load::run(cores, &subject, shape, selection.length).await?);
     }
     let rate = median(rates.iter().map(|sample| sample.rps));
-    let row = Row::at_least(ACCEPTED, rate, "events/s", 20_000.0, rates.len());
+    let row = Row::alone(ACCEPTED, rate, "events/s", rates.len());
     report.row(row);
     Ok(())
 }
@@ -117,14 +117,8 @@ async fn fan_out(selection: &Selection, cores: &Cores, report: &mut Report) -> a
     }
     let lost = expected as f64 - received.load(Ordering::Relaxed) as f64;
     let runs = rates.len();
-    report.row(Row::alone(
-        FANNED_OUT,
-        median(rates),
-        "events/s",
-        None,
-        runs,
-    ));
-    report.row(Row::alone(LOST, lost, "deliveries", Some(0.0), runs));
+    report.row(Row::alone(FANNED_OUT, median(rates), "events/s", runs));
+    report.row(Row::alone(LOST, lost, "deliveries", runs));
     Ok(())
 }
 

@@ -57,10 +57,10 @@ async fn idle(selection: &Selection, report: &mut Report) -> anyhow::Result<()> 
     }
     let runs = memory.len();
     if selection.wants(IDLE) {
-        report.row(Row::alone(IDLE, median(memory), "MiB", Some(50.0), runs));
+        report.row(Row::alone(IDLE, median(memory), "MiB", runs));
     }
     if selection.wants(BINARY) {
-        report.row(Row::alone(BINARY, median(binary), "MiB", None, runs));
+        report.row(Row::alone(BINARY, median(binary), "MiB", runs));
     }
     Ok(())
 }
@@ -76,7 +76,7 @@ async fn ready(report: &mut Report) -> anyhow::Result<()> {
         times.push(until_ready(&node, begun).await?.as_secs_f64() * 1e3);
         node.kill9();
     }
-    report.row(Row::alone(READY, median(times), "ms", Some(500.0), STARTS));
+    report.row(Row::alone(READY, median(times), "ms", STARTS));
     Ok(())
 }
 

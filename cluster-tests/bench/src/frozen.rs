@@ -33,12 +33,12 @@ const SETTINGS: [(&str, &str); 3] = [
 ];
 
 pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyhow::Result<()> {
-    for (name, target) in [(FROZEN, Some(1.0)), (RECLAIMED, None)] {
+    for name in NAMES {
         if selection.wants(name) {
             progress(name);
             let measure = async |sandbox: &Sandbox| measure_calls(sandbox, name == RECLAIMED).await;
             let (frozen, warm) = with_node(&SETTINGS, measure).await?;
-            report.row(Row::alone(name, frozen - warm, "ms", target, RUNS));
+            report.row(Row::alone(name, frozen - warm, "ms", RUNS));
             report.note(format!("{name}: {frozen:.2} ms, a warm call {warm:.2} ms"));
         }
     }

@@ -27,8 +27,10 @@ use super::html_page::HTML_PAGE;
 
 pub(super) const ANSWER: &[u8] = br#"{"ok":true}"#;
 
-/// The paths with other responses than [`ANSWER`]. The first returns the address at which the function was reached.
-pub(super) const ADDRESS_PATH: &str = "/address";
+/// For this payload, the function returns the address at which it was reached.
+pub(super) const ADDRESS_REQUEST: &str = r#""address""#;
+
+/// The paths with other responses than [`ANSWER`].
 pub(super) const PAGE_PATH: &str = "/page";
 pub(super) const HTML_PATH: &str = "/html";
 pub(super) const DOWNLOAD_PATH: &str = "/download";
@@ -155,22 +157,24 @@ async fn answer(
     address: SocketAddr,
     work: Option<Duration>,
 ) -> Response<RepeatedChunk> {
+    let (head, mut body) = request.into_parts();
+    let mut wants_address = false;
+    while let Some(frame) = body.frame().await {
+        let Ok(frame) = frame else {
+            let mut response = Response::new(RepeatedChunk::default());
+            *response.status_mut() = StatusCode::BAD_REQUEST;
+            return response;
+        };
+        wants_address |= frame.data_ref().is_some_and(|data| data == ADDRESS_REQUEST);
+    }
     let page = Bytes::from_static(&PAGE);
-    let (chunk, count, content_type) = match request.uri().path() {
-        ADDRESS_PATH => (address.to_string().into(), 1, "text/plain"),
+    let (chunk, count, content_type) = match head.uri.path() {
+        _ if wants_address => (address.to_string().into(), 1, "text/plain"),
         PAGE_PATH => (page, 1, "text/html"),
         HTML_PATH => (Bytes::from_static(HTML_PAGE.as_bytes()), 1, "text/html"),
         DOWNLOAD_PATH => (page, DOWNLOAD_LEN / PAGE_LEN, "application/octet-stream"),
         _ => (Bytes::from_static(ANSWER), 1, "application/json"),
     };
-    let mut body = request.into_body();
-    while let Some(frame) = body.frame().await {
-        if frame.is_err() {
-            let mut response = Response::new(RepeatedChunk::default());
-            *response.status_mut() = StatusCode::BAD_REQUEST;
-            return response;
-        }
-    }
     if let Some(work) = work {
         spin(work);
     }

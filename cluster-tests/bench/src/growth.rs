@@ -13,8 +13,8 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::jobs::data_directory;
-use super::report::{Report, Row, Target};
+use super::durable_node::data_directory;
+use super::report::{Report, Row};
 use super::selection::Selection;
 use super::{median, processor_time, progress};
 
@@ -94,7 +94,7 @@ pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyho
         }
         if wants_idle {
             let percent = median(runs.iter().filter_map(|run| run.idle_percent));
-            report.row(Row::alone(IDLE, percent, "% of a core", Some(2.0), RUNS));
+            report.row(Row::alone(IDLE, percent, "% of a core", RUNS));
         }
         let rows = [
             row(cpu, "s", &runs, |usage| usage.cpu_seconds),
@@ -202,8 +202,7 @@ impl Usage {
 fn row(name: &str, unit: &'static str, runs: &[Run], figure: fn(Usage) -> f64) -> Row {
     let many: Vec<_> = runs.iter().map(|run| figure(run.many)).collect();
     let few: Vec<_> = runs.iter().map(|run| figure(run.few)).collect();
-    let target = Some(Target::RatioAtMost(12.0));
-    Row::paired(name, &many, &few, unit, target)
+    Row::paired(name, &many, &few, unit)
 }
 
 /// A function that is never called.

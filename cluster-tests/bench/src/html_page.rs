@@ -4,17 +4,11 @@
 use std::sync::LazyLock;
 
 use super::function::PAGE_LEN;
-
-const WORDS: &str = "the a of and with for in from our your this that is are made fits keeps comes ships every each \
-    cotton linen wool leather canvas ceramic walnut bamboo copper steel glass recycled organic handmade waterproof \
-    lightweight classic modern compact sturdy soft warm bright folding adjustable portable everyday outdoor kitchen \
-    garden office travel winter summer jacket blanket lamp kettle backpack notebook chair bottle basket mirror shelf \
-    cushion planter speaker wallet towel colour size pocket handle strap finish design quality warranty delivery \
-    returns workshop family weekend morning years washing storage available limited favourite customers recommend";
+use super::random::Random;
 
 /// The page, which is the same in every process.
 pub(super) static HTML_PAGE: LazyLock<String> = LazyLock::new(|| {
-    let mut random = Random(1);
+    let mut random = Random::default();
     let mut page =
         "<!doctype html>\n<html lang=\"en\"><head><title>Catalogue</title></head><body><main>\n"
             .to_owned();
@@ -24,23 +18,6 @@ pub(super) static HTML_PAGE: LazyLock<String> = LazyLock::new(|| {
     page.truncate(PAGE_LEN);
     page
 });
-
-/// A linear congruential generator, with the constants of Knuth's MMIX.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, end: u32) -> u32 {
-        self.0 = (self.0.wrapping_mul(6_364_136_223_846_793_005))
-            .wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 32) as u32 % end
-    }
-
-    fn words(&mut self, count: u32) -> String {
-        let all: Vec<_> = WORDS.split_whitespace().collect();
-        let chosen = (0..count).map(|_| all[self.below(u32::MAX) as usize % all.len()]);
-        chosen.collect::<Vec<_>>().join(" ")
-    }
-}
 
 fn product(random: &mut Random) -> String {
     let id = random.below(1_000_000);

@@ -114,28 +114,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Client<S> {
     }
 }
 
-/// Reads a response without copying its body. Returns the status, the body's length, and the text of an error.
-pub(super) async fn discard_body(
-    response: Response<Incoming>,
-) -> anyhow::Result<(StatusCode, usize, String)> {
-    let status = response.status();
-    if !status.is_success() {
-        let (_, body) = read_body(response).await?;
-        return Ok((
-            status,
-            body.len(),
-            String::from_utf8_lossy(&body).into_owned(),
-        ));
-    }
+/// Reads a response without copying its body, and returns the body's length.
+pub(super) async fn discard_body(response: Response<Incoming>) -> anyhow::Result<usize> {
     let mut body = response.into_body();
     let mut len = 0;
     while let Some(frame) = body.frame().await {
         len += frame?.data_ref().map_or(0, Bytes::len);
     }
-    Ok((status, len, String::new()))
+    Ok(len)
 }
 
-async fn read_body(response: Response<Incoming>) -> anyhow::Result<(Parts, Bytes)> {
+pub(super) async fn read_body(response: Response<Incoming>) -> anyhow::Result<(Parts, Bytes)> {
     let (head, mut body) = response.into_parts();
     let mut whole = BytesMut::new();
     while let Some(frame) = body.frame().await {

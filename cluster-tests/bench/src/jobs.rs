@@ -6,26 +6,24 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use cluster_tests::etcd::Etcd;
-use cluster_tests::node::{Node, NodeOptions};
+use cluster_tests::node::Node;
 use cluster_tests::ports::Ports;
 use cluster_tests::process::Process;
 use cluster_tests::record::Record;
-use cluster_tests::sandbox::Sandbox;
 use cluster_tests::wait::until;
 use http::Method;
-use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::TcpStream;
 use tokio::process::{Child, ChildStdin, ChildStdout};
 use tokio::time::timeout;
 
+use super::durable_node::{DurableNode, data_directory};
 use super::function::Upstream;
-use super::report::{Report, Row, Target};
+use super::report::{Report, Row};
 use super::selection::Selection;
 use super::{median, processor_time, progress};
 
-/// The rows of one store, and the targets for the ratios to BullMQ's rates.
+/// The rows of one store.
 struct Store {
     rate: &'static str,
     processor_time: &'static str,
@@ -33,8 +31,6 @@ struct Store {
     batch_rate: &'static str,
     groups_rate: &'static str,
     is_etcd: bool,
-    ratio_min: f64,
-    batch_ratio_min: f64,
 }
 
 /// How jobs are submitted.
@@ -64,8 +60,6 @@ const EMBEDDED: Store = Store {
     batch_rate: "jobs_embedded_batch_rps",
     groups_rate: "jobs_embedded_groups_rps",
     is_etcd: false,
-    ratio_min: 1.2,
-    batch_ratio_min: 1.5,
 };
 
 const ETCD: Store = Store {
@@ -75,8 +69,6 @@ const ETCD: Store = Store {
     batch_rate: "jobs_etcd_batch_rps",
     groups_rate: "jobs_etcd_groups_rps",
     is_etcd: true,
-    ratio_min: 0.9,
-    batch_ratio_min: 1.0,
 };
 
 /// The rows of this part.
@@ -93,11 +85,11 @@ pub(super) const NAMES: [&str; 10] = [
     ETCD.groups_rate,
 ];
 
-/// The target for the ratio of the rate with groups to the rate without.
-const GROUPS_RATIO_MIN: f64 = 0.6;
+/// The number of producers of single jobs.
+const PRODUCERS: u32 = 64;
 
-/// The number of producers of single jobs, and of jobs that run at once.
-const CONCURRENCY: u32 = 64;
+/// The jobs that BullMQ runs at once. A node runs as many of one function by default: a quarter of `queue.permits`.
+const CONCURRENCY: u32 = 25;
 
 /// The number of producers of batches.
 const BATCH_PRODUCERS: u32 = 4;
@@ -132,9 +124,6 @@ struct Producers {
 }
 
 pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyhow::Result<()> {
-    if !selection.wants_any(&NAMES) {
-        return Ok(());
-    }
     progress("jobs that post to a webhook, beside BullMQ");
     let logs = tempfile::tempdir()?;
     let ports = Ports::reserve();
@@ -207,24 +196,23 @@ impl Store {
         let batches = find(own, Mode::Batches).zip(find(None, Mode::Batches));
         let groups = find(own, Mode::Groups).zip(single);
         let mut rows = Vec::new();
-        for (name, samples, ratio_min) in [
-            (self.rate, single.zip(bullmq), self.ratio_min),
-            (self.batch_rate, batches, self.batch_ratio_min),
-            (self.groups_rate, groups, GROUPS_RATIO_MIN),
+        for (name, samples) in [
+            (self.rate, single.zip(bullmq)),
+            (self.batch_rate, batches),
+            (self.groups_rate, groups),
         ] {
             if let Some((ours, reference)) = samples {
                 let [ours, reference] =
                     [ours, reference].map(|side| figures(side, |sample| sample.jobs_per_second));
-                let target = Some(Target::RatioAtLeast(ratio_min));
-                rows.push(Row::paired(name, &ours, &reference, "jobs/s", target));
+                rows.push(Row::paired(name, &ours, &reference, "jobs/s"));
             }
         }
         if let Some((ours, bullmq)) = single.zip(bullmq) {
             let times = [ours, bullmq].map(|side| figures(side, |sample| sample.processor_us));
             let commits = median(figures(ours, |sample| sample.commits));
             rows.extend([
-                Row::paired(self.processor_time, &times[0], &times[1], "us", None),
-                Row::alone(self.commits, commits, "commits", None, ours.len()),
+                Row::paired(self.processor_time, &times[0], &times[1], "us"),
+                Row::alone(self.commits, commits, "commits", ours.len()),
             ]);
         }
         rows
@@ -237,27 +225,10 @@ fn figures(samples: &[Sample], figure: fn(&Sample) -> f64) -> Vec<f64> {
 
 impl Workload {
     async fn run_hearth(&self, store: &Store, mode: Mode) -> anyhow::Result<Sample> {
-        let directory = data_directory()?;
-        let ports = Ports::reserve();
-        let etcd = if store.is_etcd {
-            Some(Etcd::start(directory.path(), "127.0.0.1", ports.take(), ports.take()).await)
-        } else {
-            None
-        };
-        let options = NodeOptions {
-            data_dir: Some(directory.path().join("node")),
-            store_url: etcd.as_ref().map(Etcd::url),
-            ..NodeOptions::default()
-        };
-        // The sandbox starts no etcd of its own.
-        let builder = Sandbox::builder().embedded().node(options);
-        // All jobs of a run may wait in groups.
-        let builder = builder.env("HEARTH_EXECUTIONS__GROUPED_BYTES_MAX", "256MiB");
-        // One function gets a quarter of the permits. A job keeps its permit, but not its slot, while its result is stored.
-        let permits = (8 * CONCURRENCY).to_string();
-        let sandbox = builder.env("HEARTH_QUEUE__PERMITS", &permits).start().await;
+        let durable = DurableNode::start(store.is_etcd, None).await?;
+        let sandbox = &durable.sandbox;
         let url = format!("http://{}/", self.webhook.address());
-        let mut record = Record::http("job", &url).concurrency(CONCURRENCY);
+        let mut record = Record::http("job", &url);
         if mode == Mode::Groups {
             record = record.delivery("concurrentPerGroup", 1.into());
         }
@@ -311,7 +282,7 @@ impl Workload {
 
     /// Opens the connections, and lets Node.js compile its hot code.
     async fn warm_up(&self, producers: &mut Producers) -> anyhow::Result<()> {
-        producers.run(self.jobs / 2).await?;
+        producers.run(self.jobs / 4).await?;
         Ok(())
     }
 
@@ -332,9 +303,9 @@ impl Workload {
 impl Producers {
     fn start(mode: Mode, system: &str, ports: &[u16]) -> anyhow::Result<Self> {
         let (producers, mode) = match mode {
-            Mode::Single => (CONCURRENCY, "single"),
+            Mode::Single => (PRODUCERS, "single"),
             Mode::Batches => (BATCH_PRODUCERS, "batches"),
-            Mode::Groups => (CONCURRENCY, "groups"),
+            Mode::Groups => (PRODUCERS, "groups"),
         };
         let mut command = tokio::process::Command::from(script("producers.js"));
         command
@@ -374,13 +345,6 @@ fn script(name: &str) -> Command {
         .env("NODE_PATH", libraries)
         .arg(package.join("jobs").join(name));
     command
-}
-
-/// A directory on the disk of the build, since the directory for temporary files may be in memory.
-pub(super) fn data_directory() -> anyhow::Result<TempDir> {
-    let program = std::env::current_exe()?;
-    let folder = program.parent().context("a program is in a folder")?;
-    Ok(tempfile::tempdir_in(folder)?)
 }
 
 /// Registers a function, and returns the revision of that commit.

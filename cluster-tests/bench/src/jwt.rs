@@ -9,12 +9,13 @@ use cluster_tests::wait::eventually;
 use reqwest::Method;
 use serde_json::json;
 
-use super::cell::{Load, Payload};
+use super::cell::Load;
 use super::cores::Cores;
 use super::function::ANSWER;
 use super::load::{self, Shape, Subject};
 use super::nodes::{self, FUNCTION, READY_WITHIN};
-use super::report::{Report, Target};
+use super::payload::Payload;
+use super::report::Report;
 use super::selection::Selection;
 use super::site::HOST;
 use super::turns::{Rounds, Side, start_pair};
@@ -28,9 +29,6 @@ pub(super) async fn measure(
     cores: &Cores,
     report: &mut Report,
 ) -> anyhow::Result<()> {
-    if !selection.wants_any(&NAMES) {
-        return Ok(());
-    }
     Cores::pin(cores.servers)?;
     let issuer = Issuer::start(Ipv4Addr::LOCALHOST).await?;
     for (name, host) in NAMES
@@ -63,12 +61,7 @@ pub(super) async fn measure(
                 .measure(cores, &sides, Shape::Closed(64), selection.short_length)
                 .await?;
         }
-        report.row(warm::row(
-            name,
-            Load::Callers(64),
-            &rounds,
-            Some(Target::RatioAtLeast(0.9)),
-        ));
+        report.row(warm::row(name, Load::Callers(64), &rounds));
     }
     cores.release()
 }

@@ -9,14 +9,14 @@ use cluster_tests::sandbox::Sandbox;
 use http::header::{CONTENT_TYPE, HOST};
 use http::{Request, StatusCode};
 use http_body_util::Full;
-use serde_json::{Value, json};
 
 use super::cell::Load;
 use super::cores::Cores;
 use super::function::{self, ANSWER, Upstream};
 use super::http::Client;
 use super::load::{self, Shape, Subject};
-use super::report::{Report, Target};
+use super::payload::Payload;
+use super::report::Report;
 use super::selection::Selection;
 use super::turns::{Rounds, Side};
 use super::{progress, warm};
@@ -26,9 +26,6 @@ const ADDED: &str = "lambda_contract_added";
 
 /// The rows of this part.
 pub(super) const NAMES: [&str; 1] = [ADDED];
-
-/// The target for its ratio to the `http` contract.
-const TARGET: Target = Target::RatioAtMost(1.5);
 
 /// The function with the `http` contract.
 const HTTP: &str = "bench-http";
@@ -40,9 +37,6 @@ pub(super) async fn measure(
     cores: &Cores,
     report: &mut Report,
 ) -> anyhow::Result<()> {
-    if !selection.wants(ADDED) {
-        return Ok(());
-    }
     progress(
         "warm calls of a function of the lambda contract, of one of the http contract, and of one directly",
     );
@@ -51,7 +45,7 @@ pub(super) async fn measure(
     for _ in 0..selection.short_rounds {
         add_round(&mut rounds, selection, cores).await?;
     }
-    report.row(warm::row(ADDED, Load::Callers(1), &rounds, Some(TARGET)));
+    report.row(warm::row(ADDED, Load::Callers(1), &rounds));
     cores.release()
 }
 
@@ -71,7 +65,7 @@ async fn add_round(
     let subjects = [
         warm(&sandbox, &lambda).await?,
         warm(&sandbox, &http).await?,
-        Subject::new(upstream.address(), "/", payload().to_string().into()),
+        Subject::new(upstream.address(), "/", Payload::Small.bytes()),
     ];
     let sides = subjects.map(|subject| Side::new(subject, &[]));
     rounds
@@ -79,16 +73,11 @@ async fn add_round(
         .await
 }
 
-fn payload() -> Value {
-    json!({ "text": "x".repeat(89) })
-}
-
 /// Registers a function and calls it twice, so that it is warm.
 async fn warm(sandbox: &Sandbox, record: &Record) -> anyhow::Result<Subject> {
     sandbox.register(record).await;
-    let body = json!({ "function_name": record.id(), "payload": payload() });
     let address = sandbox.node(0).functions_address();
-    let subject = Subject::new(address, "/invoke", Bytes::from(serde_json::to_vec(&body)?));
+    let subject = Subject::new(address, "/invoke", Payload::Small.invocation(record.id()));
     for expected in ["cold", "warm"] {
         let (head, body) = load::once(&subject).await?;
         let start = head.headers.get("x-hearth-start");

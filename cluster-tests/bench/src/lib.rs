@@ -1,4 +1,4 @@
-//! Benchmarks Hearth against nginx and the container engine. Each figure is compared with a reference from the same run.
+//! Benchmarks Hearth against other programs, which are measured in the same run.
 //!
 //! [`run`] is the entry point; `docs/internals/bench.md` explains the output.
 
@@ -15,11 +15,14 @@ mod cores;
 mod costs;
 mod crun;
 mod domain;
+mod durable_node;
 mod emit;
 mod footprint;
 mod frozen;
 mod function;
+mod group_backlog;
 mod growth;
+mod headline;
 mod html_page;
 mod http;
 mod jobs;
@@ -28,14 +31,17 @@ mod lambda;
 mod load;
 mod loss;
 mod machine;
+mod main_job;
 mod native;
 mod nginx;
 mod nodes;
 mod part;
+mod payload;
 mod private_names;
 mod processor_time;
 mod proxies;
 mod queues;
+mod random;
 mod records;
 mod registry;
 mod report;
@@ -47,6 +53,7 @@ mod stream;
 mod tls;
 mod traces;
 mod turns;
+mod users;
 mod variants;
 mod warm;
 mod webhook;
@@ -64,16 +71,17 @@ use cores::Cores;
 use machine::Machine;
 use part::Run;
 
-/// Measures the selected rows, and prints its progress. Each part writes its results to `target/bench/results.json`. A failed
+/// Measures the selected rows, and prints its progress. Each part writes its results to `target/bench`. A failed
 /// part is reported, and the next one runs.
 ///
 /// # Errors
-/// When nothing can be measured on this machine, or the file cannot be written.
+/// When nothing can be measured on this machine, or the results cannot be written.
 pub async fn run(selection: &Selection) -> anyhow::Result<Report> {
     let cores = &Cores::of_this_process()?;
-    let path =
-        Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../..")).join("target/bench/results.json");
-    let mut report = Report::new(Machine::read(cores), path);
+    let dir = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/bench"));
+    let mut report = Report::new(Machine::read(cores), dir.to_owned());
+    let binary = std::env::var_os("HEARTH_BIN");
+    report.is_pgo = binary.is_some_and(|binary| Path::new(&binary).ends_with("pgo/hearth"));
     report.against.clone_from(&selection.against);
     let mut run = Run {
         selection,
@@ -85,6 +93,10 @@ pub async fn run(selection: &Selection) -> anyhow::Result<Report> {
         footprint::measure(selection, report).await
     })
     .await?;
+    run.part(&main_job::names(), async |report| {
+        main_job::measure(selection, cores, report).await
+    })
+    .await?;
     for comparison in cell::Comparison::all() {
         run.part(&comparison.names(), async |report| {
             warm::measure(comparison, selection, cores, report).await
@@ -92,7 +104,7 @@ pub async fn run(selection: &Selection) -> anyhow::Result<Report> {
         .await?;
     }
     run.part(&domain::NAMES, async |report| {
-        domain::measure(selection, cores, report).await
+        domain::measure(cores, report).await
     })
     .await?;
     run.part(&variants::names(), async |report| {
@@ -133,6 +145,10 @@ pub async fn run(selection: &Selection) -> anyhow::Result<Report> {
     .await?;
     run.part(&jobs::NAMES, async |report| {
         jobs::measure(selection, report).await
+    })
+    .await?;
+    run.part(&[group_backlog::NAME], async |report| {
+        group_backlog::measure(selection, report).await
     })
     .await?;
     run.part(&workflows::steps::NAMES, async |report| {

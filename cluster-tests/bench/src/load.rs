@@ -13,7 +13,7 @@ use http::{Method, Request, Uri};
 use http_body_util::Full;
 use tokio::time::Instant;
 
-use super::caller::{Caller, Transport};
+use super::caller::{Caller, Expected, Transport};
 use super::cores::Cores;
 use super::http::Client;
 use super::processor_time;
@@ -32,6 +32,8 @@ const PACED_CONNECTIONS: usize = 64;
 #[derive(Debug, Clone)]
 pub(super) struct Subject {
     pub(super) address: SocketAddr,
+    /// Further servers. With [`Transport::Http1`], each caller uses all servers in turn.
+    pub(super) other_addresses: Vec<SocketAddr>,
     pub(super) method: Method,
     /// The value of the header `Host`.
     pub(super) host: &'static str,
@@ -46,8 +48,7 @@ pub(super) struct Subject {
     /// The TLS configuration, if the connections use TLS.
     pub(super) tls: Option<Tls>,
     pub(super) transport: Transport,
-    /// The length that the body of each response must have.
-    pub(super) answer_len: Option<usize>,
+    pub(super) expected: Expected,
 }
 
 /// The pattern of calls.
@@ -147,7 +148,7 @@ impl<'a> Generator<'a> {
         }
     }
 
-    /// Connects the callers. Each makes one call, so that the called server has opened its upstream connections too.
+    /// Connects the callers. Each makes one call on each connection, so that the called server has opened its upstream connections too.
     pub(super) async fn connect(&mut self, calls: &mut Calls) -> anyhow::Result<()> {
         let count = match self.shape {
             Shape::Closed(callers) => callers,
@@ -155,17 +156,19 @@ impl<'a> Generator<'a> {
         };
         let connecting = async {
             self.callers = Caller::connect(self.subject, count).await?;
-            try_join_all(
-                self.callers
+            for _ in 0..=self.subject.other_addresses.len() {
+                let first_calls = self
+                    .callers
                     .iter_mut()
-                    .map(|caller| caller.call(self.subject)),
-            )
-            .await
+                    .map(|caller| caller.call(self.subject));
+                let outcomes = try_join_all(first_calls).await?;
+                calls.taken += outcomes.into_iter().map(u64::from).sum::<u64>();
+            }
+            anyhow::Ok(())
         };
-        let outcomes = tokio::time::timeout(CALL_TIMEOUT, connecting)
+        tokio::time::timeout(CALL_TIMEOUT, connecting)
             .await
             .context("wait for the first responses")??;
-        calls.taken += outcomes.into_iter().map(u64::from).sum::<u64>();
         Ok(())
     }
 
@@ -280,7 +283,8 @@ impl Subject {
             tls: None,
             method: Method::POST,
             transport: Transport::Http1,
-            answer_len: None,
+            expected: Expected::Success,
+            other_addresses: Vec::new(),
         }
     }
 

@@ -44,9 +44,6 @@ struct Loss {
 }
 
 pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyhow::Result<()> {
-    if !selection.wants_any(&NAMES) {
-        return Ok(());
-    }
     progress("kill -9 of a node under load");
     let sandbox = Sandbox::processes(3).await;
     let mut losses = Vec::new();
@@ -62,28 +59,15 @@ pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyho
         sandbox.wait_settled().await;
     }
     let figures = |figure: fn(&Loss) -> f64| losses.iter().map(figure);
-    // The bounds are guarantees, so the worst run must meet them.
+    // Detection time and failed calls are guarantees, so the worst run counts.
     let worst = |figures: &mut dyn Iterator<Item = f64>| figures.fold(0.0, f64::max);
     let rows = [
-        Row::alone(
-            VIEW,
-            worst(&mut figures(|loss| loss.view_ms)),
-            "ms",
-            Some(1500.0),
-            RUNS,
-        ),
-        Row::alone(
-            SUCCESS,
-            median(figures(|loss| loss.success_ms)),
-            "ms",
-            None,
-            RUNS,
-        ),
+        Row::alone(VIEW, worst(&mut figures(|loss| loss.view_ms)), "ms", RUNS),
+        Row::alone(SUCCESS, median(figures(|loss| loss.success_ms)), "ms", RUNS),
         Row::alone(
             FAILED,
             worst(&mut figures(|loss| loss.failed)),
             "calls",
-            Some(1.0),
             RUNS,
         ),
     ];

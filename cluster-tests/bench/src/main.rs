@@ -1,4 +1,4 @@
-//! Benchmarks Hearth against nginx and the container engine in one run; `scripts/bench.sh` builds and starts it.
+//! Benchmarks Hearth against other programs in one run; `scripts/bench.sh` builds and starts it.
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -6,25 +6,26 @@ use std::process::ExitCode;
 use anyhow::{Context, bail};
 use benchmark::Selection;
 
-const USAGE: &str = "bench [--list] [--only ROW,...] [--against BINARY] [--rounds N] [--seconds S] [--size P]
+const USAGE: &str = "bench [--list] [--all | --only ROW,...] [--against BINARY] [--rounds N] [--seconds S] [--size P]
 bench serve [--port N]
 bench burn [--port N]
 bench contained CORE
 bench ask
 
-Measures warm calls, forwarded calls, cold starts, the loss of a node, memory and start-up, prints a table and
-writes target/bench/results.json. Exits with 0 if everything was measured, whether or not the targets are met, and with 1
-if a row is missing.
+Measures Hearth and the programs that it is compared with. Prints a table, and writes it with a chart and JSON to target/bench.
+Without --all or --only, it measures the rows of docs/internals/bench.md. Exits with 1 if a row could not be measured, but not
+for a missed target.
 
-  --list            prints the names of the selected rows, and measures nothing
-  --only ROW,...    measures only these rows of the table; a name may end with *
-  --against BINARY  compares warm calls with this build of hearth instead of nginx
-  --rounds N        how many times each load runs (10 for warm calls, otherwise 5)
-  --seconds S       how many seconds each side is under load in a round (0.4 for warm calls, otherwise 1)
-  --size P          the records and idle times of the retention_ rows, in percent (100)
+  --list            Print the names of the selected rows, and measure nothing
+  --all             Measure all rows, which takes over two hours
+  --only ROW,...    Measure these rows; a name may end with *
+  --against BINARY  Compare warm calls or a group's backlog with this build of hearth
+  --rounds N        Run each load N times (8 for warm calls, otherwise 3)
+  --seconds S       Load each side for S seconds in a round (0.4 for warm calls, otherwise 1)
+  --size P          Use P percent of the data in the group_backlog_, takeover_, waiting_ and retention_ rows (100)
 
 serve runs the called function, which listens on --port or $PORT. ask runs a function that polls the Runtime API of AWS Lambda, at
-$AWS_LAMBDA_RUNTIME_API, for its invocations. burn is like serve, but uses 10 ms of processor time for each call.
+$AWS_LAMBDA_RUNTIME_API, for its invocations. burn is like serve, but uses 10 ms of CPU time for each call.
 contained is like serve, for a container: it listens on all addresses, and keeps to one core.
 ";
 
@@ -61,8 +62,8 @@ async fn main() -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     let report = benchmark::run(&selection).await?;
-    let path = report.write()?;
-    print(&format!("{report}written to {}\n", path.display()));
+    let dir = report.write()?;
+    print(&format!("{report}written to {}\n", dir.display()));
     Ok(if report.is_complete() {
         ExitCode::SUCCESS
     } else {

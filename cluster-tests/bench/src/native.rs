@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::cold::{QUIET_TIME, RUNS, invoke};
 use super::crun::Bundle;
-use super::report::{Report, Row, Target};
+use super::report::{Report, Row};
 use super::selection::Selection;
 use super::{median, progress};
 
@@ -39,10 +39,9 @@ pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyho
     if selection.wants_any(&[COLD, COLD_MS]) {
         progress(COLD);
         let (ours, crun) = with_node(&[NO_CONTAINERS], measure_first_calls).await?;
-        let target = Some(Target::RatioAtMost(1.0));
         let rows = [
-            Row::paired(COLD, &ours, &crun, "ms", target),
-            Row::alone(COLD_MS, median(ours), "ms", Some(10.0), RUNS),
+            Row::paired(COLD, &ours, &crun, "ms"),
+            Row::alone(COLD_MS, median(ours), "ms", RUNS),
         ];
         rows.into_iter()
             .filter(|row| selection.wants(&row.name))
@@ -55,13 +54,13 @@ pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyho
         if selection.wants(name) {
             progress(name);
             let (ours, crun) = with_node(settings, measure_first_calls).await?;
-            report.row(Row::paired(name, &ours, &crun, "ms", None));
+            report.row(Row::paired(name, &ours, &crun, "ms"));
         }
     }
     if selection.wants(RATE) {
         progress(RATE);
         let rate = with_node(&[], measure_rate).await?;
-        report.row(Row::at_least(RATE, rate, "1/s", 100.0, RUNS));
+        report.row(Row::alone(RATE, rate, "1/s", RUNS));
     }
     Ok(())
 }

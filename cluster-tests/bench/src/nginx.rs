@@ -36,6 +36,14 @@ pub(super) struct Nginx {
     processes: [Process; 2],
 }
 
+/// Where a proxy sends its requests. Only the proxy in front of the function has an access log, so that each call is logged once.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum NextHop {
+    Function(SocketAddr),
+    /// Another proxy, over TLS.
+    Proxy(SocketAddr),
+}
+
 /// The files of a certificate, with a key like a node's: on the curve P-256.
 #[derive(Debug)]
 pub(super) struct Certificate {
@@ -86,14 +94,10 @@ impl Nginx {
             &format!(
                 "listen {single}; listen {tls} ssl; ssl_certificate cert.pem; ssl_certificate_key key.pem;"
             ),
-            &format!("server {function};"),
-            "proxy_pass http://up;",
+            NextHop::Function(function),
+            "",
         );
-        let front = configuration(
-            &format!("listen {chain};"),
-            &format!("server {tls};"),
-            "proxy_pass https://up; proxy_ssl_protocols TLSv1.3;",
-        );
+        let front = configuration(&format!("listen {chain};"), NextHop::Proxy(tls), "");
         let processes = [
             spawn("nginx-back", &back_dir, &back, wrapper)?,
             spawn("nginx-front", &front_dir, &front, wrapper)?,
@@ -114,8 +118,7 @@ impl Nginx {
     }
 }
 
-/// Starts one nginx as the reference for a route of ours. For a domain, it runs as before a site: with the usual proxy headers, and
-/// an unbuffered access log in the default format.
+/// Starts one nginx as the reference for a route of ours. For a domain, it adds the usual proxy headers.
 pub(super) fn spawn_single(
     way: CallPath,
     dir: &Path,
@@ -124,7 +127,7 @@ pub(super) fn spawn_single(
 ) -> anyhow::Result<Process> {
     let dir = dir.join("nginx");
     std::fs::create_dir_all(&dir)?;
-    let mut listen = if way.has_tls() {
+    let listen = if way.has_tls() {
         Certificate::write(&dir)?;
         format!(
             "listen {address} ssl http2; ssl_certificate cert.pem; ssl_certificate_key key.pem;"
@@ -132,31 +135,43 @@ pub(super) fn spawn_single(
     } else {
         format!("listen {address};")
     };
-    let mut pass = "proxy_pass http://up;".to_owned();
+    let mut directives = String::new();
     if CallPath::DOMAINS.contains(&way) {
-        listen.push_str("access_log access.log;");
-        pass.push_str(PROXY_HEADERS);
+        directives.push_str(PROXY_HEADERS);
     }
     if matches!(
         way,
         CallPath::Page | CallPath::Compressed | CallPath::Download
     ) {
-        pass.push_str(LARGE_BUFFERS);
+        directives.push_str(LARGE_BUFFERS);
     }
     if way == CallPath::Compressed {
-        pass.push_str(GZIP);
+        directives.push_str(GZIP);
     }
-    let upstream = format!("server {function};");
-    spawn(
-        "nginx",
-        &dir,
-        &configuration(&listen, &upstream, &pass),
-        &[],
-    )
+    let configuration = configuration(&listen, NextHop::Function(function), &directives);
+    spawn("nginx", &dir, &configuration, &[])
 }
 
-/// The fastest configuration of nginx for this load: persistent connections on both sides, bodies in memory, no log.
-fn configuration(listen: &str, upstream: &str, pass: &str) -> String {
+/// Starts one nginx that accepts HTTPS, with its files in `dir`.
+pub(super) fn spawn_https(
+    dir: &Path,
+    address: SocketAddr,
+    certificate: &Certificate,
+    next: NextHop,
+) -> anyhow::Result<Process> {
+    let chain = certificate.chain.display();
+    let key = certificate.key.display();
+    let listen =
+        format!("listen {address} ssl; ssl_certificate {chain}; ssl_certificate_key {key};");
+    spawn("nginx", dir, &configuration(&listen, next, ""), &[])
+}
+
+/// Tunes nginx for this load, with persistent connections on both sides and bodies in memory. Its access log has the defaults.
+fn configuration(listen: &str, next: NextHop, directives: &str) -> String {
+    let (upstream, scheme, access_log) = match next {
+        NextHop::Function(address) => (address, "http", "access.log"),
+        NextHop::Proxy(address) => (address, "https", "off"),
+    };
     format!(
         "user root;
 daemon off;
@@ -165,7 +180,7 @@ pid nginx.pid;
 error_log error.log warn;
 events {{ worker_connections 4096; }}
 http {{
-  access_log off;
+  access_log {access_log};
   keepalive_requests 1000000000;
   keepalive_timeout 1h;
   client_body_buffer_size 256k;
@@ -177,7 +192,7 @@ http {{
   scgi_temp_path scgi;
   ssl_protocols TLSv1.3;
   upstream up {{
-    {upstream}
+    server {upstream};
     keepalive 256;
     keepalive_requests 1000000000;
     keepalive_timeout 1h;
@@ -187,7 +202,9 @@ http {{
     location / {{
       proxy_http_version 1.1;
       proxy_set_header Connection \"\";
-      {pass}
+      proxy_ssl_protocols TLSv1.3;
+      proxy_pass {scheme}://up;
+      {directives}
     }}
   }}
 }}

@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use bytes::Bytes;
 use cluster_tests::node::{Node, NodeOptions};
 use cluster_tests::record::Record;
 use cluster_tests::sandbox::{Builder, Sandbox};
@@ -12,9 +11,10 @@ use cluster_tests::wait::eventually;
 use http::{HeaderMap, HeaderValue};
 use serde_json::json;
 
-use super::cell::{CallPath, Payload};
+use super::cell::CallPath;
 use super::function;
 use super::load::{self, Subject};
+use super::payload::Payload;
 use super::turns::Side;
 
 /// The ids of the function that runs as a process, and of the one that is a webhook.
@@ -29,7 +29,7 @@ const RAW_FUNCTION: &str = "raw";
 const RAW_PATH: &str = "/raw";
 
 /// Slots of the instance: more than there are callers, so that no call waits for one.
-const SLOTS: u32 = 128;
+pub(super) const SLOTS: u32 = 128;
 
 /// How long a node may take to start, also under valgrind or with many records.
 pub(super) const READY_WITHIN: Duration = Duration::from_secs(180);
@@ -167,8 +167,9 @@ fn process(id: &str) -> anyhow::Result<Record> {
 
 /// The request that invokes the function of [`record`].
 pub(super) fn invocation(node: &Node, payload: Payload) -> Subject {
-    let mut body = format!(r#"{{"function_name":"{FUNCTION}","payload":"#).into_bytes();
-    body.extend_from_slice(&payload.bytes());
-    body.push(b'}');
-    Subject::new(node.functions_address(), "/invoke", Bytes::from(body))
+    Subject::new(
+        node.functions_address(),
+        "/invoke",
+        payload.invocation(FUNCTION),
+    )
 }

@@ -4,6 +4,7 @@ use std::any::Any;
 use std::panic::AssertUnwindSafe;
 
 use futures_util::FutureExt;
+use tokio::time::Instant;
 
 use super::cores::Cores;
 use super::progress;
@@ -18,15 +19,21 @@ pub(super) struct Run<'a> {
 }
 
 impl Run<'_> {
-    /// Measures the rows of a part, and writes the results so far to the file.
+    /// Measures a part if any of its rows is selected, and writes the results so far.
     ///
     /// # Errors
-    /// When the file cannot be written.
+    /// When the results cannot be written.
     pub(super) async fn part(
         &mut self,
         rows: &[impl AsRef<str>],
         measure: impl AsyncFnOnce(&mut Report) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
+        let rows = rows.iter().map(AsRef::as_ref);
+        let rows: Vec<_> = rows.filter(|row| self.selection.wants(row)).collect();
+        let Some(first) = rows.first() else {
+            return Ok(());
+        };
+        let begun = Instant::now();
         let outcome = AssertUnwindSafe(Box::pin(measure(&mut self.report))).catch_unwind();
         let failure = match outcome.await {
             Ok(Ok(())) => None,
@@ -37,11 +44,12 @@ impl Run<'_> {
             progress(&format!("this part failed: {reason}"));
             // It may have failed while pinned to one core.
             self.cores.release()?;
-            let rows = rows.iter().map(AsRef::as_ref);
-            for row in rows.filter(|row| self.selection.wants(row)) {
+            for row in &rows {
                 self.report.missing(row, &reason);
             }
         }
+        let seconds = begun.elapsed().as_secs();
+        progress(&format!("the part with {first} took {seconds} s"));
         self.report.write()?;
         Ok(())
     }
@@ -65,12 +73,12 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("results.json");
         let mut run = Run {
-            selection: &Selection::default(),
+            selection: &Selection::parse(["--all".to_owned()]).unwrap(),
             cores: &cores,
-            report: Report::new(Machine::read(&cores), path.clone()),
+            report: Report::new(Machine::read(&cores), directory.path().to_owned()),
         };
         let first = async |report: &mut Report| {
-            report.row(Row::alone("a", 1.0, "us", None, 3));
+            report.row(Row::alone("a", 1.0, "us", 3));
             anyhow::bail!("no server")
         };
         run.part(&["a", "b"], first).await.unwrap();

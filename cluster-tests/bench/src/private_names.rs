@@ -10,7 +10,7 @@ use cluster_tests::process::Process;
 use cluster_tests::proxy::{daemon, start_haproxy};
 
 use super::progress;
-use super::report::{Report, Row, Target};
+use super::report::{Report, Row};
 use super::selection::Selection;
 
 /// The rows of this part.
@@ -51,9 +51,6 @@ volumes.data = { path = "/var/lib/postgresql/data", sizeMb = 2048 }
 "#;
 
 pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyhow::Result<()> {
-    if !selection.wants_any(&NAMES) {
-        return Ok(());
-    }
     let setting = format!("docker.host_ports={PROXY_PORT}");
     let cluster = Box::pin(Cluster::start(&[Image::Postgres], &[&setting])).await;
     let deployed = cluster.up(MANIFEST).await;
@@ -95,14 +92,7 @@ pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyho
                     .parse()?,
             );
         }
-        let target = Some(Target::RatioAtLeast(0.9));
-        report.row(Row::paired(
-            name,
-            &rates[0],
-            &rates[1],
-            "transactions/s",
-            target,
-        ));
+        report.row(Row::paired(name, &rates[0], &rates[1], "transactions/s"));
     }
     Ok(())
 }

@@ -25,7 +25,7 @@ pub(super) struct Proxy {
 }
 
 impl Proxy {
-    /// Configured like nginx: it parses HTTP, shares persistent connections to the function among callers, and has no log.
+    /// Like nginx, it parses HTTP and shares persistent connections to the function among callers. It has no access log.
     pub(super) async fn haproxy(
         dir: &Path,
         ports: &Ports,

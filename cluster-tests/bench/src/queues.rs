@@ -16,18 +16,16 @@ use tokio::process::Command;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
-use super::report::{Report, Row, Target};
+use super::report::{Report, Row};
 use super::selection::Selection;
 use super::webhook::Webhook;
 use super::{median, progress};
 
-/// A row, the queue backend that it measures, the name of the reference in its output, and the target for their
-/// ratio.
+/// A row, the queue backend that it measures, and the name of the reference in its output.
 struct Enqueue {
     row: &'static str,
     backend: &'static str,
     reference: &'static str,
-    target: Target,
 }
 
 const ENQUEUES: [Enqueue; 4] = [
@@ -35,25 +33,21 @@ const ENQUEUES: [Enqueue; 4] = [
         row: "enqueue_embedded_c1_p50",
         backend: "embedded",
         reference: "append and fdatasync, p50",
-        target: Target::RatioAtMost(2.0),
     },
     Enqueue {
         row: "enqueue_embedded_c64_rps",
         backend: "embedded",
         reference: "appends in groups of 64",
-        target: Target::RatioAtLeast(0.5),
     },
     Enqueue {
         row: "enqueue_etcd_c64_rps",
         backend: "etcd",
         reference: "puts of 64 callers",
-        target: Target::RatioAtLeast(0.7),
     },
     Enqueue {
         row: "enqueue_jetstream_c64_rps",
         backend: "jetstream",
         reference: "publishes of 64 callers",
-        target: Target::RatioAtLeast(0.5),
     },
 ];
 
@@ -141,8 +135,7 @@ async fn enqueue(
             "us" => "us",
             _ => "deliveries/s",
         };
-        let target = Some(row.target);
-        report.row(Row::compared(row.row, *ours, *reference, unit, target, 1));
+        report.row(Row::compared(row.row, *ours, *reference, unit, 1));
     }
     Ok(())
 }
@@ -182,7 +175,7 @@ async fn started(name: &str, builder: Builder, report: &mut Report) -> anyhow::R
         let arrived = arrived?.context("the webhook serves")?;
         times.push(arrived.saturating_duration_since(accepted).as_secs_f64() * 1e3);
     }
-    report.row(Row::alone(name, median(times), "ms", Some(5.0), EVENTS));
+    report.row(Row::alone(name, median(times), "ms", EVENTS));
     Ok(())
 }
 

@@ -62,7 +62,7 @@ fn lookup(report: &mut Report) -> anyhow::Result<()> {
         times.push(begun.elapsed().as_secs_f64() * 1e9 / LOOKUPS as f64);
     }
     let runs = times.len();
-    report.row(Row::alone(LOOKUP, median(times), "ns", Some(1000.0), runs));
+    report.row(Row::alone(LOOKUP, median(times), "ns", runs));
     Ok(())
 }
 
@@ -104,9 +104,9 @@ async fn registry(selection: &Selection, report: &mut Report) -> anyhow::Result<
         }
     }
     let rows = [
-        Row::alone(REBUILD, median(rebuilds), "ms", Some(50.0), RUNS),
-        Row::alone(CHANGE, median(changes), "ms", None, RUNS),
-        Row::alone(MEMORY, median(memory), "MiB", None, RUNS),
+        Row::alone(REBUILD, median(rebuilds), "ms", RUNS),
+        Row::alone(CHANGE, median(changes), "ms", RUNS),
+        Row::alone(MEMORY, median(memory), "MiB", RUNS),
     ];
     for row in rows.into_iter().filter(|row| selection.wants(&row.name)) {
         report.row(row);

@@ -1,5 +1,7 @@
-//! The results, as a table for people and as JSON for scripts.
+//! The results, as a table and a chart for people, and as JSON for scripts.
 
+mod chart;
+mod markdown;
 mod row;
 
 use std::fmt;
@@ -12,6 +14,7 @@ use tabled::builder::Builder;
 use tabled::settings::object::Columns;
 use tabled::settings::{Alignment, Style};
 
+use super::headline::{HEADLINES, Headline};
 use super::load::Sample;
 use super::machine::Machine;
 use super::median;
@@ -21,18 +24,22 @@ pub use row::{Row, Target, Verdict};
 /// From this use of its core, the generator may limit a rate.
 const GENERATOR_PERCENT_MAX: f64 = 90.0;
 
+const CHART: &str = "bench.svg";
+
 /// All rows of a run, and the measurements behind them.
 #[derive(Debug)]
 pub struct Report {
     machine: Machine,
     /// The build that is the reference, if any.
     pub(super) against: Option<PathBuf>,
+    /// Whether the measured binary is that of `make pgo`.
+    pub(super) is_pgo: bool,
     rows: Vec<Row>,
     details: Vec<[String; 7]>,
     notes: Vec<String>,
     missing: Vec<Missing>,
-    /// The file for the report.
-    path: PathBuf,
+    /// The directory for the files of the report.
+    dir: PathBuf,
 }
 
 /// A row that could not be measured.
@@ -53,27 +60,43 @@ struct File<'a> {
 }
 
 impl Report {
-    /// Creates an empty report for the file `path`.
-    pub(super) fn new(machine: Machine, path: PathBuf) -> Self {
+    /// Creates an empty report whose files go into `dir`.
+    pub(super) fn new(machine: Machine, dir: PathBuf) -> Self {
         Self {
             machine,
             against: None,
+            is_pgo: false,
             rows: Vec::new(),
             details: Vec::new(),
             notes: Vec::new(),
             missing: Vec::new(),
-            path,
+            dir,
         }
     }
 
+    /// Adds a row with its target. The default rows come first, in their own order.
     pub(super) fn row(&mut self, row: Row) {
         if row.generator_percent >= Some(GENERATOR_PERCENT_MAX) {
             self.note(format!(
-                "{}: the load generator may limit this rate; compare the processor time",
+                "{}: the load generator may limit this rate; compare the CPU time",
                 row.name
             ));
         }
-        self.rows.push(row);
+        let target = match &self.against {
+            Some(_) if row.is_rate() => Some(Target::AtLeast(1.0)),
+            Some(_) => Some(Target::AtMost(1.0)),
+            None => Headline::find(&row.name).and_then(|headline| headline.target_for(self.is_pgo)),
+        };
+        self.rows.push(match target {
+            Some(target) => row.with_target(target),
+            None => row,
+        });
+        self.rows.sort_by_key(|row| {
+            let mut headlines = HEADLINES.iter();
+            headlines
+                .position(|headline| headline.name == row.name)
+                .unwrap_or(usize::MAX)
+        });
     }
 
     /// Adds a line to the table of measurements: load, route, median, 99th percentile, rate, the servers' processor time per
@@ -100,9 +123,10 @@ impl Report {
         self.notes.push(note);
     }
 
-    /// Records why a row has no figure, unless it has one.
+    /// Records why a row has no figure, unless it has a figure or a reason already.
     pub(super) fn missing(&mut self, row: &str, reason: &str) {
-        if !self.rows.iter().any(|measured| measured.name == row) {
+        let is_measured = self.rows.iter().any(|measured| measured.name == row);
+        if !is_measured && !self.missing.iter().any(|missing| missing.name == row) {
             self.missing.push(Missing {
                 name: row.to_owned(),
                 reason: reason.to_owned(),
@@ -115,27 +139,36 @@ impl Report {
         self.missing.is_empty()
     }
 
-    /// Writes the results so far to the file, and returns its path.
+    /// Writes the results so far as `results.json`, `results.md` and `bench.svg`, and returns their directory.
     ///
     /// # Errors
-    /// When the file cannot be written.
+    /// When a file cannot be written.
     pub fn write(&self) -> anyhow::Result<PathBuf> {
-        let root = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));
-        let path = &self.path;
-        let dir = path.parent().expect("the path has several parts");
+        let dir = &self.dir;
         std::fs::create_dir_all(dir).with_context(|| format!("make {}", dir.display()))?;
-        let commit = commit(root);
+        let write = |name: &str, text: String| {
+            let path = dir.join(name);
+            std::fs::write(&path, text).with_context(|| format!("write {}", path.display()))
+        };
         let file = File {
-            commit: &commit,
+            commit: &commit(),
             against: self.against.as_deref(),
             machine: &self.machine,
             rows: &self.rows,
             missing: &self.missing,
         };
-        let mut text = serde_json::to_string_pretty(&file)?;
-        text.push('\n');
-        std::fs::write(path, text).with_context(|| format!("write {}", path.display()))?;
-        Ok(path.canonicalize()?)
+        write("results.json", serde_json::to_string_pretty(&file)? + "\n")?;
+        write("results.md", self.markdown())?;
+        match chart::svg(&self.rows).filter(|_| self.against.is_none()) {
+            Some(svg) => write(CHART, svg)?,
+            // The chart of an earlier run, if any, does not belong to these results.
+            None => drop(std::fs::remove_file(dir.join(CHART))),
+        }
+        Ok(dir.canonicalize()?)
+    }
+
+    fn markdown(&self) -> String {
+        markdown::table(&self.rows, self.against.is_some())
     }
 
     fn write_verdicts(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -160,7 +193,7 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{}\n", self.machine)?;
+        writeln!(f, "commit {}; {}\n", commit(), self.machine)?;
         if let Some(binary) = &self.against {
             writeln!(f, "the reference is {}\n", binary.display())?;
         }
@@ -176,44 +209,7 @@ impl fmt::Display for Report {
             ];
             writeln!(f, "{}\n", table(titles, self.details.iter().cloned(), 2))?;
         }
-        let titles = [
-            "name",
-            "ours",
-            "reference",
-            "ratio",
-            "95 % interval",
-            "target",
-            "met",
-            "unit",
-            "runs",
-            "generator %",
-        ];
-        let rows = self.rows.iter().map(|row| {
-            let figure = |figure: Option<f64>| figure.map_or_else(|| "-".to_owned(), shown);
-            let met = match row.verdict {
-                Some(Verdict::Met) => "yes",
-                Some(Verdict::Missed) => "MISSED",
-                Some(Verdict::Undecided) => "undecided",
-                None => "-",
-            };
-            let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
-            [
-                row.name.clone(),
-                shown(row.ours),
-                figure(row.reference),
-                or_dash(row.ratio.map(|ratio| format!("{ratio:.3}"))),
-                or_dash(
-                    row.interval
-                        .map(|[low, high]| format!("{low:.3} to {high:.3}")),
-                ),
-                figure(row.target),
-                met.to_owned(),
-                row.unit.to_owned(),
-                row.runs.to_string(),
-                or_dash(row.generator_percent.map(|percent| percent.to_string())),
-            ]
-        });
-        writeln!(f, "{}", table(titles, rows, 1))?;
+        writeln!(f, "{}", self.markdown())?;
         for note in &self.notes {
             writeln!(f, "{note}")?;
         }
@@ -242,24 +238,40 @@ pub(super) fn table<const N: usize>(
     table.to_string()
 }
 
-fn shown(figure: f64) -> String {
-    match figure.abs() {
-        size if size >= 1000.0 => format!("{figure:.0}"),
-        size if size >= 100.0 => format!("{figure:.1}"),
-        _ => format!("{figure:.2}"),
-    }
-}
-
 /// The commit that is checked out.
-fn commit(root: &Path) -> String {
+fn commit() -> String {
     let output = Command::new("git")
         .args(["-c", "safe.directory=*", "rev-parse", "HEAD"])
-        .current_dir(root)
+        .current_dir(env!("CARGO_MANIFEST_DIR"))
         .output();
     match output {
         Ok(output) if output.status.success() => {
             String::from_utf8_lossy(&output.stdout).trim().to_owned()
         }
         _ => "unknown".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cores::Cores;
+
+    #[test]
+    fn target_depends_on_row_and_build() {
+        let target = |name, is_pgo, against: Option<&str>| {
+            let machine = Machine::read(&Cores::of_this_process().unwrap());
+            let mut report = Report::new(machine, PathBuf::new());
+            report.is_pgo = is_pgo;
+            report.against = against.map(PathBuf::from);
+            report.row(Row::compared(name, 9.0, 10.0, "requests/s", 1));
+            report.rows[0].target
+        };
+        let at_least = |bound| Some(Target::AtLeast(bound));
+        assert_eq!(target("main_nginx_c64_rps", false, None), at_least(0.8));
+        assert_eq!(target("main_nginx_c64_rps", true, None), at_least(1.0));
+        assert_eq!(target("main_traefik_c64_rps", true, None), at_least(1.5));
+        assert_eq!(target("raw_c64_rps", false, None), None);
+        assert_eq!(target("raw_c64_rps", false, Some("old")), at_least(1.0));
     }
 }

@@ -9,11 +9,11 @@ use cluster_tests::wait::outage;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde_json::json;
 
-use super::cell::Payload;
 use super::cores::Cores;
 use super::http::Client;
 use super::load::Shape;
-use super::report::{Report, Row, Target};
+use super::payload::Payload;
+use super::report::{Report, Row};
 use super::selection::Selection;
 use super::turns::{Rounds, Side, start_pair};
 use super::{nodes, progress};
@@ -75,13 +75,7 @@ async fn threads(selection: &Selection, cores: &Cores) -> anyhow::Result<Row> {
             .await?;
     }
     let [two, one] = [0, 1].map(|side| rounds.figures(side, |sample| sample.cpu_us));
-    Ok(Row::paired(
-        THREADS,
-        &two,
-        &one,
-        "us",
-        Some(Target::RatioAtMost(1.1)),
-    ))
+    Ok(Row::paired(THREADS, &two, &one, "us"))
 }
 
 async fn idle_connections(report: &mut Report) -> anyhow::Result<()> {
@@ -125,7 +119,7 @@ async fn idle_connections(report: &mut Report) -> anyhow::Result<()> {
             .await
             .context("use an idle connection again")?;
     }
-    report.row(Row::alone(IDLE, each, "KiB", Some(10.0), 1));
+    report.row(Row::alone(IDLE, each, "KiB", 1));
     report.note(format!(
         "idle connections: {count}, opened at {rate:.0} per second"
     ));

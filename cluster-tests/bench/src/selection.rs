@@ -7,16 +7,17 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 
 use super::cell::Comparison;
+use super::headline::Headline;
 use super::{
-    alias, aws, backlogs, capacity, checks, cold, costs, domain, emit, footprint, frozen, growth,
-    jobs, jwt, lambda, loss, native, private_names, queues, registry, scale, tls, traces, variants,
-    workflows, zip,
+    alias, aws, backlogs, capacity, checks, cold, costs, domain, emit, footprint, frozen,
+    group_backlog, growth, jobs, jwt, lambda, loss, main_job, native, private_names, queues,
+    registry, scale, tls, traces, variants, workflows, zip,
 };
 
 /// The selected rows, and the length of the measurements.
 #[derive(Debug, Clone)]
 pub struct Selection {
-    only: Vec<String>,
+    rows: Rows,
     /// How many times each load runs.
     pub(super) rounds: usize,
     /// How long each load runs.
@@ -27,17 +28,25 @@ pub struct Selection {
     pub(super) short_length: Duration,
     /// The build of Hearth that replaces nginx as the reference.
     pub(super) against: Option<PathBuf>,
-    /// The size of the `retention_` rows, in percent.
+    /// The amount of data in the rows that fill a store, in percent.
     pub(super) size_percent: u32,
+}
+
+/// Which rows are measured.
+#[derive(Debug, Clone)]
+enum Rows {
+    Headlines,
+    All,
+    Only(Vec<String>),
 }
 
 impl Default for Selection {
     fn default() -> Self {
         Self {
-            only: Vec::new(),
-            rounds: 5,
+            rows: Rows::Headlines,
+            rounds: 3,
             length: Duration::from_secs(1),
-            short_rounds: 10,
+            short_rounds: 8,
             short_length: Duration::from_millis(400),
             against: None,
             size_percent: 100,
@@ -55,6 +64,10 @@ impl Selection {
         let mut against = None;
         let mut arguments = arguments.into_iter();
         while let Some(flag) = arguments.next() {
+            if flag == "--all" {
+                selection.rows = Rows::All;
+                continue;
+            }
             let value = arguments
                 .next()
                 .with_context(|| format!("{flag} needs a value"));
@@ -82,7 +95,7 @@ impl Selection {
             .collect()
     }
 
-    /// Makes another build the reference. If no rows are selected yet, selects all that can compare builds.
+    /// Makes another build the reference. Without `--only`, selects all rows that can compare builds.
     fn against(&mut self, binary: &str) -> anyhow::Result<()> {
         let path = std::fs::canonicalize(binary).with_context(|| format!("--against {binary}"))?;
         let is_program = path.is_file() && path.metadata()?.permissions().mode() & 0o111 != 0;
@@ -93,15 +106,17 @@ impl Selection {
         let possible: Vec<_> = Comparison::all()
             .filter(|comparison| comparison.is_with_nginx())
             .flat_map(Comparison::names)
+            .chain([group_backlog::NAME.to_owned()])
             .collect();
-        if let Some(row) = self.only.iter().find(|row| !possible.contains(row)) {
-            bail!(
-                "--against cannot measure {row}, only {}",
-                possible.join(", ")
-            );
-        }
-        if self.only.is_empty() {
-            self.only = possible;
+        if let Rows::Only(rows) = &self.rows {
+            if let Some(row) = rows.iter().find(|row| !possible.contains(row)) {
+                bail!(
+                    "--against cannot measure {row}, only {}",
+                    possible.join(", ")
+                );
+            }
+        } else {
+            self.rows = Rows::Only(possible);
         }
         self.against = Some(path);
         Ok(())
@@ -113,7 +128,7 @@ impl Selection {
     /// When a row does not exist.
     fn only(&mut self, list: &str) -> anyhow::Result<()> {
         let known = names();
-        self.only.clear();
+        let mut selected = Vec::new();
         for name in list
             .split(',')
             .map(str::trim)
@@ -129,13 +144,14 @@ impl Selection {
                 "there is no row {name}, the rows are {}",
                 known.join(", ")
             );
-            self.only.extend(rows);
+            selected.extend(rows);
         }
-        ensure!(!self.only.is_empty(), "--only needs the name of a row");
+        ensure!(!selected.is_empty(), "--only needs the name of a row");
+        self.rows = Rows::Only(selected);
         Ok(())
     }
 
-    /// Sets the size of the `retention_` rows, in percent.
+    /// Sets the amount of data, in percent.
     ///
     /// # Errors
     /// When that is not between 1 and 100.
@@ -174,7 +190,16 @@ impl Selection {
     }
 
     pub(super) fn wants(&self, name: &str) -> bool {
-        self.only.is_empty() || self.only.iter().any(|selected| selected == name)
+        match &self.rows {
+            Rows::Headlines => Headline::find(name).is_some(),
+            Rows::All => true,
+            Rows::Only(rows) => rows.iter().any(|row| row == name),
+        }
+    }
+
+    /// The part of a number of records that `--size` selects.
+    pub(super) fn scaled(&self, count: u32) -> u32 {
+        count * self.size_percent / 100
     }
 
     pub(super) fn wants_any(&self, names: &[&str]) -> bool {
@@ -194,6 +219,7 @@ fn names() -> Vec<String> {
         .chain(&tls::NAMES)
         .chain(&queues::NAMES)
         .chain(&jobs::NAMES)
+        .chain(&[group_backlog::NAME])
         .chain(&workflows::steps::NAMES)
         .chain(&workflows::checkpoints::NAMES)
         .chain(&workflows::waiting::NAMES)
@@ -211,8 +237,9 @@ fn names() -> Vec<String> {
         .chain(&frozen::NAMES)
         .chain(&loss::NAMES)
         .chain(&footprint::NAMES);
-    Comparison::all()
-        .flat_map(Comparison::names)
+    main_job::names()
+        .into_iter()
+        .chain(Comparison::all().flat_map(Comparison::names))
         .chain(variants::names())
         .chain(super::cluster_size::names())
         .chain(costs::names())
@@ -260,6 +287,18 @@ mod tests {
     }
 
     #[test]
+    fn default_selects_every_headline_and_nothing_else() {
+        let mut rows = Selection::default().rows();
+        let mut headlines = crate::headline::HEADLINES
+            .each_ref()
+            .map(|headline| headline.name);
+        rows.sort_unstable();
+        headlines.sort_unstable();
+        assert_eq!(rows, headlines);
+        assert_eq!(parse("--all").unwrap().rows(), names());
+    }
+
+    #[test]
     fn rows_of_the_training_exist() {
         let script = include_str!("../../../scripts/pgo.sh");
         let assignments = script
@@ -272,9 +311,9 @@ mod tests {
     #[test]
     fn selection_refuses_unknown_rows() {
         let mut selection = Selection::default();
-        assert!(selection.wants("cold_start"));
+        assert!(selection.wants("cold_start_native"));
         selection.only("warm_c1_added, ready_ms").unwrap();
-        assert!(selection.wants("ready_ms") && !selection.wants("cold_start"));
+        assert!(selection.wants("ready_ms") && !selection.wants("cold_start_native"));
         selection.only("retention_etcd_*").unwrap();
         assert!(selection.wants("retention_etcd_key_ms"));
         assert!(!selection.wants("retention_embedded_key_ms"));

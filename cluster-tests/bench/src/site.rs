@@ -10,19 +10,20 @@ use cluster_tests::engine::Engine;
 use cluster_tests::node::NodeOptions;
 use cluster_tests::ports::Ports;
 use cluster_tests::record::Record;
-use cluster_tests::sandbox::Sandbox;
+use cluster_tests::sandbox::{Builder, Sandbox};
 use cluster_tests::wait::eventually;
 use reqwest::Method;
 use serde_json::json;
 
-use super::caller::Transport;
-use super::cell::{CallPath, Payload};
+use super::caller::{Expected, Transport};
+use super::cell::CallPath;
 use super::cores::Cores;
 use super::function::{self, ANSWER};
 use super::load::{self, Subject};
 use super::native::{NO_CONTAINERS, NO_SANDBOXES};
 use super::nginx::Certificate;
 use super::nodes::{self, FUNCTION, READY_WITHIN};
+use super::payload::Payload;
 use super::stream::Tls;
 
 /// It is only sent in requests and handshakes, and never resolved.
@@ -79,33 +80,15 @@ impl Site {
         }
         let mut record = nodes::record()?;
         if way == CallPath::Https {
-            builder = builder.containers();
-            // The node would prepare spares during the first turns.
-            for (name, value) in [
-                ("HEARTH_CONTAINERS__RUNTIME", "native"),
-                NO_CONTAINERS,
-                NO_SANDBOXES,
-            ] {
-                builder = builder.env(name, value);
-            }
-            let command = [
-                function::program()?,
-                "contained".to_owned(),
-                cores.servers.to_string(),
-            ];
-            record = Record::remote(
-                FUNCTION,
-                "container",
-                &json!({ "image": IMAGE, "command": command }),
-            )
-            .max(1);
+            builder = with_containers(builder);
+            record = container_record(cores)?;
         }
         let sandbox = builder.start().await;
         create_domain(&sandbox, way, record).await?;
         let subject = Subject {
             host: HOST,
             tls,
-            ..Subject::new(address, function::ADDRESS_PATH, Bytes::new())
+            ..Subject::new(address, "/", function::ADDRESS_REQUEST.into())
         };
         let function = eventually("the domain is served", READY_WITHIN, || async {
             let (head, body) = load::once(&subject).await?;
@@ -123,6 +106,26 @@ impl Site {
     }
 }
 
+/// Gives the nodes the native runtime, without spares, which they would prepare during the first turns.
+pub(super) fn with_containers(builder: Builder) -> Builder {
+    builder
+        .containers()
+        .env("HEARTH_CONTAINERS__RUNTIME", "native")
+        .env(NO_CONTAINERS.0, NO_CONTAINERS.1)
+        .env(NO_SANDBOXES.0, NO_SANDBOXES.1)
+}
+
+/// The function as one container of the image of [`import_image`], on the servers' core.
+pub(super) fn container_record(cores: &Cores) -> anyhow::Result<Record> {
+    let command = [
+        function::program()?,
+        "contained".to_owned(),
+        cores.servers.to_string(),
+    ];
+    let provider = json!({ "image": IMAGE, "command": command });
+    Ok(Record::remote(FUNCTION, "container", &provider).max(1))
+}
+
 /// Gives the engine an image with this program.
 pub(super) async fn import_image() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
@@ -134,11 +137,14 @@ pub(super) async fn import_image() -> anyhow::Result<()> {
 
 /// The request for one of [`CallPath::DOMAINS`], to a node or its reference.
 pub(super) fn subject(way: CallPath, address: SocketAddr) -> anyhow::Result<Subject> {
-    let (path, answer_len) = match way {
-        CallPath::Page => (function::PAGE_PATH, Some(function::PAGE_LEN)),
-        CallPath::Compressed => (function::HTML_PATH, None),
-        CallPath::Download => (function::DOWNLOAD_PATH, Some(function::DOWNLOAD_LEN)),
-        _ => ("/", Some(ANSWER.len())),
+    let (path, expected) = match way {
+        CallPath::Page => (function::PAGE_PATH, Expected::Len(function::PAGE_LEN)),
+        CallPath::Compressed => (function::HTML_PATH, Expected::Success),
+        CallPath::Download => (
+            function::DOWNLOAD_PATH,
+            Expected::Len(function::DOWNLOAD_LEN),
+        ),
+        _ => ("/", Expected::Len(ANSWER.len())),
     };
     let transport = match way {
         CallPath::Https => Transport::Http2,
@@ -157,7 +163,7 @@ pub(super) fn subject(way: CallPath, address: SocketAddr) -> anyhow::Result<Subj
             .then(|| Tls::new(HOST, transport))
             .transpose()?,
         transport,
-        answer_len,
+        expected,
         accepts_gzip: way == CallPath::Compressed,
         ..Subject::new(address, path, body)
     })

@@ -2,11 +2,8 @@
 //! alternating.
 
 use anyhow::{Context, ensure};
-use bytes::Bytes;
 use cluster_tests::ports::Ports;
-use cluster_tests::record::Record;
 use cluster_tests::sandbox::Sandbox;
-use serde_json::json;
 use tempfile::TempDir;
 
 use super::caller::Transport;
@@ -15,12 +12,13 @@ use super::cores::Cores;
 use super::function::Upstream;
 use super::load::{self, Sample, Shape, Subject};
 use super::nginx::{Certificate, Nginx};
-use super::progress;
+use super::payload::Payload;
 use super::proxies::Proxy;
-use super::report::{Report, Row, Target};
+use super::report::{Report, Row};
 use super::selection::Selection;
 use super::stream::Tls;
 use super::turns::{Rounds, Side};
+use super::{nodes, progress};
 
 const ADDED: &str = "tls_added";
 const CPU_ADDED: &str = "tls_c16_cpu_added";
@@ -28,13 +26,8 @@ const CPU_ADDED: &str = "tls_c16_cpu_added";
 /// The rows of this part.
 pub(super) const NAMES: [&str; 2] = [ADDED, CPU_ADDED];
 
-/// The target for the added median of one caller, as a ratio to what TLS adds to nginx.
-const ADDED_MAX: f64 = 1.2;
-
 /// The number of callers when measuring the servers' processor time.
 const CALLERS: usize = 16;
-
-const FUNCTION: &str = "bench";
 
 /// The labels of the sides.
 const SIDES: [&str; 4] = ["node", "TLS, node", "nginx", "TLS, nginx"];
@@ -54,15 +47,12 @@ pub(super) async fn measure(
     cores: &Cores,
     report: &mut Report,
 ) -> anyhow::Result<()> {
-    if !selection.wants_any(&NAMES) {
-        return Ok(());
-    }
     Cores::pin(cores.servers)?;
     progress("warm calls with TLS and without, to a node and to nginx");
     let latency: fn(&Sample) -> f64 = |sample| sample.p50_us;
-    for (name, callers, figure, target) in [
-        (ADDED, 1, latency, Some(Target::RatioAtMost(ADDED_MAX))),
-        (CPU_ADDED, CALLERS, |sample| sample.cpu_us, None),
+    for (name, callers, figure) in [
+        (ADDED, 1, latency),
+        (CPU_ADDED, CALLERS, |sample| sample.cpu_us),
     ] {
         if !selection.wants(name) {
             continue;
@@ -81,7 +71,7 @@ pub(super) async fn measure(
         }
         let ours = rounds.added(1, 0, figure);
         let nginx = rounds.added(3, 2, figure);
-        report.row(Row::paired(name, &ours, &nginx, "us", target));
+        report.row(Row::paired(name, &ours, &nginx, "us"));
         for (side, label) in SIDES.into_iter().enumerate() {
             report.detail_of_rounds(name, label, &rounds.samples(side));
         }
@@ -110,7 +100,7 @@ async fn start() -> anyhow::Result<(Servers, [Side; 4])> {
     let plain_nginx =
         Proxy::nginx(CallPath::Local, plain.dir(), &ports, function.address()).await?;
     let tls = Tls::new("localhost", Transport::Http1)?;
-    let payload = Bytes::from(json!({"text": "x".repeat(89)}).to_string());
+    let payload = Payload::Small.bytes();
     let sides = [
         Side::of_nodes(serving(&plain, None).await?, &plain.nodes()),
         Side::of_nodes(serving(&secure, Some(tls.clone())).await?, &secure.nodes()),
@@ -139,19 +129,10 @@ async fn start() -> anyhow::Result<(Servers, [Side; 4])> {
 
 /// Registers the function and calls it once, so that it is warm.
 async fn serving(sandbox: &Sandbox, tls: Option<Tls>) -> anyhow::Result<Subject> {
-    let program = super::function::program()?;
-    let record = Record::command(FUNCTION, [program.as_str(), "serve"])
-        .concurrency(128)
-        .max(1);
-    sandbox.register(&record).await;
-    let body = json!({ "function_name": FUNCTION, "payload": {"text": "x".repeat(89)} });
+    sandbox.register(&nodes::record()?).await;
     let subject = Subject {
         tls,
-        ..Subject::new(
-            sandbox.node(0).functions_address(),
-            "/invoke",
-            Bytes::from(body.to_string()),
-        )
+        ..nodes::invocation(&sandbox.node(0), Payload::Small)
     };
     let (head, body) = load::once(&subject).await?;
     let text = String::from_utf8_lossy(&body);

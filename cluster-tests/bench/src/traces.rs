@@ -5,7 +5,7 @@ use serde::Deserialize;
 
 use super::cluster_size::run_simulation;
 use super::progress;
-use super::report::{Report, Row, Target};
+use super::report::{Report, Row};
 use super::selection::Selection;
 
 const COLD_STARTS: &str = "sim_trace_cold_starts";
@@ -33,9 +33,6 @@ struct Counts {
 }
 
 pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyhow::Result<()> {
-    if !selection.wants_any(&NAMES) {
-        return Ok(());
-    }
     progress(&format!("a simulation of {MINUTES} minutes of a trace"));
     let comparison: Comparison = run_simulation(&["--replay", MINUTES], report).await?;
     let ours = comparison.by_load;
@@ -47,10 +44,9 @@ pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyho
     ensure!(spread == 0, "the reference spread {spread} functions");
     let cold = ours.cold_starts;
     let reference_cold = reference.cold_starts;
-    let target = Some(Target::RatioAtMost(1.05));
     [
-        Row::compared(COLD_STARTS, cold, reference_cold, "calls", target, 1),
-        Row::compared(STARTS, ours.starts, reference.starts, "instances", None, 1),
+        Row::compared(COLD_STARTS, cold, reference_cold, "calls", 1),
+        Row::compared(STARTS, ours.starts, reference.starts, "instances", 1),
     ]
     .into_iter()
     .filter(|row| selection.wants(&row.name))

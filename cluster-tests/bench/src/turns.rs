@@ -99,6 +99,11 @@ impl Rounds {
         Ok(())
     }
 
+    /// Adds a round that was measured together with further sides.
+    pub(super) fn push(&mut self, samples: Vec<Sample>) {
+        self.0.push(samples);
+    }
+
     pub(super) fn samples(&self, side: usize) -> Vec<Sample> {
         self.0.iter().map(|round| round[side]).collect()
     }

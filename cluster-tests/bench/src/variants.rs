@@ -11,15 +11,16 @@ use cluster_tests::wait::eventually;
 use reqwest::Method;
 use serde_json::json;
 
-use super::cell::{COMPARISONS, CallPath, Comparison, Load, Payload};
+use super::cell::{COMPARISONS, CallPath, Comparison, Load};
 use super::cores::Cores;
 use super::function::Upstream;
 use super::load::{self, Shape, Subject};
 use super::nodes::{self, Nodes};
-use super::report::{Report, Target};
+use super::payload::Payload;
+use super::report::Report;
 use super::selection::Selection;
 use super::turns::{Rounds, Side, start_pair};
-use super::{checks, progress, records, warm};
+use super::{progress, records, users, warm};
 
 /// How long a change may take to reach both nodes.
 const SPREAD: Duration = Duration::from_secs(10);
@@ -74,15 +75,10 @@ pub(super) async fn measure(
             .await
             .context(label)?;
         for (case, rounds) in cases.iter().zip(measured) {
-            let target = match case.callers {
-                1 => Target::RatioAtMost(1.05),
-                _ => Target::RatioAtLeast(0.95),
-            };
             report.row(warm::row(
                 &case.name(label),
                 Load::Callers(case.callers),
                 &rounds,
-                Some(target),
             ));
         }
     }
@@ -197,12 +193,7 @@ async fn log_in(nodes: &mut Nodes) -> anyhow::Result<()> {
             way.label()
         );
     }
-    let (user, token) = checks::create_user(&nodes.sandbox).await?;
-    let node = nodes.sandbox.node(0);
-    let path = format!("/v1/spaces/default/members/{user}");
-    let answer = node.config(Method::PUT, &path, Some(&json!({}))).await;
-    ensure!(answer.is_ok(), "the user is no member: {answer:?}");
-    nodes.authorization = Some(token);
+    nodes.authorization = Some(users::create_member(&nodes.sandbox, None).await?);
     Ok(())
 }
 

@@ -10,7 +10,7 @@ use super::cell::{CallPath, Cell, Comparison, Load};
 use super::cores::Cores;
 use super::function::PAGE_LEN;
 use super::load::{self, Shape};
-use super::report::{Report, Row, Target};
+use super::report::{Report, Row};
 use super::selection::Selection;
 use super::turns::{Rounds, Side};
 use super::{domain, median, progress, site};
@@ -49,9 +49,6 @@ pub(super) async fn measure(
             rounds: Rounds::default(),
         })
         .collect();
-    if cells.is_empty() {
-        return Ok(());
-    }
     let prefix = comparison.prefix;
     let against = selection.against.as_deref();
     progress(&format!("{prefix}: {} rounds", selection.short_rounds));
@@ -86,26 +83,26 @@ pub(super) async fn measure(
         ));
     }
     for measured in &cells {
-        measured.add_rows(comparison, against.is_some(), report);
+        measured.add_rows(comparison, selection, report);
         measured.add_details(comparison, against.is_some(), report);
     }
     cores.release()
 }
 
 /// The row of a load. The sides of `rounds` are ours, the reference, and for one caller the direct call.
-pub(super) fn row(name: &str, load: Load, rounds: &Rounds, target: Option<Target>) -> Row {
+pub(super) fn row(name: &str, load: Load, rounds: &Rounds) -> Row {
     let [ours, reference] = [0, 1].map(|side| match load {
         Load::Callers(1) => rounds.added(side, 2, |sample| sample.p50_us),
         Load::Callers(_) => rounds.figures(side, |sample| sample.rps),
         Load::Paced => rounds.figures(side, |sample| sample.p99_us),
     });
     if !load.measures_rate() {
-        return Row::paired(name, &ours, &reference, "us", target);
+        return Row::paired(name, &ours, &reference, "us");
     }
     let generator = |side| median(rounds.figures(side, |sample| sample.generator_percent));
     Row {
         generator_percent: Some(generator(0).max(generator(1)).round()),
-        ..Row::paired(name, &ours, &reference, "requests/s", target)
+        ..Row::paired(name, &ours, &reference, "requests/s")
     }
 }
 
@@ -132,19 +129,15 @@ impl Measured {
             .await
     }
 
-    fn add_rows(&self, comparison: Comparison, is_against_build: bool, report: &mut Report) {
+    fn add_rows(&self, comparison: Comparison, selection: &Selection, report: &mut Report) {
         let cell = self.cell;
-        let no_higher = is_against_build.then_some(Target::RatioAtMost(1.0));
-        let target = if is_against_build && cell.load.measures_rate() {
-            Some(Target::RatioAtLeast(1.0))
-        } else {
-            no_higher.or_else(|| comparison.target(cell))
-        };
-        report.row(row(&comparison.name(cell), cell.load, &self.rounds, target));
-        if let Some(name) = comparison.processor_time_name(cell) {
+        report.row(row(&comparison.name(cell), cell.load, &self.rounds));
+        if let Some(name) = comparison.processor_time_name(cell)
+            && selection.wants(&name)
+        {
             let [ours, reference] =
                 [0, 1].map(|side| self.rounds.figures(side, |sample| sample.cpu_us));
-            report.row(Row::paired(&name, &ours, &reference, "us", no_higher));
+            report.row(Row::paired(&name, &ours, &reference, "us"));
         }
     }
 

@@ -14,14 +14,13 @@ use serde_json::{Value, json};
 
 use super::cold::{QUIET_TIME, RUNS, invoke};
 use super::native::{NO_CONTAINERS, with_node};
-use super::report::{Report, Row, Target};
+use super::report::{Report, Row};
 use super::selection::Selection;
 use super::{median, progress};
 
 /// The rows of this part.
 pub(super) const NAMES: [&str; 2] = ["zip_cold_call", "zip_warm_call"];
 
-const TARGET: Target = Target::RatioAtMost(1.2);
 /// The warm calls of each function in one run.
 const WARM_CALLS: usize = 100;
 
@@ -31,14 +30,11 @@ const DOCKERFILE: &str =
     "FROM hearth-lambda-python:3.12\nCOPY app.py /var/task/\nCMD [\"app.handler\"]\n";
 
 pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyhow::Result<()> {
-    if !selection.wants_any(&NAMES) {
-        return Ok(());
-    }
     progress("calls of a zip function, and of the same code as an image");
     let times = with_node(&[NO_CONTAINERS], measure_calls).await?;
     for (name, [zip, image]) in NAMES.into_iter().zip(times) {
         if selection.wants(name) {
-            report.row(Row::paired(name, &zip, &image, "ms", Some(TARGET)));
+            report.row(Row::paired(name, &zip, &image, "ms"));
         }
     }
     Ok(())

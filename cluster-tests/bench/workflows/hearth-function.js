@@ -1,4 +1,4 @@
-// Runs the workflow with AWS's durable execution SDK, as a process that polls Lambda's Runtime API.
+// Runs the workflow with AWS's durable execution SDK, as one process that polls Lambda's Runtime API for each of its slots.
 const http = require('node:http');
 const { text } = require('node:stream/consumers');
 const { withDurableExecution } = require('@aws/durable-execution-sdk-js');
@@ -16,7 +16,7 @@ function request(method, path, body) {
 }
 
 // An error ends the process, and the node reports that.
-async function main() {
+async function poll() {
   for (;;) {
     const next = await request('GET', 'next');
     const event = JSON.parse(await text(next));
@@ -27,4 +27,5 @@ async function main() {
   }
 }
 
-main();
+const slots = Number(process.env.AWS_LAMBDA_MAX_CONCURRENCY ?? 1);
+for (let slot = 0; slot < slots; slot++) poll();

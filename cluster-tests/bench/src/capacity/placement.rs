@@ -59,7 +59,7 @@ pub(super) async fn light_load() -> anyhow::Result<Row> {
         most = cluster::instances(&nodes[0]).await?.running.max(most);
     }
     ensure!(most > 0, "no node reports an instance after {calls} calls");
-    Ok(Row::alone(LIGHT, most as f64, "instances", Some(1.0), 1))
+    Ok(Row::alone(LIGHT, most as f64, "instances", 1))
 }
 
 pub(super) async fn join() -> anyhow::Result<Row> {
@@ -69,7 +69,7 @@ pub(super) async fn join() -> anyhow::Result<Row> {
         shares.push(join_once().await? * NODES as f64);
     }
     let unit = "of its fair share";
-    Ok(Row::at_least(JOIN, median(shares), unit, 0.8, JOIN_RUNS))
+    Ok(Row::alone(JOIN, median(shares), unit, JOIN_RUNS))
 }
 
 /// The share of all calls that the new node runs.

@@ -7,13 +7,14 @@ use cluster_tests::ports::Ports;
 use cluster_tests::sandbox::Sandbox;
 use tempfile::TempDir;
 
-use crate::cell::{CallPath, Payload};
+use crate::cell::CallPath;
 use crate::cores::Cores;
 use crate::function::Upstream;
 use crate::http::Client;
 use crate::load::Subject;
 use crate::nginx::Nginx;
 use crate::nodes::Nodes;
+use crate::payload::Payload;
 
 /// Requests on each route before anything is counted, which open connections and grow buffers.
 const WARM_UP_CALLS: u32 = 50;

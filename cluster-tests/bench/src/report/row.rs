@@ -5,13 +5,14 @@ use serde::Serialize;
 use crate::median;
 use crate::statistics::paired_ratio;
 
-/// The bound for a ratio.
-#[derive(Debug, Clone, Copy, PartialEq)]
+/// The bound for a row's ratio, or for Hearth's own value if the row has no reference.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Target {
-    /// Ours divided by the reference, at most.
-    RatioAtMost(f64),
-    /// Ours divided by the reference, at least.
-    RatioAtLeast(f64),
+    /// An upper bound.
+    AtMost(f64),
+    /// A lower bound.
+    AtLeast(f64),
 }
 
 /// What a measurement says about its target.
@@ -33,17 +34,15 @@ pub struct Row {
     pub name: String,
     /// Hearth's figure.
     pub ours: f64,
-    /// The figure of nginx or the engine from the same run.
+    /// The figure of the reference from the same run.
     pub reference: Option<f64>,
     /// Ours divided by the reference.
     pub ratio: Option<f64>,
     /// The 95 % confidence interval of the ratio, if it has several rounds.
     pub interval: Option<[f64; 2]>,
-    /// The target, for the ratio if there is a reference, otherwise for our figure.
-    pub target: Option<f64>,
-    /// Whether the figure itself meets the target.
-    pub met: Option<bool>,
-    /// The same with regard to the interval.
+    /// The target, if the row has one.
+    pub target: Option<Target>,
+    /// Whether the row meets it.
     pub verdict: Option<Verdict>,
     /// The unit of both figures.
     pub unit: &'static str,
@@ -54,43 +53,22 @@ pub struct Row {
 }
 
 impl Target {
-    fn is_met_by(self, ratio: f64) -> bool {
+    fn is_met_by(self, value: f64) -> bool {
         match self {
-            Self::RatioAtMost(bound) => ratio <= bound,
-            Self::RatioAtLeast(bound) => ratio >= bound,
+            Self::AtMost(bound) => value <= bound,
+            Self::AtLeast(bound) => value >= bound,
         }
-    }
-}
-
-impl Verdict {
-    fn of(is_met: bool) -> Self {
-        if is_met { Self::Met } else { Self::Missed }
     }
 }
 
 impl Row {
     /// Compares the figures that both sides had in the same rounds.
-    pub fn paired(
-        name: &str,
-        ours: &[f64],
-        reference: &[f64],
-        unit: &'static str,
-        target: Option<Target>,
-    ) -> Self {
+    pub fn paired(name: &str, ours: &[f64], reference: &[f64], unit: &'static str) -> Self {
         let medians = [ours, reference].map(|figures| median(figures.iter().copied()));
-        let mut row = Self::compared(name, medians[0], medians[1], unit, target, ours.len());
-        row.verdict = target.map(|_| Verdict::Undecided);
-        let Some(estimate) = paired_ratio(ours, reference) else {
-            return row;
-        };
-        row.ratio = Some(rounded(estimate.ratio));
-        row.interval = Some(estimate.interval.map(rounded));
-        if let Some(target) = target {
-            row.met = Some(target.is_met_by(estimate.ratio));
-            let [low, high] = estimate.interval.map(|end| target.is_met_by(end));
-            if low == high {
-                row.verdict = row.met.map(Verdict::of);
-            }
+        let mut row = Self::compared(name, medians[0], medians[1], unit, ours.len());
+        if let Some(estimate) = paired_ratio(ours, reference) {
+            row.ratio = Some(rounded(estimate.ratio));
+            row.interval = Some(estimate.interval.map(rounded));
         }
         row
     }
@@ -101,59 +79,54 @@ impl Row {
         ours: f64,
         reference: f64,
         unit: &'static str,
-        target: Option<Target>,
         runs: usize,
     ) -> Self {
-        // A reference of zero or less is noise: then there is no ratio, and the target is not met.
-        let ratio = (reference > 0.0).then(|| ours / reference);
-        let met = target.map(|target| ratio.is_some_and(|ratio| target.is_met_by(ratio)));
-        let bound = target.map(|(Target::RatioAtMost(bound) | Target::RatioAtLeast(bound))| bound);
         Self {
-            name: name.to_owned(),
-            ours: rounded(ours),
             reference: Some(rounded(reference)),
-            ratio: ratio.map(rounded),
-            target: bound,
-            met,
-            verdict: met.map(Verdict::of),
-            unit,
-            runs,
-            interval: None,
-            generator_percent: None,
+            // A reference of zero or less is noise.
+            ratio: (reference > 0.0).then(|| rounded(ours / reference)),
+            ..Self::alone(name, ours, unit, runs)
         }
     }
 
-    /// A figure without a reference, with an upper bound as its target.
-    pub fn alone(
-        name: &str,
-        ours: f64,
-        unit: &'static str,
-        at_most: Option<f64>,
-        runs: usize,
-    ) -> Self {
+    /// A figure without a reference.
+    pub fn alone(name: &str, ours: f64, unit: &'static str, runs: usize) -> Self {
         Self {
             name: name.to_owned(),
             ours: rounded(ours),
             reference: None,
             ratio: None,
-            target: at_most,
-            met: at_most.map(|bound| ours <= bound),
-            verdict: at_most.map(|bound| Verdict::of(ours <= bound)),
+            interval: None,
+            target: None,
+            verdict: None,
             unit,
             runs,
-            interval: None,
             generator_percent: None,
         }
     }
 
-    /// A figure without a reference, with a lower bound as its target.
-    pub fn at_least(name: &str, ours: f64, unit: &'static str, bound: f64, runs: usize) -> Self {
+    /// Sets the target, and the verdict on it.
+    pub(super) fn with_target(self, target: Target) -> Self {
+        let range = match (self.reference, self.runs) {
+            (None, _) => Some([self.ours; 2]),
+            (Some(_), 1) => self.ratio.map(|ratio| [ratio; 2]),
+            (Some(_), _) => self.interval,
+        };
+        let verdict = match range.map(|ends| ends.map(|end| target.is_met_by(end))) {
+            Some([true, true]) => Verdict::Met,
+            Some([false, false]) => Verdict::Missed,
+            _ => Verdict::Undecided,
+        };
         Self {
-            target: Some(bound),
-            met: Some(ours >= bound),
-            verdict: Some(Verdict::of(ours >= bound)),
-            ..Self::alone(name, ours, unit, None, runs)
+            target: Some(target),
+            verdict: Some(verdict),
+            ..self
         }
+    }
+
+    /// Whether the row is a rate, for which more is better.
+    pub(super) fn is_rate(&self) -> bool {
+        self.unit.ends_with("/s")
     }
 }
 
@@ -168,47 +141,47 @@ mod tests {
 
     #[test]
     fn target_inside_interval_is_undecided() {
-        let row = |target| Row::paired("x", &[9.9, 10.0, 10.1], &[10.0; 3], "us", Some(target));
+        let row =
+            |target| Row::paired("x", &[9.9, 10.0, 10.1], &[10.0; 3], "us").with_target(target);
         for (target, expected) in [
-            (Target::RatioAtLeast(0.9), Verdict::Met),
-            (Target::RatioAtLeast(0.99), Verdict::Undecided),
-            (Target::RatioAtLeast(1.1), Verdict::Missed),
-            (Target::RatioAtMost(0.9), Verdict::Missed),
-            (Target::RatioAtMost(0.99), Verdict::Undecided),
-            (Target::RatioAtMost(1.1), Verdict::Met),
+            (Target::AtLeast(0.9), Verdict::Met),
+            (Target::AtLeast(0.99), Verdict::Undecided),
+            (Target::AtLeast(1.1), Verdict::Missed),
+            (Target::AtMost(0.9), Verdict::Missed),
+            (Target::AtMost(0.99), Verdict::Undecided),
+            (Target::AtMost(1.1), Verdict::Met),
         ] {
             assert_eq!(row(target).verdict, Some(expected), "{target:?}");
         }
-        let json = serde_json::json!(row(Target::RatioAtMost(1.0)));
+        let json = serde_json::json!(row(Target::AtMost(1.0)));
         assert_eq!(json["interval"], serde_json::json!([0.975, 1.025]));
         assert_eq!(json["verdict"], "undecided");
     }
 
     #[test]
     fn negative_figure_decides_nothing() {
-        let row = Row::paired(
-            "x",
-            &[-1.0, 1.0, 1.0],
-            &[2.0; 3],
-            "us",
-            Some(Target::RatioAtMost(1.0)),
-        );
-        assert_eq!(
-            (row.interval, row.verdict),
-            (None, Some(Verdict::Undecided))
-        );
+        for row in [
+            Row::paired("x", &[-1.0, 1.0, 1.0], &[2.0; 3], "us"),
+            Row::compared("x", 1.0, -1.0, "us", 1),
+        ] {
+            let row = row.with_target(Target::AtMost(1.0));
+            assert_eq!(
+                (row.interval, row.verdict),
+                (None, Some(Verdict::Undecided))
+            );
+        }
     }
 
     #[test]
     fn target_applies_to_ratio_when_reference_exists() {
-        let met = |target| Row::compared("x", 12.0, 10.0, "us", Some(target), 3).met;
-        assert_eq!(met(Target::RatioAtMost(1.2)), Some(true));
-        assert_eq!(met(Target::RatioAtMost(1.1)), Some(false));
-        assert_eq!(met(Target::RatioAtLeast(1.3)), Some(false));
-        let noise = Row::compared("x", 1.0, -1.0, "us", Some(Target::RatioAtMost(1.2)), 3);
-        assert_eq!((noise.ratio, noise.met), (None, Some(false)));
-        assert_eq!(Row::alone("x", 12.0, "ms", Some(11.0), 3).met, Some(false));
-        let row = Row::alone("x", 12.0, "ms", None, 3);
-        assert_eq!((row.target, row.met, row.ratio), (None, None, None));
+        let verdict = |row: Row| row.with_target(Target::AtMost(1.2)).verdict;
+        assert_eq!(
+            verdict(Row::compared("x", 12.0, 10.0, "us", 1)),
+            Some(Verdict::Met)
+        );
+        assert_eq!(
+            verdict(Row::alone("x", 12.0, "us", 1)),
+            Some(Verdict::Missed)
+        );
     }
 }

@@ -7,12 +7,13 @@ use anyhow::bail;
 use cluster_tests::node::{Node, NodeOptions};
 use cluster_tests::ports::Ports;
 
-use crate::cell::{CallPath, Cell, Comparison, Load, Payload};
+use crate::cell::{CallPath, Cell, Comparison, Load};
 use crate::cores::Cores;
 use crate::function::Upstream;
 use crate::load::Subject;
 use crate::nginx::Nginx;
 use crate::nodes::{self, Nodes};
+use crate::payload::Payload;
 use crate::proxies::Proxy;
 use crate::site::{self, Site};
 use crate::turns::{Side, start_pair};

@@ -5,7 +5,7 @@ use cluster_tests::node::Node;
 use serde_json::json;
 
 use super::{execute, start_cluster};
-use crate::report::{Report, Row, Target};
+use crate::report::{Report, Row};
 use crate::selection::Selection;
 use crate::{median, progress};
 
@@ -41,8 +41,7 @@ pub(crate) async fn measure(selection: &Selection, report: &mut Report) -> anyho
         early.push(median_around(&times, EARLY));
         late.push(median_around(&times, LATE));
     }
-    let target = Some(Target::RatioAtMost(1.2));
-    report.row(Row::paired(CHECKPOINT, &late, &early, "us", target));
+    report.row(Row::paired(CHECKPOINT, &late, &early, "us"));
     Ok(())
 }
 

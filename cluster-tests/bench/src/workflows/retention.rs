@@ -96,11 +96,11 @@ impl Store {
 }
 
 impl Rows<'_> {
-    fn add(&mut self, figure: &str, value: f64, unit: &'static str, at_most: Option<f64>) {
+    fn add(&mut self, figure: &str, value: f64, unit: &'static str) {
         let name = self.store.row(figure);
         progress(&format!("{name}: {value:.1} {unit}"));
         if self.selection.wants(&name) {
-            self.report.row(Row::alone(&name, value, unit, at_most, 1));
+            self.report.row(Row::alone(&name, value, unit, 1));
         }
     }
 
@@ -116,9 +116,6 @@ pub(crate) async fn measure(
     selection: &Selection,
     report: &mut Report,
 ) -> anyhow::Result<()> {
-    if !store.names().iter().any(|name| selection.wants(name)) {
-        return Ok(());
-    }
     let percent = selection.size_percent as usize;
     let sizes = Sizes {
         workflows: 7_000 * percent,
@@ -140,10 +137,10 @@ pub(crate) async fn measure(
     let begun = Instant::now();
     node.restart();
     node.wait_ready(WAIT_MAX).await;
-    rows.add("ready_s", begun.elapsed().as_secs_f64(), "s", None);
+    rows.add("ready_s", begun.elapsed().as_secs_f64(), "s");
     measure_idle(rows, &node).await?;
     let bytes = std::fs::metadata(host.store_file())?.len();
-    rows.add("disk_mib", bytes as f64 / MIB, "MiB", None);
+    rows.add("disk_mib", bytes as f64 / MIB, "MiB");
     let counted = node.metric("hearth_workflow_store_bytes", "").await / MIB;
     rows.note(&format!("the quota of workflows counts {counted:.0} MiB"));
 
@@ -152,7 +149,7 @@ pub(crate) async fn measure(
     requests::delay_job(&node).await?;
     let mut found = findings(&node).await?;
     found.retain(|finding| known.iter().all(|earlier| earlier.check != finding.check));
-    rows.add("findings", found.len() as f64, "findings", Some(0.0));
+    rows.add("findings", found.len() as f64, "findings");
     for finding in found {
         rows.note(&format!("hearth doctor: {}", finding.problem));
     }
@@ -164,7 +161,7 @@ pub(crate) async fn measure(
     restored.wait_ready(WAIT_MAX).await;
     let seconds = begun.elapsed().as_secs_f64();
     Box::pin(verify(&restored, &samples, sizes)).await?;
-    rows.add("restore_s", seconds, "s", None);
+    rows.add("restore_s", seconds, "s");
     Ok(())
 }
 
@@ -199,9 +196,9 @@ async fn measure_idle(rows: &mut Rows<'_>, node: &Node) -> anyhow::Result<()> {
     }
     let percents = busy_percent(&ids, length).await?;
     for ((name, id), percent) in names.into_iter().zip(ids).zip(percents) {
-        rows.add(&format!("{name}_idle_cpu"), percent, "% of a core", None);
+        rows.add(&format!("{name}_idle_cpu"), percent, "% of a core");
         let bytes = resident_bytes(id).with_context(|| format!("the {name} has ended"))?;
-        rows.add(&format!("{name}_mib"), bytes as f64 / MIB, "MiB", None);
+        rows.add(&format!("{name}_mib"), bytes as f64 / MIB, "MiB");
     }
     Ok(())
 }
@@ -228,13 +225,13 @@ async fn measure_lookups(
 ) -> anyhow::Result<()> {
     let ms = |time: Duration| time.as_secs_f64() * 1e3;
     let slowest = requests::repeat_starts(node, samples).await?;
-    rows.add("key_ms", ms(slowest), "ms", Some(1000.0));
+    rows.add("key_ms", ms(slowest), "ms");
     let first = get(node, &format!("{EXECUTIONS}?status=failed")).await?;
-    rows.add("failed_ms", ms(first.elapsed), "ms", Some(1000.0));
+    rows.add("failed_ms", ms(first.elapsed), "ms");
     let begun = Instant::now();
     let failed = count(node, "failed").await?;
     ensure!(failed == sizes.failed, "{failed} are listed as failed");
-    rows.add("failed_all_ms", ms(begun.elapsed()), "ms", None);
+    rows.add("failed_all_ms", ms(begun.elapsed()), "ms");
     Ok(())
 }
 
@@ -243,10 +240,10 @@ async fn measure_backup(rows: &mut Rows<'_>, node: &Node, to: &str) -> anyhow::R
     std::fs::write(format!("/proc/{id}/clear_refs"), "5").context("reset the peak memory")?;
     let begun = Instant::now();
     let bytes = requests::back_up(node, to).await?;
-    rows.add("backup_s", begun.elapsed().as_secs_f64(), "s", None);
-    rows.add("backup_mib", bytes as f64 / MIB, "MiB", None);
+    rows.add("backup_s", begun.elapsed().as_secs_f64(), "s");
+    rows.add("backup_mib", bytes as f64 / MIB, "MiB");
     let peak = peak_bytes(id).context("the node has ended")?;
-    rows.add("backup_peak_mib", peak as f64 / MIB, "MiB", None);
+    rows.add("backup_peak_mib", peak as f64 / MIB, "MiB");
     Ok(())
 }
 

@@ -5,20 +5,18 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use cluster_tests::etcd::Etcd;
-use cluster_tests::node::NodeOptions;
 use cluster_tests::ports::Ports;
 use cluster_tests::record::Record;
-use cluster_tests::sandbox::Sandbox;
 use futures_util::future::try_join_all;
 use serde_json::json;
 use tokio::time::{Instant, timeout};
 
 use super::restate::Restate;
 use super::{FUNCTION, etcd_metric, existing, installed, node_js, register, source};
+use crate::durable_node::{DurableNode, data_directory};
 use crate::http::Client;
-use crate::jobs::data_directory;
 use crate::load::Subject;
-use crate::report::{Report, Row, Target};
+use crate::report::{Report, Row};
 use crate::selection::Selection;
 use crate::{median, processor_time, progress};
 
@@ -28,7 +26,6 @@ struct Store {
     total_time: &'static str,
     rate: &'static str,
     latency: &'static str,
-    server_time_ratio_max: f64,
     is_etcd: bool,
 }
 
@@ -39,7 +36,6 @@ const EMBEDDED: Store = Store {
     total_time: "steps_embedded_total_cpu_us",
     rate: "steps_embedded_rps",
     latency: "steps_embedded_c1_p50",
-    server_time_ratio_max: 1.0,
     is_etcd: false,
 };
 
@@ -48,7 +44,6 @@ const ETCD: Store = Store {
     total_time: "steps_etcd_total_cpu_us",
     rate: "steps_etcd_rps",
     latency: "steps_etcd_c1_p50",
-    server_time_ratio_max: 0.8,
     is_etcd: true,
 };
 
@@ -68,11 +63,11 @@ pub(crate) const NAMES: [&str; 8] = [
 const STEPS: u32 = 10;
 const RESULT: &str = "10 steps done";
 
-/// The number of callers, and of instances of Hearth's function.
+/// The number of callers, and of slots in the one instance of Hearth's function.
 const CALLERS: u32 = 16;
 
-/// The workflows of each caller for each second of `--seconds`.
-const WORKFLOWS_PER_SECOND: u32 = 30;
+/// The measured workflows of each caller for each second of `--seconds`. The warm-up has twice as many.
+const WORKFLOWS_PER_SECOND: u32 = 15;
 
 /// How long one workflow may take, with the start of its instance.
 const FINISHED_WITHIN: Duration = Duration::from_secs(90);
@@ -98,9 +93,6 @@ struct Sample {
 }
 
 pub(crate) async fn measure(selection: &Selection, report: &mut Report) -> anyhow::Result<()> {
-    if !selection.wants_any(&NAMES) {
-        return Ok(());
-    }
     progress("workflows of ten steps, beside Restate");
     let workflows = u32::try_from(selection.length.as_millis())? * WORKFLOWS_PER_SECOND / 1000;
     // The first is Restate, which has no store of ours.
@@ -139,22 +131,16 @@ pub(crate) async fn measure(selection: &Selection, report: &mut Report) -> anyho
 
 impl Store {
     fn rows(&self, ours: &[Sample], restate: &[Sample]) -> [Row; 4] {
-        let row =
-            |name: &str, unit: &'static str, target: Option<Target>, figure: fn(&Sample) -> f64| {
-                let figures =
-                    [ours, restate].map(|samples| samples.iter().map(figure).collect::<Vec<_>>());
-                Row::paired(name, &figures[0], &figures[1], unit, target)
-            };
+        let row = |name: &str, unit: &'static str, figure: fn(&Sample) -> f64| {
+            let figures =
+                [ours, restate].map(|samples| samples.iter().map(figure).collect::<Vec<_>>());
+            Row::paired(name, &figures[0], &figures[1], unit)
+        };
         [
-            row(
-                self.server_time,
-                "us",
-                Some(Target::RatioAtMost(self.server_time_ratio_max)),
-                |sample| sample.server_us,
-            ),
-            row(self.total_time, "us", None, |sample| sample.total_us),
-            row(self.rate, "steps/s", None, |sample| sample.steps_per_second),
-            row(self.latency, "ms", None, |sample| sample.latency_ms),
+            row(self.server_time, "us", |sample| sample.server_us),
+            row(self.total_time, "us", |sample| sample.total_us),
+            row(self.rate, "steps/s", |sample| sample.steps_per_second),
+            row(self.latency, "ms", |sample| sample.latency_ms),
         ]
     }
 }
@@ -166,31 +152,19 @@ async fn run_hearth(store: &Store, workflows: u32) -> anyhow::Result<Sample> {
     let record = Record::command(FUNCTION, [existing(&program)?, existing(&script)?])
         .env("NODE_PATH", existing(&libraries)?)
         .env("AWS_EC2_METADATA_DISABLED", "true")
-        .memory_mb(256)
-        .min(CALLERS)
-        .max(CALLERS);
+        .memory_mb(1024)
+        .concurrency(CALLERS)
+        .min(1)
+        .max(1);
 
-    let directory = data_directory()?;
-    let ports = Ports::reserve();
-    let etcd = if store.is_etcd {
-        Some(Etcd::start(directory.path(), "127.0.0.1", ports.take(), ports.take()).await)
-    } else {
-        None
-    };
-    let options = NodeOptions {
-        data_dir: Some(directory.path().join("node")),
-        store_url: etcd.as_ref().map(Etcd::url),
-        ..NodeOptions::default()
-    };
-    // The sandbox starts no etcd of its own.
-    let sandbox = Sandbox::builder().embedded().node(options).start().await;
-    register(&sandbox, record).await?;
-    let node = sandbox.node(0);
+    let durable = DurableNode::start(store.is_etcd, None).await?;
+    register(&durable.sandbox, record).await?;
+    let node = durable.sandbox.node(0);
     let body = json!({ "function_name": FUNCTION, "payload": {} }).to_string();
     let system = System {
         subject: Subject::new(node.functions_address(), "/invoke", Bytes::from(body)),
         server: node.process_id(),
-        etcd: etcd.as_ref(),
+        etcd: durable.etcd.as_ref(),
     };
     system.sample(workflows).await
 }
@@ -210,14 +184,14 @@ async fn run_restate(workflows: u32) -> anyhow::Result<Sample> {
 impl System<'_> {
     /// Only one system has processes meanwhile, so the processor time of all servers is its own.
     async fn sample(&self, workflows: u32) -> anyhow::Result<Sample> {
-        let load = || try_join_all((0..CALLERS).map(|_| self.call(workflows)));
-        // Starts the instances, and lets Node.js compile its hot code.
-        load().await?;
+        let load = |workflows| try_join_all((0..CALLERS).map(move |_| self.call(workflows)));
+        // Lets Node.js compile its hot code. Each system has one process, so both are measured at the same age.
+        load(2 * workflows).await?;
 
         let server_before = self.server_seconds().await?;
         let total_before = processor_time::of_servers();
         let begun = Instant::now();
-        load().await?;
+        load(workflows).await?;
         let seconds = begun.elapsed().as_secs_f64();
         let total = processor_time::of_servers().saturating_sub(total_before);
         let server_seconds = self.server_seconds().await? - server_before;

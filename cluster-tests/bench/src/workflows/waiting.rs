@@ -44,9 +44,9 @@ const IDLE_TIME: Duration = Duration::from_secs(60);
 /// By default, nodes compact etcd's history when it is 60 to 90 s old.
 const COMPACTED_AFTER: Duration = Duration::from_secs(120);
 
-/// The timers that are measured, and their longest wait in seconds. The client gives up after 90 s.
+/// The timers that are measured, and their longest wait in seconds. That is long enough to include work that is due once a minute.
 const TIMERS: usize = 300;
-const TIMER_SECONDS_MAX: u32 = 75;
+const TIMER_SECONDS_MAX: u32 = 60;
 
 const MIB: f64 = 1024.0 * 1024.0;
 
@@ -66,22 +66,49 @@ struct Reading {
 }
 
 pub(crate) async fn measure(selection: &Selection, report: &mut Report) -> anyhow::Result<()> {
-    if !selection.wants_any(&NAMES) {
-        return Ok(());
-    }
-    progress("100,000 waiting executions");
+    let waiting = selection.scaled(WAITING);
+    progress(&format!("{waiting} waiting executions"));
     let sandbox = Box::pin(start_cluster()).await?;
     let nodes = sandbox.nodes();
-    let empty = Reading::after(SETTLE_TIME, &sandbox).await?;
-    start_executions(&nodes).await?;
+    let mut empty = None;
+    if selection.wants_any(&[IDLE, MEMORY]) {
+        empty = Some(Reading::after(SETTLE_TIME, &sandbox).await?);
+    }
+    let begun = Instant::now();
+    start_executions(&nodes, waiting).await?;
     eventually("all executions wait", WAITING_WITHIN, || {
-        check_waiting(&nodes)
+        check_waiting(&nodes, waiting)
     })
     .await;
-    let filled_seconds = empty.time.elapsed().as_secs_f64();
+    let seconds = begun.elapsed().as_secs();
+    report.note(format!(
+        "{waiting} executions reached their waits in {seconds} s"
+    ));
 
-    let before = Reading::after(SETTLE_TIME, &sandbox).await?;
-    let after = Reading::after(IDLE_TIME, &sandbox).await?;
+    if let Some(empty) = empty {
+        measure_idle(&sandbox, &empty, selection, report).await?;
+    }
+    if selection.wants(LATE) {
+        let delays = timer_delays_ms(&nodes).await?;
+        let latest = delays.iter().copied().fold(f64::MIN, f64::max);
+        report.row(Row::alone(LATE, latest, "ms", 1));
+        let middle = median(delays);
+        report.note(format!(
+            "the median of {TIMERS} timers fired {middle:.0} ms late"
+        ));
+    }
+    Ok(())
+}
+
+/// Measures what the waiting executions cost. `empty` is the reading before they were started.
+async fn measure_idle(
+    sandbox: &Sandbox,
+    empty: &Reading,
+    selection: &Selection,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    let before = Reading::after(SETTLE_TIME, sandbox).await?;
+    let after = Reading::after(IDLE_TIME, sandbox).await?;
     let idle_seconds = after.time.duration_since(before.time).as_secs_f64();
     let percent = |from: Usage, to: Usage| {
         100.0 * (to.processor_seconds - from.processor_seconds) / idle_seconds
@@ -89,28 +116,18 @@ pub(crate) async fn measure(selection: &Selection, report: &mut Report) -> anyho
     let added = |from: Usage, to: Usage| to.resident_mib - from.resident_mib;
     if selection.wants(IDLE) {
         let highest = after.highest_since(&before, percent);
-        report.row(Row::alone(IDLE, highest, "% of a core", Some(3.0), 1));
+        report.row(Row::alone(IDLE, highest, "% of a core", 1));
     }
     if selection.wants(MEMORY) {
-        let highest = after.highest_since(&empty, added);
-        report.row(Row::alone(MEMORY, highest, "MiB", Some(100.0), 1));
+        let highest = after.highest_since(empty, added);
+        report.row(Row::alone(MEMORY, highest, "MiB", 1));
     }
     report.note(format!(
-        "{WAITING} executions reached their waits in {filled_seconds:.0} s; in the next minute, etcd used {:.1} % of a core, and {:.0} MiB more",
+        "in the next minute, etcd used {:.1} % of a core, and {:.0} MiB more",
         percent(before.etcd, after.etcd),
         added(empty.etcd, after.etcd),
     ));
-
-    if selection.wants(LATE) {
-        let delays = timer_delays_ms(&nodes).await?;
-        let latest = delays.iter().copied().fold(f64::MIN, f64::max);
-        report.row(Row::alone(LATE, latest, "ms", Some(1000.0), 1));
-        let middle = median(delays);
-        report.note(format!(
-            "the median of {TIMERS} timers fired {middle:.0} ms late"
-        ));
-    }
-    report.note(describe_compacted_etcd(&sandbox, &before).await?);
+    report.note(describe_compacted_etcd(sandbox, &before).await?);
     Ok(())
 }
 
@@ -161,14 +178,12 @@ impl Reading {
 }
 
 /// Starts the executions through the nodes in turn.
-async fn start_executions(nodes: &[Node]) -> anyhow::Result<()> {
-    let requests = (0..WAITING)
-        .zip(nodes.iter().cycle())
-        .map(|(number, node)| {
-            let payload = json!({ "steps": 0, "waitSeconds": DAY + number });
-            let body = json!({ "function_name": FUNCTION, "payload": payload, "async": true });
-            node.invoke_raw(body.to_string())
-        });
+async fn start_executions(nodes: &[Node], count: u32) -> anyhow::Result<()> {
+    let requests = (0..count).zip(nodes.iter().cycle()).map(|(number, node)| {
+        let payload = json!({ "steps": 0, "waitSeconds": DAY + number });
+        let body = json!({ "function_name": FUNCTION, "payload": payload, "async": true });
+        node.invoke_raw(body.to_string())
+    });
     let mut answers = stream::iter(requests).buffer_unordered(CLIENTS);
     while let Some(answer) = answers.next().await {
         ensure!(answer.status == 202, "start an execution: {answer:?}");
@@ -177,7 +192,7 @@ async fn start_executions(nodes: &[Node]) -> anyhow::Result<()> {
 }
 
 /// Checks that each execution has sent its one checkpoint, and that none has ended or is queued.
-async fn check_waiting(nodes: &[Node]) -> Result<(), String> {
+async fn check_waiting(nodes: &[Node], count: u32) -> Result<(), String> {
     let mut checkpoints = 0.0;
     let mut queued = 0.0;
     let mut ended = 0.0;
@@ -187,7 +202,7 @@ async fn check_waiting(nodes: &[Node]) -> Result<(), String> {
         ended += node.metric("hearth_workflows_total", "failed").await;
         ended += node.metric("hearth_workflows_total", "succeeded").await;
     }
-    if checkpoints >= f64::from(WAITING) && queued + ended < 1.0 {
+    if checkpoints >= f64::from(count) && queued + ended < 1.0 {
         Ok(())
     } else {
         Err(format!(

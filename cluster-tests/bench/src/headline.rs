@@ -1,0 +1,96 @@
+//! The rows that a run measures by default, with their titles and targets. No other row has a target.
+
+use super::report::Target::{self, AtLeast, AtMost};
+
+/// A row of the default run.
+#[derive(Debug)]
+pub(super) struct Headline {
+    pub(super) name: &'static str,
+    pub(super) title: &'static str,
+    pub(super) reference: Reference,
+    target: Option<Target>,
+    /// Replaces `target` for the binary of `make pgo`.
+    pgo_target: Option<Target>,
+}
+
+/// What a row compares Hearth with.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Reference {
+    None,
+    /// Another program. The chart shows these rows.
+    Peer(&'static str),
+    /// Hearth in another configuration.
+    Own(&'static str),
+}
+
+const TRAEFIK: Reference = Reference::Peer("Traefik");
+const NGINX: Reference = Reference::Peer("nginx");
+const HAPROXY: Reference = Reference::Peer("HAProxy");
+const RESTATE: Reference = Reference::Peer("Restate");
+const NO_GROUPS: Reference = Reference::Own("no groups");
+
+/// In the order of the table and the chart.
+#[rustfmt::skip]
+pub(super) static HEADLINES: [Headline; 30] = [
+    row("main_traefik_c64_rps", "Main job: throughput", TRAEFIK).target(AtLeast(1.5)),
+    row("main_traefik_paced_p50", "Main job: p50 at half load", TRAEFIK),
+    row("main_traefik_paced_p99", "Main job: p99 at half load", TRAEFIK),
+    row("main_nginx_c64_rps", "Main job: throughput", NGINX).target(AtLeast(0.8)).pgo_target(AtLeast(1.0)),
+    row("main_nginx_paced_p50", "Main job: p50 at half load", NGINX),
+    row("main_nginx_paced_p99", "Main job: p99 at half load", NGINX),
+    row("warm_c1_added", "Local call: added latency", NGINX).target(AtMost(1.0)),
+    row("warm_paced_p99", "Local call: p99 at a steady rate", NGINX).target(AtMost(1.0)),
+    row("forward_c1_added", "Forwarded call: added latency", NGINX).target(AtMost(1.0)),
+    row("forward_c64_rps", "Forwarded call: throughput", NGINX).target(AtLeast(0.9)),
+    row("http_event_100k_c64_rps", "HTTP event of 100 kB: throughput", NGINX).target(AtLeast(0.55)),
+    row("domain_https_c64_rps", "Website over HTTP/2: throughput", NGINX).target(AtLeast(1.0)),
+    row("domain_100k_c64_rps", "Web page of 100 kB: throughput", NGINX).target(AtLeast(0.8)),
+    row("pgbench_c8_tps", "PostgreSQL on another node: throughput", HAPROXY).target(AtLeast(0.9)),
+    row("cold_start_native", "Cold start of a container", Reference::Peer("crun")).target(AtMost(1.0)),
+    row("zip_cold_call", "Cold start of a Python zip archive", Reference::Own("an image")).target(AtMost(1.2)),
+    row("frozen_call_added", "Frozen instance: added latency", Reference::None).target(AtMost(1.0)),
+    row("idle_rss_mib", "Memory of an idle node", Reference::None).target(AtMost(50.0)),
+    row("peer_kill_retry_ms", "Killed node: time until detected", Reference::None).target(AtMost(1500.0)),
+    row("takeover_etcd_first_s", "Killed node: time until deliveries resume", Reference::None).target(AtMost(10.0)),
+    row("capacity_4_nodes_rps", "Four nodes: throughput", Reference::Own("one node")).target(AtLeast(3.5)),
+    row("capacity_haproxy_p99", "Four saturated nodes: p99", HAPROXY).target(AtMost(1.1)),
+    row("capacity_slow_node_p99", "Four nodes, one of them slow: p99", HAPROXY).target(AtMost(1.0)),
+    row("jobs_etcd_rps", "Jobs, etcd: throughput", Reference::Peer("BullMQ")).target(AtLeast(0.9)),
+    row("jobs_etcd_groups_rps", "Jobs in 1,000 groups, etcd", NO_GROUPS).target(AtLeast(0.6)),
+    row("jobs_embedded_groups_rps", "Jobs in 1,000 groups, embedded", NO_GROUPS).target(AtLeast(0.7)),
+    row("group_backlog_etcd_rps", "One group with 50,000 waiting jobs, etcd", Reference::None),
+    row("steps_embedded_rps", "Workflow steps, embedded: throughput", RESTATE).target(AtLeast(0.65)),
+    row("steps_etcd_cpu_us", "Workflow steps, etcd: server CPU time", RESTATE).target(AtMost(0.8)),
+    row("waiting_timer_late_ms", "Latest timer among 100,000 workflows", Reference::None).target(AtMost(1000.0)),
+];
+
+const fn row(name: &'static str, title: &'static str, reference: Reference) -> Headline {
+    Headline {
+        name,
+        title,
+        reference,
+        target: None,
+        pgo_target: None,
+    }
+}
+
+impl Headline {
+    pub(super) fn find(name: &str) -> Option<&'static Self> {
+        HEADLINES.iter().find(|headline| headline.name == name)
+    }
+
+    /// The target for the measured build.
+    pub(super) fn target_for(&self, is_pgo: bool) -> Option<Target> {
+        self.pgo_target.filter(|_| is_pgo).or(self.target)
+    }
+
+    const fn target(mut self, target: Target) -> Self {
+        self.target = Some(target);
+        self
+    }
+
+    const fn pgo_target(mut self, target: Target) -> Self {
+        self.pgo_target = Some(target);
+        self
+    }
+}

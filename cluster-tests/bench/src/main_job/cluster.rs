@@ -1,0 +1,153 @@
+//! Three nodes with HTTPS and authentication, and one container on the first of them.
+
+use std::net::SocketAddr;
+
+use anyhow::{Context, anyhow, ensure};
+use cluster_tests::node::{Node, NodeOptions};
+use cluster_tests::sandbox::Sandbox;
+use cluster_tests::wait::eventually;
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::caller::{Expected, Transport};
+use crate::cell::CallPath;
+use crate::cores::Cores;
+use crate::function::{ADDRESS_REQUEST, ANSWER};
+use crate::load::{self, Subject};
+use crate::nginx::Certificate;
+use crate::nodes::{self, FUNCTION, READY_WITHIN, SLOTS};
+use crate::payload::Payload;
+use crate::stream::Tls;
+use crate::turns::Side;
+use crate::{site, users};
+
+/// The headers of each response: the first node ran the call, in an instance that was already running.
+const HEADERS: &[(&str, &str)] = &[("x-hearth-node", "n1"), ("x-hearth-start", "warm")];
+
+/// The nodes, which stop when this is dropped.
+#[derive(Debug)]
+pub(super) struct Cluster {
+    /// The measured call.
+    pub(super) subject: Subject,
+    pub(super) certificate: Certificate,
+    /// The address of the container.
+    pub(super) container: SocketAddr,
+    /// The ids of each node's instances at the start.
+    instances: Vec<Vec<String>>,
+    sandbox: Sandbox,
+    _dir: TempDir,
+}
+
+impl Cluster {
+    /// Starts the nodes and the container, and checks that every node requires the token. Needs [`site::import_image`] first.
+    pub(super) async fn start(cores: &Cores) -> anyhow::Result<Self> {
+        let dir = tempfile::tempdir()?;
+        let certificate = Certificate::write(dir.path())?;
+        let sandbox = Box::pin(start_nodes(&certificate)).await;
+        let record = site::container_record(cores)?.concurrency(SLOTS);
+        sandbox.register(&record.on_nodes_with("home", "yes")).await;
+
+        let tls = Tls::new("localhost", Transport::Http1)?;
+        let nodes = sandbox.nodes();
+        let mut subject = Subject {
+            authorization: Some(users::create_member(&sandbox, Some(&tls)).await?),
+            tls: Some(tls),
+            other_addresses: nodes[1..].iter().map(Node::functions_address).collect(),
+            ..nodes::invocation(&nodes[0], Payload::Small)
+        };
+        let mut addresses = Vec::new();
+        for node in &nodes {
+            addresses.push(check_entry(&subject, node).await?);
+        }
+        addresses.dedup();
+        ensure!(addresses.len() == 1, "several containers: {addresses:?}");
+        sandbox.wait_warm(FUNCTION, &nodes[0]).await;
+
+        let (_, body) = load::once(&subject).await?;
+        let response: Value = serde_json::from_slice(&body)?;
+        ensure!(
+            response["result"] == serde_json::from_slice::<Value>(ANSWER)?,
+            "unexpected response {response}"
+        );
+        subject.expected = Expected::Exact {
+            body,
+            headers: HEADERS,
+        };
+        Ok(Self {
+            subject,
+            certificate,
+            container: addresses[0],
+            instances: instances(&nodes).await?,
+            sandbox,
+            _dir: dir,
+        })
+    }
+
+    pub(super) fn nodes(&self) -> Vec<Node> {
+        self.sandbox.nodes()
+    }
+
+    pub(super) fn side(&self) -> Side {
+        Side::of_nodes(self.subject.clone(), &self.nodes())
+    }
+
+    /// Checks that the first node still runs the same container, and that no node has started another.
+    pub(super) async fn check_container(&self) -> anyhow::Result<()> {
+        let now = instances(&self.nodes()).await?;
+        ensure!(
+            now == self.instances && now.iter().map(Vec::len).eq([1, 0, 0]),
+            "expected one container that stays on the first node, but the instances were {:?} and are {now:?}",
+            self.instances
+        );
+        Ok(())
+    }
+}
+
+async fn start_nodes(certificate: &Certificate) -> Sandbox {
+    let home = NodeOptions {
+        env: vec![("HEARTH_NODE__LABELS__HOME".to_owned(), "yes".to_owned())],
+        ..NodeOptions::default()
+    };
+    let chain = certificate.chain.to_string_lossy();
+    let key = certificate.key.to_string_lossy();
+    let builder = site::with_containers(nodes::builder(&[CallPath::Forward]))
+        .auth_required()
+        // Three saturated nodes share one core, so each can stall for longer than its peers tolerate by default.
+        .env("HEARTH_CLUSTER__PHI_THRESHOLD", "20")
+        .env("HEARTH_CLUSTER__PROBE_INTERVAL", "10s")
+        .env("HEARTH_TLS__FUNCTIONS__CERT_FILE", &chain)
+        .env("HEARTH_TLS__FUNCTIONS__KEY_FILE", &key);
+    builder.node(home).nodes(2).start().await
+}
+
+/// Checks that a node runs calls with the token and rejects those without. Returns the address of the container that responded.
+async fn check_entry(subject: &Subject, node: &Node) -> anyhow::Result<SocketAddr> {
+    let body = format!(r#"{{"function_name":"{FUNCTION}","payload":{ADDRESS_REQUEST}}}"#);
+    let mut probe = Subject {
+        address: node.functions_address(),
+        body: body.into(),
+        ..subject.clone()
+    };
+    // The node may not know the member yet, and the first call is cold.
+    let address = eventually("the container responds", READY_WITHIN, || async {
+        let (head, body) = load::once(&probe).await?;
+        ensure!(head.status == 200, "{head:?} {body:?}");
+        let response: Value = serde_json::from_slice(&body)?;
+        let address = response["result"].as_str().context("read the address")?;
+        Ok(address.parse::<SocketAddr>()?)
+    })
+    .await;
+    probe.authorization = None;
+    let (head, _) = load::once(&probe).await?;
+    let name = node.name();
+    ensure!(head.status == 401, "{name} needs no token: {head:?}");
+    Ok(address)
+}
+
+async fn instances(nodes: &[Node]) -> anyhow::Result<Vec<Vec<String>>> {
+    let mut instances = Vec::new();
+    for node in nodes {
+        instances.push(node.instance_ids().await.map_err(|error| anyhow!(error))?);
+    }
+    Ok(instances)
+}

@@ -1,11 +1,12 @@
 //! Three nodes with HTTPS and authentication, and one container on the first of them.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 use cluster_tests::node::{Node, NodeOptions};
 use cluster_tests::sandbox::Sandbox;
-use cluster_tests::wait::eventually;
+use cluster_tests::wait::{eventually, outage};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -19,10 +20,13 @@ use crate::nodes::{self, FUNCTION, READY_WITHIN, SLOTS};
 use crate::payload::Payload;
 use crate::stream::Tls;
 use crate::turns::Side;
-use crate::{site, users};
+use crate::{processor_time, site, users};
 
 /// The headers of each response: the first node ran the call, in an instance that was already running.
 const HEADERS: &[(&str, &str)] = &[("x-hearth-node", "n1"), ("x-hearth-start", "warm")];
+
+/// The nodes count as idle if they use less than a third of a core for this long.
+const IDLE_TIME: Duration = Duration::from_millis(300);
 
 /// The nodes, which stop when this is dropped.
 #[derive(Debug)]
@@ -61,7 +65,10 @@ impl Cluster {
         }
         addresses.dedup();
         ensure!(addresses.len() == 1, "several containers: {addresses:?}");
-        sandbox.wait_warm(FUNCTION, &nodes[0]).await;
+        eventually("the nodes are settled", READY_WITHIN, || {
+            check_settled(&nodes)
+        })
+        .await;
 
         let (_, body) = load::once(&subject).await?;
         let response: Value = serde_json::from_slice(&body)?;
@@ -142,6 +149,23 @@ async fn check_entry(subject: &Subject, node: &Node) -> anyhow::Result<SocketAdd
     let name = node.name();
     ensure!(head.status == 401, "{name} needs no token: {head:?}");
     Ok(address)
+}
+
+/// Checks that the peers know of the container, and that work from its start, such as storing its image, has ended.
+async fn check_settled(nodes: &[Node]) -> anyhow::Result<()> {
+    for peer in &nodes[1..] {
+        let route = peer.route(FUNCTION).await.map_err(|error| anyhow!(error))?;
+        ensure!(route.choice == "peer", "{}: {route:?}", peer.name());
+    }
+    let used = || -> anyhow::Result<Duration> {
+        let ids = nodes.iter().map(Node::process_id);
+        ids.map(processor_time::with_ended_threads).sum()
+    };
+    let before = used()?;
+    outage(IDLE_TIME).await;
+    let busy = used()?.saturating_sub(before);
+    ensure!(busy < IDLE_TIME / 3, "the nodes used {busy:?} of CPU time");
+    Ok(())
 }
 
 async fn instances(nodes: &[Node]) -> anyhow::Result<Vec<Vec<String>>> {

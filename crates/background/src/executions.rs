@@ -152,6 +152,10 @@ struct Record {
     /// The name of the workflow that this job becomes once its group admits it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     workflow_name: Option<String>,
+    /// The attempts that the job had made when it last moved from a queue to its group. They do not show that its
+    /// current delivery exists.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    attempts_before_turn: Option<u32>,
     /// Whether the record was read from `delayed/`. The first update moves it to `executions/`.
     #[serde(skip)]
     is_delayed: bool,

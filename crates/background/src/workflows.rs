@@ -118,7 +118,16 @@ pub(crate) async fn start(
             member: member.map(EventMember::key),
         },
     };
-    let head = match workflows.start(request, start).await {
+    let started = match member.filter(|member| !member.has_workflow()) {
+        // One commit stores the workflow and hands over the membership, so a cancelled event starts no workflow.
+        Some(member) => {
+            let id = ExecutionId::at(support::clock::now());
+            let started = workflows.start_with(id, request, start, member.handover(id));
+            started.await.inspect(|_| member.note_handed_over())
+        }
+        None => workflows.start(request, start).await,
+    };
+    let head = match started {
         Ok(head) => head,
         // The time of an event can differ between its copies.
         Err(Error::NameTaken { id, .. }) => workflows.head(&request.space, id).await?,
@@ -126,9 +135,13 @@ pub(crate) async fn start(
     };
     let id = head.id;
     // Otherwise an earlier copy of the event has started the workflow.
-    if let Some(member) = member.filter(|member| head.notify().member == Some(member.key())) {
+    let is_own = |member: &&EventMember<'_>| head.notify().member == Some(member.key());
+    if let Some(member) = member
+        .filter(is_own)
+        .filter(|member| !member.is_handed_over())
+    {
         member.hand_over(id).await?;
-        // The event may have been cancelled while its workflow was being stored.
+        // An earlier version stores the workflow first, and the event may have been cancelled since.
         let is_member = emitter.jobs().groups().has_member(&member.key()).await;
         if is_member.is_ok_and(|is_member| !is_member) {
             Box::pin(emitter.stop_workflow(&request.space, id)).await?;

@@ -377,6 +377,7 @@ impl Executions {
             parked_bytes: None,
             member: None,
             workflow_name: None,
+            attempts_before_turn: None,
             is_delayed: false,
             stored: Bytes::new(),
         };

@@ -65,7 +65,7 @@ pub(crate) async fn convert(
     };
     match jobs
         .workflows()?
-        .replace_job(id, request, start, removal)
+        .start_with(id, request, start, removal)
         .await
     {
         Ok(_) => Ok(Completion::Delivered),

@@ -160,7 +160,8 @@ impl GroupedJobs for JobContext {
             .executions()
             .change(space, id, Duration::ZERO, |record| {
                 let last = record.execution.attempts.last();
-                let is_idle = last.is_none_or(|last| last.started_at_ms < idle_since_ms);
+                let is_idle = last.is_none_or(|last| last.started_at_ms < idle_since_ms)
+                    || record.attempts_before_turn == Some(record.execution.attempts_made);
                 (is_idle && !record.execution.status.is_end()).then(|| {
                     record.fencing_token += 1;
                     Vec::new()

@@ -140,6 +140,7 @@ impl Executions {
         let key = execution_key(&delivery.space, id);
         let unchanged = (key.clone(), Precondition::At(revision));
         record.fencing_token += 1;
+        record.attempts_before_turn = Some(record.execution.attempts_made);
         if let Some(member) = &record.member {
             let transaction = Transaction {
                 preconditions: vec![unchanged],

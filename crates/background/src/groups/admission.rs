@@ -206,14 +206,35 @@ impl EventMember<'_> {
 
     /// Transfers the membership to the workflow that the event started. The workflow leaves the group when it finishes.
     pub(crate) async fn hand_over(&self, workflow: ExecutionId) -> Result<(), Failure> {
-        self.is_handed_over.store(true, Ordering::Relaxed);
+        self.note_handed_over();
+        // A conflict is harmless: either the workflow has finished, or another delivery will find it.
+        let written = unless_conflict(self.groups.commits.commit(self.handover(workflow)).await);
+        written.map(drop).map_err(|error| refusal(&error))
+    }
+
+    /// The transaction of [`EventMember::hand_over`]. Call [`EventMember::note_handed_over`] once it is committed.
+    pub(crate) fn handover(&self, workflow: ExecutionId) -> Transaction {
         let linked = MemberRecord {
             execution: Some(workflow),
             ..self.record.clone()
         };
-        // A conflict is harmless: either the workflow has finished, or another delivery will find it.
-        let written = unless_conflict(self.groups.replace(&linked, self.revision()).await);
-        written.map(drop).map_err(|error| refusal(&error))
+        Transaction {
+            preconditions: vec![(self.key(), Precondition::At(self.revision()))],
+            writes: vec![linked.put()],
+        }
+    }
+
+    pub(crate) fn note_handed_over(&self) {
+        self.is_handed_over.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_handed_over(&self) -> bool {
+        self.is_handed_over.load(Ordering::Relaxed)
+    }
+
+    /// Whether an earlier attempt has handed over the membership.
+    pub(crate) fn has_workflow(&self) -> bool {
+        self.record.execution.is_some()
     }
 
     /// Leaves the group after a success, unless a workflow has taken over the membership.
@@ -224,7 +245,7 @@ impl EventMember<'_> {
     pub(crate) async fn succeed(&self, retry_for: Duration) -> Result<(), Failure> {
         let until = Instant::now() + retry_for;
         let mut backoff = OUTAGE_BACKOFF;
-        if self.is_handed_over.load(Ordering::Relaxed) {
+        if self.is_handed_over() {
             return Ok(());
         }
         loop {

@@ -67,16 +67,16 @@ impl Workflows {
         self.start_for(None, request, start).await
     }
 
-    /// Starts the execution that replaces a job and takes its id. `removal` removes the job, in the same commit.
+    /// Starts an execution with this ID, and commits `transaction` together with it.
     ///
     /// # Errors
-    /// As [`Workflows::start`]; [`StoreError::Precondition`] if the job has changed.
-    pub async fn replace_job(
+    /// As [`Workflows::start`]; [`StoreError::Precondition`] if a precondition of the transaction fails.
+    pub async fn start_with(
         &self,
         id: ExecutionId,
         request: &Request,
         start: StartOptions,
-        removal: Transaction,
+        transaction: Transaction,
     ) -> Result<Head, Error> {
         let name = start.name.clone();
         let mut new = self.new_execution(None, request, start)?;
@@ -87,7 +87,7 @@ impl Workflows {
         }
         new.target.id = id;
         self.usage.admit_start(&request.space)?;
-        let created = self.create_with(self.new_state(new), removal).await;
+        let created = self.create_with(self.new_state(new), transaction).await;
         if let (Some(name), Err(Error::Store(StoreError::Precondition { .. }))) = (name, &created) {
             let owner = self.id_of_name(&request.space, &request.function_id, &name);
             if let Some(id) = owner.await?.filter(|owner| *owner != id) {

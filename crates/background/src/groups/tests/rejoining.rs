@@ -176,3 +176,21 @@ async fn backlog_of_a_deleted_function_fails_without_retries() {
     cluster.store.put(&key, Bytes::new(), None).await.unwrap();
     assert!(!deliver(node, &released[0]).await.unwrap_err().is_last);
 }
+
+#[tokio::test(start_paused = true)]
+async fn attempt_before_an_adoption_does_not_hide_a_lost_delivery() {
+    let cluster = Cluster::new(1);
+    cluster.set_limit(None);
+    let node = &cluster.nodes[0];
+    let id = send(node, "a", '1').await;
+    let interrupted = release(node).await.remove(0);
+    let space = Space::default_space();
+    node.executions().begin(&space, id, 1).await.unwrap();
+    cluster.set_limit(Some(1));
+    assert_eq!(deliver(node, &interrupted).await, Ok(Completion::Void));
+    let lost = release(node).await;
+    assert_eq!(lost.len(), 1);
+    fire(node, 2 * LEASE_MS + CHECK_AFTER_MS).await;
+    cluster.work().await;
+    assert_eq!(cluster.runs(), "1");
+}

@@ -1,8 +1,11 @@
 //! Workflows that join their groups after they were created.
 
+use protocol::Subscription;
 use protocol::workflow::Resume;
 
 use super::*;
+use crate::emit::Emission;
+use crate::groups::GroupAdmission;
 
 impl Shop {
     async fn set_limit(&self) {
@@ -143,4 +146,60 @@ async fn workflow_that_waits_for_its_group_is_found_by_name_and_cancelled_with_i
     let cancelling = shop.emitter.cancel_groups(&space, &everything);
     assert_eq!(Box::pin(cancelling).await.unwrap().executions.len(), 3);
     assert!(shop.drain(&ids).await.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn event_that_is_cancelled_after_its_admission_starts_no_workflow() {
+    let shop = Box::pin(Shop::start(true)).await;
+    shop.set_limit().await;
+    let subscription = Subscription::parse("default", br#"{"event":"a","functionId":"order"}"#);
+    shop.records
+        .catalog
+        .create(subscription.unwrap())
+        .await
+        .unwrap();
+    let mut event = Event::of_json("a", "/", &17, 0);
+    let extensions = &mut event.attributes.extensions;
+    extensions.insert(PARTITION_KEY.to_owned(), "ada".to_owned());
+    let emissions = [Emission {
+        event: &event,
+        typed: Vec::new(),
+        is_custom: true,
+        is_unreadable: false,
+    }];
+    shop.emitter.emit(&emissions, None, "/").await.unwrap();
+    let paused = watch::channel(false).1;
+    let dispatcher = shop.emitter.jobs().group_dispatcher();
+    tokio::select! {
+        () = dispatcher.run(&paused) => unreachable!(),
+        () = until("the event is released", || shop.queue.stats().waiting > 0) => {}
+    }
+    let leased = shop.queue.lease(Permits { free: 1, total: 1 }).await;
+    let leased = leased.unwrap().remove(0);
+    let groups = shop.emitter.jobs().groups();
+    let GroupAdmission::Admitted(member) = groups.admit(&leased).await.unwrap() else {
+        panic!("it is the first of its group");
+    };
+    groups.leave(&member.key()).await.unwrap();
+    let request = Request {
+        id: InvocationId::random(),
+        space: Space::default_space(),
+        function_id: leased.delivery.function_id.clone(),
+        version: None,
+        payload: "17".into(),
+        content_type: "application/json".to_owned(),
+        call: None,
+        trace: TraceContext::default(),
+        begun: None,
+        is_from_release: false,
+    };
+    let started = start(
+        &shop.emitter,
+        &leased.delivery,
+        &event,
+        &request,
+        Some(&member),
+    );
+    assert!(Box::pin(started).await.is_err());
+    assert!(shop.heads().await.is_empty());
 }

@@ -9,6 +9,7 @@ use protocol::event::cloudevents::PARTITION_KEY;
 use protocol::execution::Status;
 use protocol::time::unix_ms;
 use protocol::{Component, Effect, ErrorCode, Event, ExecutionId, Failure, FunctionId, Space};
+use queue::{Delivery, Origin};
 use tokio::time::Instant;
 use workflows::ErrorObject;
 
@@ -298,18 +299,20 @@ impl Emitter {
         let mut reread = None;
         retry_on_conflict!("a member of a group", {
             let member = reread.as_ref().unwrap_or(listed);
-            if let Some(id) = member.execution() {
+            let parked = match member.execution() {
+                Some(_) => None,
+                None => groups.delivery_of(member).await?,
+            };
+            let held = parked.as_ref().and_then(held_workflow);
+            if let Some(id) = member.execution().or(held) {
                 if request.events_only || Some(unix_ms(id.created_at())) < request.since_ms {
                     return Ok(Cancelled::Nothing);
                 }
                 let cancelling = self.cancel_execution(member.space(), id, request.keep_running);
                 return Box::pin(cancelling).await;
             }
-            if request.since_ms.is_some() {
-                let parked = groups.delivery_of(member).await?;
-                if parked.map(|parked| unix_ms(parked.accepted_at)) < request.since_ms {
-                    return Ok(Cancelled::Nothing);
-                }
+            if parked.map(|parked| unix_ms(parked.accepted_at)) < request.since_ms {
+                return Ok(Cancelled::Nothing);
             }
             if self.remove_event(member).await? {
                 return Ok(Cancelled::Event);
@@ -380,6 +383,14 @@ fn batches(members: &[StoredMember]) -> std::slice::Chunks<'_, StoredMember> {
     let largest = members.iter().map(StoredMember::bytes).max();
     let len = BATCH_BYTES_MAX / largest.unwrap_or_default().max(1);
     members.chunks(len.clamp(1, BATCH_LEN_MAX))
+}
+
+/// The workflow that waits for this delivery to continue. Its member names no execution until then.
+fn held_workflow(parked: &Delivery) -> Option<ExecutionId> {
+    match parked.origin {
+        Origin::Workflow(id) => Some(id),
+        Origin::Subscription(_) | Origin::Execution(_) | Origin::End(_) => None,
+    }
 }
 
 fn group_name(event: &Event) -> String {

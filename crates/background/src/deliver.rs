@@ -188,7 +188,9 @@ impl DeliveryInvoker {
         match delivery.origin {
             Origin::Execution(id) => {
                 let executions = emitter.executions();
-                executions.check_not_deleted(&delivery.space, &delivery.function_id, id)?;
+                executions
+                    .check_not_deleted(&delivery.space, &delivery.function_id, id)
+                    .await?;
                 let function = self.callee(delivery)?.current;
                 if let Some(limit) = function.concurrent_per_group() {
                     let deferring = emitter.executions().defer_to_group(delivery, id, limit);

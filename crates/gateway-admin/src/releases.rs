@@ -20,6 +20,9 @@ use self::verify::NodeVerifier;
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3);
 
+/// How long a change waits for the size of a backlog, which only words a warning.
+const COUNT_TIME_MAX: Duration = Duration::from_secs(2);
+
 /// The number of sweeps between checks of retained functions.
 const RETAINED_EVERY: u32 = 10;
 
@@ -81,10 +84,11 @@ pub(crate) async fn lifted_limit_warning(
     space: &Space,
     id: &FunctionId,
 ) -> Option<String> {
-    let waiting = match shared.emitter.group_backlog(space, id).await {
-        Ok(0) => return None,
-        Ok(count) => count.to_string(),
-        Err(_) => "could not be counted".to_owned(),
+    let counting = shared.emitter.group_backlog(space, id);
+    let waiting = match tokio::time::timeout(COUNT_TIME_MAX, counting).await {
+        Ok(Ok(0)) => return None,
+        Ok(Ok(count)) => count.to_string(),
+        Ok(Err(_)) | Err(_) => "could not be counted".to_owned(),
     };
     Some(format!(
         "this change lifts delivery.concurrentPerGroup of function {id}, so the work that waits in its groups ({waiting}) will run concurrently and out of order"

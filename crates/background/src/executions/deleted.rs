@@ -16,26 +16,40 @@ use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;
 
 use super::{EXECUTIONS, Error, Executions, PAGE, Record, delayed, now_ms, parse};
+use crate::groups::requeue;
 use crate::mirror::Mirror;
 use crate::parked::{DELAYED_AREA, Parked};
 
 /// The time between two searches for the jobs of a deleted function.
 const SEARCH_INTERVAL_MS: u64 = 60_000;
 
-/// The times at which functions were deleted, for those that may have unfinished jobs.
+/// The times at which functions were deleted, for those that may have unfinished jobs. `None` until they are first read.
 #[derive(Debug, Default)]
-pub(super) struct DeletionTimes(RwLock<HashMap<Space, HashMap<FunctionId, u64>>>);
+pub(super) struct DeletionTimes(RwLock<Option<TimesBySpace>>);
+
+type TimesBySpace = HashMap<Space, HashMap<FunctionId, u64>>;
 
 impl Executions {
     /// Fails permanently for a job that was accepted before its function was deleted.
-    pub(crate) fn check_not_deleted(
+    pub(crate) async fn check_not_deleted(
         &self,
         space: &Space,
         function_id: &FunctionId,
         id: ExecutionId,
     ) -> Result<(), Failure> {
+        // After a restart, the queue can deliver before the watch has started.
+        if self.deletions.0.read().is_none() {
+            let listing = self.store.list(DeletedFunction::PREFIX).await;
+            let listing = listing.map_err(|error| requeue(&Error::from(error)))?;
+            let records = listing.entries.iter().map(Entry::decode);
+            let records: Vec<DeletedFunction> = records.filter_map(Result::ok).collect();
+            let mut times = self.deletions.0.write();
+            times.get_or_insert_with(|| times_by_space(&records));
+        }
         let times = self.deletions.0.read();
-        let deleted_at_ms = times.get(space).and_then(|times| times.get(function_id));
+        let deleted_at_ms = times
+            .as_ref()
+            .and_then(|times| times.get(space)?.get(function_id));
         if deleted_at_ms.is_some_and(|at_ms| unix_ms(id.created_at()) < *at_ms) {
             return Err(failure(function_id));
         }
@@ -52,12 +66,8 @@ impl Executions {
         let mut mirror =
             Mirror::<DeletedFunction>::start(&self.store, DeletedFunction::PREFIX).await;
         loop {
-            let mut times = HashMap::<_, HashMap<_, _>>::new();
-            for (_, deleted) in mirror.records() {
-                let of_space = times.entry(deleted.space.clone()).or_default();
-                of_space.insert(deleted.function_id.clone(), deleted.at_ms);
-            }
-            *self.deletions.0.write() = times;
+            let times = times_by_space(mirror.records().map(|(_, deleted)| deleted));
+            *self.deletions.0.write() = Some(times);
             mirror.refresh().await;
         }
     }
@@ -179,6 +189,15 @@ impl Executions {
         self.give_up(space, id, token, &failure, false).await?;
         Ok(())
     }
+}
+
+fn times_by_space<'a>(records: impl IntoIterator<Item = &'a DeletedFunction>) -> TimesBySpace {
+    let mut times = TimesBySpace::new();
+    for deleted in records {
+        let of_space = times.entry(deleted.space.clone()).or_default();
+        of_space.insert(deleted.function_id.clone(), deleted.at_ms);
+    }
+    times
 }
 
 fn failure(function_id: &FunctionId) -> Failure {

@@ -212,11 +212,10 @@ impl Groups {
         }
         let prefix = group.prefix();
         let head_key = group.key(HEAD);
-        let first = self
-            .store
-            .list_page(&prefix, Some(&head_key), limit)
-            .await?;
-        Ok(first.len() < limit || first.last().is_some_and(|last| member.key() <= last.key))
+        let key = member.key();
+        let range = (Some(head_key.as_str()), key.as_str());
+        let ahead = self.store.list_range(&prefix, range, limit).await?;
+        Ok(ahead.len() < limit)
     }
 
     /// Makes a released member wait again, with a new fencing token. The transaction must fail if the member has changed.
@@ -274,6 +273,9 @@ impl Groups {
                 } else {
                     Write::Put(head_key.clone(), to_json(&released))
                 });
+            }
+            if attempt.writes.is_empty() {
+                return Ok(());
             }
             match self.commits.commit(attempt).await {
                 Ok(_) => return Ok(()),

@@ -4,6 +4,7 @@
 //! it, it lifts the hold and hands the membership to the workflow.
 
 use bytes::Bytes;
+use config::store::Transaction;
 use protocol::workflow::Resume;
 use protocol::{ExecutionId, Failure, Space};
 use queue::{Delivery, DeliveryId, LeasedDelivery, Origin, Priority};
@@ -84,7 +85,13 @@ pub(super) async fn adopt(
     let (membership, wakeup) = prepared.map_err(|error| requeue(error.postpone_if_full()))?;
     let is_held = workflows.hold_unstarted(space, id, membership).await;
     let is_held = is_held.map_err(requeue)?;
-    emitter.jobs().groups().wake(wakeup);
+    let groups = emitter.jobs().groups();
+    if is_held {
+        // The member may be ahead of those that other nodes have cached.
+        let rewriting = groups.commit_with_head(&group, Transaction::default(), None);
+        rewriting.await.map_err(requeue)?;
+    }
+    groups.wake(wakeup);
     Ok(is_held)
 }
 

@@ -266,11 +266,47 @@ async fn job_in_a_backlog_takes_three_commits_and_shares_a_scan() {
         node.send(1..201).await;
         assert_eq!(node.take_cost(), cost(200, 3 * 200, 2 * 200, 0));
         node.work(200).await;
-        assert_eq!(node.take_cost(), cost(2 * 200, 8 * 200, 200 + 5, 5));
+        // The node's first job also reads which functions were deleted.
+        assert_eq!(node.take_cost(), cost(2 * 200, 8 * 200, 1 + 200 + 5, 5));
         node.work(9).await;
         assert_eq!(cluster.runs(), Vec::from_iter(0..201));
         assert_eq!(cluster.leftovers().await, [""; 0]);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn adopted_backlog_is_not_scanned_for_each_job() {
+    let cluster = Cluster::new(1, Location::Store);
+    let node = &cluster.nodes[0];
+    let body = br#"{"type":"http","provider":{"url":"http://a.example/"}}"#;
+    let unlimited = Function::parse("default", Some("f"), body).unwrap();
+    *cluster.functions.registry.lock() = Arc::new(catalog::testing::registry([unlimited], []));
+    node.send(0..100).await;
+    cluster.register(1, None);
+    for leased in node.lease(100).await {
+        node.run(&leased).await;
+    }
+    assert_eq!(cluster.runs().len(), 0);
+    node.take_cost();
+    node.work(200).await;
+    assert_eq!(cluster.runs(), Vec::from_iter(0..100));
+    let scans = node.take_cost().scans;
+    assert!(scans <= 25, "{scans} scans");
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_job_after_a_restart_learns_that_its_function_was_deleted() {
+    let cluster = Cluster::new(1, Location::Store);
+    let node = &cluster.nodes[0];
+    node.send(0..1).await;
+    let at_ms = now_ms() + 1_000;
+    let record = json!({"space": "default", "functionId": "f", "atMs": at_ms, "searchedAtMs": 0});
+    let key = format!("{}default/f", catalog::DeletedFunction::PREFIX);
+    let stored = cluster.records.put(&key, record.to_string().into(), None);
+    stored.await.unwrap();
+    let failure = node.attempt(&node.lease(1).await[0], false).await;
+    assert_eq!(failure.unwrap_err().code, ErrorCode::FunctionNotFound);
+    assert_eq!(cluster.runs().len(), 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -98,6 +98,38 @@ async fn resumed_workflows_join_their_group_at_the_end() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn bulk_cancellation_does_not_take_resumed_workflows_for_events() {
+    let space = Space::default_space();
+    for events_only in [true, false] {
+        let shop = Box::pin(Shop::start(true)).await;
+        shop.set_limit().await;
+        let ids = shop.submit_three().await;
+        shop.drain(&ids).await;
+        *shop.node.status.lock() = "SUCCEEDED";
+        for id in ids {
+            shop.resume(id, false).await.unwrap();
+        }
+        let request = protocol::api::CancelGroups {
+            events_only,
+            ..protocol::api::CancelGroups::default()
+        };
+        let cancelling = shop.emitter.cancel_groups(&space, &request);
+        assert_eq!(Box::pin(cancelling).await.unwrap().events, 0);
+        shop.drain(&ids).await;
+        let expected = if events_only {
+            Status::Succeeded
+        } else {
+            Status::Stopped
+        };
+        let heads = shop.heads().await;
+        assert_eq!(
+            Vec::from_iter(heads.iter().map(|head| head.status)),
+            [expected; 3]
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn rejected_trial_frees_the_group() {
     let shop = Box::pin(Shop::start(true)).await;
     shop.set_limit().await;

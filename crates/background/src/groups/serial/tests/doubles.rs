@@ -95,6 +95,16 @@ impl Store for Connection {
         records.list_page(prefix, after, max).await
     }
 
+    async fn list_range(
+        &self,
+        prefix: &str,
+        range: (Option<&str>, &str),
+        max: usize,
+    ) -> Result<Vec<Entry>, StoreError> {
+        let records = self.reach(|cost| cost.reads += 1)?;
+        records.list_range(prefix, range, max).await
+    }
+
     async fn count(&self, prefix: &str) -> Result<usize, StoreError> {
         self.reach(|_| {})?.count(prefix).await
     }

@@ -283,9 +283,7 @@ async fn adopted_backlog_is_not_scanned_for_each_job() {
     *cluster.functions.registry.lock() = Arc::new(catalog::testing::registry([unlimited], []));
     node.send(0..100).await;
     cluster.register(1, None);
-    for leased in node.lease(100).await {
-        node.run(&leased).await;
-    }
+    node.work(100).await;
     assert_eq!(cluster.runs().len(), 0);
     node.take_cost();
     node.work(200).await;

@@ -1,4 +1,4 @@
-//! Counts, lists and cancels the work in groups, for operators. See ADR 0106.
+//! Counts, lists, retries and cancels the work in groups, for operators. See ADR 0106.
 
 use std::time::Duration;
 
@@ -171,22 +171,32 @@ impl Emitter {
         space: &Space,
         id: &str,
     ) -> Result<GroupedEvent, Error> {
-        let missing = || {
-            let why = format!("no group in space {space} has an event with the ID {id:?}");
-            rejection(ErrorCode::NotFound, why)
-        };
         retry_on_conflict!("an event in a group", {
-            let member = self.jobs().groups().member(space, id).await?;
-            let member = member.ok_or_else(missing)?;
-            if let Some(execution) = member.execution() {
-                let why = format!("{id} is now execution {execution}: cancel that instead");
-                return Err(rejection(ErrorCode::Conflict, why));
-            }
-            let event = self.read_event(&member).await?.ok_or_else(missing)?;
+            let (member, event) = self.find_event(space, id).await?;
             if self.remove_event(&member).await? {
                 return Ok(event);
             }
         })
+    }
+
+    /// Ends the backoff of an event, which keeps its place in its group.
+    ///
+    /// # Errors
+    /// Like [`Emitter::cancel_grouped_event`], and if the event has made no attempt yet.
+    pub async fn retry_grouped_event(
+        &self,
+        space: &Space,
+        id: &str,
+    ) -> Result<GroupedEvent, Error> {
+        let (member, event) = self.find_event(space, id).await?;
+        let has_started = member.started_at_ms().is_some();
+        let Some(delivery) = member.delivery_id().filter(|_| has_started) else {
+            let why = format!("event {id} is not in backoff: it is still waiting for its turn");
+            return Err(rejection(ErrorCode::Conflict, why));
+        };
+        let executions = self.executions();
+        executions.end_event_backoff(&member, delivery).await?;
+        Ok(event)
     }
 
     /// Cancels the selected jobs, events and workflows that were in a group when the first request arrived. The groups
@@ -265,6 +275,25 @@ impl Emitter {
                 .map(|event| group_name(&event)),
         };
         Ok((since_ms, group))
+    }
+
+    async fn find_event(
+        &self,
+        space: &Space,
+        id: &str,
+    ) -> Result<(StoredMember, GroupedEvent), Error> {
+        let missing = || {
+            let why = format!("no group in space {space} has an event with the ID {id:?}");
+            rejection(ErrorCode::NotFound, why)
+        };
+        let member = self.jobs().groups().member(space, id).await?;
+        let member = member.ok_or_else(missing)?;
+        if let Some(execution) = member.execution() {
+            let why = format!("{id} is now execution {execution}: use that ID instead");
+            return Err(rejection(ErrorCode::Conflict, why));
+        }
+        let event = self.read_event(&member).await?.ok_or_else(missing)?;
+        Ok((member, event))
     }
 
     /// Returns `None` if the event has left its group, or cannot be decoded.

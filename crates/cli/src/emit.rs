@@ -46,7 +46,7 @@ pub struct EmitArgs {
     data_file: Option<PathBuf>,
 
     /// Group key, such as a customer ID; sets the event's `partitionkey`
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = crate::execution::group)]
     group: Option<String>,
 }
 

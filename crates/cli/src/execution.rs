@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, Subcommand};
-use protocol::execution::{Status, check_group};
+use protocol::execution::Status;
 use protocol::{Execution, ExecutionId, FunctionId, api};
 use reqwest::{Method, StatusCode};
 use serde::Deserialize;
@@ -62,7 +62,7 @@ pub enum ExecutionCommand {
     #[command(visible_alias = "stop", after_help = each::after_help(cancel::HELP))]
     Cancel(CancelArgs),
 
-    /// Run failed or expired jobs again as new executions, or run jobs in backoff now
+    /// Run failed or expired jobs again as new executions, or end the backoff of jobs and grouped events
     #[command(after_help = each::after_help(retry::HELP))]
     Retry(RetryArgs),
 
@@ -414,8 +414,12 @@ async fn all(api: &Api, options: &Options, args: &ListArgs) -> Result<Vec<Execut
     Ok(found)
 }
 
-fn group(text: &str) -> Result<String, String> {
-    check_group(text).map(|()| text.to_owned())
+/// Parses the name of a group. The `partitionkey` of an event may be longer than the group of a job.
+pub(crate) fn group(text: &str) -> Result<String, String> {
+    if text.is_empty() {
+        return Err("group is empty, expected a name such as customer-7".to_owned());
+    }
+    Ok(text.to_owned())
 }
 
 fn status(text: &str) -> Result<StatusFilter, String> {

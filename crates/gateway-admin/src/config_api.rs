@@ -186,6 +186,7 @@ pub(crate) fn executions() -> OpenApiRouter<Arc<GatewayState>> {
         .routes(routes!(executions::retry))
         .routes(routes!(groups::list_events))
         .routes(routes!(groups::cancel_event))
+        .routes(routes!(groups::retry_event))
         .routes(routes!(groups::cancel))
         .routes(routes!(workflows::resume))
         .routes(routes!(workflows::operations))

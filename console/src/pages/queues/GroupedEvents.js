@@ -29,6 +29,20 @@ export function GroupedEvents({ space, after }) {
     return 'Cancelled the event.';
   }
 
+  /** @param {string} id */
+  async function retry(id) {
+    await request('POST', spacePath(space, 'groups', 'events', id, 'retry'));
+    list.reload();
+    return 'The next attempt starts now.';
+  }
+
+  /** @param {Api['GroupedEvent']} row */
+  const retryButton = (row) => html`
+    <${DialogButton} label="Retry now" onSubmit=${() => retry(row.id)}>
+      <p>The event skips the wait before its next attempt, and keeps its place in its group.</p>
+    <//>
+  `;
+
   /** @type {Column<Api['GroupedEvent']>[]} */
   const columns = [
     { title: 'Function', cell: (row) => html`<${FunctionLink} space=${space} functionId=${row.functionId} />` },
@@ -40,6 +54,7 @@ export function GroupedEvents({ space, after }) {
     {
       title: 'Actions',
       cell: (row) => html`
+        ${row.startedAtMs && retryButton(row)}
         <${DialogButton} label="Cancel event" tone="danger" onSubmit=${() => cancel(row.id)}>
           <p>The event is not delivered to this function again, and the next one in its group may start.</p>
         <//>

@@ -356,6 +356,29 @@ async fn cancelled_event_in_backoff_leaves_its_queue_and_unblocks_its_group() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn retry_on_another_node_ends_one_backoff_of_an_event() {
+    let cluster = Cluster::start();
+    cluster.functions.is_failing.store(true, Ordering::SeqCst);
+    cluster.emit("a", 2).await;
+    cluster.work().await;
+    let events = cluster.events(&EventFilter::default(), 9).await;
+    let node = &cluster.nodes[1];
+    let retry = |index: usize| node.retry_grouped_event(&cluster.space, &events[index].id);
+    assert_eq!(retry(1).await.unwrap_err().code(), ErrorCode::Conflict);
+    for _ in 0..2 {
+        assert_eq!(retry(0).await.unwrap(), events[0]);
+    }
+    cluster.work().await;
+    assert_eq!(cluster.calls(), 2, "the next failure has its full backoff");
+
+    cluster.functions.is_failing.store(false, Ordering::SeqCst);
+    retry(0).await.unwrap();
+    cluster.work().await;
+    assert_eq!((cluster.calls(), cluster.queued()), (4, 0));
+    assert_eq!(cluster.store.count("execution-wakeups/").await.unwrap(), 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn cancelling_a_group_starts_none_of_it_and_spares_others() {
     let cluster = Cluster::start();
     let first = cluster.send("a").await;

@@ -1,19 +1,21 @@
-//! Records when a job's backoff ends, and ends it early on request.
+//! Records when a job's backoff ends, and ends the backoff of a job or a grouped event on request.
 //!
-//! The job's delivery waits in the queue of an unknown node. A request at `execution-wakeups/<id>/<attempts>` reaches
-//! all nodes, and the one that has the delivery makes it due. The delivery stays the same, so the job cannot run twice.
+//! The delivery waits in the queue of an unknown node. A request below `execution-wakeups/` reaches all nodes, and the
+//! one that has the delivery makes it due. The delivery stays the same, so the work cannot run twice.
 
 use std::time::Duration;
 
+use config::Revision;
 use config::store::{Error as StoreError, Transaction, Write};
 use futures_util::future::join_all;
 use protocol::execution::Status;
 use protocol::time::duration_ms;
 use protocol::{ExecutionId, Space};
-use queue::Queue;
+use queue::{DeliveryId, Queue};
 use serde::{Deserialize, Serialize};
 
 use super::{Error, Executions, PAGE, Record, delivery_id, now_ms};
+use crate::groups::StoredMember;
 use crate::mirror::Mirror;
 
 const WAKEUPS: &str = "execution-wakeups/";
@@ -25,12 +27,22 @@ const WAKEUP_AGE_MAX_MS: u64 = 600_000;
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct WakeupRequest {
-    space: Space,
-    id: ExecutionId,
-    #[serde(rename = "claim")]
-    fencing_token: u32,
-    attempts_made: u32,
+    delivery: String,
+    after: FailedAttempt,
     at_ms: u64,
+}
+
+/// Identifies an attempt, so that a late request does not shorten the backoff of a later one.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+enum FailedAttempt {
+    Job {
+        space: Space,
+        id: ExecutionId,
+        number: u32,
+    },
+    /// Each attempt of an event rewrites its member.
+    Event { member: String, revision: Revision },
 }
 
 impl Executions {
@@ -60,6 +72,27 @@ impl Executions {
         Ok(changed.await?.map(|(record, _)| record.execution.status))
     }
 
+    /// Makes the next attempt of a grouped event due now, or as soon as its running attempt has failed.
+    pub(crate) async fn end_event_backoff(
+        &self,
+        member: &StoredMember,
+        delivery: DeliveryId,
+    ) -> Result<(), StoreError> {
+        let request = WakeupRequest {
+            delivery: delivery.to_string(),
+            after: FailedAttempt::Event {
+                member: member.key(),
+                revision: member.revision(),
+            },
+            at_ms: now_ms(),
+        };
+        let transaction = Transaction {
+            preconditions: Vec::new(),
+            writes: vec![request.put()],
+        };
+        self.commits.commit(transaction).await.map(drop)
+    }
+
     /// Applies the requests of all nodes to this node's queue. Never returns.
     pub(crate) async fn follow_wakeups(&self, queue: &dyn Queue) {
         let mut mirror = Mirror::<WakeupRequest>::start(&self.store, WAKEUPS).await;
@@ -67,8 +100,8 @@ impl Executions {
             let mut applying = Vec::new();
             for (entry, request) in mirror.records() {
                 let is_expired = now_ms().abs_diff(request.at_ms) > WAKEUP_AGE_MAX_MS;
-                let delivery = delivery_id(request.id, request.fencing_token);
-                if applying.len() < PAGE && (is_expired || queue.has_waiting(delivery)) {
+                let is_here = request.delivery().is_some_and(|id| queue.has_waiting(id));
+                if applying.len() < PAGE && (is_expired || is_here) {
                     applying.push(self.apply_wakeup(queue, &entry.key, request));
                 }
             }
@@ -85,14 +118,10 @@ impl Executions {
         key: &str,
         request: &WakeupRequest,
     ) -> Result<(), StoreError> {
-        // A late request must not shorten the backoff of a later attempt.
-        let stored = self.read(&request.space, request.id).await?;
-        let is_current = stored.is_some_and(|stored| {
-            let execution = &stored.record.execution;
-            execution.status == Status::Queued && execution.attempts_made == request.attempts_made
-        });
-        if is_current {
-            queue.promote(delivery_id(request.id, request.fencing_token));
+        if let Some(delivery) = request.delivery()
+            && self.is_latest(&request.after).await?
+        {
+            queue.promote(delivery);
         }
         let removal = Transaction {
             preconditions: Vec::new(),
@@ -100,21 +129,54 @@ impl Executions {
         };
         self.commits.commit(removal).await.map(drop)
     }
+
+    async fn is_latest(&self, attempt: &FailedAttempt) -> Result<bool, StoreError> {
+        Ok(match attempt {
+            FailedAttempt::Job { space, id, number } => {
+                self.read(space, *id).await?.is_some_and(|stored| {
+                    let execution = &stored.record.execution;
+                    execution.status == Status::Queued && execution.attempts_made == *number
+                })
+            }
+            FailedAttempt::Event { member, revision } => {
+                let stored = self.store.get(member).await?;
+                stored.is_some_and(|entry| entry.revision == *revision)
+            }
+        })
+    }
+}
+
+impl WakeupRequest {
+    fn delivery(&self) -> Option<DeliveryId> {
+        self.delivery.parse().ok()
+    }
+
+    /// Each attempt has its own key, so that removing an earlier request cannot remove this one.
+    fn put(&self) -> Write {
+        let attempt = match &self.after {
+            FailedAttempt::Job { number, .. } => u64::from(*number),
+            FailedAttempt::Event { revision, .. } => revision.0,
+        };
+        let key = format!("{WAKEUPS}{}/{attempt}", self.delivery);
+        let value = serde_json::to_vec(self).expect("a request can be serialized");
+        Write::Put(key, value.into())
+    }
 }
 
 impl Record {
     /// The write that asks the node with the execution's delivery to make it due.
     fn wakeup(&self, at_ms: u64) -> Write {
+        let execution = &self.execution;
         let request = WakeupRequest {
-            space: self.execution.space.clone(),
-            id: self.execution.id,
-            fencing_token: self.fencing_token,
-            attempts_made: self.execution.attempts_made,
+            delivery: delivery_id(execution.id, self.fencing_token).to_string(),
+            after: FailedAttempt::Job {
+                space: execution.space.clone(),
+                id: execution.id,
+                number: execution.attempts_made,
+            },
             at_ms,
         };
-        let key = format!("{WAKEUPS}{}/{}", request.id, request.attempts_made);
-        let value = serde_json::to_vec(&request).expect("a request can be serialized");
-        Write::Put(key, value.into())
+        request.put()
     }
 
     /// Returns `false`, and changes nothing, unless the execution is in backoff.

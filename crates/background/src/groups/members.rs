@@ -85,6 +85,15 @@ impl StoredMember {
         id_of(&self.record.member.key())
     }
 
+    /// The store key of the member's record.
+    pub(crate) fn key(&self) -> String {
+        self.record.member.key()
+    }
+
+    pub(crate) fn revision(&self) -> Revision {
+        self.revision
+    }
+
     /// The name, which sorts by the order of joining across all groups.
     pub(crate) fn name(&self) -> &str {
         &self.record.member.name

@@ -130,6 +130,7 @@ paths! {
     cancel_groups(space: &Space) -> api::GroupsCancelled = groups(space) / "cancel";
     grouped_events(space: &Space) -> api::GroupedEvents = groups(space) / "events";
     grouped_event(space: &Space, id: &str) -> api::GroupedEvent = grouped_events(space) / id;
+    retry_grouped_event(space: &Space, id: &str) -> api::GroupedEvent = grouped_event(space, id) / "retry";
     callback(space: &Space, id: &str) = executions(space) / "callbacks" / id;
     complete_callback(space: &Space, id: &str) = callback(space, id) / "succeed";
     fail_callback(space: &Space, id: &str) = callback(space, id) / "fail";

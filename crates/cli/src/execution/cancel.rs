@@ -1,7 +1,6 @@
 //! `hearth execution cancel`: cancels waiting or running executions, and events that wait in groups.
 
 use std::collections::HashSet;
-use std::str::FromStr;
 use std::time::SystemTime;
 
 use clap::Args;
@@ -11,6 +10,7 @@ use protocol::{ExecutionId, Space, api};
 use reqwest::{Method, StatusCode};
 
 use super::each::{self, Done, Outcome, ReportLabels};
+use super::events::Target;
 use super::filter::FilterArgs;
 use super::{ListArgs, Reference, events, print_list, request_execution};
 use crate::api::{Api, paths};
@@ -34,7 +34,7 @@ pub struct CancelArgs {
     /// Execution ID from `invoke --async` or `execution list`, a workflow's `FUNCTION/NAME`, or an ID from
     /// `execution list --events`
     #[arg(value_name = "ID", required_unless_present_any = FilterArgs::IDS)]
-    named: Option<Target>,
+    named: Option<Target<Reference>>,
 
     #[command(flatten)]
     filter: FilterArgs,
@@ -48,28 +48,9 @@ pub struct CancelArgs {
     events: bool,
 }
 
-/// What a single ID names.
-#[derive(Debug, Clone)]
-enum Target {
-    Execution(Reference),
-    /// An event in a group.
-    Event(String),
-}
-
 impl CancelArgs {
     pub(crate) fn is_dry_run(&self) -> bool {
         self.filter.dry_run
-    }
-}
-
-impl FromStr for Target {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        if text.contains(':') && !text.contains('/') {
-            return Ok(Self::Event(text.to_owned()));
-        }
-        text.parse().map(Self::Execution)
     }
 }
 
@@ -124,12 +105,12 @@ async fn cancel_all(
         }
         waiting = listed.unwrap_or_default();
     }
-    let and_events = match waiting.len() {
-        0 => String::new(),
-        1 => " and 1 event".to_owned(),
-        len => format!(" and {len} events"),
-    };
     let count = found.len();
+    let and_events = match (count, waiting.len()) {
+        (_, 0) => String::new(),
+        (1, len) => format!(" execution and {}", events::counted(len)),
+        (_, len) => format!(" executions and {}", events::counted(len)),
+    };
     if args.filter.dry_run {
         // With `--json`, the output is one list.
         if args.events || !options.json {
@@ -152,13 +133,16 @@ async fn cancel_all(
     }
     writeln!(
         console.err,
-        "executions to cancel in space {space}: {count}{and_events}"
+        "executions to cancel in space {space}: {count}"
     )?;
     let has_groups = !waiting.is_empty() || found.iter().any(|execution| execution.group.is_some());
     let mut in_groups = api::GroupsCancelled::default();
     if has_groups && filter.may_match_events() {
         let cancelling = cancel_groups(api, space, selection(&filter, args.events), &mut in_groups);
         if let Err(failure) = cancelling.await {
+            if failure.exit == Exit::Unauthorised {
+                return Err(failure);
+            }
             let executions = in_groups.executions.len();
             let events = in_groups.events;
             return Err(failure.hint(format!(
@@ -179,7 +163,7 @@ async fn cancel_all(
             .iter()
             .map(|&id| Done { id, retried_as }),
     );
-    report.cancelled_events = in_groups.events;
+    report.events = in_groups.events;
     report.finish(options, console)
 }
 

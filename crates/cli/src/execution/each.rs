@@ -63,8 +63,8 @@ pub(super) struct Report {
     refused: Vec<Refused>,
     pending: Vec<ExecutionId>,
     pub(super) skipped: usize,
-    /// The events in groups that were cancelled together with the executions.
-    pub(super) cancelled_events: usize,
+    /// The events in groups that were changed together with the executions.
+    pub(super) events: usize,
     /// Whether a rejected execution fails the command.
     pub(super) fails_on_refusal: bool,
     /// Why the command stopped early.
@@ -127,7 +127,7 @@ where
         refused: Vec::new(),
         pending: Vec::new(),
         skipped: 0,
-        cancelled_events: 0,
+        events: 0,
         fails_on_refusal: true,
         failure: stop_reason(tally.failure, count - tally.outcomes.len(), count),
     };
@@ -198,8 +198,8 @@ impl Report {
         if !self.pending.is_empty() {
             report["pending"] = json!(self.pending);
         }
-        if self.cancelled_events > 0 {
-            report["cancelledEvents"] = json!(self.cancelled_events);
+        if self.events > 0 {
+            report[format!("{}Events", self.labels.done)] = json!(self.events);
         }
         report.to_string()
     }
@@ -209,8 +209,8 @@ impl Report {
             writeln!(console.err, "{id}: {message}")?;
         }
         console.text(&format!("{}: {}", self.labels.done, self.done.len()))?;
-        if self.cancelled_events > 0 {
-            console.text(&format!("cancelled events: {}", self.cancelled_events))?;
+        if self.events > 0 {
+            console.text(&format!("{} events: {}", self.labels.done, self.events))?;
         }
         if !self.pending.is_empty() {
             let count = self.pending.len();

@@ -1,4 +1,7 @@
-//! Lists the events that wait in groups. They are not executions, but `execution list` and `cancel` include them.
+//! The events that wait in groups. They are not executions, but `execution list`, `retry` and `cancel` include them.
+
+use std::fmt::Display;
+use std::str::FromStr;
 
 use protocol::api::{GroupedEvent, GroupedEvents};
 use reqwest::StatusCode;
@@ -10,6 +13,26 @@ use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
 use crate::table::table;
+
+/// What an ID on the command line names.
+#[derive(Debug, Clone)]
+pub(super) enum Target<Id> {
+    Execution(Id),
+    /// An event in a group.
+    Event(String),
+}
+
+impl<Id: FromStr<Err: Display>> FromStr for Target<Id> {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        if text.contains(':') && !text.contains('/') {
+            return Ok(Self::Event(text.to_owned()));
+        }
+        let id = text.parse::<Id>().map_err(|error| error.to_string())?;
+        Ok(Self::Execution(id))
+    }
+}
 
 /// `hearth execution list --events`.
 pub(super) async fn list(
@@ -96,6 +119,11 @@ pub(super) fn print(
         "ID",
     ];
     Ok(console.text(&table(heading, rows))?)
+}
+
+/// A number of events in words, such as `2 events`.
+pub(super) fn counted(len: usize) -> String {
+    format!("{len} event{}", if len == 1 { "" } else { "s" })
 }
 
 pub(super) fn unsupported() -> Failure {

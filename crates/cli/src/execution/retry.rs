@@ -1,10 +1,13 @@
-//! `hearth execution retry`: runs failed and expired jobs again, each as a new execution, and jobs in backoff now.
+//! `hearth execution retry`: runs failed and expired jobs again, each as a new execution. Also ends the backoff of
+//! jobs and grouped events.
 
 use clap::Args;
 use protocol::execution::Status;
 use protocol::{ExecutionId, Space, api};
+use reqwest::StatusCode;
 
 use super::each::{self, Done, Outcome, Refused, ReportLabels};
+use super::events::{self, Target};
 use super::filter::{FAILED, FilterArgs, print_dry_run};
 use crate::api::{Api, paths};
 use crate::console::Console;
@@ -13,8 +16,8 @@ use crate::options::Options;
 
 pub(super) const HELP: &str = "You can retry failed and expired executions as long as their payload is stored. Each execution is retried \
  only once, so the command is safe to rerun. An execution that cannot be retried fails the command only if you \
- passed its ID. A job that is waiting for its next attempt runs immediately instead, and keeps its ID and its place in \
- its group; select all such jobs with `--all --status queued`. For workflows, use `hearth execution resume`.";
+ passed its ID. A job or grouped event that is waiting for its next attempt runs immediately instead, and keeps its ID and \
+ its place in its group; select all of these with `--all --status queued`. For workflows, use `hearth execution resume`.";
 
 const LABELS: ReportLabels = ReportLabels {
     done: "retried",
@@ -23,9 +26,9 @@ const LABELS: ReportLabels = ReportLabels {
 
 #[derive(Debug, Clone, Args)]
 pub struct RetryArgs {
-    /// IDs of the executions, as shown by `list`
+    /// IDs from `execution list` or `execution list --events`
     #[arg(value_name = "ID", required_unless_present_any = FilterArgs::IDS)]
-    named: Vec<ExecutionId>,
+    named: Vec<Target<ExecutionId>>,
 
     #[command(flatten)]
     filter: FilterArgs,
@@ -41,12 +44,19 @@ pub(super) async fn run(
     args: &RetryArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let mut ids = args.named.clone();
+    let mut ids = Vec::new();
+    let mut event_ids = Vec::new();
+    for target in &args.named {
+        match target {
+            Target::Execution(id) => ids.push(*id),
+            Target::Event(id) => event_ids.push(id.clone()),
+        }
+    }
     // IDs sort by the time of acceptance. The groups of named executions are unknown, so they count as one.
     ids.sort_unstable();
     let mut groups = ids.iter().map(|id| (*id, String::new())).collect();
     let mut already_retried = 0;
-    if ids.is_empty() {
+    if args.named.is_empty() {
         let wanted = args.filter.to_list().status;
         let statuses = match wanted {
             Some(_) => &[Status::Failed, Status::Expired, Status::Queued][..],
@@ -69,15 +79,23 @@ pub(super) async fn run(
             .filter(|execution| execution.retried_as.is_some())
             .count();
         found.retain(|job| job.workflow.is_none() && job.retried_as.is_none());
+        let attempted = find_attempted_events(api, options, &args.filter).await?;
         if args.filter.dry_run {
+            // With `--json`, the output is one list.
+            if !options.json {
+                events::print(attempted, options, console)?;
+            }
             return print_dry_run(found, LABELS.done, options, console);
         }
+        event_ids = attempted.into_iter().map(|event| event.id).collect();
         groups = each::groups_of(&found);
         ids = found.into_iter().map(|job| job.id).collect();
     }
+    let retried_events = retry_events(api, &options.space, &event_ids, args).await?;
     let request = move |id| retry(api, &options.space, id);
     let mut report = each::send_in_order(LABELS, &ids, &groups, request, console.is_watched).await;
     report.skipped = already_retried;
+    report.events = retried_events;
     report.fails_on_refusal = !args.named.is_empty();
     if !args.named.is_empty() && !options.json {
         for Done { id, retried_as } in &report.done {
@@ -88,6 +106,42 @@ pub(super) async fn run(
         }
     }
     report.finish(options, console)
+}
+
+/// With `--status queued`, finds the grouped events that have made an attempt.
+async fn find_attempted_events(
+    api: &Api,
+    options: &Options,
+    filter: &FilterArgs,
+) -> Result<Vec<api::GroupedEvent>, Failure> {
+    let filter = filter.to_list();
+    if filter.status.is_none() || !filter.may_match_events() {
+        return Ok(Vec::new());
+    }
+    let found = events::find(api, options, &filter).await?;
+    let mut found = found.unwrap_or_default();
+    found.retain(|event| event.started_at_ms.is_some());
+    Ok(found)
+}
+
+/// Ends the backoff of events, and returns their number. With `--all`, an event that has finished meanwhile is skipped.
+async fn retry_events(
+    api: &Api,
+    space: &Space,
+    ids: &[String],
+    args: &RetryArgs,
+) -> Result<usize, Failure> {
+    let mut retried = 0;
+    for id in ids {
+        let path = paths::retry_grouped_event(space, id);
+        let response = api.call(path.post()).await?;
+        let has_changed = [StatusCode::NOT_FOUND, StatusCode::CONFLICT].contains(&response.status);
+        if !(has_changed && args.named.is_empty()) {
+            response.accept()?;
+            retried += 1;
+        }
+    }
+    Ok(retried)
 }
 
 async fn retry(api: &Api, space: &Space, id: ExecutionId) -> Result<Outcome, Failure> {

@@ -1,4 +1,4 @@
-//! Routes that list and cancel the work in groups. The functions API has the same routes.
+//! Routes that list, retry and cancel the work in groups. The functions API has the same routes.
 
 use std::sync::Arc;
 
@@ -79,6 +79,28 @@ pub(super) async fn cancel_event(
     let space = parse_space(&space)?;
     let cancelling = shared.emitter.cancel_grouped_event(&space, &id);
     Ok(JsonLine(Box::pin(cancelling).await?))
+}
+
+/// End the backoff of an event, so that its next attempt starts now. The event keeps its place in its group.
+#[utoipa::path(
+    post,
+    operation_id = "retry_grouped_event",
+    path = "/v1/spaces/{space}/groups/events/{id}/retry",
+    tag = "executions",
+    params(("space" = Space, Path, description = "The space"), ("id" = String, Path, description = "The `id` from the list of events")),
+    responses(
+        (status = 200, description = "The event. If an attempt is running and fails, the next one follows immediately", body = GroupedEvent),
+        (status = 404, description = "The event has finished, or was cancelled", body = ErrorBody),
+        (status = 409, description = "The event has made no attempt yet, or has started a workflow", body = ErrorBody),
+    ),
+)]
+pub(super) async fn retry_event(
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, id)): PathParams<(String, String)>,
+) -> Result<JsonLine<GroupedEvent>, Error> {
+    let space = parse_space(&space)?;
+    let retrying = shared.emitter.retry_grouped_event(&space, &id);
+    Ok(JsonLine(Box::pin(retrying).await?))
 }
 
 /// Cancel the jobs, events and workflows in groups, without letting the next ones start.

@@ -188,7 +188,16 @@ fn group_limits_the_selection_even_if_the_node_ignores_it() {
     check_ok(&outcome, "cancelled: 1\n");
     assert_eq!(changes(&server)[0], format!("DELETE {PATH}/{}", id(3)));
     assert_eq!(changes(&server).len(), 2);
-    assert!(parse(&format!("execution list --group {}", "a".repeat(129))).is_err());
+    assert!(
+        parse(&format!(
+            "execution list --events --group {}",
+            "a".repeat(129)
+        ))
+        .is_ok()
+    );
+    for command in ["execution list", "emit a"] {
+        assert!(parse(&format!("{command} --group=")).is_err(), "{command}");
+    }
 }
 
 #[test]

@@ -58,6 +58,29 @@ fn event_is_cancelled_by_its_id() {
 }
 
 #[test]
+fn event_in_backoff_is_retried_by_its_id_or_with_all() {
+    let mut listed: Value = serde_json::from_str(&events(None)).unwrap();
+    let waiting = listed["events"][0].clone();
+    listed["events"][0]["startedAtMs"] = json!(1);
+    listed["events"].as_array_mut().unwrap().push(waiting);
+    let named = Server::new(&[("200 OK", &[], "{}")]);
+    let all = Server::new(&[
+        ("200 OK", &[], r#"{"executions":[],"next":null}"#),
+        ("200 OK", &[], &listed.to_string()),
+        ("200 OK", &[], "{}"),
+    ]);
+    for (server, arguments, requests) in [(named, "f:0a:1b", 1), (all, "--all --status queued", 3)]
+    {
+        let outcome = server.run(&format!("execution retry {arguments}"));
+        check_ok(&outcome, "retried: 0\nretried events: 1\n");
+        let sent = server.requests();
+        assert_eq!(sent.len(), requests);
+        let line = sent[requests - 1].line.replace("%3A", ":");
+        assert_eq!(line, format!("POST {PATH}/events/f:0a:1b/retry"));
+    }
+}
+
+#[test]
 fn events_alone_need_confirmation() {
     let server = Server::new(&[("200 OK", &[], &events(None))]);
     let outcome = server.run("execution cancel --all --events");

@@ -23,7 +23,7 @@ const PAYLOAD_BYTES_MAX: usize = 256 << 10;
 /// Accepts the first of these calls of one function and group in one commit, and returns their IDs. All are `queued`.
 ///
 /// Stops before the first call that needs more than a place in its group, such as a delayed one or one whose
-/// idempotency key is in use. Pass the remaining calls, possibly all, to [`super::submit`] in order.
+/// idempotency key is in use. Pass the remaining calls, possibly all, to [`super::submit()`] in order.
 ///
 /// # Errors
 /// Fails if the store is unavailable. The error's effect says whether some calls may have been accepted.

@@ -10,7 +10,7 @@ use anyhow::Context;
 
 use super::cell::Load;
 use super::cores::Cores;
-use super::load::{self, Sample, Shape};
+use super::load::{self, Sample, Shape, Subject};
 use super::report::{Report, Row};
 use super::selection::Selection;
 use super::turns::{Rounds, Side};
@@ -20,7 +20,7 @@ use references::{Program, Proxies};
 
 const CALLERS: usize = 64;
 
-/// How long each side is under load before a round, to open its connections between the hops.
+/// How long each server is under load before a round.
 const WARM_UP: Duration = Duration::from_millis(300);
 
 /// The measurements against one reference. In each round, Hearth is the first side.
@@ -110,8 +110,7 @@ async fn add_round(
     sides.extend(proxies.iter().map(|proxies| proxies.side(cluster)));
     let shape = Shape::Closed(CALLERS);
     for side in &sides {
-        let warm_up = load::run(cores, &side.subject, shape, WARM_UP);
-        warm_up.await.context("warm up")?;
+        warm_up(cores, &side.subject).await.context("warm up")?;
     }
     // All sides share this load, so that Hearth has one throughput.
     let length = selection.short_length;
@@ -128,6 +127,20 @@ async fn add_round(
             let round = comparison.half_load.measure(cores, &pair, paced, length);
             round.await?;
         }
+    }
+    Ok(())
+}
+
+/// Sends all callers to each server in turn, so that it opens as many connections to its next hop as it can ever need.
+/// Otherwise a short round would mostly measure TLS handshakes between the hops.
+async fn warm_up(cores: &Cores, subject: &Subject) -> anyhow::Result<()> {
+    for &address in std::iter::once(&subject.address).chain(&subject.other_addresses) {
+        let alone = Subject {
+            address,
+            other_addresses: Vec::new(),
+            ..subject.clone()
+        };
+        load::run(cores, &alone, Shape::Closed(CALLERS), WARM_UP).await?;
     }
     Ok(())
 }

@@ -264,7 +264,7 @@ impl Fault {
             Self::OneFullDisk => "one disk is full",
             Self::OneWay => "one-way partition",
             Self::Slow => "a node is slow",
-            Self::LostMachine => "a machine is lost for good",
+            Self::LostMachine => "a machine is lost permanently",
         }
     }
 }

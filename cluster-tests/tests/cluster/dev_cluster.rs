@@ -139,6 +139,21 @@ async fn dev_cluster_survives_kills_and_restarts_on_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn dev_cluster_survives_a_kill_before_it_is_ready() {
+    let project = Project::new();
+    let dev = project.spawn(project.command());
+    eventually("n2 has started", WAIT_MAX, || async {
+        project.process_id("n2").ok_or_else(|| dev.log())
+    })
+    .await;
+    project.kill9("n2");
+    expect_output(&dev, "n2 was killed by SIGKILL").await;
+    dev.signal(Signal::SIGUSR1);
+    expect_output(&dev, READY).await;
+    expect_output(&dev, "n2 is ready again").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn dev_cluster_shows_why_a_node_did_not_start() {
     let project = Project::new();
     let _taken = TcpListener::bind(project.address(10)).expect("bind the port of n2");

@@ -18,6 +18,8 @@ use crate::shutdown::DEV_VARIABLE;
 const LOG_TAIL_LINES: usize = 5;
 /// Like a shell, the guard exits with this plus the number of the signal that killed its command.
 const SIGNAL_EXIT_BASE: i32 = 128;
+/// The signals with which users end a node.
+const STOP_SIGNALS: [Signal; 3] = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGKILL];
 
 pub(super) struct Server {
     pub(super) name: String,
@@ -25,7 +27,7 @@ pub(super) struct Server {
     command: Vec<OsString>,
     log_file: PathBuf,
     running: Option<Running>,
-    /// Whether the node has been ready since it last exited cleanly.
+    /// Whether the node may have served calls since it last exited cleanly.
     may_have_instances: bool,
 }
 
@@ -36,8 +38,13 @@ pub(super) enum Kind {
 
 pub(super) enum Event {
     Ready,
-    /// The process is gone. The text tells the user why.
-    Exited(String),
+    /// The process is gone.
+    Exited {
+        /// Tells the user why.
+        reason: String,
+        /// Whether it ended by itself with an error or a crash, and not because someone stopped or killed it.
+        has_failed: bool,
+    },
 }
 
 struct Running {
@@ -74,6 +81,10 @@ impl Server {
 
     pub(super) fn is_running(&self) -> bool {
         self.running.is_some()
+    }
+
+    pub(super) fn is_running_node(&self) -> bool {
+        self.is_node() && self.is_running()
     }
 
     pub(super) fn is_starting(&self) -> bool {
@@ -141,8 +152,16 @@ impl Server {
             }
         };
         self.running = None;
+        let was_killed = code
+            .and_then(exit_signal)
+            .is_some_and(|signal| STOP_SIGNALS.contains(&signal));
+        // A node already serves calls while it waits for its peers.
+        self.may_have_instances |= was_killed && self.is_node();
         self.may_have_instances &= code != Some(0);
-        Event::Exited(self.describe_exit(code))
+        Event::Exited {
+            reason: self.describe_exit(code),
+            has_failed: !was_killed && code != Some(0),
+        }
     }
 
     pub(super) async fn stop(&mut self) {
@@ -156,7 +175,7 @@ impl Server {
         let Some(code) = code.filter(|code| *code != 0) else {
             return format!("{name} has stopped.");
         };
-        if let Ok(signal) = Signal::try_from(code - SIGNAL_EXIT_BASE) {
+        if let Some(signal) = exit_signal(code) {
             return format!("{name} was killed by {signal}.");
         }
         let log = fs::read_to_string(&self.log_file).unwrap_or_default();
@@ -167,6 +186,11 @@ impl Server {
             lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n  ")
         )
     }
+}
+
+/// The signal that an exit code of the guard stands for.
+fn exit_signal(code: i32) -> Option<Signal> {
+    Signal::try_from(code - SIGNAL_EXIT_BASE).ok()
 }
 
 /// A file with a process ID. It is removed on drop, because the system may give that ID to another process.

@@ -63,7 +63,10 @@ impl Supervisor<'_> {
             tokio::select! {
                 // An exit is handled first, so that a restart that follows it at once finds the server stopped.
                 biased;
-                (index, event) = self.next_event() => self.report(index, &event),
+                (index, event) = self.next_event() => match event {
+                    Event::Ready => self.report_ready(index),
+                    Event::Exited { reason, .. } => self.report_exit(index, &reason),
+                },
                 _ = restart.recv() => self.restart().await,
                 never = &mut deployments => match never {},
             }
@@ -88,12 +91,18 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Waits for all starting nodes. Fails with the reason if a process exits first.
+    /// Waits for all starting nodes. Fails with the reason if a process fails, or if etcd or the last node exits.
     async fn wait_until_ready(&mut self) -> Result<(), String> {
         while self.servers.iter().any(Server::is_starting) {
             match timeout(PROGRESS_INTERVAL, self.next_event()).await {
                 Ok((_, Event::Ready)) => {}
-                Ok((_, Event::Exited(reason))) => return Err(reason),
+                Ok((index, Event::Exited { reason, has_failed })) => {
+                    let has_nodes = self.servers.iter().any(Server::is_running_node);
+                    if has_failed || !self.servers[index].is_node() || !has_nodes {
+                        return Err(reason);
+                    }
+                    self.report_exit(index, &reason);
+                }
                 Err(_) => print_line(&format!(
                     "Still waiting for {}. See the logs in {}.",
                     self.names(Server::is_starting),
@@ -124,7 +133,9 @@ impl Supervisor<'_> {
     fn print_overview(&self) {
         let mut nodes = Vec::new();
         for server in &self.servers {
-            let process_id = server.process_id().unwrap_or_default();
+            let Some(process_id) = server.process_id() else {
+                continue;
+            };
             match &server.kind {
                 Kind::Etcd { url } => print_line(&format!("etcd: {url}")),
                 Kind::Node { urls, .. } => {
@@ -137,15 +148,18 @@ impl Supervisor<'_> {
         print_line("The cluster is ready. Kill a node to try failover, or press Ctrl-C to stop.");
     }
 
-    fn report(&self, index: usize, event: &Event) {
+    fn report_ready(&self, index: usize) {
         let server = &self.servers[index];
         let name = &server.name;
-        let Event::Exited(reason) = event else {
-            let process_id = server.process_id().unwrap_or_default();
-            return print_line(&format!("{name} is ready again, with PID {process_id}."));
-        };
+        let process_id = server.process_id().unwrap_or_default();
+        print_line(&format!("{name} is ready again, with PID {process_id}."));
+    }
+
+    fn report_exit(&self, index: usize, reason: &str) {
+        let server = &self.servers[index];
+        let name = &server.name;
         print_line(reason);
-        let survivors = self.names(|server| server.is_node() && server.is_running());
+        let survivors = self.names(Server::is_running_node);
         if !survivors.is_empty() {
             print_line(&format!("Still serving: {survivors}."));
         }

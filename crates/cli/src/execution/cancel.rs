@@ -106,11 +106,7 @@ async fn cancel_all(
         waiting = listed.unwrap_or_default();
     }
     let count = found.len();
-    let and_events = match (count, waiting.len()) {
-        (_, 0) => String::new(),
-        (1, len) => format!(" execution and {}", events::counted(len)),
-        (_, len) => format!(" executions and {}", events::counted(len)),
-    };
+    let selected = events::format_counts(count, waiting.len());
     if args.filter.dry_run {
         // With `--json`, the output is one list.
         if args.events || !options.json {
@@ -119,14 +115,11 @@ async fn cancel_all(
         if !args.events {
             print_list(found, options, console)?;
         }
-        return Ok(writeln!(
-            console.err,
-            "would be cancelled: {count}{and_events}"
-        )?);
+        return Ok(writeln!(console.err, "would be cancelled: {selected}")?);
     }
     if !args.yes && count + waiting.len() > 0 {
         let message = format!(
-            "nothing was cancelled: the filter selects {count}{and_events} in space {space}, whose work would be lost"
+            "nothing was cancelled: the filter selects {selected} in space {space}, whose work would be lost"
         );
         let hint = "list them with --dry-run, and confirm with --yes";
         return Err(Failure::new(Exit::Failed, message).hint(hint));

@@ -121,6 +121,15 @@ pub(super) fn print(
     Ok(console.text(&table(heading, rows))?)
 }
 
+/// The size of a selection, such as `1 execution and 2 events`. Without events, it is only the number of executions.
+pub(super) fn format_counts(executions: usize, events: usize) -> String {
+    match (executions, events) {
+        (_, 0) => executions.to_string(),
+        (1, _) => format!("1 execution and {}", counted(events)),
+        _ => format!("{executions} executions and {}", counted(events)),
+    }
+}
+
 /// A number of events in words, such as `2 events`.
 pub(super) fn counted(len: usize) -> String {
     format!("{len} event{}", if len == 1 { "" } else { "s" })

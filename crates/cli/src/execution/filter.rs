@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use clap::Args;
+use protocol::api::GroupedEvent;
 use protocol::execution::Status;
 use protocol::{Execution, FunctionId};
 
-use super::{ListArgs, StatusFilter, WAITING, group, print_list, status};
+use super::{ListArgs, StatusFilter, WAITING, events, group, print_list, status};
 use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::Failure;
@@ -125,11 +126,16 @@ impl FilterArgs {
 /// Prints what `--dry-run` has selected. `done` is a word such as `cancelled`.
 pub(super) fn print_dry_run(
     found: Vec<Execution>,
+    found_events: Vec<GroupedEvent>,
     done: &str,
     options: &Options,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let count = found.len();
+    let count = events::format_counts(found.len(), found_events.len());
+    // With `--json`, the output is one list.
+    if !options.json {
+        events::print(found_events, options, console)?;
+    }
     print_list(found, options, console)?;
     Ok(writeln!(console.err, "would be {done}: {count}")?)
 }

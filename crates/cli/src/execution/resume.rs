@@ -78,7 +78,7 @@ pub(super) async fn run(
     }
     found.retain(|execution| execution.workflow.is_some());
     if args.filter.dry_run {
-        return print_dry_run(found, LABELS.done, options, console);
+        return print_dry_run(found, Vec::new(), LABELS.done, options, console);
     }
     let had_failed = found.iter().all(|execution| execution.status.is_end());
     let groups = each::groups_of(&found);

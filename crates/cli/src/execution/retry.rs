@@ -81,11 +81,7 @@ pub(super) async fn run(
         found.retain(|job| job.workflow.is_none() && job.retried_as.is_none());
         let attempted = find_attempted_events(api, options, &args.filter).await?;
         if args.filter.dry_run {
-            // With `--json`, the output is one list.
-            if !options.json {
-                events::print(attempted, options, console)?;
-            }
-            return print_dry_run(found, LABELS.done, options, console);
+            return print_dry_run(found, attempted, LABELS.done, options, console);
         }
         event_ids = attempted.into_iter().map(|event| event.id).collect();
         groups = each::groups_of(&found);

@@ -81,6 +81,20 @@ fn event_in_backoff_is_retried_by_its_id_or_with_all() {
 }
 
 #[test]
+fn dry_run_of_retry_counts_events() {
+    let mut listed: Value = serde_json::from_str(&events(None)).unwrap();
+    listed["events"][0]["startedAtMs"] = json!(1);
+    let server = Server::new(&[
+        ("200 OK", &[], r#"{"executions":[],"next":null}"#),
+        ("200 OK", &[], &listed.to_string()),
+    ]);
+    let outcome = server.run("execution retry --all --status queued --dry-run");
+    assert_eq!((outcome.code, server.requests().len()), (0, 2));
+    let summary = "would be retried: 0 executions and 1 event\n";
+    assert!(outcome.err.ends_with(summary), "{outcome:?}");
+}
+
+#[test]
 fn events_alone_need_confirmation() {
     let server = Server::new(&[("200 OK", &[], &events(None))]);
     let outcome = server.run("execution cancel --all --events");

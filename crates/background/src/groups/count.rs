@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use config::store::{Entry, Error as StoreError};
 use serde::Deserialize;
 
-use super::members::{HEAD, Selection, StoredMember};
+use super::members::{Selection, StoredMember};
+use super::view::HEAD;
 use super::{Groups, PREFIX};
 
 /// The keys per page: at first and after a large group, and at most. etcd visits all remaining keys for each page.

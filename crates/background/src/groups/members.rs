@@ -11,9 +11,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{GroupId, Groups, MemberRecord, PREFIX};
 
-/// The last segment of the key that lists a group's released members.
-pub(super) const HEAD: &str = "!";
-
 /// Some groups of a space.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

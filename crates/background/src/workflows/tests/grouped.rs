@@ -159,6 +159,31 @@ async fn unstarted_workflows_join_their_group_when_a_limit_is_added() {
     assert_eq!(shop.drain(&ids).await, [0, 1, 2]);
 }
 
+/// Other nodes keep their cached members until the revision of the group's head changes.
+#[tokio::test(start_paused = true)]
+async fn workflow_that_joins_ahead_of_others_rewrites_the_head() {
+    let shop = Box::pin(Shop::start(true)).await;
+    shop.submit_with("A-1", Some("ada")).await;
+    shop.set_limit().await;
+    shop.submit_with("A-2", Some("ada")).await;
+    let paused = watch::channel(false).1;
+    let dispatcher = shop.emitter.jobs().group_dispatcher();
+    tokio::select! {
+        () = dispatcher.run(&paused) => unreachable!(),
+        () = until("A-2 is released", || shop.queue.stats().waiting == 2) => {}
+    }
+    let head_revision = || async {
+        let store = shop.emitter.executions().store();
+        let entries = store.list("groups/").await.unwrap().entries;
+        let head = entries.iter().find(|entry| entry.key.ends_with('!'));
+        head.expect("the group has a head").revision
+    };
+    let before = head_revision().await;
+    assert!(shop.deliver_twice().await);
+    assert!(shop.node.payloads.lock().is_empty());
+    assert!(head_revision().await > before);
+}
+
 #[tokio::test(start_paused = true)]
 async fn workflow_that_waits_for_its_group_is_found_by_name_and_cancelled_with_it() {
     let shop = Box::pin(Shop::start(true)).await;

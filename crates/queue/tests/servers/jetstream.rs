@@ -20,6 +20,7 @@ mod dead;
 pub(crate) mod nodes;
 mod outage;
 mod process;
+mod retraction;
 
 /// As many permits as a test needs.
 const MANY: Permits = Permits {

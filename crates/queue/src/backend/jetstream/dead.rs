@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use async_nats::HeaderMap;
 use bytes::Bytes;
 use protocol::Failure;
 use protocol::text::truncate_middle;
@@ -23,7 +24,7 @@ const REASON_BYTES_MAX: usize = 4_096;
 enum WrittenDlqEntry {
     /// This node wrote it, at this sequence.
     Own(u64),
-    /// Another node wrote it, and now holds the delivery.
+    /// Another node wrote it, and can no longer retract it.
     Others,
 }
 
@@ -70,17 +71,21 @@ impl Shared {
             return Ok(());
         };
         fault_point!("jetstream.death.written");
-        let is_ours = self
-            .held
-            .lock()
-            .complete_dlq_entry(id, matches!(letter, WrittenDlqEntry::Own(_)));
+        let (last_version_with_delivery, is_ours) = {
+            let mut held = self.held.lock();
+            let is_new = matches!(letter, WrittenDlqEntry::Own(_));
+            (batch.version(), held.complete_dlq_entry(id, is_new))
+        };
         let result = if is_ours {
             self.persist_until_done(batch).await
         } else {
             Err(Lost)
         };
         fault_point!("jetstream.death.told");
-        if let (Err(Lost), WrittenDlqEntry::Own(sequence)) = (result, letter) {
+        // If the new holder may have taken over the record without this delivery, the letter is all that is left of it.
+        if let (Err(Lost), WrittenDlqEntry::Own(sequence)) = (result, letter)
+            && batch.kept.lock().await.sent_version <= last_version_with_delivery
+        {
             self.retract_dlq_entry(id, sequence, is_ours).await;
         }
         self.meters.update(&mut self.held.lock());
@@ -117,15 +122,40 @@ impl Shared {
         if let Fenced::Done(sequence) = put.await? {
             return Ok(Some(WrittenDlqEntry::Own(sequence)));
         }
-        let last = self.api.last(&self.names.dead, subject).await?;
-        Ok(last.map(|stored| {
-            if stored.owner == self.session {
-                // An unanswered attempt of this node has written it.
-                WrittenDlqEntry::Own(stored.sequence)
-            } else {
-                WrittenDlqEntry::Others
+        let Some(stored) = self.api.last(&self.names.dead, subject).await? else {
+            return Ok(None);
+        };
+        if stored.owner == self.session {
+            // An unanswered attempt of this node has written it.
+            return Ok(Some(WrittenDlqEntry::Own(stored.sequence)));
+        }
+        // The writer may be a former holder that has yet to notice the takeover.
+        let is_protected = self.protect(stored).await?;
+        Ok(is_protected.then_some(WrittenDlqEntry::Others))
+    }
+
+    /// Returns whether a delivery has a dead letter, and if so ensures that its writer cannot retract it.
+    pub(super) async fn reclaim_dlq_entry(&self, id: DeliveryId) -> Result<bool, RequestError> {
+        let subject = self.names.dlq_subject(id);
+        while let Some(letter) = self.api.last(&self.names.dead, &subject).await? {
+            if self.protect(letter).await? {
+                return Ok(true);
             }
-        }))
+        }
+        Ok(false)
+    }
+
+    /// Rewrites a letter without an owner, so that no node retracts it. Returns `false` if it was changed meanwhile.
+    async fn protect(&self, letter: StreamMessage) -> Result<bool, RequestError> {
+        if letter.owner.is_empty() {
+            return Ok(true);
+        }
+        let expected = Some(letter.sequence);
+        let (headers, deadline) = (HeaderMap::new(), self.api.deadline());
+        let put = self
+            .api
+            .put(&letter.subject, expected, headers, letter.body, deadline);
+        Ok(put.await? != Fenced::Moved)
     }
 
     /// Deletes the dead letter of a delivery that another node took over. That node records the outcome, unless it

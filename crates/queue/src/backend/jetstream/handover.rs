@@ -79,6 +79,7 @@ impl Shared {
         else {
             return Ok(None);
         };
+        kept.sent_version = batch.version();
         let written = self.replace(batch, owner, sequence, record(&waiting).into());
         let Fenced::Done(sequence) = written.await? else {
             return Ok(None);

@@ -46,6 +46,8 @@ pub(super) struct Batch {
 pub(super) struct StoredRecord {
     pub(super) place: Place,
     pub(super) version: u64,
+    /// The latest version that NATS may have stored, even if this node received no response.
+    pub(super) sent_version: u64,
 }
 
 /// The place of a record.
@@ -125,7 +127,11 @@ impl Batch {
             ids: ids.into_iter().collect(),
             version: AtomicU64::new(0),
             may_be_taken_over: AtomicBool::new(false),
-            kept: Mutex::new(StoredRecord { place, version: 0 }),
+            kept: Mutex::new(StoredRecord {
+                place,
+                version: 0,
+                sent_version: 0,
+            }),
         }
     }
 

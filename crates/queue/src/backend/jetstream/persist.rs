@@ -109,8 +109,11 @@ impl Shared {
         sequence: u64,
         is_in_doubt: bool,
     ) -> Step {
-        let version = batch.version();
-        let left = self.held.lock().remaining(batch);
+        let (version, left) = {
+            let held = self.held.lock();
+            (batch.version(), held.remaining(batch))
+        };
+        let sent_before = std::mem::replace(&mut kept.sent_version, version);
         fault_point!("jetstream.tell.before");
         let result = if left.is_empty() {
             let deleted = self.api.delete(&self.names.held, sequence).await;
@@ -137,6 +140,7 @@ impl Shared {
                 Step::Persisted
             }
             Ok(Fenced::Moved) => {
+                kept.sent_version = sent_before;
                 let may_be_ended = left.is_empty() && is_in_doubt;
                 self.find(batch, kept, sequence, may_be_ended).await
             }

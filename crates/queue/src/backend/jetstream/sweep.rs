@@ -16,7 +16,6 @@ use super::held::{Batch, Place};
 use super::persist::NewOwner;
 use super::session::SessionState;
 use super::streams::BatchKey;
-use crate::backend::DeliveryId;
 use crate::backend::record::{Put, Record, Row};
 
 /// Records that are taken over concurrently.
@@ -328,26 +327,5 @@ impl Shared {
             });
         }
         Ok(rows)
-    }
-
-    /// Returns whether a delivery has a dead letter, and if so rewrites it. Otherwise the original writer could notice
-    /// that it lost the delivery, and delete the entry.
-    async fn reclaim_dlq_entry(&self, id: DeliveryId) -> Result<bool, RequestError> {
-        let subject = self.names.dlq_subject(id);
-        while let Some(letter) = self.api.last(&self.names.dead, &subject).await? {
-            let expected = Some(letter.sequence);
-            let deadline = self.api.deadline();
-            let put = self.api.put(
-                &subject,
-                expected,
-                self.owner_headers(),
-                letter.body,
-                deadline,
-            );
-            if let Fenced::Done(_) = put.await? {
-                return Ok(true);
-            }
-        }
-        Ok(false)
     }
 }

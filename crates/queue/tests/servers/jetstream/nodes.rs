@@ -3,13 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::SystemTime;
 
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure};
 use queue::{DeliveryId, Error, Origin, Outcome};
-use serde_json::json;
 use test_servers::Link;
 
 use super::*;
@@ -323,46 +320,6 @@ async fn nodes_see_what_others_have() {
     node.settle(&again.lease, Outcome::Delivered).await.unwrap();
     drop((one, other));
     assert_nothing_left(&nats).await;
-}
-
-/// A node that dies between writing a dead letter and ending the delivery leaves one dead letter, even if it turns out to be alive.
-#[tokio::test]
-async fn dead_letter_is_kept_by_the_node_that_takes_over() {
-    let nats = Nats::temporary().await;
-    let client = async_nats::connect(nats.url()).await.unwrap();
-    let request = async |action: &str, body: serde_json::Value| {
-        let subject = format!("$JS.API.STREAM.MSG.{action}");
-        let answer = client.request(subject, body.to_string().into()).await;
-        serde_json::from_slice::<serde_json::Value>(&answer.unwrap().payload).unwrap()
-    };
-    let options = || options(&nats.url(), "c");
-    let queue = open(options()).await;
-    let sent = conformance::deliveries("f", 1).remove(0);
-    queue.enqueue(vec![sent.clone()]).await.unwrap();
-    let subject = format!("hearth.c.held.one.{}", sent.id);
-    let record = request("GET.hearth-c-held", json!({ "last_by_subj": subject })).await;
-    let leased = queue.lease(MANY).await.unwrap().remove(0);
-    queue.settle(&leased.lease, dlq_outcome()).await.unwrap();
-    let written = queue.find_in_dlq(sent.id).await.unwrap().unwrap().position;
-    drop(queue);
-    // Restores the record, as if it had not been deleted yet.
-    let decode = |field: &str| BASE64_STANDARD.decode(record["message"][field].as_str().unwrap());
-    let headers = String::from_utf8(decode("hdrs").unwrap()).unwrap();
-    let owner = headers
-        .lines()
-        .find_map(|line| line.strip_prefix("Hearth-Owner: "));
-    let mut headers = async_nats::HeaderMap::new();
-    headers.insert("Hearth-Owner", owner.unwrap());
-    let body = decode("data").unwrap().into();
-    let put = client.request_with_headers(subject, headers, body).await;
-    put.unwrap();
-    let after = open(options()).await;
-    assert_eq!(after.stats().waiting, 0);
-    // If the first node were alive, it would delete the letter that it wrote.
-    request("DELETE.hearth-c-dead", json!({ "seq": written })).await;
-    let kept = after.find_in_dlq(sent.id).await.unwrap();
-    assert!(kept.is_some_and(|letter| letter.position > written));
-    assert_eq!(after.stats().dead, 1);
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ cd "$(dirname "$0")/.."
 # The ARGS of the make that started this script are not for the recipes.
 unset ARGS MAKEFLAGS
 # As in scripts/test-system.sh, so that its build is used.
-export CARGO_INCREMENTAL=0
+export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
 out=$PWD/target/recipes
 
 all=(help deps shellcheck docs examples images lint check build client install bench chaos package image pgo fuzz test-upgrade)

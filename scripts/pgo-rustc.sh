@@ -8,6 +8,9 @@ set -euo pipefail
 # Build scripts and macros.
 [[ " $* " == *' --target '* ]] || exec "$@"
 
+# Processes that the node starts do not inherit LLVM_PROFILE_FILE. Without a directory, they write their profiles into the checkout.
+unused_profiles=$(realpath --canonicalize-missing "$(dirname "$0")/../target/pgo/unused-profiles")
+
 case ${CARGO_CRATE_NAME:-} in
   cranelift* | wasm* | pulley* | regalloc2 | gimli | object | aws_* | bollard* | oci_* | async_nats | etcd_client | tonic* | \
     redb | clap* | regex* | aho_corasick | toml* | figment | *saphyr* | jiff* | utoipa* | opentelemetry* | reqwest | x509_parser | \
@@ -16,6 +19,6 @@ case ${CARGO_CRATE_NAME:-} in
     flags=(-C opt-level=0 -C debug-assertions=off)
     ;;
   # rustc keeps the unused functions of an instrumented program, and some of those in nix need symbols that a static C library lacks.
-  *) flags=(-C profile-generate -C 'link-arg=-Wl,--gc-sections') ;;
+  *) flags=(-C "profile-generate=$unused_profiles" -C 'link-arg=-Wl,--gc-sections') ;;
 esac
 exec "$@" -C lto=off -C linker-plugin-lto=no -C embed-bitcode=no "${flags[@]}"

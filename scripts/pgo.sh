@@ -33,7 +33,7 @@ build=(cargo build --profile dist --workspace --target "$triple" --bin hearth)
   # Of the other proxies, the training needs only nginx, which is in the group test.
   scripts/deps.sh build test
   RUSTFLAGS=$static_flags RUSTC_WRAPPER=$PWD/scripts/pgo-rustc.sh "${build[@]}" --bin bench --target-dir "$work/training"
-  rm -rf "$work/profiles" "$work/final/$triple"
+  rm -rf "$work/profiles" "$work/unused-profiles" "$work/final/$triple"
   programs=$work/training/$triple/dist
   scripts/with-engine.sh env HEARTH_BIN="$programs/hearth" LLVM_PROFILE_FILE="$work/profiles/%m.profraw" \
     "$programs/bench" --only "$rows" --rounds 3 --seconds 0.3 >"$work/training.log"

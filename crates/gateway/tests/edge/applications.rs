@@ -20,7 +20,7 @@ async fn deploy(sandbox: &Sandbox, query: &str, image: &str, build: &str) -> Ans
 }
 
 /// Waits for the release in a response to finish.
-async fn ended(sandbox: &Sandbox, accepted: Answer) -> Value {
+pub(crate) async fn ended(sandbox: &Sandbox, accepted: Answer) -> Value {
     assert_eq!(accepted.status, 202, "{}", accepted.text());
     let path = format!("{SHOP}/releases/{}", accepted.json()["release"]["number"]);
     let polled = async {

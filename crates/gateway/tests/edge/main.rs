@@ -26,6 +26,7 @@ mod event_types;
 mod events;
 mod executions;
 mod functions;
+mod group_limits;
 mod half_close;
 mod http2;
 mod imports;

@@ -17,7 +17,8 @@ fn function(limit: Option<u32>) -> Value {
 /// Waits until the node knows the function.
 async fn load(sandbox: &Sandbox, id: &str) {
     let registry = &sandbox.node.records().registry;
-    let (space, id) = (Space::default_space(), id.parse::<FunctionId>().unwrap());
+    let space = Space::default_space();
+    let id: FunctionId = id.parse().unwrap();
     let is_known = || registry.load().function(&space, &id).is_some();
     eventually("the function is known", is_known).await;
     *sandbox.node.registry.lock() = registry.get();

@@ -18,8 +18,7 @@ x-node: &node
   restart: unless-stopped
   environment:
     HEARTH_AUTH__SIGN_UP: admin
-  # A node that is told to stop drains first, for at most 30 s.
-  # A node waits up to 15 minutes for running jobs, and then drains for 30 s. An idle one stops at once.
+  # A node waits up to 15 minutes for running jobs and calls, and then drains for 30 s. An idle one stops at once.
   stop_grace_period: 16m
   depends_on: [etcd]
 

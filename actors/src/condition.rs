@@ -33,6 +33,8 @@ struct Shared {
     is_marked: AtomicBool,
     /// Whether `State::drain` is set, for the invoker.
     is_drained: AtomicBool,
+    /// Whether peers may still forward calls, although the node has begun to drain.
+    serves_peers: AtomicBool,
     pool_failures: PoolFailures,
     streams_closing: CancellationToken,
     state: Mutex<State>,
@@ -65,6 +67,7 @@ impl Condition {
             is_leaving: AtomicBool::new(false),
             is_marked: AtomicBool::new(false),
             is_drained: AtomicBool::new(false),
+            serves_peers: AtomicBool::new(false),
             pool_failures: PoolFailures::default(),
             streams_closing: CancellationToken::new(),
             state: Mutex::default(),
@@ -128,6 +131,15 @@ impl Condition {
     /// Whether an admin's drain keeps instances off this node.
     pub(crate) fn is_drained(&self) -> bool {
         self.0.is_drained.load(Ordering::Relaxed)
+    }
+
+    /// Whether peers may still forward calls, although the node has begun to drain.
+    pub(crate) fn serves_peers(&self) -> bool {
+        self.0.serves_peers.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_serves_peers(&self, serves_peers: bool) {
+        self.0.serves_peers.store(serves_peers, Ordering::Release);
     }
 
     /// Cancelled when WebSockets and event streams must close without a grace period.

@@ -1,5 +1,6 @@
 //! Entry point of the `hearth` binary.
 
+use std::convert::Infallible;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -15,6 +16,7 @@ use node::telemetry::Telemetry;
 use node::{Node, dev, open_files};
 use protocol::ErrorCode;
 use sd_notify::NotifyState;
+use tokio::time::Instant;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -109,8 +111,10 @@ async fn run(arguments: Arguments, sockets: StoredSockets) -> ExitCode {
 /// How long a starting node may continue after a signal to stop.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long systemd is asked to wait while jobs run: until the next report, and for the drain that follows.
-const STOP_EXTENSION_MICROS: u32 = 60_000_000;
+/// How long systemd is asked to wait while jobs or calls run: until the next request, and for the drain that follows.
+const STOP_EXTENSION: Duration = Duration::from_secs(60);
+
+const STOP_EXTENSION_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The socket of a container engine that runs as a service.
 const DOCKER_SOCKET: &str = "/var/run/docker.sock";
@@ -186,42 +190,58 @@ async fn serve(
         never = dev::report_readiness(&handle) => match never {},
     };
     notify_systemd(NotifyState::Stopping);
-    if finishes_jobs {
+    let mut work_deadline = handle.work_deadline().filter(|_| finishes_jobs);
+    if let Some(until) = work_deadline {
         let report = |jobs: &str| {
-            notify_systemd(NotifyState::ExtendTimeoutUsec(STOP_EXTENSION_MICROS));
             notify_systemd(NotifyState::Status(&format!(
                 "waiting for running jobs: {jobs}"
             )));
         };
         tokio::select! {
-            () = handle.finish_jobs(report) => {}
-            () = signals.next() => tracing::info!("second signal, no longer waiting for running jobs"),
+        () = handle.finish_jobs(until, report) => {}
+        never = extend_stop_timeout(until, Duration::ZERO) => match never {},
+        () = signals.next() => {
+        tracing::info!("second signal, no longer waiting for running jobs");
+        work_deadline = None;
+        }
         }
     }
+    let mut volumes_timeout = Duration::ZERO;
     if is_member && signals.expects_restart().await {
         handle.keep_volumes_running();
         socket_store::store(handle.sockets_to_keep());
     } else if let Some(timeout) = handle.volumes_stop_timeout() {
-        let micros = u32::try_from(timeout.as_micros()).unwrap_or(u32::MAX);
-        notify_systemd(NotifyState::ExtendTimeoutUsec(
-            micros.saturating_add(STOP_EXTENSION_MICROS),
-        ));
+        volumes_timeout = timeout;
     }
     if has_failed || !is_member {
         handle.mark_unfit_to_serve();
     }
     let start_error = handle.late_start_error();
+    let until = work_deadline.unwrap_or_else(Instant::now);
     tokio::select! {
-        () = handle.stop() => {}
-        // Another signal stops the process at once.
-        () = signals.next() => return ExitCode::FAILURE,
-    }
+    () = handle.stop_after_calls(work_deadline) => {}
+    never = extend_stop_timeout(until, volumes_timeout) => match never {},
+            // Another signal stops the process at once.
+            () = signals.next() => return ExitCode::FAILURE,
+        }
     if let Some(error) = start_error {
         fail(&error.to_string(), EXIT_SETTINGS)
     } else if has_failed {
         ExitCode::FAILURE
     } else {
         ExitCode::SUCCESS
+    }
+}
+
+/// Keeps systemd from killing the node `until` a deadline, and then for the drain and the `extra` time.
+async fn extend_stop_timeout(until: Instant, extra: Duration) -> Infallible {
+    let micros = u32::try_from((STOP_EXTENSION + extra).as_micros()).unwrap_or(u32::MAX);
+    loop {
+        notify_systemd(NotifyState::ExtendTimeoutUsec(micros));
+        tokio::time::sleep(STOP_EXTENSION_INTERVAL).await;
+        if Instant::now() >= until {
+            return std::future::pending().await;
+        }
     }
 }
 

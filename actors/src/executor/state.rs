@@ -595,9 +595,7 @@ impl State {
         let mut actions = Vec::new();
         for key in keys {
             if let Some(pool) = self.pools.pool(key) {
-                for id in pool.instance_ids() {
-                    pool.drain(&id, "the node shuts down");
-                }
+                pool.drain_all("the node shuts down");
             }
             actions.extend(self.close(key, now));
         }

@@ -333,9 +333,9 @@ impl Pool {
 
     /// Fails all waiting invocations.
     pub(crate) fn fail_waiters(&self, failure: &Failure) {
-        for waiter in self.slots.lock().waiters.drain(..) {
-            let _ = waiter.grant.send(Grant::Failed(failure.clone()));
-        }
+        self.slots
+            .lock()
+            .end_waits(|| Grant::Failed(failure.clone()));
     }
 
     /// Grants free slots to waiting invocations. Sweeps call this, because slots held for an earlier generation expire
@@ -479,6 +479,14 @@ impl Slots {
     fn need(&self) -> u32 {
         let waiters = u32::try_from(self.waiters.len()).unwrap_or(u32::MAX);
         self.busy.saturating_add(waiters)
+    }
+
+    /// Sends the same result to all waiting invocations.
+    fn end_waits(&mut self, result: impl Fn() -> Grant) {
+        for waiter in self.waiters.drain(..) {
+            // The send fails only if the waiter has given up.
+            let _ = waiter.grant.send(result());
+        }
     }
 
     fn drop_abandoned_waiters(&mut self) {

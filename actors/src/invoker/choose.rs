@@ -174,15 +174,18 @@ impl Invoker {
     }
 }
 
-/// Excludes nodes on which earlier attempts show that a start would not help.
+/// Excludes nodes on which a start would not help: those that earlier attempts rule out, and leaving nodes that are replaced.
 fn narrow(local: &mut Local, peers: &mut [Remote], attempt: &Attempt) {
     let runs_here = local.site.instances > 0 && local.may_wait && !attempt.is_refused_here;
     let needs_instance =
         attempt.has_returned && (runs_here || peers.iter().any(|peer| peer.site.instances > 0));
+    let serves = |site: &Site| !site.is_leaving && site.instances > 0;
+    let is_replaced = serves(&local.site) || peers.iter().any(|peer| serves(&peer.site));
     let peers = peers.iter_mut().map(|peer| &mut peer.site);
     for site in peers.chain([&mut local.site]) {
         site.can_run &= site.has_image || !attempt.needs_image;
         site.can_run &= site.instances > 0 || !needs_instance;
+        site.can_run &= !(site.is_leaving && is_replaced);
     }
 }
 

@@ -48,6 +48,15 @@ struct DetachableStream {
 }
 
 impl Invoker {
+    /// Waits for the invocations that run or wait now, including their streams. Later ones are not awaited.
+    pub async fn finish_running_calls(&self, until: Instant) {
+        let in_flight = &self.parts.in_flight;
+        in_flight.set_cutoff();
+        while Instant::now() < until && in_flight.before_cutoff() > 0 {
+            sleep_until(until.min(Instant::now() + DRAIN_CHECK_INTERVAL)).await;
+        }
+    }
+
     /// Waits for calls whose callers have disconnected, and for handlers that keep running after their response.
     pub async fn finish_detached(&self, until: Instant) {
         let is_working = || {

@@ -1,13 +1,14 @@
 //! Decides which functions and peers accept uploads and WebSockets, and when long-lived streams must close. See
 //! docs/adr/0070.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Poll, ready};
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use protocol::function::Contract;
-use protocol::invocation::{BodyStream, StreamKind};
+use protocol::invocation::{Body, BodyStream, StreamKind};
 use protocol::{Component, Effect, ErrorCode, Failure, Feature, Function, Invocation};
 use tokio::time::sleep;
 
@@ -97,11 +98,26 @@ impl Invoker {
         content_type: Option<&str>,
         checkout: &Checkout,
     ) -> BodyStream {
-        let media_type = content_type.and_then(|text| text.split(';').next());
-        if media_type.is_some_and(|name| name.trim().eq_ignore_ascii_case("text/event-stream")) {
+        if is_event_stream(content_type) {
             return self.close_after_grace(stream, self.parts.stream_grace, checkout);
         }
         cut_when_retired(stream, RESPONSE_GRACE, self.retirement_check(checkout))
+    }
+
+    /// Closes an event stream from a peer's instance when this node shuts down, so that it cannot use up the time for calls.
+    pub(super) fn end_with_node(&self, body: Body, content_type: Option<&str>) -> Body {
+        match body {
+            Body::Stream(stream) if is_event_stream(content_type) => {
+                let is_draining = Arc::clone(&self.parts.is_draining);
+                let is_retired = move || is_draining.load(Ordering::Acquire);
+                Body::Stream(close_when_retired(
+                    stream,
+                    self.parts.stream_grace,
+                    is_retired,
+                ))
+            }
+            body => body,
+        }
     }
 
     fn close_after_grace(
@@ -125,6 +141,11 @@ impl Invoker {
                 || invoker.parts.site_reader.condition.is_drained()
         }
     }
+}
+
+fn is_event_stream(content_type: Option<&str>) -> bool {
+    let media_type = content_type.and_then(|text| text.split(';').next());
+    media_type.is_some_and(|name| name.trim().eq_ignore_ascii_case("text/event-stream"))
 }
 
 /// Checks that a function still accepts streams. Its record may have changed since the gateway looked it up.

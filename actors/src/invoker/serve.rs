@@ -136,9 +136,9 @@ impl Invoker {
         version: Option<Version>,
         key: protocol::InstanceKey,
     ) -> Result<Arc<RegisteredFunction>, Failure> {
-        if self.parts.is_draining.load(Ordering::Acquire)
-            || self.parts.site_reader.condition.is_drained()
-        {
+        let condition = &self.parts.site_reader.condition;
+        let is_draining = self.parts.is_draining.load(Ordering::Acquire);
+        if (is_draining && !condition.serves_peers()) || condition.is_drained() {
             return Err(refusal(
                 ErrorCode::Draining,
                 Component::Peer,

@@ -86,7 +86,7 @@ impl Announcer {
             .map(|launch| launch.images())
             .unwrap_or_default();
         LocalState {
-            is_draining: self.is_draining.load(Ordering::Acquire),
+            is_draining: self.is_draining.load(Ordering::Acquire) && !self.condition.serves_peers(),
             is_leaving: self.condition.is_leaving(),
             drain: self.condition.drain(),
             problem: self.condition.problem(),

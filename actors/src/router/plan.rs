@@ -68,12 +68,32 @@ pub fn plan(sites: &[Site], needs: &Needs) -> Plan {
     }
 }
 
-/// Whether the peers have taken over from this node, the first of the sites, or none of them can.
-pub fn is_replaced(sites: &[Site], needs: &Needs) -> bool {
+/// How far the peers have taken over a function from a leaving node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Takeover {
+    /// The peers have enough instances for all calls.
+    Complete,
+    /// A peer is starting an instance.
+    Starting,
+    /// A peer could start an instance, but has not begun.
+    Expected,
+    /// No peer can start another instance.
+    Impossible,
+}
+
+/// Determines how far the peers have taken over from this node, the first of the sites.
+pub fn takeover(sites: &[Site], needs: &Needs) -> Takeover {
     let peers = || sites.iter().skip(1).filter(|site| !site.is_leaving);
-    let can_replace = peers().any(|site| site.is_eligible() && site.has_room && !site.is_earlier);
-    let is_ready = sum(peers().map(|site| site.instances)) >= needed_for_calls(sites, needs);
-    is_ready || !can_replace
+    if sum(peers().map(|site| site.instances)) >= needed_for_calls(sites, needs) {
+        Takeover::Complete
+    } else if peers().any(|site| site.starting > 0) {
+        // The start may have taken the last of the peer's memory.
+        Takeover::Starting
+    } else if peers().any(|site| site.is_eligible() && site.has_room && !site.is_earlier) {
+        Takeover::Expected
+    } else {
+        Takeover::Impossible
+    }
 }
 
 /// The instances needed for the current calls on all nodes, and at least one.
@@ -297,7 +317,7 @@ impl Cluster<'_> {
     }
 
     /// Whether this node must stop an instance for another node's `scaling.min`. The node furthest above its share
-    /// does.
+    /// does, once its calls fit on its other instances, so that none waits for the start.
     fn is_in_way_of_min(&self) -> bool {
         let beyond = |at: usize| self.sites[at].instances.saturating_sub(self.min_shares[at]);
         let largest = || {
@@ -305,8 +325,10 @@ impl Cluster<'_> {
                 .max_by_key(|(at, site)| (beyond(*at), site.rank))
         };
         let is_kept_waiting = |(at, site): (usize, &Site)| self.lacks(at) > 0 && site.has_room;
+        let here = &self.sites[0];
         self.is_full()
             && beyond(0) > 0
+            && self.needs.instances_for(here.busy) < here.instances
             && self.staying().any(is_kept_waiting)
             && largest().is_some_and(|(at, _)| at == 0)
     }

@@ -1,18 +1,25 @@
 //! The step before a drain, in which the node keeps serving while its peers start replacement instances.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use catalog::Reader;
+use catalog::registry::RegisteredFunction;
 use protocol::Workload;
 use protocol::api::DrainProgress;
 use tokio::time::{Instant, sleep_until};
 
-use crate::instances::Pools;
+use crate::instances::{Pool, Pools};
 use crate::router::RouteTable;
-use crate::router::plan::is_replaced;
+use crate::router::plan::{Takeover, takeover};
 use crate::router::site_reader::SiteReader;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How long peers have to begin a start.
+const REACTION_TIMEOUT: Duration = Duration::from_secs(10);
+
+const REPLACED: &str = "the node is leaving, and other nodes have enough instances";
 
 /// Hands this node's functions over to its peers; cheap to clone.
 #[derive(Debug, Clone)]
@@ -20,10 +27,19 @@ pub struct Handoff {
     pub(super) site_reader: SiteReader,
     pub(super) pools: Reader<Pools>,
     pub(super) routes: Reader<RouteTable>,
+    /// `node.start_timeout`.
+    pub(super) start_timeout: Duration,
+}
+
+/// A pool with open instances, and how far the peers have taken over its calls.
+struct OpenPool {
+    pool: Arc<Pool>,
+    registered: Arc<RegisteredFunction>,
+    takeover: Takeover,
 }
 
 impl Handoff {
-    /// Asks the peers for replacements, and waits until they are ready or the deadline passes.
+    /// Asks the peers for replacements, and waits until they are ready, they stop making progress, or the deadline passes.
     pub async fn run(&self, until: Instant) {
         self.site_reader.condition.begin_leaving();
         self.wait_for_replacements(until).await;
@@ -46,30 +62,89 @@ impl Handoff {
         self.site_reader.budget.used().instances
     }
 
+    /// Whether peers still depend on an instance of this node, such as one with volumes.
+    pub fn is_needed_by_peers(&self) -> bool {
+        self.open_pools().iter().any(|open| {
+            let function = &open.registered.function;
+            let is_reachable = Workload::of(function).takes_calls() || function.has_private_name();
+            is_reachable && open.takeover != Takeover::Complete
+        })
+    }
+
+    /// Sets whether peers may keep forwarding calls after the node has begun to drain.
+    pub fn set_serves_peers(&self, serves_peers: bool) {
+        self.site_reader.condition.set_serves_peers(serves_peers);
+    }
+
     async fn wait_for_replacements(&self, until: Instant) {
-        while let functions @ 1.. = self.unreplaced() {
-            if Instant::now() >= until {
+        let mut fewest = usize::MAX;
+        let mut progress_at = Instant::now();
+        let mut starting_at = progress_at;
+        loop {
+            let awaited = self.drain_replaced();
+            let start_timeouts = awaited
+                .iter()
+                .map(|open| open.registered.start_timeout(self.start_timeout));
+            let Some(start_timeout) = start_timeouts.max() else {
+                return;
+            };
+            let now = Instant::now();
+            // Peers run only a few starts at once, so each function that they take over restarts the timeout.
+            if awaited.len() < fewest {
+                fewest = awaited.len();
+                progress_at = now;
+            }
+            if awaited
+                .iter()
+                .any(|open| open.takeover == Takeover::Starting)
+            {
+                starting_at = now;
+            }
+            let gives_up_at = (progress_at + start_timeout).min(starting_at.max(progress_at));
+            if now >= until.min(gives_up_at + REACTION_TIMEOUT) {
                 tracing::warn!(
-                    functions,
+                    functions = awaited.len(),
                     "some functions have no instance on another node yet, draining all the same"
                 );
                 return;
             }
-            sleep_until(until.min(Instant::now() + CHECK_INTERVAL)).await;
+            sleep_until(until.min(now + CHECK_INTERVAL)).await;
         }
     }
 
-    fn unreplaced(&self) -> usize {
+    /// Drains the pools that peers have taken over, so that new calls go there. Returns those that still await a replacement.
+    fn drain_replaced(&self) -> Vec<OpenPool> {
+        let mut awaited = Vec::new();
+        for open in self.open_pools() {
+            let function = &open.registered.function;
+            // Workers and private names stop in the order of their dependencies.
+            let may_stop = Workload::of(function).takes_calls() && !function.has_private_name();
+            match open.takeover {
+                Takeover::Complete if may_stop => open.pool.hand_over(REPLACED),
+                Takeover::Complete | Takeover::Impossible => {}
+                Takeover::Starting | Takeover::Expected => awaited.push(open),
+            }
+        }
+        awaited
+    }
+
+    fn open_pools(&self) -> Vec<OpenPool> {
         let pools = self.pools.load();
         let routes = self.routes.load();
-        let waiting = pools.active().filter(|(_, pool, registered)| {
-            pool.pool().is_some_and(|pool| pool.status().open > 0)
-                && !Workload::of(&registered.function).is_pinned()
-                && !is_replaced(
-                    &self.site_reader.sites(registered, pool, &routes),
-                    &self.site_reader.needs(&registered.function),
-                )
+        let open = pools.active().filter_map(|(_, kind, registered)| {
+            let pool = kind.pool().filter(|pool| pool.status().open > 0)?;
+            let takeover = if Workload::of(&registered.function).is_pinned() {
+                Takeover::Impossible
+            } else {
+                let sites = self.site_reader.sites(registered, kind, &routes);
+                takeover(&sites, &self.site_reader.needs(&registered.function))
+            };
+            Some(OpenPool {
+                pool: Arc::clone(pool),
+                registered: Arc::clone(registered),
+                takeover,
+            })
         });
-        waiting.count()
+        open.collect()
     }
 }

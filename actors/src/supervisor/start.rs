@@ -343,6 +343,7 @@ impl Startup {
             Backup::new(Arc::clone(&parts.store), parts.vault.clone()).with_nodes_of(&catalog);
         let handoff = Handoff {
             site_reader: self.site_reader.clone(),
+            start_timeout: settings.node.start_timeout,
             pools: self.pools.reader(),
             routes: routes.reader(),
         };

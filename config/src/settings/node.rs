@@ -33,7 +33,7 @@ section! {
         /// Time limit for the start of an instance. It is added to the deadline of each request.
         #[serde(with = "humantime_serde")]
         pub start_timeout: Duration = Duration::from_secs(30),
-        /// Time that a draining node waits for requests and deliveries in flight. Without it, the node first lets running jobs finish, for up to 15 minutes, and then waits 30 s.
+        /// Time that a draining node waits for requests and deliveries in flight. Without it, the node first waits up to 15 minutes for running jobs and, if it has a peer, for replacement instances and running calls. The rest of the drain then takes up to 30 s.
         #[serde(with = "humantime_serde")]
         pub drain_timeout: Option<Duration> = None,
         /// Time for which a draining node still accepts requests, so that peers and load balancers can learn that it is draining.

@@ -117,7 +117,7 @@ impl Scheduler {
     }
 
     /// Stops claiming slots, and waits until the claimed ones are queued, at most until the deadline.
-    pub async fn stop(self, deadline: Instant) {
+    pub async fn stop(&self, deadline: Instant) {
         self.stop.cancel();
         let ended = tokio::time::timeout_at(deadline, self.tasks.wait()).await;
         if ended.is_err() {

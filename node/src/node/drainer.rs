@@ -18,7 +18,7 @@ use support::Backoff;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::stop::HANDOFF_MAX;
+use super::stop::WORK_TIMEOUT;
 
 /// A marker file in the data directory, which keeps a restarted node drained until it has read the store.
 const FILE: &str = "drained";
@@ -82,7 +82,7 @@ impl Drainer {
     async fn drain(&self, mark: Revision) {
         if !self.is_paused() {
             tracing::info!("node marked as drained, moving its work to other nodes");
-            let until = Instant::now() + HANDOFF_MAX;
+            let until = Instant::now() + WORK_TIMEOUT;
             self.running.handoff.run_reversibly(until).await;
         }
         self.report(mark, Some("load balancers to notice".to_owned()));

@@ -1,6 +1,7 @@
 //! The first step of a drain: running jobs finish, while the node still serves requests and accepts events.
 
 use std::collections::BTreeMap;
+use std::future::pending;
 use std::time::Duration;
 
 use protocol::{FunctionId, Space};
@@ -8,32 +9,41 @@ use tokio::time::Instant;
 
 use super::NodeHandle;
 
-/// The longest time that a drain waits for jobs.
-const WAIT_MAX: Duration = Duration::from_secs(15 * 60);
 /// How often to check whether the jobs have finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How often to report the jobs that are still running.
-const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+/// How often to report the work that a shutdown waits for.
+pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// The maximum number of functions listed in a report.
 const NAMED_MAX: usize = 10;
 
 impl NodeHandle {
-    /// Stops starting jobs and waits for running ones to finish. Does nothing if `node.drain_timeout` is set.
+    /// Stops starting jobs and waits for running ones to finish, until the [`NodeHandle::work_deadline`]. Peers start
+    /// replacements meanwhile.
     ///
-    /// Calls `report` with the remaining jobs at the start and every ten seconds. Call [`NodeHandle::stop`] afterwards.
+    /// Calls `report` with the remaining jobs at the start and every ten seconds. Call [`NodeHandle::stop_after_calls`] afterwards.
     ///
     /// # Cancel safety
     /// Dropping the future only stops the wait.
-    pub async fn finish_jobs(&self, mut report: impl FnMut(&str)) {
-        if self.settings.node.drain_timeout.is_some() {
-            return;
+    pub async fn finish_jobs(&self, until: Instant, report: impl FnMut(&str)) {
+        let handoff = async {
+            if self.live_peers() > 0 {
+                self.running.handoff.run(until).await;
+            }
+            pending::<()>().await;
+        };
+        tokio::select! {
+        biased;
+        () = self.wait_for_jobs(until, report) => {}
+        () = handoff => {}
         }
+    }
+
+    async fn wait_for_jobs(&self, until: Instant, mut report: impl FnMut(&str)) {
         let invoker = &self.running.control.invoker;
         self.events.pause();
         invoker.refuse_forwarded_jobs();
         self.event_sources.begin_drain();
-        let begun = Instant::now();
-        let mut report_at = begun + POLL_INTERVAL;
+        let mut report_at = Instant::now() + POLL_INTERVAL;
         loop {
             let jobs = invoker.running_jobs();
             let has_batches = self.event_sources.has_batches();
@@ -41,7 +51,7 @@ impl NodeHandle {
                 return;
             }
             let waiting_for = || describe(&jobs, has_batches);
-            if begun.elapsed() >= WAIT_MAX {
+            if Instant::now() >= until {
                 tracing::warn!(
                     jobs = waiting_for(),
                     "jobs still run after 15 minutes, draining without them"

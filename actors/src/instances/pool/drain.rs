@@ -36,6 +36,19 @@ impl Pool {
         !was_draining
     }
 
+    /// Drains all instances.
+    pub(crate) fn drain_all(&self, reason: &'static str) {
+        for instance in &mut self.slots.lock().instances {
+            instance.drain(reason);
+        }
+    }
+
+    /// Drains all instances because peers serve the function now, and lets waiting invocations choose a node again.
+    pub(crate) fn hand_over(&self, reason: &'static str) {
+        self.drain_all(reason);
+        self.slots.lock().end_waits(|| Grant::Closed);
+    }
+
     /// Removes an instance, even a busy one, and returns its share of the budget.
     pub(crate) fn remove(&self, id: &InstanceId) -> Option<Reservation> {
         let mut slots = self.slots.lock();
@@ -56,10 +69,7 @@ impl Pool {
         for instance in &mut slots.instances {
             instance.state = PooledInstanceState::Draining;
         }
-        for waiter in slots.waiters.drain(..) {
-            // The send fails only if the waiter has given up.
-            let _ = waiter.grant.send(Grant::Closed);
-        }
+        slots.end_waits(|| Grant::Closed);
     }
 
     /// Whether the function was replaced or deleted.

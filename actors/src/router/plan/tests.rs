@@ -138,7 +138,7 @@ fn instance_with_many_slots_gets_company_only_while_calls_compete() {
 fn leaving_node_is_replaced_for_its_calls() {
     let mut sites = with_instances(2.0, &[5, 0, 0]);
     (sites[0].is_leaving, sites[0].busy) = (true, 3);
-    assert!(!is_replaced(&sites, &NEEDS));
+    assert_eq!(takeover(&sites, &NEEDS), Takeover::Expected);
     assert_eq!(settle(sites.clone(), NEEDS, |_| {}), [5, 2, 1]);
     (sites[0].instances, sites[0].busy) = (1, 0);
     assert_eq!(
@@ -146,12 +146,17 @@ fn leaving_node_is_replaced_for_its_calls() {
         [1, 1, 0]
     );
     sites[1].instances = 1;
-    assert!(is_replaced(&sites, &NEEDS));
+    assert_eq!(takeover(&sites, &NEEDS), Takeover::Complete);
     sites[0].busy = 2;
-    assert!(!is_replaced(&sites, &NEEDS), "one is too few for its calls");
+    assert_eq!(
+        takeover(&sites, &NEEDS),
+        Takeover::Expected,
+        "one is too few for its calls"
+    );
     (sites[1].is_leaving, sites[2].is_leaving) = (true, true);
-    assert!(
-        is_replaced(&sites, &NEEDS),
+    assert_eq!(
+        takeover(&sites, &NEEDS),
+        Takeover::Impossible,
         "nobody waits when all nodes stop"
     );
 }
@@ -172,4 +177,31 @@ proptest! {
         let settled = settle(with_instances(1.0, &instances), Needs { min, max, ..NEEDS }, load);
         prop_assert!(settled.iter().sum::<u32>() >= min, "{:?}", settled);
     }
+}
+
+#[test]
+fn leaving_node_waits_for_a_start_that_took_the_last_memory_of_its_peer() {
+    let mut sites = idle(&[4.0, 4.0]);
+    sites[0].is_leaving = true;
+    sites[0].instances = 1;
+    sites[1].starting = 1;
+    sites[1].has_room = false;
+
+    assert_eq!(takeover(&sites, &NEEDS), Takeover::Starting);
+}
+
+#[test]
+fn instance_moves_for_the_minimum_only_if_the_others_can_take_its_calls() {
+    let needs = Needs {
+        min: 2,
+        max: 2,
+        ..NEEDS
+    };
+    let mut sites = idle(&[4.0, 4.0]);
+    sites[0].instances = 2;
+    sites[0].busy = 2;
+    assert!(!plan(&sites, &needs).is_in_way_of_min);
+
+    sites[0].busy = 1;
+    assert!(plan(&sites, &needs).is_in_way_of_min);
 }

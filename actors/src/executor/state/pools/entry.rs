@@ -285,7 +285,7 @@ impl PoolEntry {
         let delay = rollout::retirement_delay(self.workload(), pool.concurrency());
         let is_due = self.release.poll_retirement(role, delay, now);
         if is_due {
-            drain_all(pool, scale::SUPERSEDED);
+            pool.drain_all(scale::SUPERSEDED);
         }
         is_due
     }
@@ -298,7 +298,7 @@ impl PoolEntry {
         view.is_hung = self.workload().stops_first()
             && self.stop_first.poll_hung(pool.status().failing > 0, now);
         if let Some(reason) = rollout::decide(self.workload(), &view).drain {
-            drain_all(pool, reason);
+            pool.drain_all(reason);
         }
     }
 
@@ -404,11 +404,5 @@ impl PoolEntry {
             }
         }
         removed
-    }
-}
-
-fn drain_all(pool: &Pool, reason: &'static str) {
-    for id in pool.instance_ids() {
-        pool.drain(&id, reason);
     }
 }

@@ -1,8 +1,10 @@
-//! The last scaling decisions for a function on this node.
+//! The last scaling decisions for a function on this node, and how long its calls took.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use protocol::api::ScalingDecision;
@@ -16,6 +18,8 @@ const REASON_CHARS_MAX: usize = 300;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct History {
     entries: Arc<Mutex<VecDeque<Entry>>>,
+    /// The moving average of how long a call holds its slot; 0 before the first call.
+    call_time_us: Arc<AtomicU64>,
     /// The version of the entries that this handle adds.
     version: Option<Version>,
 }
@@ -46,6 +50,7 @@ impl History {
     pub(crate) fn of_version(&self, version: Option<Version>) -> Self {
         Self {
             entries: Arc::clone(&self.entries),
+            call_time_us: Arc::clone(&self.call_time_us),
             version,
         }
     }
@@ -89,8 +94,25 @@ impl History {
         self.entries.lock().iter().map(decision).collect()
     }
 
+    /// Records how long a call held its slot. Concurrent calls may lose a sample, which costs less than a lock.
+    pub(crate) fn add_call_time(&self, time: Duration) {
+        let sample = u64::try_from(time.as_micros()).unwrap_or(u64::MAX).max(1);
+        let mean = match self.call_time_us.load(Ordering::Relaxed) {
+            0 => sample,
+            mean => mean - mean / 8 + sample / 8,
+        };
+        self.call_time_us.store(mean, Ordering::Relaxed);
+    }
+
+    /// How long recent calls held their slots on average; `None` if none has run on this node.
+    pub(crate) fn call_time(&self) -> Option<Duration> {
+        let mean = self.call_time_us.load(Ordering::Relaxed);
+        (mean > 0).then(|| Duration::from_micros(mean))
+    }
+
     pub(crate) fn clear(&self) {
         self.entries.lock().clear();
+        self.call_time_us.store(0, Ordering::Relaxed);
     }
 }
 

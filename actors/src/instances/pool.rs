@@ -68,6 +68,8 @@ struct Slots {
     start_failure: Option<Failure>,
     /// Instances that the executor is starting.
     starting: u32,
+    /// Since when the executor has been starting instances without a break.
+    starting_since: Option<Instant>,
     /// Slots in use.
     busy: u32,
     /// The peak number of running and waiting invocations since [`Pool::take_need`].
@@ -271,6 +273,17 @@ impl Pool {
         waiting.next().map(|waiter| waiter.since)
     }
 
+    /// Estimates how long the waiting invocations will hold their slots; `None` if nothing is known.
+    pub(crate) fn expected_call_time(&self, now: Instant) -> Option<Duration> {
+        let slots = self.slots.lock();
+        let open =
+            (slots.instances.iter()).filter(|instance| instance.state == PooledInstanceState::Open);
+        // Running calls can be far longer than the earlier ones.
+        let last_release = open.map(|instance| instance.idle_since).max();
+        let running_for = last_release.map(|time| now.saturating_duration_since(time));
+        self.history.call_time().max(running_for)
+    }
+
     /// Whether one more invocation may wait.
     pub fn may_wait(&self) -> bool {
         let mut slots = self.slots.lock();
@@ -403,7 +416,7 @@ impl Pool {
             entry: instance.entry.clone(),
             thaw: instance.frozen.as_ref().map(Frozen::thaw),
             start_phases: None,
-            has_payload: false,
+            sent_at: None,
             is_returned: false,
             on_drop: OnDrop::Recycle,
         };
@@ -430,15 +443,20 @@ impl Pool {
             {
                 // The waiter has just given up. Nothing ran, so the slot goes to the next one.
                 unwanted.is_returned = true;
-                give_back(slots, &unwanted.id, true);
+                give_back(slots, &unwanted.id, true, Instant::now());
             }
         }
     }
 
-    fn release(self: &Arc<Self>, id: &InstanceId, is_healthy: bool) {
+    fn release(self: &Arc<Self>, checkout: &Checkout, is_healthy: bool) {
+        let id = &checkout.id;
+        let now = Instant::now();
+        if let Some(sent_at) = checkout.sent_at {
+            self.history.add_call_time(now - sent_at);
+        }
         let needs_executor = {
             let mut slots = self.slots.lock();
-            let is_draining = give_back(&mut slots, id, is_healthy);
+            let is_draining = give_back(&mut slots, id, is_healthy, now);
             if !slots.waiters.is_empty() {
                 self.grant(&mut slots, None);
             }
@@ -452,7 +470,7 @@ impl Pool {
 }
 
 /// Returns a slot; true when its instance drains, so that the executor must check the pool.
-fn give_back(slots: &mut Slots, id: &InstanceId, is_healthy: bool) -> bool {
+fn give_back(slots: &mut Slots, id: &InstanceId, is_healthy: bool, now: Instant) -> bool {
     let Some(instance) = slots
         .instances
         .iter_mut()
@@ -461,7 +479,7 @@ fn give_back(slots: &mut Slots, id: &InstanceId, is_healthy: bool) -> bool {
         return false;
     };
     instance.busy = instance.busy.saturating_sub(1);
-    instance.idle_since = Instant::now();
+    instance.idle_since = now;
     if !is_healthy {
         instance.state = PooledInstanceState::Draining;
     }

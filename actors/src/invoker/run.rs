@@ -94,14 +94,13 @@ impl Invoker {
             &invocation.trace,
         );
         let caller_trace = std::mem::replace(&mut invocation.trace, trace);
-        checkout.mark_payload_sent();
+        let begun = checkout.mark_payload_sent();
         // A Lambda runtime accepts no other call while it is busy, and cannot be told that its caller has
         // disconnected.
         if attempt.job.is_none() && registered.function.contract() == Some(Contract::Http) {
             checkout.keep_instance_on_drop(caller_trace.caller_deadline());
         }
         attempt.set_running(true);
-        let begun = Instant::now();
         let call = checkout.invoke().invoke(&registered.function, invocation);
         let result = call.instrument(span).await;
         attempt.set_running(false);
@@ -359,6 +358,8 @@ impl Attempt {
         waited_us: u64,
     ) -> AttemptOutcome {
         self.phases.queue = Some(waited_us);
+        // A call that moved between nodes has waited longer than in its last attempt.
+        let waited_ms = self.begun.elapsed().as_millis();
         let function = &registered.function;
         let id = &function.function_id;
         let space = &function.space;
@@ -379,8 +380,7 @@ impl Attempt {
             }
             WaitError::TimedOut => {
                 let message = format!(
-                    "no slot of function {id} in space {space} became free within {} ms",
-                    waited_us / 1000
+                    "no slot of function {id} in space {space} became free within {waited_ms} ms"
                 );
                 AttemptOutcome::Failed(
                     refusal(ErrorCode::FunctionBusy, Component::Function, message)
@@ -389,8 +389,7 @@ impl Attempt {
             }
             WaitError::NotStarted => {
                 let message = format!(
-                    "no instance of function {id} in space {space} was ready within {} ms: it is still starting, or waits for other starts to end (executor.starts_max)",
-                    waited_us / 1000
+                    "no instance of function {id} in space {space} was ready within {waited_ms} ms: it is still starting, or waits for other starts to end (executor.starts_max)"
                 );
                 AttemptOutcome::Failed(
                     refusal(ErrorCode::Overloaded, Component::Provider, message)

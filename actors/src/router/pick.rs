@@ -95,7 +95,8 @@ pub fn pick(local: &Local, peers: &[Remote], request: &PickRequest) -> Choice {
         return choice;
     }
     let nodes = Nodes::new(local, peers, request);
-    (nodes.pick_start())
+    (nodes.pick_slow_start())
+        .or_else(|| nodes.pick_start())
         .or_else(|| pick_slot(here, peers, request, true))
         .or_else(|| nodes.pick_queue())
         .unwrap_or_else(|| Choice::Shed(nodes.shed_reason()))
@@ -207,6 +208,22 @@ impl<'a> Nodes<'a> {
             Some(peer) => Choice::ColdAt(self.peers[peer].id.clone()),
             None => here,
         }
+    }
+
+    /// The queue of a node whose first instances are slow to start. That node knows how many the traffic needs, whereas
+    /// each other node would start one more.
+    fn pick_slow_start(&self) -> Option<Choice> {
+        if self.request.declines > 0 || self.sites.iter().any(|site| site.instances > 0) {
+            return None;
+        }
+        let starting = self.open().filter(|at| {
+            let site = &self.sites[*at];
+            let is_light = site.memory_load < self.needs.pack_until;
+            site.is_start_slow && site.can_run && site.is_healthy() && is_light
+        });
+        let at =
+            starting.min_by_key(|at| self.sites[*at].busy / self.sites[*at].starting.max(1))?;
+        Some(self.choice(at, Choice::Wait))
     }
 
     /// A slot of an instance that is about to start, or the node for one more instance.

@@ -289,3 +289,21 @@ fn calls_that_only_wait_do_not_overload_a_node() {
     assert!(!overloaded(100, 399, false) && overloaded(100, 400, false));
     assert!(!overloaded(100, 2, true) && overloaded(100, 20, true));
 }
+
+#[test]
+fn calls_queue_behind_a_slow_first_start_unless_its_node_is_short_of_memory() {
+    let mut sites = idle(&[2.0, 2.0, 2.0]);
+    sites[0].starting = 1;
+    sites[0].busy = 30;
+    let choice = |sites: &[Site]| {
+        let (local, peers) = seen_from(1, sites);
+        pick(&local, &peers, &request(NEEDS))
+    };
+    assert_eq!(choice(&sites), Choice::Cold, "a burst spreads");
+
+    sites[0].is_start_slow = true;
+    assert_eq!(choice(&sites), Choice::ColdAt("node-0".parse().unwrap()));
+
+    sites[0].memory_load = 0.9;
+    assert_eq!(choice(&sites), Choice::Cold);
+}

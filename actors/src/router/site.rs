@@ -12,6 +12,8 @@ pub struct Site {
     pub instances: u32,
     /// Instances that are starting.
     pub starting: u32,
+    /// Whether a start has lasted so long that calls pile up behind it.
+    pub is_start_slow: bool,
     /// Calls that run or wait.
     pub busy: u32,
     /// Whether all its instances are frozen, so that a call has to thaw one.

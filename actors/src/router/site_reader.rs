@@ -3,16 +3,21 @@
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;
 use std::sync::Arc;
+use std::time::Duration;
 
 use catalog::registry::RegisteredFunction;
 use cluster::LocalState;
 use cluster::membership::Processors;
 use protocol::{Function, InstanceKey, NodeId, Workload};
+use tokio::time::Instant;
 
 use super::site::{Needs, Site, rank};
 use super::{PeerRoute, RouteTable};
 use crate::condition::Condition;
 use crate::instances::{Budget, Kind, Launchers, PoolKind};
+
+/// The calls of a burst have been spread over the nodes by the time that a start has lasted this long.
+const SLOW_START: Duration = Duration::from_millis(500);
 
 /// Builds [`Site`]s; cheap to clone.
 #[derive(Debug, Clone)]
@@ -56,6 +61,7 @@ impl SiteReader {
             free_slots: status.free_slots,
             instances: status.open,
             starting: status.starting,
+            is_start_slow: is_slow(status.starting_since),
             busy: status.calls(),
             is_outlier: (pool.pool()).is_some_and(|pool| pool.stats().symptom().is_some()),
             ..with_processors(self.condition.processors(), 1.0)
@@ -113,6 +119,7 @@ pub(crate) fn slots_of(
         free_slots,
         instances: counts.instances,
         starting: slots.starting(counts.instances),
+        is_start_slow: is_slow(slots.starting_since()),
         busy: counts.busy.max(occupied).max(unanswered),
         is_frozen: slots.is_frozen(),
         is_outlier: site.is_outlier || slots.stats().symptom().is_some(),
@@ -155,6 +162,10 @@ fn ranking_key(function: &Function, key: InstanceKey) -> InstanceKey {
 /// Hashes a node's zone. All nodes without a zone share one hash.
 pub(crate) fn zone_hash(state: &LocalState) -> u64 {
     foldhash::fast::FixedState::default().hash_one(&state.zone)
+}
+
+fn is_slow(starting_since: Option<Instant>) -> bool {
+    starting_since.is_some_and(|since| since.elapsed() >= SLOW_START)
 }
 
 fn with_processors(processors: Processors, assumed: f64) -> Site {

@@ -29,6 +29,8 @@ pub struct Slots {
     gossiped: Counts,
     starting: u32,
     is_frozen: bool,
+    /// Since when gossip has reported starting instances without a break.
+    starting_since: Option<Instant>,
     /// Shared between successive route tables.
     learned: Arc<ObservedCounts>,
 }
@@ -60,6 +62,8 @@ impl Drop for PendingCallGuard {
 impl Slots {
     /// Combines a hint, if there is one, with what was known before.
     pub(super) fn new(known: Option<Self>, hint: Option<&CapacityHint>) -> Self {
+        let known_since = known.as_ref().and_then(|known| known.starting_since);
+        let starting = hint.map_or(0, |hint| hint.starting);
         let learned = known.map(|known| known.learned).unwrap_or_else(|| {
             Arc::new(ObservedCounts {
                 epoch: Instant::now(),
@@ -77,7 +81,8 @@ impl Slots {
                 instances: hint.instances,
                 busy: hint.busy,
             }),
-            starting: hint.map_or(0, |hint| hint.starting),
+            starting,
+            starting_since: (starting > 0).then(|| known_since.unwrap_or_else(Instant::now)),
             is_frozen: hint.is_some_and(|hint| hint.instances > 0 && hint.frozen >= hint.instances),
             learned,
         }
@@ -104,6 +109,10 @@ impl Slots {
     pub(super) fn starting(&self, instances: u32) -> u32 {
         let started = instances.saturating_sub(self.gossiped.instances);
         self.starting.saturating_sub(started)
+    }
+
+    pub(super) fn starting_since(&self) -> Option<Instant> {
+        self.starting_since
     }
 
     /// Whether all instances are frozen. A recent call has thawed one, though gossip may not say so yet.

@@ -30,6 +30,8 @@ pub(super) struct PoolDemand {
     ahead: u32,
     /// Whether to start an instance without waiting for a call, because the function's previous record had one here.
     wants_replacement: bool,
+    /// Whether the last sweep found the pool's first instances starting.
+    was_starting: bool,
 }
 
 /// The memory of functions without `scaling.idleSeconds` on this node, and its price.
@@ -137,8 +139,15 @@ impl PoolDemand {
         let now = memory.swept_at;
         let memory_mb = function.limits().memory_mb;
         let watched_since = *self.watched_since.get_or_insert(now);
-        let need = pool.take_need();
-        let up = pool.status().open.saturating_add(coming);
+        let mut need = pool.take_need();
+        let open = pool.status().open;
+        let up = open.saturating_add(coming);
+        let is_starting = open == 0 && coming > 0;
+        if std::mem::replace(&mut self.was_starting, is_starting) || is_starting {
+            // Calls pile up during a start. They would not have run at the same time.
+            need.now = need.now.min(up);
+            need.peak = need.peak.min(up.max(1));
+        }
         if need == InstanceDemand::default() && up == 0 && self.decision.is_none() {
             return;
         }

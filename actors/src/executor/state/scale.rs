@@ -11,6 +11,22 @@ pub(super) const SUPERSEDED: &str = "its release is no longer in service";
 /// The idle timeout of an instance that was started for a workflow of an earlier release.
 const SUPERSEDED_IDLE: Duration = Duration::from_secs(5);
 
+/// The assumed duration of calls to a function that has not run on this node yet.
+const UNKNOWN_CALL_TIME: Duration = Duration::from_millis(200);
+
+/// How long first instances may take to work off the calls that waited for them, before more are worth starting.
+const COLD_CATCH_UP: Duration = Duration::from_millis(100);
+
+/// The calls that wait in a pool.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Queue {
+    pub(super) waiters: usize,
+    /// How long the oldest call has waited.
+    pub(super) waited_for: Duration,
+    /// How long a call is expected to hold its slot.
+    pub(super) call_time: Option<Duration>,
+}
+
 /// How many instances to start, and the reason for the scaling history.
 #[derive(Debug)]
 pub(super) struct ScaleUp {
@@ -56,12 +72,30 @@ pub(super) fn replacements(status: &PoolStatus, outdated: u32, coming: u32) -> O
     })
 }
 
-/// The instances that waiting calls need in addition to those that are `coming`.
-pub(super) fn for_waiters(waiters: usize, coming: u32, concurrency: u32) -> u32 {
-    let waiters = u32::try_from(waiters).unwrap_or(u32::MAX);
-    waiters
+/// The instances that waiting calls need in addition to those that are `open` or `coming`.
+///
+/// Calls that arrived together get a slot each. Calls that piled up during a start only show the rate of the traffic, so
+/// they get twice the slots that this rate keeps busy.
+#[expect(
+    clippy::cast_possible_truncation,
+    reason = "the cast saturates, and the number is rounded before"
+)]
+pub(super) fn for_waiters(queue: Queue, open: u32, coming: u32, concurrency: u32) -> u32 {
+    let waiters = u32::try_from(queue.waiters).unwrap_or(u32::MAX);
+    let for_each_call = waiters
         .saturating_sub(coming.saturating_mul(concurrency))
-        .div_ceil(concurrency)
+        .div_ceil(concurrency);
+    let call_time = queue.call_time.unwrap_or(UNKNOWN_CALL_TIME);
+    let mut catch_up = queue.waited_for / 2;
+    if open == 0 {
+        catch_up = catch_up.max(COLD_CATCH_UP);
+    }
+    if call_time >= catch_up {
+        return for_each_call;
+    }
+    let slots = f64::from(waiters.saturating_sub(1)) * call_time.div_duration_f64(catch_up);
+    let total = (slots.ceil() as u32).div_ceil(concurrency).max(1);
+    for_each_call.min(total.saturating_sub(open).saturating_sub(coming))
 }
 
 /// The instances to start in addition to the `local` ones, within the cluster-wide `max`.
@@ -130,6 +164,33 @@ impl IdlePolicy {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn waiting_calls_start_the_instances_that_their_traffic_needs() {
+        for case @ (waiters, waited_ms, call_ms, open, coming, expected) in [
+            // A burst gets a slot for each call.
+            (8, 0, None, 0, 0, 8),
+            (8, 1, Some(500), 1, 0, 8),
+            (8, 5_000, Some(10_000), 0, 4, 4),
+            // Two calls a second pile up during a start of 20 s.
+            (2, 500, None, 0, 1, 0),
+            (40, 20_000, None, 0, 1, 0),
+            (40, 20_000, Some(1), 0, 1, 0),
+            (39, 19_500, Some(1), 1, 0, 0),
+            (40, 20_000, Some(1_000), 0, 1, 3),
+            // One instance works off a burst of short calls before a second one would matter.
+            (50, 1, Some(1), 0, 0, 1),
+            // Clients that each wait for their response keep four instances saturated.
+            (60, 1_500, Some(100), 4, 0, 4),
+        ] {
+            let queue = Queue {
+                waiters,
+                waited_for: Duration::from_millis(waited_ms),
+                call_time: call_ms.map(Duration::from_millis),
+            };
+            assert_eq!(for_waiters(queue, open, coming, 1), expected, "{case:?}");
+        }
+    }
 
     #[test]
     fn largest_cause_decides_within_the_cluster_wide_max() {

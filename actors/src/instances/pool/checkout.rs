@@ -22,7 +22,8 @@ pub struct Checkout {
     pub(super) thaw: Option<Arc<Thaw>>,
     /// How long the start took, when the caller waited for it.
     pub(super) start_phases: Option<Box<Phases>>,
-    pub(super) has_payload: bool,
+    /// When the payload was handed over.
+    pub(super) sent_at: Option<Instant>,
     pub(super) is_returned: bool,
     pub(super) on_drop: OnDrop,
 }
@@ -58,10 +59,10 @@ impl Checkout {
         self.start_phases.as_deref()
     }
 
-    /// Records, in memory and in the journal, that the payload is about to be sent.
-    pub fn mark_payload_sent(&mut self) {
-        self.has_payload = true;
+    /// Records, in memory and in the journal, that the payload is about to be sent. Returns the current time.
+    pub fn mark_payload_sent(&mut self) -> Instant {
         self.entry.begin();
+        *self.sent_at.insert(Instant::now())
     }
 
     /// Keeps the instance if the slot is dropped during the call, unless the deadline of the calling function has passed by then.
@@ -99,10 +100,10 @@ impl Checkout {
         if std::mem::replace(&mut self.is_returned, true) {
             return;
         }
-        if self.has_payload {
+        if self.sent_at.is_some() {
             self.entry.end();
         }
-        self.pool.release(&self.id, is_healthy);
+        self.pool.release(self, is_healthy);
     }
 }
 
@@ -117,7 +118,7 @@ impl Drop for Checkout {
                 until.is_none_or(|until| Instant::now().into_std() < until.instant())
             }
         };
-        self.give_back(is_kept || !self.has_payload);
+        self.give_back(is_kept || self.sent_at.is_none());
     }
 }
 

@@ -34,6 +34,8 @@ pub struct PoolStatus {
     pub working: u32,
     /// Instances that are starting.
     pub starting: u32,
+    /// Since when instances have been starting without a break.
+    pub starting_since: Option<Instant>,
     /// Waiting invocations.
     pub waiters: usize,
     /// Whether the function was replaced or deleted.
@@ -78,6 +80,7 @@ impl Pool {
                 .count(),
             is_closed: slots.is_closed,
             starting: slots.starting,
+            starting_since: slots.starting_since,
             ..PoolStatus::default()
         };
         for instance in &slots.instances {
@@ -154,7 +157,10 @@ impl Pool {
     }
 
     pub(crate) fn set_starting(&self, starting: u32) {
-        self.slots.lock().starting = starting;
+        let mut slots = self.slots.lock();
+        slots.starting = starting;
+        slots.starting_since =
+            (starting > 0).then(|| slots.starting_since.unwrap_or_else(Instant::now));
     }
 
     /// The last decisions for the pool's function.

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::executor::state::backoff::StartBackoff;
 use crate::executor::state::demand::{MemoryUse, PoolDemand};
 use crate::executor::state::rollout::{self, PoolView};
-use crate::executor::state::scale::{self, Causes, IdlePolicy, ScaleUp};
+use crate::executor::state::scale::{self, Causes, IdlePolicy, Queue, ScaleUp};
 use crate::executor::state::spread::Spread;
 use crate::executor::state::timers::{ReleaseTimers, StopFirstTimers};
 use crate::executor::state::{Action, InstancePlacement};
@@ -186,7 +186,13 @@ impl PoolEntry {
             return replacements;
         }
         let local = status.open.saturating_add(coming);
-        let for_waiters = scale::for_waiters(status.waiters, coming, pool.concurrency());
+        let queue = Queue {
+            waiters: status.waiters,
+            waited_for: (pool.waited_since())
+                .map_or(Duration::ZERO, |since| now.saturating_duration_since(since)),
+            call_time: pool.expected_call_time(now),
+        };
+        let for_waiters = scale::for_waiters(queue, status.open, coming, pool.concurrency());
         let causes = Causes {
             for_min: if self.backoff.delays_restart(now, backoff) {
                 0

@@ -65,7 +65,7 @@ pub(crate) struct Unhealthy {
 pub(crate) enum UnhealthyKind {
     /// The instance may pass later.
     NotReady,
-    /// The check itself seems to be wrong: its status is not 502, 503 or 504, or its program cannot be run.
+    /// The check itself seems to be wrong: its status is not one of a starting server, or its program cannot be run.
     Misconfigured,
     /// The command did not exit in time.
     TimedOut,
@@ -191,7 +191,7 @@ impl HealthRequest {
                 Ok(Ok(reply)) if (200..300).contains(&reply.status) => return Ok(()),
                 Ok(Ok(reply)) => (
                     self.describe_wrong_status(&reply),
-                    !(502..=504).contains(&reply.status),
+                    !self.function.may_be_starting(reply.status),
                 ),
                 // The provider would blame `limits.timeoutMs` for the deadline of the check.
                 Ok(Err(Error::TimedOut { .. })) | Err(_) => {

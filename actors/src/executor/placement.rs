@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use catalog::Reader;
 use catalog::registry::RegisteredFunction;
+use cluster::CapacityHint;
 use protocol::{Function, InstanceKey, Workload};
 
 use super::Message;
@@ -24,6 +25,14 @@ pub(super) struct Routes<'a> {
     pub(super) is_joining: bool,
     /// Whether the store lists a live peer that gossip has not reported yet.
     pub(super) awaits_peers: bool,
+}
+
+impl Routes<'_> {
+    /// The hints of the peers that accept calls.
+    fn hints(&self) -> impl Iterator<Item = &CapacityHint> {
+        let usable = self.routes.peers.values().filter(|route| route.is_usable());
+        usable.flat_map(|route| &route.state.hints)
+    }
 }
 
 impl InstancePlacement for Routes<'_> {
@@ -81,9 +90,15 @@ impl InstancePlacement for Routes<'_> {
     }
 
     fn has_healthy_peer(&self, key: InstanceKey) -> bool {
+        self.hints()
+            .any(|hint| hint.key == key && hint.instances > hint.failing)
+    }
+
+    fn has_working_peer(&self, key: InstanceKey) -> bool {
         let usable = self.routes.peers.values().filter(|route| route.is_usable());
-        let mut hints = usable.flat_map(|route| &route.state.hints);
-        hints.any(|hint| hint.key == key && hint.instances > hint.failing)
+        usable
+            .filter_map(|route| route.slots(key))
+            .any(|slots| slots.has_working_instance())
     }
 
     fn may_have_copy(&self, worker: &Function) -> bool {
@@ -95,9 +110,9 @@ impl InstancePlacement for Routes<'_> {
     }
 
     fn keys_waiting_on_peers(&self) -> BTreeSet<InstanceKey> {
-        let usable = self.routes.peers.values().filter(|route| route.is_usable());
-        let hints = usable.flat_map(|route| &route.state.hints);
-        let waiting = hints.filter(|hint| hint.busy > 0 && hint.instances + hint.starting == 0);
+        let waiting = self
+            .hints()
+            .filter(|hint| hint.busy > 0 && hint.instances + hint.starting == 0);
         waiting.map(|hint| hint.key).collect()
     }
 

@@ -25,6 +25,7 @@ mod drain;
 mod exec;
 mod freeze;
 mod health;
+mod probation;
 mod rolling;
 mod status;
 
@@ -35,6 +36,7 @@ use freeze::Frozen;
 pub(crate) use freeze::{FreezeState, THAW_TIMEOUT, Transition};
 use health::Health;
 pub(crate) use health::HealthCheck;
+use probation::Probation;
 pub(crate) use status::InstanceStatus;
 pub use status::PoolStatus;
 
@@ -51,6 +53,8 @@ pub struct Pool {
     is_check_requested: AtomicBool,
     /// Whether peers had instances too at the last sweep.
     is_spread: AtomicBool,
+    /// Whether a peer had an instance at the last check that was not failing all its calls.
+    has_working_peer: AtomicBool,
     stats: CallStats,
     /// Counts replicas: the reservation of each worker or instance with volumes holds a clone.
     copies: Arc<()>,
@@ -96,6 +100,7 @@ struct PooledInstance {
     frozen: Option<Frozen>,
     freeze_failed_at: Option<Instant>,
     health: Health,
+    probation: Probation,
     /// The drain deadline of an instance with an old secret value.
     outdated_until: Option<Instant>,
     /// Why the instance is draining; `None` if a call failed on it or its pool was closed.
@@ -167,6 +172,7 @@ impl Pool {
             history,
             is_check_requested: AtomicBool::new(false),
             is_spread: AtomicBool::new(false),
+            has_working_peer: AtomicBool::new(false),
             stats: CallStats::default(),
             copies: Arc::default(),
             slots: Mutex::default(),
@@ -338,6 +344,7 @@ impl Pool {
             frozen: None,
             freeze_failed_at: None,
             health: Health::new(start_phases.is_some()),
+            probation: Probation::default(),
             outdated_until: None,
             stop_reason: None,
         });
@@ -388,12 +395,9 @@ impl Pool {
     }
 
     fn take(self: &Arc<Self>, slots: &mut Slots) -> Option<Checkout> {
-        // The clock is read only where a call of an earlier generation may still hold slots.
-        let has_inherited = slots
-            .instances
-            .iter()
-            .any(|instance| instance.inherited.is_some());
-        let now = has_inherited.then(Instant::now);
+        // The clock is read only where it can restrict an instance's slots.
+        let is_restricted = slots.instances.iter().any(PooledInstance::is_restricted);
+        let now = is_restricted.then(Instant::now);
         let running = slots.instances.iter().position(|instance| {
             let free = match now {
                 Some(now) => instance.free(self.concurrency, now),
@@ -417,6 +421,7 @@ impl Pool {
             thaw: instance.frozen.as_ref().map(Frozen::thaw),
             start_phases: None,
             sent_at: None,
+            is_server_error: None,
             is_returned: false,
             on_drop: OnDrop::Recycle,
         };
@@ -456,6 +461,10 @@ impl Pool {
         }
         let needs_executor = {
             let mut slots = self.slots.lock();
+            if let Some(is_server_error) = checkout.is_server_error {
+                let has_working_peer = self.has_working_peer.load(Ordering::Relaxed);
+                slots.note_response(id, is_server_error, has_working_peer, now);
+            }
             let is_draining = give_back(&mut slots, id, is_healthy, now);
             if !slots.waiters.is_empty() {
                 self.grant(&mut slots, None);
@@ -497,6 +506,31 @@ impl Slots {
     fn need(&self) -> u32 {
         let waiters = u32::try_from(self.waiters.len()).unwrap_or(u32::MAX);
         self.busy.saturating_add(waiters)
+    }
+
+    fn note_response(
+        &mut self,
+        id: &InstanceId,
+        is_server_error: bool,
+        has_working_peer: bool,
+        now: Instant,
+    ) {
+        let Some(index) = self
+            .instances
+            .iter()
+            .position(|instance| instance.id == *id)
+        else {
+            return;
+        };
+        let has_alternative = || {
+            has_working_peer
+                || self.instances.iter().any(|other| {
+                    other.state == PooledInstanceState::Open && other.probation == Probation::Proven
+                })
+        };
+        let mut probation = self.instances[index].probation;
+        probation.on_response(is_server_error, has_alternative, now);
+        self.instances[index].probation = probation;
     }
 
     /// Sends the same result to all waiting invocations.
@@ -548,7 +582,16 @@ impl PooledInstance {
         self.used(Duration::ZERO).saturating_add(self.connections)
     }
 
+    /// Whether [`Self::free`] may be lower than the number of unused slots.
+    fn is_restricted(&self) -> bool {
+        self.inherited.is_some() || self.probation.paused_until().is_some()
+    }
+
     fn free(&self, concurrency: u32, now: Instant) -> u32 {
+        let concurrency = match self.probation.paused_until() {
+            Some(until) => u32::from(now >= until),
+            None => concurrency,
+        };
         let inherited = self
             .inherited
             .filter(|(_, until)| now < *until)

@@ -6,7 +6,7 @@ use catalog::registry::RegisteredFunction;
 use protocol::function::Contract;
 use protocol::invocation::{Body, StartKind};
 use protocol::{
-    Component, Deadline, Effect, ErrorCode, Failure, Function, Invocation, InvocationId,
+    Component, Deadline, Effect, ErrorCode, Failure, Function, Invocation, InvocationId, Reply,
 };
 use providers::{Error as ProviderError, LaunchSpec};
 use tokio::time::{Duration, Instant};
@@ -109,6 +109,9 @@ impl Invoker {
         attempt.phases.run = Some(run_us);
         if !is_upload(invocation) {
             checkout.note_outcome(run_us, !matches!(&result, Ok(reply) if reply.status < 500));
+        }
+        if let Some(status) = http_status(&result, &registered.function) {
+            checkout.note_status(status);
         }
         let start = checkout.start();
         let is_visit = invocation.is_visit();
@@ -287,6 +290,19 @@ impl Invoker {
             function_log::add_failed_start(outputs, &registry, function, Some(id), error);
         }
     }
+}
+
+/// The status of an HTTP server's response. A Lambda runtime asks for calls only once it is ready, so its errors do not count.
+fn http_status(result: &Result<Reply, ProviderError>, function: &Function) -> Option<u16> {
+    let status = match result {
+        Ok(reply) => reply.status,
+        Err(ProviderError::Failed {
+            answered: Some(response),
+            ..
+        }) => response.status,
+        Err(_) => return None,
+    };
+    (function.contract() == Some(Contract::Http)).then_some(status)
 }
 
 /// Whether an instance stays in service after a failed call. It must still be listening, and timeouts are tolerated

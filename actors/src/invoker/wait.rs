@@ -3,14 +3,19 @@
 
 use std::future::pending;
 use std::sync::Arc;
+use std::time::Duration;
 
 use catalog::registry::RegisteredFunction;
 use protocol::{Component, ErrorCode, InstanceKey, NodeId};
 use tokio::time::Instant;
 
 use super::{Attempt, AttemptOutcome, Invoker, refusal};
+use crate::instances::pool::PoolStatus;
 use crate::instances::{Checkout, Pool, WaitError};
 use crate::router::slots::Counts;
+
+/// A start that has not begun by then probably lacks memory.
+const START_BEGINS_WITHIN: Duration = Duration::from_secs(1);
 
 impl Invoker {
     /// Whether the invocation could go to a node with instances instead of waiting for a start.
@@ -29,15 +34,20 @@ impl Invoker {
         until: Instant,
         attempt: &Attempt,
     ) -> Option<Result<Checkout, WaitError>> {
-        if !attempt.may_return || pool.status().open > 0 {
+        let has_instance = |status: &PoolStatus| status.open > status.throttled;
+        if !attempt.may_return || has_instance(&pool.status()) {
             return Some(pool.checkout(until).await);
         }
         let free_elsewhere = async {
+            let begun = Instant::now();
             let mut changes = self.parts.routes.changes();
-            while changes.changed().await.is_ok() && pool.status().open == 0 {
+            while changes.changed().await.is_ok() {
+                let status = pool.status();
                 let has_free_slot = |counts: Counts| counts.free > 0;
-                // The start continues, and serves later calls.
-                if pool.status().starting > 0
+                // Stay until the start has begun. It continues, and serves later calls.
+                let may_leave = status.starting > 0 || begun.elapsed() >= START_BEGINS_WITHIN;
+                if may_leave
+                    && !has_instance(&status)
                     && self.any_peer(pool.key(), &attempt.refused_by, has_free_slot)
                 {
                     return;

@@ -124,6 +124,7 @@ impl Announcer {
                 instances: status.open,
                 frozen: status.frozen,
                 failing: status.failing,
+                unproven: status.unproven,
                 starting: status.starting,
                 busy: if tells_calls { status.calls() } else { 0 },
             })

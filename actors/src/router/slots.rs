@@ -29,6 +29,7 @@ pub struct Slots {
     gossiped: Counts,
     starting: u32,
     is_frozen: bool,
+    has_working_instance: bool,
     /// Since when gossip has reported starting instances without a break.
     starting_since: Option<Instant>,
     /// Shared between successive route tables.
@@ -84,6 +85,7 @@ impl Slots {
             starting,
             starting_since: (starting > 0).then(|| known_since.unwrap_or_else(Instant::now)),
             is_frozen: hint.is_some_and(|hint| hint.instances > 0 && hint.frozen >= hint.instances),
+            has_working_instance: hint.is_some_and(|hint| hint.instances > hint.unproven),
             learned,
         }
     }
@@ -118,6 +120,11 @@ impl Slots {
     /// Whether all instances are frozen. A recent call has thawed one, though gossip may not say so yet.
     pub(super) fn is_frozen(&self) -> bool {
         self.is_frozen && !self.is_corrected_lately()
+    }
+
+    /// Whether gossip reports an instance that has not failed all its calls.
+    pub(crate) fn has_working_instance(&self) -> bool {
+        self.has_working_instance
     }
 
     pub(crate) fn stats(&self) -> &CallStats {

@@ -15,6 +15,8 @@ pub struct CapacityHint {
     pub frozen: u32,
     /// How many instances fail their health check. They receive calls only because no instance is healthy.
     pub failing: u32,
+    /// How many instances have only responded with 5xx.
+    pub unproven: u32,
     /// Instances that are starting.
     pub starting: u32,
     /// Running and waiting calls. To limit gossip traffic, this is 0 unless calls are waiting or the node is saturated
@@ -31,6 +33,7 @@ impl CapacityHint {
             instances,
             frozen: 0,
             failing: 0,
+            unproven: 0,
             starting: 0,
             busy: 0,
         }

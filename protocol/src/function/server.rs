@@ -26,6 +26,12 @@ impl Function {
         self.health.is_some() || !self.health_command.is_empty()
     }
 
+    /// Whether a check that gets this status should be repeated until the start timeout. A 500 usually means a broken
+    /// program, so it counts only if the function asks for time to start.
+    pub fn may_be_starting(&self, status: u16) -> bool {
+        (502..=504).contains(&status) || (status == 500 && self.own_start_timeout().is_some())
+    }
+
     /// The key under which nodes gossip a worker's replicas, across all its versions.
     pub fn copies_key(&self) -> InstanceKey {
         InstanceKey::hash([

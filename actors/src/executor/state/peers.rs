@@ -34,6 +34,11 @@ pub(in crate::executor) trait InstancePlacement {
     fn has_healthy_peer(&self, _key: InstanceKey) -> bool {
         false
     }
+    /// Whether a peer has an instance that has not failed all its calls.
+    fn has_working_peer(&self, _key: InstanceKey) -> bool {
+        false
+    }
+
     /// Whether a replica of any version of a worker may be starting, running or stopping on a peer.
     fn may_have_copy(&self, _worker: &Function) -> bool {
         false

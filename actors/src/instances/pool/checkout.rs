@@ -24,6 +24,8 @@ pub struct Checkout {
     pub(super) start_phases: Option<Box<Phases>>,
     /// When the payload was handed over.
     pub(super) sent_at: Option<Instant>,
+    /// Whether the instance responded with a 5xx; `None` if it has not responded.
+    pub(super) is_server_error: Option<bool>,
     pub(super) is_returned: bool,
     pub(super) on_drop: OnDrop,
 }
@@ -89,6 +91,11 @@ impl Checkout {
     /// Notes how long the call took, and whether it failed.
     pub fn note_outcome(&self, micros: u64, has_failed: bool) {
         self.pool.stats.add(micros, has_failed);
+    }
+
+    /// Notes the status with which the instance responded.
+    pub(crate) fn note_status(&mut self, status: u16) {
+        self.is_server_error = Some(status >= 500);
     }
 
     /// Returns the slot. An unhealthy instance is drained and recycled.

@@ -28,6 +28,10 @@ pub struct PoolStatus {
     pub reclaimed: u32,
     /// Open instances that fail their health check.
     pub failing: u32,
+    /// Open instances that have only responded with 5xx.
+    pub unproven: u32,
+    /// The unproven instances whose calls are limited, because another instance works.
+    pub throttled: u32,
     /// All instances, including suspended and draining ones.
     pub up: u32,
     /// Instances that are running a call.
@@ -91,6 +95,8 @@ impl Pool {
             if instance.state == PooledInstanceState::Open {
                 status.open += 1;
                 status.failing += u32::from(instance.health.is_failing());
+                status.unproven += u32::from(instance.probation.is_failing());
+                status.throttled += u32::from(instance.probation.paused_until().is_some());
                 status.frozen += u32::from(instance.freeze_state().is_frozen());
                 status.reclaimed += u32::from(instance.reservation.is_shrunk());
                 if instance.reservation.can_restore() {
@@ -154,6 +160,11 @@ impl Pool {
 
     pub(crate) fn set_spread(&self, is_spread: bool) {
         self.is_spread.store(is_spread, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_has_working_peer(&self, has_working_peer: bool) {
+        self.has_working_peer
+            .store(has_working_peer, Ordering::Relaxed);
     }
 
     pub(crate) fn set_starting(&self, starting: u32) {

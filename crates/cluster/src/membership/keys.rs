@@ -9,6 +9,7 @@
 //! | `hint:<instance key>` | `<free slots>/<instances>` |
 //! | `frozen:<instance key>` | frozen instances, if any; apart from the hint, which earlier versions could not read with it |
 //! | `failing:<instance key>` | instances that fail their health check, if any |
+//! | `unproven:<instance key>` | instances that have only responded with 5xx, if any |
 //! | `work:<instance key>` | `<calls>/<starting instances>`, unless both are 0 |
 //! | `img:<digest>` | empty |
 //!
@@ -36,6 +37,7 @@ const LOAD: &str = "load";
 const HINT: &str = "hint:";
 const FAILING: &str = "failing:";
 const FROZEN: &str = "frozen:";
+const UNPROVEN: &str = "unproven:";
 const WORK: &str = "work:";
 const IMAGE: &str = "img:";
 
@@ -173,6 +175,10 @@ pub(super) fn write(
     let failing = hints.clone().filter(|hint| hint.failing > 0);
     entries
         .extend(failing.map(|hint| (format!("{FAILING}{}", hint.key), hint.failing.to_string())));
+    let unproven = hints.clone().filter(|hint| hint.unproven > 0);
+    entries.extend(
+        unproven.map(|hint| (format!("{UNPROVEN}{}", hint.key), hint.unproven.to_string())),
+    );
     let working = hints
         .clone()
         .filter(|hint| hint.busy > 0 || hint.starting > 0);
@@ -202,6 +208,7 @@ pub(super) fn read<'a>(
     let mut images = Vec::new();
     let mut frozen = BTreeMap::new();
     let mut failing = BTreeMap::new();
+    let mut unproven = BTreeMap::new();
     let mut work = BTreeMap::new();
     for (key, value) in pairs {
         if let Some(instance_key) = key.strip_prefix(HINT) {
@@ -215,6 +222,10 @@ pub(super) fn read<'a>(
         } else if let Some(instance_key) = key.strip_prefix(FAILING) {
             if failing.len() < READ_MAX {
                 failing.extend(count_malformed("hint", read_count(instance_key, value)));
+            }
+        } else if let Some(instance_key) = key.strip_prefix(UNPROVEN) {
+            if unproven.len() < READ_MAX {
+                unproven.extend(count_malformed("hint", read_count(instance_key, value)));
             }
         } else if let Some(instance_key) = key.strip_prefix(WORK) {
             if work.len() < READ_MAX {
@@ -240,6 +251,7 @@ pub(super) fn read<'a>(
     for hint in &mut hints {
         hint.frozen = frozen.remove(&hint.key).unwrap_or(0).min(hint.instances);
         hint.failing = failing.remove(&hint.key).unwrap_or(0).min(hint.instances);
+        hint.unproven = unproven.remove(&hint.key).unwrap_or(0).min(hint.instances);
         (hint.busy, hint.starting) = work.remove(&hint.key).unwrap_or_default();
     }
     let (about, fingerprint) = about?;

@@ -56,6 +56,7 @@ pub fn member(name: &str, hints: &[(InstanceKey, u32, u32)]) -> Member {
         instances: *instances,
         frozen: 0,
         failing: 0,
+        unproven: 0,
         starting: 0,
         busy: 0,
     };

@@ -87,7 +87,8 @@ impl Verifier for NodeVerifier {
 
 impl NodeVerifier {
     async fn probe(&self, candidate: &Candidate, request: &Request) -> Result<(), Rejection> {
-        let until = Instant::now() + WARM_UP + self.stop_timeout_before(&candidate.function);
+        let function = &candidate.function;
+        let until = Instant::now() + WARM_UP + self.stop_timeout_before(function);
         let mut first_answer = None::<Instant>;
         let mut pauses = PAUSES;
         loop {
@@ -105,6 +106,7 @@ impl NodeVerifier {
             };
             let patience = match status {
                 502..=504 => WARM_UP,
+                _ if function.may_be_starting(status) => function.start_timeout(WARM_UP),
                 _ => WRONG_STATUS_TIMEOUT,
             };
             let waited = first_answer.get_or_insert_with(Instant::now).elapsed();

@@ -192,7 +192,13 @@ impl PoolEntry {
                 .map_or(Duration::ZERO, |since| now.saturating_duration_since(since)),
             call_time: pool.expected_call_time(now),
         };
-        let for_waiters = scale::for_waiters(queue, status.open, coming, pool.concurrency());
+        // A throttled instance is probably still starting.
+        let for_waiters = scale::for_waiters(
+            queue,
+            status.open - status.throttled,
+            coming.saturating_add(status.throttled),
+            pool.concurrency(),
+        );
         let causes = Causes {
             for_min: if self.backoff.delays_restart(now, backoff) {
                 0
@@ -276,9 +282,14 @@ impl PoolEntry {
 
     /// Suspends unhealthy instances, or returns them to service.
     pub(crate) fn apply_health(&mut self, now: Instant, placement: &dyn InstancePlacement) {
-        if let Some(pool) = self.pool()
-            && pool.apply_health(now, || placement.has_healthy_peer(self.registered.key))
-        {
+        let Some(pool) = self.pool() else {
+            return;
+        };
+        let key = self.registered.key;
+        if pool.status().open > 0 {
+            pool.set_has_working_peer(placement.has_working_peer(key));
+        }
+        if pool.apply_health(now, || placement.has_healthy_peer(key)) {
             self.backoff.note_loss(now, true);
         }
     }

@@ -41,6 +41,7 @@ mod run;
 mod serve;
 mod session;
 mod shortage;
+mod suspects;
 mod volumes;
 mod wait;
 mod wake;
@@ -51,6 +52,7 @@ use self::detach::Detach;
 pub use self::job::{OpenGate, StartGate};
 use self::job_tracker::{Job, JobTracker};
 pub use self::request_stream::close_when_retired;
+use self::suspects::Suspects;
 pub(crate) use self::wake::ServerWaker;
 pub use self::workflow::WorkflowRunner;
 use crate::function_log;
@@ -122,6 +124,7 @@ pub struct InvokerArgs {
 pub struct Invoker {
     parts: Arc<InvokerArgs>,
     jobs: Arc<JobTracker>,
+    suspects: Arc<Suspects>,
     /// Weak, because the runner owns the queue, which closes only when dropped.
     workflows: Arc<OnceLock<Weak<dyn WorkflowRunner>>>,
 }
@@ -142,6 +145,7 @@ impl Invoker {
                 Arc::clone(&parts.client),
             )),
             parts: Arc::new(parts),
+            suspects: Arc::default(),
             workflows: Arc::default(),
         }
     }
@@ -235,7 +239,9 @@ impl Invoker {
                 self.call_remote(&registered, invocation, attempt).await
             } else if affinity::is_sticky(&registered.function, invocation) {
                 Box::pin(self.attempt_sticky(&registered, invocation, attempt)).await
-            } else if let Some(checkout) = self.unshared_slot(&registered) {
+            } else if !attempt.is_isolated()
+                && let Some(checkout) = self.unshared_slot(&registered)
+            {
                 attempt.routed();
                 self.run(checkout, &registered, invocation, attempt).await
             } else {
@@ -364,7 +370,7 @@ impl Invoker {
         };
         let mut choice = self.choose_after_joining(registered, &pool, attempt).await;
         for _ in 0..CHECKOUT_ATTEMPTS_MAX {
-            if choice != Choice::Local {
+            if choice != Choice::Local || attempt.is_isolated() {
                 break;
             }
             if let Some(checkout) = self.free_slot(registered) {
@@ -381,7 +387,9 @@ impl Invoker {
                 Box::pin(self.wait_and_run(&pool, registered, invocation, attempt)).await
             }
             Choice::Peer(id) => {
-                self.forward(&id, false, registered, invocation, attempt)
+                // A free slot does not mean that a whole instance is free.
+                let may_start = attempt.is_isolated();
+                self.forward(&id, may_start, registered, invocation, attempt)
                     .await
             }
             Choice::ColdAt(id) => {

@@ -183,6 +183,9 @@ pub struct Failure {
     /// Whether automatic retries must stop: the function may still be running and is not idempotent.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_last: bool,
+    /// Whether a job's instance failed while it ran other calls too, so that the job may not be at fault.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_shared_crash: bool,
 }
 
 /// A response with which a function reported its failure.
@@ -214,6 +217,7 @@ impl Failure {
             retry_after_ms: None,
             answered: None,
             is_last: false,
+            is_shared_crash: false,
         }
     }
 

@@ -76,6 +76,9 @@ pub struct JobHead {
     /// have the start recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ticket: Option<u64>,
+    /// Whether the job must have an instance to itself.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_isolated: bool,
 }
 
 /// The head of the response to a forwarded invocation. The function's body follows it.
@@ -244,6 +247,7 @@ mod tests {
                     caller_remaining_ms: may_start.then_some(remaining_ms),
                     job: may_start.then_some(JobHead {
                         ticket: Some(remaining_ms),
+                        is_isolated: remaining_ms % 2 == 0,
                     }),
                 }
             },

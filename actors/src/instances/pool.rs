@@ -25,6 +25,7 @@ mod drain;
 mod exec;
 mod freeze;
 mod health;
+mod isolation;
 mod probation;
 mod rolling;
 mod status;
@@ -36,6 +37,7 @@ use freeze::Frozen;
 pub(crate) use freeze::{FreezeState, THAW_TIMEOUT, Transition};
 use health::Health;
 pub(crate) use health::HealthCheck;
+use isolation::{Isolation, Tenancy};
 use probation::Probation;
 pub(crate) use status::InstanceStatus;
 pub use status::PoolStatus;
@@ -67,6 +69,7 @@ struct Slots {
     waiters: VecDeque<Waiter>,
     /// Sticky sessions that wait for a slot on their instance. Returning any slot wakes them.
     sticky_waiters: Vec<oneshot::Sender<()>>,
+    isolation: Isolation,
     is_closed: bool,
     /// Why the last start failed; `None` after one that succeeded.
     start_failure: Option<Failure>,
@@ -101,6 +104,7 @@ struct PooledInstance {
     freeze_failed_at: Option<Instant>,
     health: Health,
     probation: Probation,
+    tenancy: Tenancy,
     /// The drain deadline of an instance with an old secret value.
     outdated_until: Option<Instant>,
     /// Why the instance is draining; `None` if a call failed on it or its pool was closed.
@@ -230,6 +234,14 @@ impl Pool {
             slots.note_need();
             receiver
         };
+        self.wait_for_grant(receiver, until).await
+    }
+
+    async fn wait_for_grant(
+        &self,
+        receiver: oneshot::Receiver<Grant>,
+        until: Instant,
+    ) -> Result<Checkout, WaitError> {
         self.request_check();
         match tokio::time::timeout_at(until, receiver).await {
             Ok(Ok(Grant::Slot(checkout))) => Ok(*checkout),
@@ -275,8 +287,13 @@ impl Pool {
     /// When the longest waiting invocation began to wait.
     pub(crate) fn waited_since(&self) -> Option<Instant> {
         let slots = self.slots.lock();
-        let mut waiting = (slots.waiters.iter()).filter(|waiter| !waiter.grant.is_closed());
-        waiting.next().map(|waiter| waiter.since)
+        let oldest = [&slots.waiters, &slots.isolation.waiters]
+            .map(|queue| queue.iter().find(|waiter| !waiter.grant.is_closed()));
+        oldest
+            .into_iter()
+            .flatten()
+            .map(|waiter| waiter.since)
+            .min()
     }
 
     /// Estimates how long the waiting invocations will hold their slots; `None` if nothing is known.
@@ -345,6 +362,7 @@ impl Pool {
             freeze_failed_at: None,
             health: Health::new(start_phases.is_some()),
             probation: Probation::default(),
+            tenancy: Tenancy::default(),
             outdated_until: None,
             stop_reason: None,
         });
@@ -431,6 +449,13 @@ impl Pool {
 
     /// Gives free slots to waiting invocations, the oldest first; `start_phases` are those of the start that they waited for.
     fn grant(self: &Arc<Self>, slots: &mut Slots, start_phases: Option<&Phases>) {
+        self.grant_shared(slots, start_phases);
+        if slots.has_isolated_jobs() {
+            self.grant_isolated(slots);
+        }
+    }
+
+    fn grant_shared(self: &Arc<Self>, slots: &mut Slots, start_phases: Option<&Phases>) {
         while let Some(waiter) = slots.waiters.front() {
             if waiter.grant.is_closed() {
                 slots.waiters.pop_front();
@@ -443,13 +468,7 @@ impl Pool {
                 return;
             };
             checkout.start_phases = start_phases.copied().map(Box::new);
-            if let Err(Grant::Slot(mut unwanted)) =
-                waiter.grant.send(Grant::Slot(Box::new(checkout)))
-            {
-                // The waiter has just given up. Nothing ran, so the slot goes to the next one.
-                unwanted.is_returned = true;
-                give_back(slots, &unwanted.id, true, Instant::now());
-            }
+            slots.send_slot(waiter, checkout);
         }
     }
 
@@ -466,7 +485,7 @@ impl Pool {
                 slots.note_response(id, is_server_error, has_working_peer, now);
             }
             let is_draining = give_back(&mut slots, id, is_healthy, now);
-            if !slots.waiters.is_empty() {
+            if !slots.waiters.is_empty() || !slots.isolation.waiters.is_empty() {
                 self.grant(&mut slots, None);
             }
             slots.sticky_waiters.clear();
@@ -489,6 +508,10 @@ fn give_back(slots: &mut Slots, id: &InstanceId, is_healthy: bool, now: Instant)
     };
     instance.busy = instance.busy.saturating_sub(1);
     instance.idle_since = now;
+    if instance.tenancy == Tenancy::Exclusive {
+        instance.tenancy = Tenancy::Shared;
+        slots.isolation.finished_at = Some(now);
+    }
     if !is_healthy {
         instance.state = PooledInstanceState::Draining;
     }
@@ -504,7 +527,8 @@ impl Slots {
 
     /// Slots that are in use or waited for.
     fn need(&self) -> u32 {
-        let waiters = u32::try_from(self.waiters.len()).unwrap_or(u32::MAX);
+        let waiters = self.waiters.len() + self.isolation.waiters.len();
+        let waiters = u32::try_from(waiters).unwrap_or(u32::MAX);
         self.busy.saturating_add(waiters)
     }
 
@@ -533,16 +557,36 @@ impl Slots {
         self.instances[index].probation = probation;
     }
 
+    fn send_slot(&mut self, waiter: Waiter, checkout: Checkout) {
+        if let Err(Grant::Slot(mut unwanted)) = waiter.grant.send(Grant::Slot(Box::new(checkout))) {
+            // The waiter has just given up. Nothing ran, so the slot goes to the next one.
+            unwanted.is_returned = true;
+            give_back(self, &unwanted.id, true, Instant::now());
+        }
+    }
+
+    /// Whether a job waits for an instance of its own, or an instance is still reserved for one.
+    fn has_isolated_jobs(&self) -> bool {
+        let is_reserved = |instance: &PooledInstance| instance.tenancy == Tenancy::Reserved;
+        !self.isolation.waiters.is_empty() || self.instances.iter().any(is_reserved)
+    }
+
     /// Sends the same result to all waiting invocations.
     fn end_waits(&mut self, result: impl Fn() -> Grant) {
-        for waiter in self.waiters.drain(..) {
+        for waiter in self
+            .waiters
+            .drain(..)
+            .chain(self.isolation.waiters.drain(..))
+        {
             // The send fails only if the waiter has given up.
             let _ = waiter.grant.send(result());
         }
     }
 
     fn drop_abandoned_waiters(&mut self) {
-        self.waiters.retain(|waiter| !waiter.grant.is_closed());
+        for queue in [&mut self.waiters, &mut self.isolation.waiters] {
+            queue.retain(|waiter| !waiter.grant.is_closed());
+        }
     }
 
     fn has_open(&self) -> bool {
@@ -584,11 +628,14 @@ impl PooledInstance {
 
     /// Whether [`Self::free`] may be lower than the number of unused slots.
     fn is_restricted(&self) -> bool {
-        self.inherited.is_some() || self.probation.paused_until().is_some()
+        self.inherited.is_some()
+            || self.probation.paused_until().is_some()
+            || self.tenancy != Tenancy::Shared
     }
 
     fn free(&self, concurrency: u32, now: Instant) -> u32 {
         let concurrency = match self.probation.paused_until() {
+            _ if self.tenancy != Tenancy::Shared => 0,
             Some(until) => u32::from(now >= until),
             None => concurrency,
         };

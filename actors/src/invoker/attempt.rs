@@ -1,11 +1,14 @@
 //! The state that an invocation keeps across its attempts.
 
+use std::sync::Arc;
+
 use protocol::invocation::Body;
 use protocol::{Effect, Failure, Function, NodeId, Phases};
 use providers::Error as ProviderError;
 use tokio::time::Instant;
 
 use super::{AttemptOutcome, Detach, Job, micros};
+use crate::instances::{Checkout, Pool, WaitError};
 
 /// What happens if an invocation is dropped after the function has received it.
 pub(super) enum Mode {
@@ -82,6 +85,24 @@ impl Attempt {
             detach,
             holds_permit: false,
             is_from_release: false,
+        }
+    }
+
+    /// Whether the invocation is a job that must have an instance to itself.
+    pub(super) fn is_isolated(&self) -> bool {
+        self.job.as_deref().is_some_and(Job::is_isolated)
+    }
+
+    /// Takes a slot of the pool, or a whole instance for an isolated job.
+    pub(super) async fn checkout(
+        &self,
+        pool: &Arc<Pool>,
+        until: Instant,
+    ) -> Result<Checkout, WaitError> {
+        if self.is_isolated() {
+            pool.checkout_isolated(until).await
+        } else {
+            pool.checkout(until).await
         }
     }
 

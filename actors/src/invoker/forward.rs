@@ -252,6 +252,7 @@ impl Invoker {
                     Effect::Refused => is_specific_to_node(failure.code),
                     Effect::Interrupted => {
                         failure.code == ErrorCode::Interrupted
+                            && !failure.is_shared_crash
                             && registered.function.is_idempotent()
                     }
                     Effect::Finished => false,

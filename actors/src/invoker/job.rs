@@ -1,15 +1,26 @@
 //! Jobs: queued events, invocations and SQS batches. A job starts when it has a slot, here or on a peer, and only after its queue has
 //! recorded that. See docs/adr/0061.
 
+use std::time::Duration;
+
 use boxed_async::boxed_async;
 use protocol::{Component, Effect, ErrorCode, Failure, FunctionId, Space};
 use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
 
+use super::job_tracker::StartSender;
 use super::{
     Attempt, CompletedInvocation, FailedInvocation, Invoker, Job, JobTracker, Mode, Request,
     refusal,
 };
 use crate::calls::Trigger;
+
+/// How long a job waits for an instance of its own after a crash. After that, the crash counts as its attempt.
+const ISOLATION_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+
+const ISOLATION_PAUSE: Duration = Duration::from_millis(500);
+
+type JobOutcome = Result<CompletedInvocation, Box<FailedInvocation>>;
 
 /// Records the start of a job.
 #[boxed_async]
@@ -26,6 +37,11 @@ pub trait StartGate: Send + Sync {
     /// Whether the job has already passed the rate and concurrency limits. Otherwise they apply as to any call.
     fn is_admitted(&self) -> bool {
         true
+    }
+
+    /// Whether the job may run a second time within its attempt, if its instance crashes under several calls.
+    fn may_repeat(&self) -> bool {
+        false
     }
 
     /// Whether the job is an invocation of a workflow. Any other job of a durable function starts a workflow and waits for its end,
@@ -92,12 +108,8 @@ impl Invoker {
             return Box::pin(self.run_workflow(request)).await;
         }
         let function = (request.space.clone(), request.function_id.clone());
-        let (start, mut requests) = mpsc::channel(1);
-        let job = Job::Own {
-            start,
-            is_stored: gate.is_stored(),
-            peers_may_ask: true,
-        };
+        let (start, mut requests): (StartSender, _) = mpsc::channel(1);
+
         let mut started = None;
         let mut running = None;
         // This outlives the invocation, which owns the senders, so a failed call never interrupts the recording of a
@@ -115,12 +127,7 @@ impl Invoker {
                 }
             }
         };
-        let registered = registered.map_err(Box::new);
-        let mode = Mode::Job(Box::new(job));
-        let (outcome, ()) = tokio::join!(
-            self.invoke_as(request, registered, mode, gate.is_admitted()),
-            answering
-        );
+        let (outcome, ()) = tokio::join!(self.run_job(request, gate, start), answering);
         drop(running);
         outcome.map_err(|mut failed| {
             let failure = &mut failed.failure;
@@ -137,6 +144,56 @@ impl Invoker {
             }
             failed
         })
+    }
+
+    /// Runs one attempt of a job. If its instance crashes under several calls, nothing shows which one was at fault, so the
+    /// job runs again on an instance of its own. This happens within the same lease, which keeps the order of groups.
+    async fn run_job(
+        &self,
+        request: Request,
+        gate: &dyn StartGate,
+        start: StartSender,
+    ) -> JobOutcome {
+        let run = |request: Request, is_isolated: bool| {
+            let registered = self.registered(&request.space, &request.function_id, request.version);
+            let job = Job::Own {
+                start: start.clone(),
+                is_stored: gate.is_stored(),
+                peers_may_ask: true,
+                is_isolated,
+            };
+            let mode = Mode::Job(Box::new(job));
+            self.invoke_as(
+                request,
+                registered.map_err(Box::new),
+                mode,
+                gate.is_admitted(),
+            )
+        };
+        let mut is_isolated = self.suspects.contains(&request);
+        let mut outcome = run(request.clone(), is_isolated).await;
+        if outcome
+            .as_ref()
+            .is_err_and(|failed| failed.failure.is_shared_crash)
+        {
+            self.suspects.insert(&request);
+            is_isolated = true;
+            let registered = self.registered(&request.space, &request.function_id, request.version);
+            if gate.may_repeat() || registered.is_ok_and(|record| record.function.is_idempotent()) {
+                tracing::info!(
+                space = %request.space, function = %request.function_id, invocation = %request.id,
+                "instance crashed under several calls, repeating the job on an instance of its own"
+                );
+                let repeated = Box::pin(when_capacity_allows(|| run(request.clone(), true))).await;
+                outcome = repeated.unwrap_or(outcome);
+            }
+        }
+        match &mut outcome {
+            Ok(_) if is_isolated => self.suspects.remove(&request),
+            Ok(_) => {}
+            Err(failed) => failed.failure.is_shared_crash = false,
+        }
+        outcome
     }
 
     /// Stops accepting jobs from peers.
@@ -161,5 +218,27 @@ impl Invoker {
 
     pub(crate) fn jobs(&self) -> &JobTracker {
         &self.jobs
+    }
+}
+
+/// Runs a job, and tries again while it is rejected for lack of capacity. Returns `None` if it never ran.
+async fn when_capacity_allows<F>(run: impl Fn() -> F) -> Option<JobOutcome>
+where
+    F: Future<Output = JobOutcome>,
+{
+    let until = Instant::now() + ISOLATION_TIMEOUT;
+    loop {
+        let failure = match run().await {
+            Err(failed) if failed.failure.effect == Effect::Refused => failed.failure,
+            outcome => return Some(outcome),
+        };
+        let is_busy = matches!(
+            failure.code,
+            ErrorCode::FunctionBusy | ErrorCode::Overloaded | ErrorCode::Draining
+        );
+        if !is_busy || Instant::now() >= until {
+            return None;
+        }
+        sleep(ISOLATION_PAUSE).await;
     }
 }

@@ -43,7 +43,7 @@ struct JobTable {
 }
 
 /// Requests the start of a job, with a channel for the gate's decision.
-type StartSender = mpsc::Sender<oneshot::Sender<Result<(), Failure>>>;
+pub(super) type StartSender = mpsc::Sender<oneshot::Sender<Result<(), Failure>>>;
 
 /// The state of an invocation that is a job.
 #[derive(Debug)]
@@ -54,12 +54,14 @@ pub(super) enum Job {
         is_stored: bool,
         /// False once a peer could not reach this node.
         peers_may_ask: bool,
+        is_isolated: bool,
     },
     /// A job from a peer's queue.
     Forwarded {
         from: NodeId,
         ticket: Option<u64>,
         running: Option<Registration>,
+        is_isolated: bool,
     },
 }
 
@@ -132,6 +134,7 @@ impl JobTracker {
                 from,
                 ticket,
                 running,
+                ..
             }) => {
                 *running =
                     Some(self.register((invocation.space.clone(), invocation.function_id.clone())));
@@ -156,9 +159,10 @@ impl JobTracker {
             start,
             is_stored,
             peers_may_ask,
+            ..
         } = job
         else {
-            return Ok((JobHead { ticket: None }, None));
+            return Ok((job.head(None), None));
         };
         let can_ask = || {
             route
@@ -174,7 +178,7 @@ impl JobTracker {
             None
         };
         let number = ticket.as_ref().map(|ticket| ticket.number);
-        Ok((JobHead { ticket: number }, ticket))
+        Ok((job.head(number), ticket))
     }
 
     /// Rejects a peer's job while this node is draining.
@@ -224,6 +228,19 @@ impl JobTracker {
 }
 
 impl Job {
+    /// Whether the job must have an instance to itself.
+    pub(super) fn is_isolated(&self) -> bool {
+        match self {
+            Self::Own { is_isolated, .. } | Self::Forwarded { is_isolated, .. } => *is_isolated,
+        }
+    }
+
+    fn head(&self, ticket: Option<u64>) -> JobHead {
+        JobHead {
+            ticket,
+            is_isolated: self.is_isolated(),
+        }
+    }
     /// Returns true the first time that a peer could not reach this node to redeem a ticket. The job then starts before
     /// it is forwarded.
     pub(super) fn stop_asking_after(&mut self, failure: &Failure) -> bool {

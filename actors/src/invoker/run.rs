@@ -156,7 +156,10 @@ impl Invoker {
             }
             Err(error) => {
                 let instance = checkout.instance_id().clone();
-                let failure = Failure::from(&error);
+                let mut failure = Failure::from(&error);
+                if matches!(error, ProviderError::Interrupted { .. }) {
+                    failure.is_shared_crash = checkout.note_crash() && attempt.job.is_some();
+                }
                 let is_healthy = matches!(
                     error,
                     ProviderError::Failed { .. } | ProviderError::StillWorking
@@ -174,6 +177,8 @@ impl Invoker {
                         attempt.local_failures += u32::from(start == StartKind::Cold);
                         AttemptOutcome::Retry(failure)
                     }
+                    // Jobs that were repeated together would crash the next instance too.
+                    _ if failure.is_shared_crash => AttemptOutcome::Failed(failure),
                     ProviderError::Interrupted { .. } if registered.function.is_idempotent() => {
                         attempt.local_failures += 1;
                         AttemptOutcome::Retry(failure)

@@ -37,6 +37,7 @@ impl Invoker {
             Some(job) => Mode::Job(Box::new(Job::Forwarded {
                 from: head.from.clone(),
                 ticket: job.ticket,
+                is_isolated: job.is_isolated,
                 running: None,
             })),
             None => self
@@ -193,7 +194,8 @@ impl Invoker {
             } else {
                 None
             };
-            let step = match sticky.or_else(|| self.free_slot(registered)) {
+            let free_slot = || (!attempt.is_isolated()).then(|| self.free_slot(registered))?;
+            let step = match sticky.or_else(free_slot) {
                 Some(checkout) => self.run(checkout, registered, invocation, attempt).await,
                 None if Workload::of(&registered.function).is_pinned() => {
                     Box::pin(self.route_to_volumes(registered, invocation, attempt)).await

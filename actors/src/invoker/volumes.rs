@@ -211,7 +211,7 @@ impl Invoker {
         };
         let waited = tokio::select! {
             biased;
-            waited = pool.checkout(until) => waited,
+            waited = attempt.checkout(&pool, until) => waited,
             () = replaced => Err(WaitError::Closed),
         };
         let waited_us = micros(begun.elapsed());

@@ -36,7 +36,7 @@ impl Invoker {
     ) -> Option<Result<Checkout, WaitError>> {
         let has_instance = |status: &PoolStatus| status.open > status.throttled;
         if !attempt.may_return || has_instance(&pool.status()) {
-            return Some(pool.checkout(until).await);
+            return Some(attempt.checkout(pool, until).await);
         }
         let free_elsewhere = async {
             let begun = Instant::now();
@@ -57,7 +57,7 @@ impl Invoker {
         };
         tokio::select! {
             biased;
-            waited = pool.checkout(until) => Some(waited),
+            waited = attempt.checkout(pool, until) => Some(waited),
             () = free_elsewhere => None,
         }
     }

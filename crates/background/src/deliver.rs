@@ -498,6 +498,10 @@ impl StartGate for EventGate<'_> {
         self.member.is_some() || self.attempt.must_store()
     }
 
+    fn may_repeat(&self) -> bool {
+        self.attempt.allows_retries()
+    }
+
     fn trigger(&self) -> Trigger<'_> {
         match &self.attempt.leased.delivery.origin {
             Origin::Subscription(id) if id.schedule_id().is_some() => Trigger::Schedule,

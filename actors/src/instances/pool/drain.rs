@@ -57,6 +57,7 @@ impl Pool {
             .iter()
             .position(|instance| instance.id == *id)?;
         let instance = slots.instances.remove(index);
+        slots.isolation.note_crash(id, instance.busy);
         slots.busy = slots.busy.saturating_sub(instance.busy);
         self.journal.close(&instance.entry);
         Some(instance.reservation)

@@ -288,6 +288,7 @@ impl Slots {
                 instance.frozen.is_some()
                     && instance.state == PooledInstanceState::Open
                     && instance.busy < concurrency
+                    && instance.tenancy == super::Tenancy::Shared
                     && instance.reservation.can_restore()
             });
         let (index, instance) = usable.min_by_key(|(_, instance)| instance.freeze_state())?;

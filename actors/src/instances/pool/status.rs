@@ -1,5 +1,6 @@
 //! Status snapshots of a pool and its instances.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -8,7 +9,7 @@ use protocol::api::ScalingForecast;
 use providers::FINISH_GRACE;
 use tokio::time::{Duration, Instant};
 
-use super::{FreezeState, Pool, PooledInstance, PooledInstanceState};
+use super::{FreezeState, Pool, PooledInstance, PooledInstanceState, Waiter};
 use crate::instances::budget::Reservation;
 use crate::instances::history::History;
 use crate::outlier::CallStats;
@@ -42,6 +43,8 @@ pub struct PoolStatus {
     pub starting_since: Option<Instant>,
     /// Waiting invocations.
     pub waiters: usize,
+    /// Jobs that wait for an instance of their own. They are not among the `waiters`.
+    pub isolated_waiters: usize,
     /// Whether the function was replaced or deleted.
     pub is_closed: bool,
 }
@@ -76,12 +79,15 @@ impl Pool {
     pub fn status(&self) -> PoolStatus {
         let slots = self.slots.lock();
         let now = Instant::now();
-        let mut status = PoolStatus {
-            waiters: slots
-                .waiters
+        let count = |queue: &VecDeque<Waiter>| {
+            queue
                 .iter()
                 .filter(|waiter| !waiter.grant.is_closed())
-                .count(),
+                .count()
+        };
+        let mut status = PoolStatus {
+            waiters: count(&slots.waiters),
+            isolated_waiters: count(&slots.isolation.waiters),
             is_closed: slots.is_closed,
             starting: slots.starting,
             starting_since: slots.starting_since,

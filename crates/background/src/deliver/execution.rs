@@ -51,6 +51,10 @@ impl StartGate for RunGate<'_> {
         }
     }
 
+    fn may_repeat(&self) -> bool {
+        self.attempt.allows_retries()
+    }
+
     fn is_stored(&self) -> bool {
         true
     }

@@ -52,6 +52,11 @@ impl<'a> Attempt<'a> {
         self
     }
 
+    /// Whether the delivery may run more than once.
+    pub fn allows_retries(&self) -> bool {
+        self.attempts_max.is_some_and(|attempts| attempts > 1)
+    }
+
     /// Counts the attempt. Call this after acquiring a slot, and before the function can see the delivery.
     ///
     /// # Errors

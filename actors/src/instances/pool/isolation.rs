@@ -1,0 +1,146 @@
+//! Gives a job an instance to itself, because it may be the one that crashed an instance under other calls.
+//!
+//! Such jobs have their own queue, so that they do not hold up the calls that fit beside others.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use protocol::InstanceId;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::{Checkout, Pool, PooledInstanceState, Slots, WaitError, Waiter};
+
+/// How long other calls have priority before an instance is emptied for the next job.
+const RESERVE_AFTER: Duration = Duration::from_secs(1);
+
+/// How many crashes are remembered. The calls of a crashed instance all fail within moments.
+const CRASHES_MAX: usize = 16;
+
+#[derive(Debug, Default)]
+pub(super) struct Isolation {
+    pub(super) waiters: VecDeque<Waiter>,
+    /// When the last isolated job finished.
+    pub(super) finished_at: Option<Instant>,
+    /// The instances that recently failed while they ran several calls.
+    shared_crashes: VecDeque<InstanceId>,
+}
+
+/// Which calls an instance accepts.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Tenancy {
+    #[default]
+    Shared,
+    /// The instance finishes its calls, and then runs an isolated job.
+    Reserved,
+    /// The instance runs an isolated job.
+    Exclusive,
+}
+
+impl Isolation {
+    /// Records that an instance failed while it ran `busy` calls.
+    pub(super) fn note_crash(&mut self, id: &InstanceId, busy: u32) {
+        if busy > 1 && !self.shared_crashes.contains(id) {
+            self.shared_crashes.truncate(CRASHES_MAX - 1);
+            self.shared_crashes.push_front(id.clone());
+        }
+    }
+}
+
+impl Pool {
+    /// Like [`Pool::checkout`], but waits for an idle instance, which then takes no other call.
+    pub(crate) async fn checkout_isolated(
+        self: &Arc<Self>,
+        until: Instant,
+    ) -> Result<Checkout, WaitError> {
+        let (grant, receiver) = oneshot::channel();
+        {
+            let mut slots = self.slots.lock();
+            if slots.is_closed {
+                return Err(WaitError::Closed);
+            }
+            slots.drop_abandoned_waiters();
+            if slots.isolation.waiters.len() >= self.waiters_max {
+                return Err(WaitError::Full);
+            }
+            let since = Instant::now();
+            slots.isolation.waiters.push_back(Waiter { since, grant });
+            self.grant(&mut slots, None);
+        }
+        self.wait_for_grant(receiver, until).await
+    }
+
+    /// Gives idle instances to the waiting jobs. If a backlog leaves none idle, reserves one.
+    pub(super) fn grant_isolated(self: &Arc<Self>, slots: &mut Slots) {
+        let now = Instant::now();
+        slots
+            .isolation
+            .waiters
+            .retain(|waiter| !waiter.grant.is_closed());
+        while !slots.isolation.waiters.is_empty()
+            && let Some(index) = slots.claim_idle(now)
+            && let Some(waiter) = slots.isolation.waiters.pop_front()
+        {
+            let checkout = self.take_at(slots, index);
+            slots.instances[index].tenancy = Tenancy::Exclusive;
+            slots.send_slot(waiter, checkout);
+        }
+        slots.update_reservation(now);
+    }
+}
+
+impl Checkout {
+    /// Records that the instance failed during this call, and returns whether it ran other calls too.
+    pub(crate) fn note_crash(&self) -> bool {
+        let mut slots = self.pool.slots.lock();
+        let busy = slots.find(&self.id).map_or(0, |instance| instance.busy);
+        slots.isolation.note_crash(&self.id, busy);
+        slots.isolation.shared_crashes.contains(&self.id)
+    }
+}
+
+impl Slots {
+    /// Finds an open instance without calls, and claims it if it is frozen.
+    fn claim_idle(&mut self, now: Instant) -> Option<usize> {
+        self.instances.iter_mut().position(|instance| {
+            instance.state == PooledInstanceState::Open
+                && instance.used(Duration::ZERO) == 0
+                && instance.inherited.is_none()
+                && instance
+                    .probation
+                    .paused_until()
+                    .is_none_or(|until| now >= until)
+                && (instance.frozen.is_none() || instance.claim())
+        })
+    }
+
+    /// Keeps one instance for the waiting jobs, unless one of them is running or a new instance is on its way.
+    fn update_reservation(&mut self, now: Instant) {
+        let waited_since = self.isolation.waiters.front().map(|waiter| waiter.since);
+        let Some(since) = waited_since else {
+            for instance in &mut self.instances {
+                if instance.tenancy == Tenancy::Reserved {
+                    instance.tenancy = Tenancy::Shared;
+                }
+            }
+            return;
+        };
+        let since = self
+            .isolation
+            .finished_at
+            .map_or(since, |time| time.max(since));
+        let mut open: Vec<_> = (self.instances.iter_mut())
+            .filter(|instance| instance.state == PooledInstanceState::Open)
+            .collect();
+        if now >= since + RESERVE_AFTER
+            && self.starting == 0
+            && open
+                .iter()
+                .all(|instance| instance.tenancy == Tenancy::Shared)
+            && let Some(instance) = open.iter_mut().min_by_key(|instance| instance.busy)
+        {
+            instance.tenancy = Tenancy::Reserved;
+        }
+    }
+}

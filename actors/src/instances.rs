@@ -6,6 +6,7 @@ pub mod budget;
 pub(crate) mod history;
 pub mod journal;
 mod launchers;
+pub(crate) mod nested_calls;
 pub mod pool;
 pub mod pool_checks;
 mod pools;

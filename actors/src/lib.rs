@@ -38,7 +38,7 @@
 //!   snapshots and messages.
 //! - A health check takes no slot and does not count as demand, or it would prevent scaling to zero.
 //! - Apart from spare idle instances, a space evicts only from larger spaces, so two spaces cannot keep evicting each
-//!   other (`executor/state/share.rs`).
+//!   other (`executor/state/share.rs`). Within a space, only a function without an instance takes one from a busy neighbour.
 //! - Modules have no import cycles. That is why the shared pools live in `instances`.
 
 mod actor_table;

@@ -29,10 +29,12 @@ use crate::router::plan::Plan;
 mod adoption;
 mod backoff;
 mod capacity;
+mod children;
 mod demand;
 mod freeze;
 mod inventory;
 mod known;
+mod neighbours;
 mod peers;
 mod pools;
 mod releases;
@@ -693,6 +695,8 @@ impl State {
         now: Instant,
         placement: &dyn InstancePlacement,
     ) -> Vec<Action> {
+        self.capacity
+            .update_headroom(self.inventory(), key, placement);
         let view = self.inventory().start_view(key, now, placement);
         let coming = self.inventory().coming(key);
         let role = self.inventory().role(key);
@@ -715,7 +719,7 @@ impl State {
             return Vec::new();
         }
         if entry.pool_kind().needs_room() {
-            return self.free_capacity(key, now);
+            return self.free_capacity(key, now, placement);
         }
         let Some(pool) = entry.pool().cloned() else {
             return Vec::new();
@@ -726,7 +730,7 @@ impl State {
             let slots_coming = coming.saturating_mul(pool.concurrency()) as usize;
             if status.reclaimed > 0 && status.waiters > slots_coming {
                 // There is not enough memory to thaw an instance, and a new one would need even more.
-                return self.free_capacity(key, now);
+                return self.free_capacity(key, now, placement);
             }
         }
         if !entry.check_placement(role, placement)
@@ -752,7 +756,7 @@ impl State {
             return Vec::new();
         }
         let mut actions = self.limit_to_shared_max(key, &mut wanted, now, placement);
-        actions.extend(self.begin_starts(key, &pool, &wanted, &plan, now));
+        actions.extend(self.begin_starts(key, &pool, &wanted, &plan, now, placement));
         actions
     }
 
@@ -792,6 +796,7 @@ impl State {
         wanted: &ScaleUp,
         plan: &Plan,
         now: Instant,
+        placement: &dyn InstancePlacement,
     ) -> Vec<Action> {
         let mut actions = Vec::new();
         let present = self.inventory().present(key).saturating_add(plan.on_peers);
@@ -810,7 +815,7 @@ impl State {
             }
             let memory_mb = function.limits().memory_mb;
             let Some(mut reservation) = self.dependencies.budget.reserve_for(key, memory_mb) else {
-                actions.extend(self.free_capacity(key, now));
+                actions.extend(self.free_capacity(key, now, placement));
                 break;
             };
             if entry.workload().is_resident() {
@@ -833,13 +838,22 @@ impl State {
                 is_for_min,
                 cancel,
             });
+            self.capacity
+                .update_headroom(self.inventory(), key, placement);
         }
         actions
     }
 
-    fn free_capacity(&mut self, key: InstanceKey, now: Instant) -> Vec<Action> {
+    fn free_capacity(
+        &mut self,
+        key: InstanceKey,
+        now: Instant,
+        placement: &dyn InstancePlacement,
+    ) -> Vec<Action> {
         self.capacity.note_shortage(key);
-        let evictions = self.capacity.evictions_for(self.inventory(), key, now);
+        let evictions = self
+            .capacity
+            .evictions_for(self.inventory(), key, now, placement);
         self.evict(evictions, Some(key), now)
     }
 
@@ -878,6 +892,13 @@ impl State {
                     }
                     actions.extend(self.stop_drained(key, now));
                     self.stops.shorten(&id, now);
+                }
+                Eviction::DrainNextIdle(key, count, reason) => {
+                    if let Some(pool) = self.pools.pool(key) {
+                        // Each sweep repeats the request for as long as the capacity is needed.
+                        let until = now + self.dependencies.settings.sweep_interval * 2;
+                        pool.drain_next_idle(count, reason, until);
+                    }
                 }
                 Eviction::ShortenStop(id) => self.stops.shorten(&id, now),
                 Eviction::CancelStart(id, reason) => {
@@ -976,7 +997,8 @@ impl State {
 
     fn remove_closed_pools(&mut self) -> Vec<Action> {
         let mut actions = Vec::new();
-        for name in self.pools.remove_closed(&self.starts) {
+        for (key, name) in self.pools.remove_closed(&self.starts) {
+            self.dependencies.budget.set_headroom(key, 0);
             // A start that was in progress when the function was deleted may have written output since.
             if self.clear_history_if_deleted(&name) {
                 actions.push(Action::Forget {
@@ -993,6 +1015,7 @@ impl State {
         let is_deleted = !self.known.contains(&name.0, &name.1);
         if is_deleted {
             self.pools.clear_history(name);
+            self.dependencies.budget.nested_calls().forget(name);
         }
         is_deleted
     }

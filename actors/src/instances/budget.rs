@@ -10,6 +10,8 @@ use protocol::InstanceKey;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
+use super::nested_calls::NestedCalls;
+
 /// The limits for all instances of this node together; cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Budget {
@@ -24,6 +26,9 @@ struct Shared {
     /// MiB set aside for pools that are evicting instances of other spaces. Other pools cannot reserve them. Lock
     /// before `used`.
     claims: Mutex<HashMap<InstanceKey, u32>>,
+    /// MiB that a pool must leave free for the functions that it calls.
+    headroom: Mutex<HashMap<InstanceKey, u64>>,
+    nested_calls: NestedCalls,
     /// The instances that belong to no pool.
     one_offs: Mutex<HashMap<InstanceKey, one_off::Entry>>,
     freed: Notify,
@@ -57,6 +62,8 @@ impl Budget {
                 instances_max,
                 used: Mutex::default(),
                 claims: Mutex::default(),
+                headroom: Mutex::default(),
+                nested_calls: NestedCalls::default(),
                 one_offs: Mutex::default(),
                 freed: Notify::new(),
             }),
@@ -66,7 +73,7 @@ impl Budget {
     /// Reserves capacity for one instance and consumes the pool's claim; `None` if the instance does not fit.
     pub(crate) fn reserve_for(&self, key: InstanceKey, memory_mb: u32) -> Option<Reservation> {
         let mut claims = self.shared.claims.lock();
-        let reservation = self.reserve_beside(claimed_against(&claims, key), memory_mb)?;
+        let reservation = self.reserve_beside(self.set_aside(&claims, key), memory_mb)?;
         claims.remove(&key);
         Some(reservation)
     }
@@ -89,14 +96,37 @@ impl Budget {
         }
     }
 
-    /// The total of all reservations and of the claims that this pool must respect.
+    /// The total of all reservations, and of the capacity that this pool must leave free.
     pub(crate) fn unavailable_to(&self, key: InstanceKey) -> Used {
-        let claimed = claimed_against(&self.shared.claims.lock(), key);
+        let claimed = self.set_aside(&self.shared.claims.lock(), key);
         let used = self.used();
         Used {
             memory_mb: used.memory_mb + claimed.memory_mb,
             instances: used.instances + claimed.instances,
         }
+    }
+
+    /// Sets the memory that a pool must leave free for the functions that it calls.
+    pub(crate) fn set_headroom(&self, key: InstanceKey, memory_mb: u64) {
+        let mut headroom = self.shared.headroom.lock();
+        let before = match memory_mb {
+            0 => headroom.remove(&key),
+            _ => headroom.insert(key, memory_mb),
+        };
+        if before.is_some_and(|before| memory_mb < before) {
+            self.shared.freed.notify_waiters();
+        }
+    }
+
+    /// The functions that have waited for others on this node.
+    pub(crate) fn nested_calls(&self) -> &NestedCalls {
+        &self.shared.nested_calls
+    }
+
+    fn set_aside(&self, claims: &HashMap<InstanceKey, u32>, key: InstanceKey) -> Used {
+        let mut claimed = claimed_against(claims, key);
+        claimed.memory_mb += self.shared.headroom.lock().get(&key).copied().unwrap_or(0);
+        claimed
     }
 
     fn reserve_beside(&self, claimed: Used, memory_mb: u32) -> Option<Reservation> {

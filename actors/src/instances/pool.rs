@@ -33,6 +33,7 @@ mod status;
 pub use checkout::Checkout;
 use checkout::OnDrop;
 pub(crate) use connections::ConnectionHold;
+use drain::DrainRequest;
 use freeze::Frozen;
 pub(crate) use freeze::{FreezeState, THAW_TIMEOUT, Transition};
 use health::Health;
@@ -70,6 +71,7 @@ struct Slots {
     /// Sticky sessions that wait for a slot on their instance. Returning any slot wakes them.
     sticky_waiters: Vec<oneshot::Sender<()>>,
     isolation: Isolation,
+    drain_request: Option<DrainRequest>,
     is_closed: bool,
     /// Why the last start failed; `None` after one that succeeded.
     start_failure: Option<Failure>,
@@ -514,6 +516,9 @@ fn give_back(slots: &mut Slots, id: &InstanceId, is_healthy: bool, now: Instant)
     }
     if !is_healthy {
         instance.state = PooledInstanceState::Draining;
+    }
+    if let Some(request) = &mut slots.drain_request {
+        request.apply(instance, now);
     }
     let is_draining = instance.state == PooledInstanceState::Draining;
     slots.busy = slots.busy.saturating_sub(1);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use catalog::registry::RegisteredFunction;
-use protocol::invocation::WaitingCall;
+use protocol::invocation::{Chain, WaitingCall};
 use protocol::{Component, Effect, ErrorCode, Failure, Invocation};
 
 use super::{Attempt, AttemptOutcome, Invoker};
@@ -22,6 +22,11 @@ impl Invoker {
         invocation: &mut Invocation,
         attempt: &mut Attempt,
     ) -> AttemptOutcome {
+        let chain = invocation.trace.chain.as_deref();
+        if let Some(parent) = chain.and_then(Chain::last_function) {
+            let nested_calls = self.parts.site_reader.budget.nested_calls();
+            nested_calls.record(&invocation.space, parent, &invocation.function_id);
+        }
         let attempted = async {
             if registered.function.contract().is_none() {
                 self.call_remote(registered, invocation, attempt).await

@@ -71,6 +71,11 @@ impl Chain {
         chain
     }
 
+    /// The function that ran last.
+    pub fn last_function(&self) -> Option<&FunctionId> {
+        self.functions.last()
+    }
+
     /// Formats the most recent functions as `a -> b -> a`.
     pub fn path(&self) -> String {
         let names: Vec<_> = self.functions.iter().map(FunctionId::as_str).collect();

@@ -1,7 +1,7 @@
 //! Tracks the pools that cannot start an instance yet, and chooses what to evict for them.
 //!
-//! Memory is first reclaimed from frozen instances. Then the least valuable idle instances stop, and finally those of spaces
-//! that exceed their fair share. Protected instances never do.
+//! Memory is first reclaimed from frozen instances. Then the least valuable idle instances stop, then those of spaces
+//! that exceed their fair share, and finally those of neighbours that have several. Protected instances never do.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -9,9 +9,10 @@ use std::sync::Arc;
 use protocol::{InstanceId, InstanceKey};
 use tokio::time::Instant;
 
-use super::Inventory;
+use super::children::Children;
 use super::demand::MemoryUse;
 use super::share::{Eviction, FairShare, Resources};
+use super::{InstancePlacement, Inventory, neighbours};
 use crate::instances::pool::{FreezeState, InstanceStatus, Pool};
 use crate::instances::{Budget, Kind};
 
@@ -80,12 +81,32 @@ impl Capacity {
         self.budget.retain_claims(|key| self.starved.contains(key));
     }
 
+    /// Updates the memory that a pool must leave free for its nested calls. A function may always have one instance.
+    pub(super) fn update_headroom(
+        &self,
+        inventory: Inventory<'_>,
+        key: InstanceKey,
+        placement: &dyn InstancePlacement,
+    ) {
+        let budget = &self.budget;
+        let missing_mb = Children::of(inventory, budget.nested_calls(), key).missing_mb;
+        let is_exempt = missing_mb > 0 && inventory.in_cluster(key, placement) == 0 && {
+            let entry = &inventory.pools[key];
+            let needed_mb = budget.used().memory_mb
+                + u64::from(entry.function().limits().memory_mb)
+                + missing_mb;
+            needed_mb > budget.memory_max_mb()
+        };
+        budget.set_headroom(key, if is_exempt { 0 } else { missing_mb });
+    }
+
     /// Chooses what to evict so that a pool can thaw a reclaimed instance or, if it has none, start a new one.
     pub(super) fn evictions_for(
         &self,
         inventory: Inventory<'_>,
         for_key: InstanceKey,
         now: Instant,
+        placement: &dyn InstancePlacement,
     ) -> Vec<Eviction> {
         if inventory.stops.frees_capacity_soon(now) {
             return Vec::new();
@@ -121,7 +142,7 @@ impl Capacity {
                 .iter()
                 .map(|candidate| &candidate.instance.id)
                 .collect();
-            return self.claim_share(inventory, for_key, lacking, &idle, now);
+            return self.claim_share(inventory, for_key, lacking, &idle, now, placement);
         }
         victims(candidates, shortage)
     }
@@ -154,7 +175,7 @@ impl Capacity {
         victims(candidates, shortage)
     }
 
-    /// Evicts from spaces above their fair share, and claims the capacity. `lacking` is what the `idle` instances
+    /// Evicts from spaces above their fair share or from neighbours, and claims the capacity. `lacking` is what the `idle` instances
     /// cannot provide.
     fn claim_share(
         &self,
@@ -163,13 +184,18 @@ impl Capacity {
         lacking: Resources,
         idle: &HashSet<&InstanceId>,
         now: Instant,
+        placement: &dyn InstancePlacement,
     ) -> Vec<Eviction> {
         let entry = &inventory.pools[key];
         let function = entry.function();
         let is_needed =
             entry.has_waiters() || entry.pool_kind().instances() < function.scaling().min;
         let share = FairShare::new(inventory, &self.budget);
-        if is_needed && let Some(evictions) = share.evictions(entry, lacking, idle, now) {
+        let evictions = || {
+            (share.evictions(entry, lacking, idle, now))
+                .or_else(|| neighbours::evictions(inventory, placement, entry, lacking, idle))
+        };
+        if is_needed && let Some(evictions) = evictions() {
             self.budget.claim(key, function.limits().memory_mb);
             return evictions;
         }
@@ -207,6 +233,7 @@ impl Capacity {
     /// The evictable instances in eviction order: frozen before running, then least valuable first.
     fn candidates(&self, inventory: Inventory<'_>, for_key: InstanceKey) -> Vec<Candidate> {
         let mut candidates = Vec::new();
+        let children = Children::of(inventory, self.budget.nested_calls(), for_key);
         for (key, entry) in inventory.pools.active() {
             let Some(pool) = entry
                 .pool()
@@ -231,7 +258,11 @@ impl Capacity {
                 idle.retain(|instance| instance.is_reclaimed);
                 idle.pop();
             }
-            let above_min = (function.scaling().min + 1..=open).rev();
+            let kept = function
+                .scaling()
+                .min
+                .max(children.keys.contains(&key).into());
+            let above_min = (kept + 1..=open).rev();
             candidates.extend(above_min.zip(idle).map(|(up, instance)| {
                 let memory_mb = u32::try_from(instance.memory_mb).unwrap_or(u32::MAX);
                 let value = entry.demand().call_rate(up, &self.memory_use) / f64::from(memory_mb);

@@ -38,6 +38,16 @@ impl Inventory<'_> {
         open.saturating_add(self.coming(key))
     }
 
+    /// Counts the runs and the open or starting instances of a pool on all nodes.
+    pub(super) fn in_cluster(&self, key: InstanceKey, placement: &dyn InstancePlacement) -> u32 {
+        let open = self
+            .pools
+            .get(key)
+            .map_or(0, |entry| entry.pool_kind().instances());
+        open.saturating_add(self.coming(key))
+            .saturating_add(placement.instances(key))
+    }
+
     /// Whether a start or a run may own an instance that the provider lists but the pool does not.
     pub(super) fn has_unpooled_instances(&self, key: InstanceKey) -> bool {
         let pool = self.pools.get(key).map(PoolEntry::pool_kind);

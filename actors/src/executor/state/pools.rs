@@ -238,13 +238,13 @@ impl PoolTable {
         }
     }
 
-    /// Removes the closed pools that are empty, and returns the names of their functions.
-    pub(super) fn remove_closed(&mut self, starts: &Starts) -> Vec<FunctionKey> {
+    /// Removes the closed pools that are empty, and returns their keys with the names of their functions.
+    pub(super) fn remove_closed(&mut self, starts: &Starts) -> Vec<(InstanceKey, FunctionKey)> {
         let closed = self.closed.iter().copied();
         let empty: Vec<_> = closed.filter(|key| self.is_empty(*key, starts)).collect();
         empty
             .into_iter()
-            .filter_map(|key| self.remove(key))
+            .filter_map(|key| Some((key, self.remove(key)?)))
             .collect()
     }
 

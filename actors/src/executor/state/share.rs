@@ -43,6 +43,8 @@ pub(super) enum Eviction {
     DrainIfIdle(InstanceKey, InstanceId, &'static str),
     /// Stop an instance for the given reason, once its calls have finished.
     Drain(InstanceKey, InstanceId, &'static str),
+    /// Stop this many instances of a pool for the given reason, whichever finish their calls first.
+    DrainNextIdle(InstanceKey, u32, &'static str),
     ShortenStop(InstanceId),
     /// Cancel a slow start for the given reason.
     CancelStart(StartId, &'static str),

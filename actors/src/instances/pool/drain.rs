@@ -1,9 +1,29 @@
 //! Takes instances, or the whole pool, out of service.
 
 use protocol::InstanceId;
+use tokio::time::Instant;
 
 use super::{Grant, Pool, PooledInstance, PooledInstanceState};
 use crate::instances::budget::Reservation;
+
+/// Asks for whichever instances become idle first. The executor cannot pick them, because waiting calls take a free slot at once.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct DrainRequest {
+    count: u32,
+    reason: &'static str,
+    until: Instant,
+}
+
+impl DrainRequest {
+    /// Drains an instance that has just returned a slot, if it is idle and the request still needs one.
+    pub(super) fn apply(&mut self, instance: &mut PooledInstance, now: Instant) {
+        let is_idle = instance.state == PooledInstanceState::Open && instance.busy == 0;
+        if is_idle && self.count > 0 && now < self.until {
+            self.count -= 1;
+            instance.drain(self.reason);
+        }
+    }
+}
 
 impl Pool {
     /// Drains an instance if it is open and idle, and returns whether it did.
@@ -34,6 +54,15 @@ impl Pool {
         let was_draining = instance.state == PooledInstanceState::Draining;
         instance.drain(reason);
         !was_draining
+    }
+
+    /// Drains the next `count` instances that finish their calls, unless `until` passes first.
+    pub(crate) fn drain_next_idle(&self, count: u32, reason: &'static str, until: Instant) {
+        self.slots.lock().drain_request = Some(DrainRequest {
+            count,
+            reason,
+            until,
+        });
     }
 
     /// Drains all instances.

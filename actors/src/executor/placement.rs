@@ -61,7 +61,9 @@ impl InstancePlacement for Routes<'_> {
         let mut plan = plan(&sites, &site_reader.needs(function));
         // The instances of a peer that this node cannot reach still count.
         plan.on_peers = self.instances(registered.key);
-        if self.awaits_peers {
+        // The store's list of peers can arrive after the first sweep, and a worker too many takes real work.
+        let is_worker = !Workload::of(function).takes_calls();
+        if self.awaits_peers || (self.is_joining && is_worker) {
             plan.for_min = 0;
             plan.below_min = None;
         }

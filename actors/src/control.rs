@@ -9,6 +9,7 @@ use crate::calls::CallMeters;
 use crate::invoker::Invoker;
 use crate::output::ClusterOutput;
 use crate::queries::PeerQueries;
+use crate::replacement::Replacements;
 use crate::scaling_report::ScalingReports;
 use crate::view::NodeView;
 use crate::volumes::LocalVolumes;
@@ -29,6 +30,8 @@ pub struct Control {
     pub output: ClusterOutput,
     /// Reports how functions are scaled on every node.
     pub scaling: ScalingReports,
+    /// Starts the instances of planned changes.
+    pub replacements: Replacements,
     /// Reports the functions that lack instances or keep crashing.
     pub availability: Availability,
     /// Rate and concurrency limits; `None` for no limits.

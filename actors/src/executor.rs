@@ -37,6 +37,7 @@ pub use crate::instances::{
 };
 
 use crate::instances::THAW_TIMEOUT;
+use crate::instances::standby::{StandbyReport, StandbyRequest};
 use crate::log_sweep::LogSweep;
 use crate::remotes::RemoteProviders;
 use crate::router::RouteTable;
@@ -106,6 +107,8 @@ pub(crate) enum Message {
         Result<Vec<FoundInstance>, ProviderError>,
     ),
     InstanceAdopted(Kind, Box<FoundInstance>, Result<Arc<dyn Invoke>, Failure>),
+    /// Asks for the instances of a planned change. The reply has a report for each request.
+    Standby(Vec<StandbyRequest>, RpcReplyPort<Vec<StandbyReport>>),
     /// Begins or continues a step of the shutdown. The reply is 0 once the step is complete.
     Drain(DrainStep, RpcReplyPort<usize>),
 }
@@ -336,6 +339,16 @@ impl Incarnation {
             Message::InstanceAdopted(kind, found, result) => {
                 self.state
                     .on_adopted(kind, &found, result, (now, SystemTime::now()), &placement)
+            }
+            Message::Standby(requests, reply) => {
+                let outcomes = requests.iter().map(|request| {
+                    let has_provider = self.args.launchers.can_run(Kind::of(&request.function));
+                    (self.state).on_standby_request(request, has_provider, now, &placement)
+                });
+                let (reports, actions): (Vec<_>, Vec<_>) = outcomes.unzip();
+                // When the port is closed, the caller no longer waits.
+                let _ = reply.send(reports);
+                actions.into_iter().flatten().collect()
             }
             Message::Drain(step, reply) => {
                 let (actions, remaining) = self.drain(step, now);

@@ -11,6 +11,7 @@ pub mod pool;
 pub mod pool_checks;
 mod pools;
 pub mod runs;
+pub(crate) mod standby;
 
 pub use budget::Budget;
 pub use journal::Journal;

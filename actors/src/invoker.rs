@@ -252,7 +252,12 @@ impl Invoker {
                 AttemptOutcome::Failed(failure) => break Err(failure),
                 AttemptOutcome::Retry(failure) => {
                     match self.prepare_retry(failure, invocation, version, attempt) {
-                        Ok(newest) => registered = newest,
+                        Ok(newest) => {
+                            if newest.key != registered.key {
+                                attempt.forget_rejections();
+                            }
+                            registered = newest;
+                        }
                         Err(failure) => break Err(failure),
                     }
                 }

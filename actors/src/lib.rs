@@ -11,7 +11,8 @@
 //!   instances.
 //! - Rebalancing: `router/plan.rs` decides what this node should start or drain, and `executor/state/spread.rs` applies
 //!   it.
-//! - Deploys: `executor/state/rollout.rs` decides when old instances drain and new ones may start.
+//! - Deploys: `replacement.rs` starts new instances before a change is stored, and `executor/state/standby.rs` keeps
+//!   them. `executor/state/rollout.rs` decides when old instances drain and new ones may start.
 //!   `executor/state/releases.rs` shares `scaling.max` between releases.
 //! - Health: `health.rs` checks a new instance, and `instances/pool/health.rs` schedules later checks.
 //! - Outages: `availability.rs` times how long a function has lacked instances, for `hearth doctor`.
@@ -64,6 +65,7 @@ pub mod processors;
 pub mod queries;
 mod registry_cache;
 mod remotes;
+pub mod replacement;
 mod request;
 pub mod router;
 pub mod scaling_report;

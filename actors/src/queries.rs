@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use protocol::Deadline;
 use tokio::time::Instant;
 
+use crate::replacement::Replacements;
 use crate::router::RouteTable;
 use crate::volumes::LocalVolumes;
 
@@ -34,6 +35,7 @@ pub struct PeerQueries {
     pub(crate) client: Arc<dyn PeerClient>,
     pub(crate) packages: Option<blob_store::Packages>,
     pub(crate) volumes: LocalVolumes,
+    pub(crate) replacements: Replacements,
     /// Whether this node offers sign-up on a non-loopback address.
     pub(crate) exposes_sign_up: bool,
     /// Weak, since handlers send queries as well.
@@ -101,6 +103,9 @@ impl PeerQueries {
     pub(crate) async fn answer(&self, query: Bytes) -> Option<Bytes> {
         if query == SIGN_UP_QUERY {
             return Some(self.exposes_sign_up.to_string().into());
+        }
+        if let Some(answer) = self.replacements.answer(&query).await {
+            return Some(answer);
         }
         if let Some(answer) = self.volumes.answer(&query).await {
             return Some(answer);

@@ -128,11 +128,13 @@ pub enum Feature {
     TrustTriggers,
     /// A node counts the work in groups, holds groups during a cancellation, and ends a job's backoff on request.
     GroupBacklog,
+    /// A node starts the instances of a change before the change is stored.
+    Standby,
 }
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 62] = [
+    pub const ALL: [Self; 63] = [
         Self::DiskLimit,
         Self::StoredImages,
         Self::LoopLimit,
@@ -195,6 +197,7 @@ impl Feature {
         Self::DomainOptions,
         Self::TrustTriggers,
         Self::GroupBacklog,
+        Self::Standby,
     ];
 
     /// The name used in gossip and messages. A released name must never change.
@@ -262,6 +265,7 @@ impl Feature {
             Self::DomainOptions => "domains.options",
             Self::TrustTriggers => "trust.triggers",
             Self::GroupBacklog => "groups.backlog",
+            Self::Standby => "instances.standby",
         }
     }
 

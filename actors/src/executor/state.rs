@@ -23,6 +23,7 @@ use crate::instances::history::Step;
 use crate::instances::journal::Journal;
 use crate::instances::pool::{HealthCheck, Pool};
 use crate::instances::pool_checks::PoolChecks;
+use crate::instances::standby::{StandbyReport, StandbyRequest, StandbyState};
 use crate::instances::{Kind, PoolKind, Pools};
 use crate::router::plan::Plan;
 
@@ -44,6 +45,7 @@ mod secrets;
 mod share;
 mod shutdown;
 mod spread;
+mod standby;
 mod starts;
 mod stops;
 mod timers;
@@ -60,6 +62,7 @@ use rollout::{PoolView, StartRule};
 use scale::ScaleUp;
 use share::Eviction;
 use shutdown::StopStage;
+use standby::{Standby, Supply};
 pub(super) use starts::StartId;
 use starts::Starts;
 use stops::Stops;
@@ -274,6 +277,10 @@ impl State {
             Some(PoolKind::Runs(runs)) => runs.clear_check_request(),
             None => return Vec::new(),
         }
+        let role = self.inventory().role(key);
+        if self.pools[key].expire_standby(role, now) {
+            self.pools.close(key);
+        }
 
         // 2. Drain what must go regardless of load: superseded, unhealthy and displaced instances, and those with an old
         // secret. An instance keeps its first stop reason, so this order also decides what the history shows.
@@ -287,7 +294,6 @@ impl State {
         }
 
         // 3. Update the forecast, which steps 4 and 6 read.
-        let role = self.inventory().role(key);
         let coming = self.inventory().coming(key);
         let adopting = self.adoption.count(key);
         let entry = &mut self.pools[key];
@@ -354,6 +360,87 @@ impl State {
             }
         }
         actions
+    }
+
+    /// Starts and keeps the instances that a planned change needs on this node, and reports how far they are.
+    pub(super) fn on_standby_request(
+        &mut self,
+        request: &StandbyRequest,
+        has_provider: bool,
+        now: Instant,
+        placement: &dyn InstancePlacement,
+    ) -> (StandbyReport, Vec<Action>) {
+        let registered = self
+            .known
+            .registry()
+            .preview(&request.function, &request.secrets);
+        let key = registered.key;
+        let replaced = || {
+            request
+                .replaces
+                .iter()
+                .filter_map(|key| self.pools.get(*key))
+        };
+        let old = replaced().map(PoolEntry::instances_in_use).sum();
+        let demand = replaced()
+            .max_by_key(|entry| entry.instances_in_use())
+            .map(|entry| entry.demand().clone());
+        let can_run = has_provider
+            && self.known.registry().is_loaded
+            && !placement.is_leaving()
+            && placement.allows(&registered);
+        let count = standby::count_for(request, old);
+        let standby = self.pools.get_mut(key).and_then(PoolEntry::standby_mut);
+        match standby.filter(|standby| standby.is_for(request)) {
+            _ if !can_run || self.shutdown.is_some() => {
+                return (
+                    self.standby_report(key, old, StandbyState::Unable, placement),
+                    Vec::new(),
+                );
+            }
+            Some(standby) => standby.renew(request.urgency, now),
+            None if count == 0 => {
+                return (
+                    self.standby_report(key, old, StandbyState::Complete, placement),
+                    Vec::new(),
+                );
+            }
+            None => {
+                self.pools.stage(&registered, &self.dependencies);
+                self.pools[key].begin_standby(Standby::new(request, count, now), demand);
+                self.pools.activate(key);
+            }
+        }
+        let actions = self.scale(key, now, placement);
+        let budget = &self.dependencies.budget;
+        let supply = Supply {
+            ready: self.pools[key].pool_kind().instances(),
+            is_coming: self.inventory().coming(key) > 0
+                || budget.has_claim(key)
+                || budget.has_room(key, request.function.limits().memory_mb),
+            is_freeing: self.stops.frees_capacity_soon(now),
+        };
+        let standby = self.pools[key].standby_mut();
+        let state = standby.map_or(StandbyState::Complete, |standby| {
+            standby.poll_state(supply, now)
+        });
+        (self.standby_report(key, old, state, placement), actions)
+    }
+
+    fn standby_report(
+        &self,
+        key: InstanceKey,
+        old: u32,
+        state: StandbyState,
+        placement: &dyn InstancePlacement,
+    ) -> StandbyReport {
+        let ready = self.pools.pool(key).map_or(0, |pool| pool.status().open);
+        StandbyReport {
+            old,
+            ready,
+            has_route: ready > 0 || placement.has_healthy_peer(key),
+            state,
+        }
     }
 
     /// Checks the pools that requested it, longest waiting call first.
@@ -724,6 +811,18 @@ impl State {
         let Some(pool) = entry.pool().cloned() else {
             return Vec::new();
         };
+        let present = pool.status().open.saturating_add(coming);
+        let for_standby = entry
+            .standby()
+            .map_or(0, |standby| standby.missing(present, now));
+        if entry.is_staged() || (for_standby > 0 && !entry.has_waiters()) {
+            // Old and new instances overlap, so they may exceed `scaling.max` together.
+            let wanted = ScaleUp {
+                count: for_standby,
+                reason: standby::REASON.into(),
+            };
+            return self.begin_starts(key, &pool, &wanted, &Plan::default(), now, placement);
+        }
         if pool.status().reclaimed > 0 {
             pool.grant_waiters();
             let status = pool.status();

@@ -86,6 +86,11 @@ impl Budget {
         }
     }
 
+    /// Whether capacity is set aside for a pool.
+    pub(crate) fn has_claim(&self, key: InstanceKey) -> bool {
+        self.shared.claims.lock().contains_key(&key)
+    }
+
     /// Releases the claims for which `is_kept` returns false.
     pub(crate) fn retain_claims(&self, is_kept: impl Fn(&InstanceKey) -> bool) {
         let mut claims = self.shared.claims.lock();

@@ -88,6 +88,12 @@ impl Attempt {
         }
     }
 
+    /// Makes all peers candidates again after the function was replaced, because they rejected only its old record.
+    pub(super) fn forget_rejections(&mut self) {
+        self.refused_by.clear();
+        self.without_slot.clear();
+    }
+
     /// Whether the invocation is a job that must have an instance to itself.
     pub(super) fn is_isolated(&self) -> bool {
         self.job.as_deref().is_some_and(Job::is_isolated)

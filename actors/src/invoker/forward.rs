@@ -102,6 +102,10 @@ impl Invoker {
                     route.health.note_draining();
                 }
                 self.update_route(&route, &head, registered.key, invocation);
+                if matches!(&head.outcome, ReplyOutcome::Failed(failure) if failure.code == ErrorCode::Conflict)
+                {
+                    Box::pin(self.wait_for_change(registered)).await;
+                }
                 self.on_reply(
                     &route.peer.name,
                     (id, may_start),

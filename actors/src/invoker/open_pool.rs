@@ -13,6 +13,9 @@ use crate::instances::PoolKind;
 /// How long an invocation waits for its function's pool, which the executor opens shortly after the registry has the function.
 const POOL_OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How much later than its peers a node usually sees a change, at most.
+const CHANGE_SPREAD: Duration = Duration::from_millis(250);
+
 impl Invoker {
     /// Waits for the function's open pool. A function that was just registered has no pool yet; a closed pool belongs to a record
     /// that is no longer current.
@@ -66,6 +69,18 @@ impl Invoker {
         Err(AttemptOutcome::Retry(transient_failure(
             "the function has no instances on this node yet",
         )))
+    }
+
+    /// Gives this node a moment to see a change that a peer has seen already. Otherwise it would start the old version again.
+    pub(super) async fn wait_for_change(&self, registered: &RegisteredFunction) {
+        let until = Instant::now() + CHANGE_SPREAD;
+        let mut changes = self.parts.registry.changes();
+        while self.is_current(registered)
+            && matches!(
+                tokio::time::timeout_at(until, changes.changed()).await,
+                Ok(Ok(()))
+            )
+        {}
     }
 
     fn is_current(&self, registered: &RegisteredFunction) -> bool {

@@ -162,14 +162,22 @@ impl Invoker {
             return Ok(Arc::clone(named));
         }
         let registered = self.registered(space, id, version)?;
-        if registered.key != key {
-            return Err(refusal(
-                ErrorCode::Conflict,
-                Component::Peer,
-                "the node knows another version of the function",
-            ));
+        if registered.key == key {
+            return Ok(registered);
         }
-        Ok(registered)
+        // The peer may have seen a change first, for which this node has standby instances.
+        let pools = self.parts.pools.load();
+        let standby = pools.pools.get(&key).filter(|(pool, record)| {
+            pool.instances() > 0
+                && record.function.space == *space
+                && record.function.function_id == *id
+        });
+        standby
+            .map(|(_, record)| Arc::clone(record))
+            .ok_or_else(|| {
+                let why = "the node knows another version of the function";
+                refusal(ErrorCode::Conflict, Component::Peer, why)
+            })
     }
 
     async fn serve_here(

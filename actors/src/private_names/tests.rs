@@ -78,6 +78,12 @@ impl Shop {
 }
 
 impl Verifier for Shop {
+    async fn start_replacements(
+        &self,
+        _: &protocol::application::Release,
+    ) -> Result<Vec<String>, Rejection> {
+        Ok(Vec::new())
+    }
     async fn run_command(
         &self,
         _: ReleaseId,

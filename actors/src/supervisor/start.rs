@@ -40,6 +40,7 @@ use crate::processors::CpuMeter;
 use crate::queries::PeerQueries;
 use crate::registry_cache;
 use crate::remotes::RemoteProviders;
+use crate::replacement::Replacements;
 use crate::router::announce::{Announcer, StateAnnouncer};
 use crate::router::site_reader::{SiteReader, zone_hash};
 use crate::router::{self, RouteTable};
@@ -349,6 +350,7 @@ impl Startup {
         };
         let view = self.view(&invoker, announcer);
         let queries = PeerQueries {
+            replacements: self.replacements(),
             volumes: self.volumes.clone(),
             packages: parts.packages.clone(),
             routes: routes.reader(),
@@ -372,6 +374,7 @@ impl Startup {
         ));
         let control = Control {
             availability: self.availability(),
+            replacements: self.replacements(),
             node_name: self.node_name,
             invoker,
             registry: self.registry.reader(),
@@ -446,6 +449,18 @@ impl Startup {
         .with_versions(settings.versions.clone())
         .with_packages(parts.packages.clone())
         .with_quotas(parts.quotas.clone())
+    }
+
+    fn replacements(&self) -> Replacements {
+        Replacements {
+            node_id: self.parts.node_id.clone(),
+            registry: self.registry.reader(),
+            pools: self.pools.reader(),
+            routes: self.routes.reader(),
+            client: Arc::clone(&self.parts.client),
+            actor_table: self.actor_table.clone(),
+            start_timeout: self.parts.settings.node.start_timeout,
+        }
     }
 
     fn availability(&self) -> Availability {

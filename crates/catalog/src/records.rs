@@ -64,6 +64,22 @@ impl Catalog {
         self.replace(record, at, true).await
     }
 
+    /// Returns the record that [`Catalog::update`] would store, without storing it.
+    ///
+    /// # Errors
+    /// Fails like [`Catalog::update`].
+    pub async fn preview_update<R: Rules>(
+        &self,
+        mut record: R,
+        at: Option<Revision>,
+    ) -> Result<R, Error> {
+        let id = record.id();
+        let previous = self.previous::<R>(&record.key(), id.borrow(), at).await?;
+        record.prepare(self).await?;
+        let (record, _) = self.plan_replacement(record, &previous, true).await?;
+        Ok(record)
+    }
+
     /// Replaces a record without calling [`Rules::prepare`], so a function keeps its resolved image.
     ///
     /// # Errors
@@ -90,35 +106,48 @@ impl Catalog {
             if std::mem::take(&mut is_unprepared) {
                 record.prepare(self).await?;
             }
-            // Authorize after `prepare`, which may have resolved a tag to a different image.
-            self.authorize(&record, previous.record())?;
-            if !needs_prepare {
-                record.check_adjusted(previous.record(), self).await?;
-            }
             // Work on a copy, because a retry may find a different previous record.
-            let mut record = record.clone();
-            if let Some(previous) = previous.record() {
-                record.inherit_state(previous);
-            }
-            self.require_new_features(&record, previous.record())?;
-            record.fill_defaults((!self.is_staged).then_some(&previous));
-            if !self.is_staged {
-                record.fill_unstaged_defaults(previous.record(), self);
-            }
-            let mut change = Change::default();
-            change.require_unchanged(key.clone(), Some(&previous.entry));
-            record.check(Some(&previous), &mut change, self).await?;
-            let value = record.encode(Some(&previous));
-            change.rewrite::<R>(key.clone(), Some(&previous.entry), value);
-            let before = previous.record().map(R::guards).unwrap_or_default();
-            let after = record.guards();
-            let removed = before.iter().filter(|guard| !after.contains(guard));
-            let added = after.iter().filter(|guard| !before.contains(guard));
-            change.touch(removed.chain(added).cloned());
+            let (record, change) = self
+                .plan_replacement(record.clone(), &previous, needs_prepare)
+                .await?;
             if let Some(revision) = self.commit(change).await? {
                 return Ok(self.written(record, revision).await);
             }
         })
+    }
+
+    /// Checks a prepared record against the one that it replaces. Returns it with its defaults, and the change that stores it.
+    async fn plan_replacement<R: Rules>(
+        &self,
+        mut record: R,
+        previous: &Previous<R>,
+        is_prepared: bool,
+    ) -> Result<(R, Change), Error> {
+        let key = record.key();
+        // Authorize after `prepare`, which may have resolved a tag to a different image.
+        self.authorize(&record, previous.record())?;
+        if !is_prepared {
+            record.check_adjusted(previous.record(), self).await?;
+        }
+        if let Some(previous) = previous.record() {
+            record.inherit_state(previous);
+        }
+        self.require_new_features(&record, previous.record())?;
+        record.fill_defaults((!self.is_staged).then_some(previous));
+        if !self.is_staged {
+            record.fill_unstaged_defaults(previous.record(), self);
+        }
+        let mut change = Change::default();
+        change.require_unchanged(key.clone(), Some(&previous.entry));
+        record.check(Some(previous), &mut change, self).await?;
+        let value = record.encode(Some(previous));
+        change.rewrite::<R>(key, Some(&previous.entry), value);
+        let before = previous.record().map(R::guards).unwrap_or_default();
+        let after = record.guards();
+        let removed = before.iter().filter(|guard| !after.contains(guard));
+        let added = after.iter().filter(|guard| !before.contains(guard));
+        change.touch(removed.chain(added).cloned());
+        Ok((record, change))
     }
 
     /// Deletes a record.

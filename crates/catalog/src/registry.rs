@@ -189,6 +189,40 @@ impl Registry {
         self.functions.get(space.as_str(), id.as_str())
     }
 
+    /// Returns a function without volumes as it will be registered once it and the `new_secrets` are stored.
+    pub fn preview(
+        &self,
+        function: &Function,
+        new_secrets: &[SecretRecord],
+    ) -> Arc<RegisteredFunction> {
+        let space = &function.space;
+        let find = |name: &str| {
+            let new = (new_secrets.iter())
+                .find(|secret| secret.space == *space && secret.name.as_str() == name);
+            let new = new.map(|secret| Versioned::new(secret.clone(), self.revision));
+            new.or_else(|| {
+                self.table::<SecretRecord>()
+                    .get(space.as_str(), name)
+                    .cloned()
+            })
+        };
+        let names: BTreeSet<&str> = function.instance_secret_names().collect();
+        let secrets: Vec<_> = names.into_iter().filter_map(find).collect();
+        let key = function.instance_key(|name| {
+            let secret = secrets.iter().find(|secret| secret.record.name == *name)?;
+            Some(secret.record.version.as_str())
+        });
+        let current = self.at(space, &function.function_id, function.version);
+        Arc::new(RegisteredFunction {
+            function: Arc::new(function.clone()),
+            key,
+            secrets,
+            volumes: Vec::new(),
+            release: current.and_then(|current| current.release),
+            revision: self.revision,
+        })
+    }
+
     /// Whether a function's background work is paused.
     pub fn is_paused(&self, space: &Space, id: &FunctionId) -> bool {
         self.function(space, id)

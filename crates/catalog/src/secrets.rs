@@ -15,7 +15,7 @@ use support::clock::now_ms;
 use vault::Plaintext;
 
 use crate::records::describe;
-use crate::registry::Registry;
+use crate::registry::{RegisteredFunction, Registry, Role};
 use crate::{Catalog, Change, Error, Guarded, Index, Rules, Versioned, WrittenRecord, guards};
 
 /// The maximum number of functions listed in an error.
@@ -232,6 +232,21 @@ impl Secrets<'_> {
             found.extend(
                 checked.map(|function| (function.function_id.clone(), Arc::clone(function))),
             );
+        }
+        found.into_values().collect()
+    }
+
+    /// Lists the records and versions that use these secrets and get new calls, according to this node's registry.
+    pub fn records_using(self, secrets: &[SecretRecord]) -> Vec<Arc<RegisteredFunction>> {
+        let registry = self.catalog.registry.load();
+        let mut found = BTreeMap::new();
+        for secret in secrets {
+            let space = secret.space.as_str();
+            let name = secret.name.as_str();
+            let mut users = registry.functions.naming(space, name);
+            users.extend(registry.versions.naming(space, name));
+            users.retain(|user| registry.role(user) != Role::Superseded);
+            found.extend(users.into_iter().map(|user| (user.key, Arc::clone(user))));
         }
         found.into_values().collect()
     }

@@ -72,6 +72,10 @@ pub struct SetArgs {
     /// Description of the alias
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
+
+    /// Switch at once, without waiting for instances of the new version
+    #[arg(long)]
+    immediate: bool,
 }
 
 #[derive(Debug, Clone, Args)]
@@ -172,7 +176,7 @@ fn set_request(args: &SetArgs) -> Result<Value, Failure> {
 async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Result<(), Failure> {
     let body = set_request(args)?;
     let path = alias_path(options, &args.alias);
-    let call = path.put().json(&body);
+    let call = path.put().json(&body).graceful(!args.immediate);
     options
         .warnings
         .add_repeated_keys("--weight", &args.weights);
@@ -199,9 +203,11 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
 pub(crate) async fn roll_back(
     options: &Options,
     args: &AliasArgs,
+    is_immediate: bool,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let call = paths::roll_back_alias(&options.space, &args.function, &args.name).post();
+    let call = call.graceful(!is_immediate);
     let Some(alias) = fetch_or_print(options, call, console).await? else {
         return Ok(());
     };

@@ -90,6 +90,10 @@ pub struct RollbackArgs {
     /// Show what rolling back the application would change and invoke, without doing it
     #[arg(long)]
     pub(crate) dry_run: bool,
+
+    /// Switch the alias at once, without waiting for instances of the previous version
+    #[arg(long, requires = "alias")]
+    immediate: bool,
 }
 
 impl ReleasesArgs {
@@ -253,7 +257,13 @@ pub(crate) async fn roll_back(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     if let (Some(function), Some(name)) = (args.function.clone(), args.alias.clone()) {
-        return alias::roll_back(options, &AliasArgs { function, name }, console).await;
+        return alias::roll_back(
+            options,
+            &AliasArgs { function, name },
+            args.immediate,
+            console,
+        )
+        .await;
     }
     let app = args.application()?;
     let (options, name) = select(options, app.as_ref(), args.environment.as_deref(), console)?;

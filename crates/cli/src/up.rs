@@ -4,7 +4,7 @@
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
-use protocol::{Feature, Function, FunctionId, Space};
+use protocol::{ErrorCode, Feature, Function, FunctionId, Space};
 use reqwest::StatusCode;
 use reqwest::header::{ETAG, HeaderMap, HeaderValue};
 use serde_json::Value;
@@ -51,7 +51,7 @@ Examples:
 
 An application switches to a new release after all its new versions have passed their checks. The release continues even if you interrupt the command.
 
-A single function is replaced only after its new version handles a test invocation. If the test fails, the old version keeps serving.
+A single function is replaced only after its new version handles a test invocation, and its new instances are ready. If either fails, the old version keeps serving.
 
 A single durable function is tested until its workflow first waits. The test execution keeps running if the function is new, and is \
 cancelled otherwise. The image is published as a version, so running executions keep their code.
@@ -195,6 +195,7 @@ pub(crate) async fn run(
         before: before.as_ref(),
         record: &record,
         trial: trial.as_ref(),
+        is_graceful: !args.no_invoke,
         is_process: args.process,
     };
     let outcome = Box::pin(deploy(options, deployment, console)).await;
@@ -253,6 +254,8 @@ struct Deployment<'a> {
     before: Option<&'a LiveFunction>,
     record: &'a [u8],
     trial: Option<&'a Trial>,
+    /// Whether the old instances serve until their replacements are ready.
+    is_graceful: bool,
     is_process: bool,
 }
 
@@ -288,6 +291,7 @@ async fn deploy(
         before,
         record,
         trial,
+        is_graceful,
         is_process,
     } = deployment;
     let id = manifest.id();
@@ -297,7 +301,8 @@ async fn deploy(
         Some(trial) => Some(candidate::invoke(options, id, record, trial, console).await?),
         None => None,
     };
-    let revision = register(options, id, before, record.to_vec()).await?;
+    let is_graceful = is_graceful && is_update;
+    let revision = register(options, id, before, record.to_vec(), is_graceful).await?;
     let verb = if before.is_none() {
         "registered"
     } else {
@@ -418,12 +423,14 @@ async fn register(
     id: &FunctionId,
     before: Option<&LiveFunction>,
     record: Vec<u8>,
+    is_graceful: bool,
 ) -> Result<HeaderValue, Failure> {
     let space = &options.space;
     let function = paths::function(space, id);
     let call = match before {
         Some(LiveFunction { revision, .. }) => {
-            function.put().raw_json(record).header("if-match", revision)
+            let call = function.put().raw_json(record).header("if-match", revision);
+            call.graceful(is_graceful)
         }
         None => paths::functions(space).post().raw_json(record),
     };
@@ -437,7 +444,10 @@ async fn register(
     }
     let failure = response.failure();
     let says = |text: &str| failure.message.contains(text);
-    Err(if says("--allow-process") {
+    // These messages can quote the function's output.
+    Err(if response.code() == ErrorCode::StartFailed.as_str() {
+        failure
+    } else if says("--allow-process") {
         failure.hint("use a node on this machine that allows local commands: `hearth dev`, or `hearth node --allow-process`")
     } else if says("image") && (says("not found") || says("cannot be fetched now")) {
         failure.hint("only this machine's engine has the image; push it to a registry that the nodes use with --push REGISTRY/NAME")

@@ -14,6 +14,7 @@
 
 pub mod config_api;
 pub mod deletion;
+mod graceful;
 mod http_check;
 mod ignored_input;
 pub mod join_tokens;

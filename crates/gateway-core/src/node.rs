@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use actors::output::Output;
+use actors::replacement::Replacements;
 use actors::view::Readiness;
 use boxed_async::boxed_async;
 use catalog::{Backup, Catalog};
@@ -44,6 +45,11 @@ pub trait Node: background::Node {
 
     /// Kills an actor, for fault tests; false when there is none of that name.
     fn kill_actor(&self, name: &str) -> bool;
+
+    /// Starts the instances of planned changes; `None` if this node runs no instances.
+    fn replacements(&self) -> Option<&Replacements> {
+        None
+    }
 
     /// Starts an instance on any node, to run a command or check secrets. The default implementation always fails.
     ///
@@ -106,6 +112,10 @@ impl Node for actors::Control {
 
     fn kill_actor(&self, name: &str) -> bool {
         self.view.kill_actor(name)
+    }
+
+    fn replacements(&self) -> Option<&Replacements> {
+        Some(&self.replacements)
     }
 
     async fn run_one_off(

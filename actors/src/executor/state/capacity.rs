@@ -14,6 +14,7 @@ use super::demand::MemoryUse;
 use super::share::{Eviction, FairShare, Resources};
 use super::{InstancePlacement, Inventory, neighbours};
 use crate::instances::pool::{FreezeState, InstanceStatus, Pool};
+use crate::instances::standby::Urgency;
 use crate::instances::{Budget, Kind};
 
 /// A function that uses at least `1 / OWN_SHARE` of the node's memory or instance limit evicts nothing.
@@ -121,6 +122,10 @@ impl Capacity {
             candidates
                 .retain(|candidate| inventory.pools[candidate.key].function().space == *space);
         }
+        if let Some(standby) = entry.standby().filter(|_| !entry.has_waiters()) {
+            // The old instances still serve, even if they are idle at this moment.
+            candidates.retain(|candidate| !standby.replaces(candidate.key));
+        }
         let in_state =
             |state| (candidates.iter()).find(move |candidate| candidate.instance.freeze == state);
         if in_state(FreezeState::Reclaiming).is_some() {
@@ -188,12 +193,15 @@ impl Capacity {
     ) -> Vec<Eviction> {
         let entry = &inventory.pools[key];
         let function = entry.function();
-        let is_needed =
-            entry.has_waiters() || entry.pool_kind().instances() < function.scaling().min;
+        let is_needed = match entry.standby().filter(|_| !entry.has_waiters()) {
+            Some(standby) => standby.urgency() > Urgency::Normal,
+            None => entry.has_waiters() || entry.pool_kind().instances() < function.scaling().min,
+        };
         let share = FairShare::new(inventory, &self.budget);
         let evictions = || {
             (share.evictions(entry, lacking, idle, now))
                 .or_else(|| neighbours::evictions(inventory, placement, entry, lacking, idle))
+                .or_else(|| entry.standby()?.evictions(inventory, key, lacking, idle))
         };
         if is_needed && let Some(evictions) = evictions() {
             self.budget.claim(key, function.limits().memory_mb);
@@ -258,9 +266,8 @@ impl Capacity {
                 idle.retain(|instance| instance.is_reclaimed);
                 idle.pop();
             }
-            let kept = function
-                .scaling()
-                .min
+            let kept = (function.scaling().min)
+                .max(entry.standby_count())
                 .max(children.keys.contains(&key).into());
             let above_min = (kept + 1..=open).rev();
             candidates.extend(above_min.zip(idle).map(|(up, instance)| {

@@ -103,6 +103,11 @@ impl PoolDemand {
         call_rate(&self.demand, up, memory_use.swept_at)
     }
 
+    /// The most instances that were needed in the last ten minutes.
+    pub(super) fn recent_peak(&self) -> u32 {
+        self.recent_peak
+    }
+
     pub(super) fn ahead(&self) -> u32 {
         self.ahead
     }

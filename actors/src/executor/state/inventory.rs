@@ -62,7 +62,9 @@ impl Inventory<'_> {
         };
         // The order matters: a run counts as running before it stops counting as a waiter.
         let is_used = entry.has_waiters() || !entry.pool_kind().is_empty() || self.coming(key) > 0;
-        let is_wanted = entry.demand().is_active() || entry.function().scaling().min > 0;
+        let is_wanted = entry.demand().is_active()
+            || entry.function().scaling().min > 0
+            || entry.standby().is_some();
         is_used || (entry.is_current() && is_wanted)
     }
 

@@ -30,6 +30,7 @@ pub(super) fn evictions(
             entry.function().space == *space && entry.workload().takes_calls() && !entry.is_pinned()
         })
         .collect();
+    neighbours.retain(|(_, entry)| entry.standby().is_none());
     neighbours.sort_by_cached_key(|(_, entry)| Reverse(entry.pool_kind().instances()));
     let mut evictions = Vec::new();
     for (id, held) in inventory.stops.holders() {

@@ -155,6 +155,18 @@ impl PoolTable {
         is_opened
     }
 
+    /// Opens a pool for a record that is not stored yet, unless its instances would be the same as those of an open pool.
+    pub(super) fn stage(
+        &mut self,
+        registered: &Arc<RegisteredFunction>,
+        dependencies: &Dependencies,
+    ) {
+        if !self.get(registered.key).is_some_and(PoolEntry::is_current) {
+            self.set_record(registered, dependencies);
+            self[registered.key].mark_staged();
+        }
+    }
+
     /// Passes the demand of running pools on to the newly `opened` pools of the same functions. A version inherits from itself
     /// or an earlier version. The unversioned record never inherits from a version, because that version keeps its callers.
     pub(super) fn inherit_demand(&mut self, opened: &[InstanceKey]) {

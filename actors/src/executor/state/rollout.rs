@@ -9,8 +9,8 @@ use std::time::Duration;
 use catalog::registry::Role;
 use protocol::Workload;
 
-/// How long a server still accepts calls after a release switches, from nodes that see the switch late and from older requests.
-const SERVER_GRACE: Duration = Duration::from_secs(2);
+/// How long an instance still accepts calls after a release switches, from nodes that see the switch late and from older requests.
+const SWITCH_GRACE: Duration = Duration::from_secs(2);
 
 const DISPLACED: &str = "a release starts its next version, which must run alone";
 const NODE_LEAVES: &str = "the node is leaving, and the worker must run alone";
@@ -97,9 +97,9 @@ pub(super) fn decide(workload: Workload, view: &PoolView) -> Decision {
 }
 
 /// How long instances keep accepting calls after their release is superseded.
-pub(super) fn retirement_delay(workload: Workload, concurrency: u32) -> Duration {
-    if workload.takes_calls() && concurrency > 1 {
-        SERVER_GRACE
+pub(super) fn retirement_delay(workload: Workload) -> Duration {
+    if workload.takes_calls() {
+        SWITCH_GRACE
     } else {
         Duration::ZERO
     }
@@ -193,11 +193,9 @@ mod tests {
     }
 
     #[test]
-    fn only_instances_with_concurrent_calls_retire_late() {
-        let seconds =
-            |slots| workloads().map(|workload| retirement_delay(workload, slots).as_secs());
-        assert_eq!(seconds(1), [0; 6]);
-        assert_eq!(seconds(2), [2, 2, 0, 0, 2, 0]);
+    fn only_instances_that_take_calls_retire_late() {
+        let seconds = workloads().map(|workload| retirement_delay(workload).as_secs());
+        assert_eq!(seconds, [2, 2, 0, 0, 2, 0]);
     }
 
     #[test]

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use super::stops::HeldCapacity;
 use super::{Inventory, PoolEntry, StartId};
 use crate::instances::pool::Transition;
+use crate::instances::standby::Urgency;
 use crate::instances::{Budget, Kind, PoolKind};
 
 const DISPLACED: &str = "the node is short of capacity, and this space has more than its share";
@@ -208,7 +209,10 @@ impl<'a> FairShare<'a> {
         instances.retain(|instance| !idle.contains(&instance.id));
         let mut starts: Vec<_> = self.inventory.starts.of_pool(key).collect();
         let mut holders = Vec::new();
-        if self.inventory.registry.is_protected(entry.function()) {
+        // The old instance has stopped for this one, and must not take the memory back.
+        let stopped_first =
+            (entry.standby()).is_some_and(|standby| standby.urgency() == Urgency::StopFirst);
+        if stopped_first || self.inventory.registry.is_protected(entry.function()) {
             // A draining instance still writes to its volumes, but no longer counts for `scaling.min`.
             let best = instances
                 .iter()

@@ -49,6 +49,12 @@ pub trait Verifier: Sync + 'static {
 
     /// Checks a version.
     fn check(&self, candidate: &Candidate) -> impl Future<Output = Result<(), Rejection>> + Send;
+
+    /// Starts enough instances of a release's versions to take over the calls of the versions in service. Returns notes for the user.
+    fn start_replacements(
+        &self,
+        release: &Release,
+    ) -> impl Future<Output = Result<Vec<String>, Rejection>> + Send;
 }
 
 impl From<Error> for Rejection {
@@ -88,7 +94,7 @@ impl Deploy {
             self.run_command(verifier, id, &mut release).await?;
         }
         // Publish only after the commands, because nodes immediately start the new version of a running function.
-        let release = self.publish(&release, None).boxed().await?;
+        let mut release = self.publish(&release, None).boxed().await?;
         rest.retain(|id| self.is_changed(id));
         let candidates = rest
             .iter()
@@ -99,6 +105,9 @@ impl Deploy {
             .into_iter()
             .partition(|candidate| Workload::of(&candidate.function).is_pinned());
         self.check_all(verifier, "checking", &others).await?;
+        self.start_replacements(verifier, &mut release)
+            .boxed()
+            .await?;
         self.check_all(verifier, "starting", &with_volumes).await?;
         // A worker takes real work as soon as it runs, so it comes last.
         if !workers.is_empty() {
@@ -109,6 +118,28 @@ impl Deploy {
             self.check_all(verifier, "starting", &workers).await?;
         }
         Ok(release)
+    }
+
+    /// Keeps calls from waiting for starts after the switch.
+    async fn start_replacements<V: Verifier>(
+        &self,
+        verifier: &V,
+        release: &mut Release,
+    ) -> Result<(), Rejection> {
+        let notes = match verifier.start_replacements(release).await {
+            Ok(notes) => notes,
+            // A rollback must be possible even if no instance can start now, for example while a database is down.
+            Err(rejection) if release.restores.is_some() => vec![format!(
+                "switching all the same, although {}",
+                rejection.why
+            )],
+            Err(rejection) => return Err(rejection),
+        };
+        if !notes.is_empty() {
+            let lines: Vec<_> = release.output.take().into_iter().chain(notes).collect();
+            release.output = Some(lines.join("\n"));
+        }
+        Ok(())
     }
 
     /// Starts the new version of a worker that others need, or waits until the one in service accepts connections.

@@ -10,6 +10,9 @@ use serde::Serialize;
 use serde_json::Value;
 use url::Url;
 
+/// Longer than a node waits for the instances of a change, with the longest start timeout.
+const GRACEFUL_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
+
 /// An API path whose successful responses parse as `T`. Commands get one from [`paths`](super::paths).
 pub(crate) struct ApiPath<T = Value> {
     segments: Vec<String>,
@@ -107,6 +110,15 @@ impl<T> Call<T> {
     pub(crate) fn query(mut self, query: &str) -> Self {
         query.clone_into(&mut self.0.query);
         self
+    }
+
+    /// Asks the node to start new instances before a change takes effect, and waits for that.
+    pub(crate) fn graceful(self, is_graceful: bool) -> Self {
+        if is_graceful {
+            self.query("graceful=true").timeout(GRACEFUL_TIMEOUT)
+        } else {
+            self
+        }
     }
 
     /// Sets the query string for a command's `--force` flag.

@@ -130,7 +130,7 @@ impl Candidate<'_> {
 
     /// Registers the candidate, in place of one that an interrupted run has left.
     async fn register(&self, record: &[u8]) -> Result<HeaderValue, Failure> {
-        let register = || register(self.options, &self.id, None, record.to_vec());
+        let register = || register(self.options, &self.id, None, record.to_vec(), false);
         match register().await {
             Err(failure) if failure.message.contains("already registered") => {}
             registered => return registered.map_err(|failure| self.renamed(failure)),

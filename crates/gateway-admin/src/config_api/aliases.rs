@@ -6,13 +6,14 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use catalog::{AliasPrecondition, VersionError};
 use config::Revision;
-use gateway_core::{Error, GatewayState, PathParams};
-use http::{HeaderMap, StatusCode};
+use gateway_core::{Error, GatewayState, PathParams, warnings};
+use http::{HeaderMap, StatusCode, Uri};
 use protocol::api::{self, Errors};
 use protocol::{Alias, AliasName, FunctionId, Space};
 
 use super::versions::invalid;
 use super::{JsonLine, etag, no_content_response, read_body};
+use crate::graceful::{self, GracefulOption};
 
 /// List the aliases of a function.
 #[utoipa::path(
@@ -65,7 +66,7 @@ pub(super) async fn read(
     operation_id = "set_alias",
     path = "/v1/spaces/{space}/functions/{id}/aliases/{name}",
     tag = "config",
-    params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function"), ("name" = AliasName, Path, description = "The alias's name"), ("if-match" = Option<String>, Header, description = "Only if the record has this `ETag`")),
+    params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function"), ("name" = AliasName, Path, description = "The alias's name"), ("if-match" = Option<String>, Header, description = "Only if the record has this `ETag`"), GracefulOption),
     request_body = api::SetAlias,
     responses(
         (status = 200, description = "The alias", body = Alias),
@@ -80,19 +81,25 @@ pub(super) async fn set(
     PathParams((space, id, name)): PathParams<(String, String, String)>,
     request: Request,
 ) -> Result<Response, Error> {
+    let is_graceful = graceful::is_requested(request.uri())?;
     let (fields, body) = read_body(&shared, request).await?;
     let alias = parse(&space, &id, &name, &body)?;
     let expected = match expected_revision(&shared, (&space, &id, &name), &fields).await? {
         Some(revision) => AliasPrecondition::At(revision),
         None => AliasPrecondition::Any,
     };
+    let mut notes = Vec::new();
+    if is_graceful {
+        notes = start_replacements(&shared, &alias).await?;
+    }
     let written = shared.catalog().set_alias(alias, expected).await?;
     let status = if written.is_new {
         StatusCode::CREATED
     } else {
         StatusCode::OK
     };
-    Ok((status, etag::record(&written.stored)).into_response())
+    let response = (status, etag::record(&written.stored)).into_response();
+    Ok(warnings::attach(response, notes))
 }
 
 /// Delete an alias; its versions remain.
@@ -126,7 +133,7 @@ pub(super) async fn delete(
     operation_id = "roll_back_alias",
     path = "/v1/spaces/{space}/functions/{id}/aliases/{name}/rollback",
     tag = "config",
-    params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function"), ("name" = AliasName, Path, description = "The alias's name"), ("if-match" = Option<String>, Header, description = "Only if the record has this `ETag`")),
+    params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function"), ("name" = AliasName, Path, description = "The alias's name"), ("if-match" = Option<String>, Header, description = "Only if the record has this `ETag`"), GracefulOption),
     responses(
         (status = 200, description = "The alias", body = Alias),
         (status = 404, description = "There is no such alias", body = Errors),
@@ -138,11 +145,27 @@ pub(super) async fn roll_back(
     State(shared): State<Arc<GatewayState>>,
     PathParams((space, id, name)): PathParams<(String, String, String)>,
     fields: HeaderMap,
+    uri: Uri,
 ) -> Result<Response, Error> {
-    let expected = expected_revision(&shared, (&space, &id, &name), &fields).await?;
+    let mut expected = expected_revision(&shared, (&space, &id, &name), &fields).await?;
     let catalog = shared.catalog();
+    let mut notes = Vec::new();
+    if graceful::is_requested(&uri)? {
+        let stored = catalog.alias(&space, &id, &name).await?;
+        // Another change during the starts would alter what this rollback restores.
+        expected.get_or_insert(stored.revision);
+        let mut previous = Alias::clone(&stored.record);
+        if previous.roll_back() {
+            notes = start_replacements(&shared, &previous).await?;
+        }
+    }
     let rolled_back = catalog.roll_back(&space, &id, &name, expected).await?;
-    Ok(etag::record(&rolled_back))
+    Ok(warnings::attach(etag::record(&rolled_back), notes))
+}
+
+async fn start_replacements(shared: &GatewayState, alias: &Alias) -> Result<Vec<String>, Error> {
+    let replacements = graceful::of_alias(&shared.node.registry(), alias);
+    Ok(graceful::start_requested(shared, replacements).await?)
 }
 
 fn parse(space: &str, id: &str, name: &str, body: &[u8]) -> Result<Alias, Error> {

@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use accounts::Caller;
+use actors::replacement::Replacement;
 use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
@@ -14,6 +15,7 @@ use protocol::{Function, FunctionId, Space};
 
 use super::filter::MetadataFilter;
 use super::{JsonLine, etag, no_content_response, read_body, record_warnings, refused};
+use crate::graceful::{self, GracefulOption};
 
 /// Create a function.
 #[utoipa::path(
@@ -95,7 +97,7 @@ pub(super) async fn read(
     operation_id = "replace_function",
     path = "/v1/spaces/{space}/functions/{id}",
     tag = "config",
-    params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function's id"), ("if-match" = Option<String>, Header, description = "Only if the record has this `ETag`")),
+    params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function's id"), ("if-match" = Option<String>, Header, description = "Only if the record has this `ETag`"), GracefulOption),
     request_body = Function,
     responses(
         (status = 200, description = "The record", body = Function, headers(("x-hearth-warning" = Option<String>, description = "Unknown fields that were ignored, if the type of the function allows them; or that the change does not reach the function's application"))),
@@ -110,12 +112,21 @@ pub(super) async fn replace(
     Extension(caller): Extension<Caller>,
     request: Request,
 ) -> Result<Response, Error> {
+    let is_graceful = graceful::is_requested(request.uri())?;
     let (fields, body) = read_body(&shared, request).await?;
     let (function, unknown) = parse(&space, Some(&id), &body)?;
     let catalog = shared.catalog().on_behalf_of(&caller);
     let expected = etag::expected_revision::<Function>(&shared, &space, &id, &fields).await?;
     let before = shared.node.registry();
     let earlier = before.function(&function.space, &function.function_id);
+    let mut notes = Vec::new();
+    if let Some(earlier) =
+        earlier.filter(|_| is_graceful && Replacement::is_possible_for(&function))
+    {
+        let new = Box::pin(catalog.preview_update(function.clone(), expected)).await?;
+        let replacement = Replacement::new(Arc::new(new), earlier.key);
+        notes = graceful::start_requested(&shared, vec![replacement]).await?;
+    }
     let mut of_backlog = None;
     // Count first, because the backlog starts to drain with the update.
     if earlier.is_some_and(|earlier| function.lifts_group_limit_of(&earlier.function)) {
@@ -126,6 +137,7 @@ pub(super) async fn replace(
     let stored = catalog.update(function, expected).await?;
     let mut found = record_warnings::of_function(&stored.record, &body, &unknown);
     found.extend(of_backlog);
+    found.extend(notes);
     let registry = shared.node.registry();
     let function = &stored.record;
     if let Some(application) = registry.application_of(&function.space, &function.function_id) {

@@ -4,18 +4,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use accounts::Caller;
+use actors::replacement::Replacement;
 use axum::Extension;
 use axum::extract::{Query, Request, State};
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use catalog::{Versioned, WrittenRecord};
-use gateway_core::{AuditNote, Error, GatewayState, PathParams};
+use gateway_core::{AuditNote, Error, GatewayState, PathParams, warnings};
 use http::StatusCode;
 use protocol::api::{self, Errors};
 use protocol::event::rfc3339;
 use protocol::one_off::{OneOff, json_line};
-use protocol::{ErrorCode, Failure, Function, SecretName, SecretRecord, Space};
+use protocol::{ErrorCode, Failure, Function, FunctionId, SecretName, SecretRecord, Space};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use utoipa::{IntoParams, ToSchema};
@@ -23,6 +24,7 @@ use vault::Plaintext;
 
 use super::run::one_off_request;
 use super::{JsonLine, no_content_response, read_body};
+use crate::graceful;
 
 /// Each secret is one operation, and a request must fit into one etcd transaction.
 const BATCH_LEN_MAX: usize = 100;
@@ -32,7 +34,7 @@ const EXPECTED: &str = r#"expected {"value": "TEXT"} or {"base64": "BYTES"}"#;
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct SetOptions {
-    /// Stores the value without a trial.
+    /// Stores the value at once, without a trial and without waiting for new instances.
     #[serde(default)]
     force: bool,
 }
@@ -52,9 +54,9 @@ pub(super) struct SecretValue {
 
 /// Set a secret.
 ///
-/// Creates the secret or replaces its value. Functions that use it get new instances. The value is tried first: a
-/// function with `health` must pass its check, and a server with a domain must start. Workers and functions with
-/// volumes are not tried. No API returns the value.
+/// Creates the secret or replaces its value. The value is tried first: running instances get replacements, which
+/// must become ready. A function with `health` or a server with a domain is tried even if it is not running. Workers and
+/// functions with volumes are not tried. No API returns the value.
 #[utoipa::path(
     put,
     operation_id = "set_secret",
@@ -79,21 +81,22 @@ pub(super) async fn set(
     let is_forced = is_forced(&request)?;
     let (_, body) = read_body(&shared, request).await?;
     let value = read(&body).map_err(Error::invalid)?;
-    let written = store(&shared, &caller, &space, vec![(name, value)], is_forced)
-        .await?
-        .remove(0);
+    let (mut written, notes) =
+        store(&shared, &caller, &space, vec![(name, value)], is_forced).await?;
+    let written = written.remove(0);
     let status = if written.is_new {
         StatusCode::CREATED
     } else {
         StatusCode::OK
     };
-    Ok((status, JsonLine(secret_view(&shared, &written.stored))).into_response())
+    let response = (status, JsonLine(secret_view(&shared, &written.stored))).into_response();
+    Ok(warnings::attach(response, notes))
 }
 
 /// Set several secrets atomically.
 ///
-/// The body maps up to 100 names to values. Functions with `health` and servers with a domain are tried with all new
-/// values together, unless they have volumes. Other secrets are unchanged.
+/// The body maps up to 100 names to values. They are tried like a single secret, with all new values together. Other
+/// secrets are unchanged.
 #[utoipa::path(
     patch,
     operation_id = "set_secrets",
@@ -112,7 +115,7 @@ pub(super) async fn set_several(
     PathParams(space): PathParams<String>,
     Extension(caller): Extension<Caller>,
     request: Request,
-) -> Result<JsonLine<api::Secrets>, Error> {
+) -> Result<Response, Error> {
     let space = parse_id(&space)?;
     let is_forced = is_forced(&request)?;
     let (_, body) = read_body(&shared, request).await?;
@@ -134,63 +137,99 @@ pub(super) async fn set_several(
     let values = values.collect::<Result<Vec<_>, Error>>()?;
     let names: Vec<_> = values.iter().map(|(name, _)| name.as_str()).collect();
     note.target(&names.join(","));
-    let written = store(&shared, &caller, &space, values, is_forced).await?;
+    let (written, notes) = store(&shared, &caller, &space, values, is_forced).await?;
     let secrets = written
         .iter()
         .map(|secret| secret_view(&shared, &secret.stored))
         .collect();
-    Ok(JsonLine(api::Secrets { secrets }))
+    let response = JsonLine(api::Secrets { secrets }).into_response();
+    Ok(warnings::attach(response, notes))
 }
 
+/// Returns the stored secrets, and notes for the user.
 async fn store(
     shared: &GatewayState,
     caller: &Caller,
     space: &Space,
     values: Vec<(SecretName, Plaintext)>,
     is_forced: bool,
-) -> Result<Vec<WrittenRecord<SecretRecord>>, Error> {
+) -> Result<(Vec<WrittenRecord<SecretRecord>>, Vec<String>), Error> {
     let catalog = shared.catalog().on_behalf_of(caller);
     let mut secrets = Vec::new();
     for (name, value) in values {
         secrets.push(catalog.secrets().seal(space, &name, &value).await?);
     }
+    let mut notes = Vec::new();
     if !is_forced {
-        for function in catalog.secrets().functions_to_check(&secrets) {
-            check(shared, &function, &secrets).await?;
-        }
+        notes = try_values(shared, &secrets).await?;
         catalog.secrets().allow_gradual_change(&mut secrets);
     }
-    Ok(catalog.secrets().save(space, &secrets).await?)
+    Ok((catalog.secrets().save(space, &secrets).await?, notes))
 }
 
-/// Starts a trial instance with the new values. The instance receives no calls.
-async fn check(
+/// Starts replacements with the new values for the running instances. A server that is not running gets a trial instance instead.
+async fn try_values(
     shared: &GatewayState,
-    function: &Function,
     secrets: &[SecretRecord],
-) -> Result<(), Failure> {
-    let request = check_request(function, secrets);
-    let outcome = shared.node.run_one_off(request).await;
-    outcome.map(drop).map_err(|mut failure| {
-        let verdict = if failure.code == ErrorCode::StartFailed {
-            failure.code = ErrorCode::Conflict;
-            "fails"
-        } else {
-            "cannot be checked"
-        };
-        failure.message = format!(
-            "no secret was changed, since function {} {verdict} with the new value: {}",
-            function.function_id, failure.message
-        );
-        failure
-    })
+) -> Result<Vec<String>, Failure> {
+    let mut unchecked = shared.catalog().secrets().functions_to_check(secrets);
+    let nodes = shared
+        .node
+        .replacements()
+        .filter(|nodes| nodes.is_supported());
+    let mut replacements = Vec::new();
+    for old in shared.catalog().secrets().records_using(secrets) {
+        let check = unchecked
+            .iter()
+            .position(|function| *function == old.function);
+        let is_check = check.is_some() && nodes.is_some_and(|nodes| nodes.is_running(old.key));
+        if let Some(index) = check.filter(|_| is_check) {
+            unchecked.remove(index);
+        }
+        replacements.push(Replacement {
+            secrets: used_by(&old.function, secrets).cloned().collect(),
+            is_required: is_check,
+            may_stop_first: !is_check,
+            ..Replacement::new(Arc::clone(&old.function), old.key)
+        });
+    }
+    for function in unchecked {
+        let outcome = shared
+            .node
+            .run_one_off(check_request(&function, secrets))
+            .await;
+        outcome.map_err(|failure| rejection(&function.function_id, failure))?;
+    }
+    let started = graceful::start(shared, replacements).await;
+    started.map_err(|error| rejection(&error.function_id, error.failure))
 }
 
-fn check_request(function: &Function, secrets: &[SecretRecord]) -> actors::invoker::Request {
-    let used: Vec<_> = secrets
+fn rejection(id: &FunctionId, mut failure: Failure) -> Failure {
+    let verdict = if failure.code == ErrorCode::StartFailed {
+        failure.code = ErrorCode::Conflict;
+        "fails"
+    } else {
+        "cannot be checked"
+    };
+    failure.message = format!(
+        "no secret was changed, since function {id} {verdict} with the new value: {}",
+        failure.message
+    );
+    failure
+}
+
+fn used_by<'a>(
+    function: &Function,
+    secrets: &'a [SecretRecord],
+) -> impl Iterator<Item = &'a SecretRecord> {
+    secrets
         .iter()
         .filter(|secret| function.has_secret(secret.name.as_str()))
-        .collect();
+}
+
+/// The request for a trial instance, which receives no calls.
+fn check_request(function: &Function, secrets: &[SecretRecord]) -> actors::invoker::Request {
+    let used: Vec<_> = used_by(function, secrets).collect();
     let mut request = one_off_request(function, OneOff::CheckSecrets, None);
     request.payload = json_line(&used);
     request

@@ -8,7 +8,7 @@ use actors::invoker::Request;
 use catalog::applications::{Candidate, Rejection, Verifier};
 use futures_util::StreamExt;
 use gateway_core::GatewayState;
-use protocol::application::{ReleaseId, VersionCheck};
+use protocol::application::{Release, ReleaseId, VersionCheck};
 use protocol::event::AwsAccount;
 use protocol::invocation::{AnswerRule, Body, Call, Chain, Outcome, TraceContext};
 use protocol::{Component, Effect, ErrorCode, Failure, Function, InvocationId, Reply, Workload};
@@ -18,6 +18,7 @@ use support::Backoff;
 use support::clock::now_ms;
 use tokio::time::Instant;
 
+use crate::graceful;
 use crate::http_check::HttpCheck;
 
 /// How long to retry while the nodes lack capacity or the version reports that it is not ready.
@@ -82,6 +83,15 @@ impl Verifier for NodeVerifier {
         let logged = output_of(&lines.unwrap_or_default(), request.id.as_str(), since_ms);
         rejection.output = logged.or(rejection.output);
         Err(with_hint(rejection, function))
+    }
+
+    async fn start_replacements(&self, release: &Release) -> Result<Vec<String>, Rejection> {
+        let replacements = graceful::of_release(&self.0.node.registry(), release);
+        let started = graceful::start(&self.0, replacements).await;
+        started.map_err(|error| Rejection {
+            why: graceful::describe(&error),
+            output: None,
+        })
     }
 }
 

@@ -13,6 +13,7 @@ use crate::executor::state::demand::{MemoryUse, PoolDemand};
 use crate::executor::state::rollout::{self, PoolView};
 use crate::executor::state::scale::{self, Causes, IdlePolicy, Queue, ScaleUp};
 use crate::executor::state::spread::Spread;
+use crate::executor::state::standby::Standby;
 use crate::executor::state::timers::{ReleaseTimers, StopFirstTimers};
 use crate::executor::state::{Action, InstancePlacement};
 use crate::instances::budget::Reservation;
@@ -32,6 +33,9 @@ pub(in crate::executor::state) struct PoolEntry {
     spread: Spread,
     release: ReleaseTimers,
     stop_first: StopFirstTimers,
+    standby: Option<Standby>,
+    /// Whether the record is not stored yet, so that the pool has only standby instances.
+    is_staged: bool,
 }
 
 impl PoolEntry {
@@ -45,19 +49,27 @@ impl PoolEntry {
             spread: Spread::default(),
             release: ReleaseTimers::default(),
             stop_first: StopFirstTimers::default(),
+            standby: None,
+            is_staged: false,
         }
     }
 
     /// Updates the record and reopens the pool. Returns whether it was closed.
     pub(super) fn reopen(&mut self, registered: &Arc<RegisteredFunction>) -> bool {
         self.registered = Arc::clone(registered);
+        self.is_staged = false;
         self.pool.reopen(registered.function.scaling().max);
         !std::mem::replace(&mut self.is_current, true)
     }
 
     pub(super) fn close(&mut self) {
         self.is_current = false;
+        self.standby = None;
         self.pool.close();
+    }
+
+    pub(super) fn mark_staged(&mut self) {
+        self.is_staged = true;
     }
 
     pub(super) fn swap_pool_with(&mut self, old: &mut Self) {
@@ -66,7 +78,7 @@ impl PoolEntry {
         self.demand.cancel_replacement();
     }
 
-    pub(super) fn inherit_demand(&mut self, demand: PoolDemand, needed: u32) {
+    pub(crate) fn inherit_demand(&mut self, demand: PoolDemand, needed: u32) {
         // A resident instance would take work or volumes before its release allows it.
         if !self.workload().is_resident()
             && let Some(pool) = self.pool.pool()
@@ -128,6 +140,56 @@ impl PoolEntry {
 
     pub(crate) fn spread_mut(&mut self) -> &mut Spread {
         &mut self.spread
+    }
+
+    pub(crate) fn is_staged(&self) -> bool {
+        self.is_staged
+    }
+
+    pub(crate) fn standby(&self) -> Option<&Standby> {
+        self.standby.as_ref()
+    }
+
+    pub(crate) fn standby_mut(&mut self) -> Option<&mut Standby> {
+        self.standby.as_mut()
+    }
+
+    /// Begins to keep instances for a change. `demand` is that of the pool whose calls this one takes over.
+    pub(crate) fn begin_standby(&mut self, standby: Standby, demand: Option<PoolDemand>) {
+        if let Some(demand) = demand.filter(|_| self.pool.instances() == 0) {
+            self.inherit_demand(demand, standby.count());
+            self.demand.cancel_replacement();
+        }
+        // Whatever made earlier starts fail may have been fixed.
+        self.backoff = StartBackoff::default();
+        self.standby = Some(standby);
+    }
+
+    /// Ends the standby once its change has stopped asking for it. Returns whether the pool's record was never stored.
+    pub(crate) fn expire_standby(&mut self, role: Role, now: Instant) -> bool {
+        // A release still has to start its workers and the functions with volumes.
+        if let Some(standby) = self.standby.as_mut().filter(|_| role == Role::Candidate) {
+            standby.keep(now);
+        }
+        self.standby.take_if(|standby| standby.is_expired(now));
+        self.is_staged && self.is_current && self.standby.is_none()
+    }
+
+    /// The instances that stay however long they are idle, because a change is about to send them calls.
+    pub(crate) fn standby_count(&self) -> u32 {
+        self.standby().map_or(0, Standby::count)
+    }
+
+    /// Counts the open instances that recent calls or `scaling.min` have needed.
+    pub(crate) fn instances_in_use(&self) -> u32 {
+        let Some(pool) = self.pool() else {
+            return 0;
+        };
+        let status = pool.status();
+        let needed = (self.demand.recent_peak())
+            .max(status.working)
+            .max(self.function().scaling().min);
+        status.open.min(needed.max(1))
     }
 
     pub(crate) fn has_waiters(&self) -> bool {
@@ -233,6 +295,9 @@ impl PoolEntry {
     }
 
     pub(crate) fn on_start_failed(&mut self, failure: Failure, now: Instant, backoff: Duration) {
+        if let Some(standby) = &mut self.standby {
+            standby.on_start_failed(&failure);
+        }
         self.backoff.on_start_failed(failure, now, backoff);
         if let Some(pool) = self.pool() {
             let failure = self.backoff.failure(now);
@@ -299,10 +364,11 @@ impl PoolEntry {
         let Some(pool) = self.pool.pool() else {
             return false;
         };
-        let delay = rollout::retirement_delay(self.workload(), pool.concurrency());
+        let delay = rollout::retirement_delay(self.workload());
         let is_due = self.release.poll_retirement(role, delay, now);
         if is_due {
             pool.drain_all(scale::SUPERSEDED);
+            self.standby = None;
         }
         is_due
     }
@@ -351,7 +417,7 @@ impl PoolEntry {
         now: Instant,
         placement: &dyn InstancePlacement,
     ) {
-        if self.is_current {
+        if self.is_current && self.standby.is_none() {
             self.spread
                 .rebalance(&self.registered, &self.pool, adopting, now, placement);
         }
@@ -370,12 +436,13 @@ impl PoolEntry {
             return;
         };
         let scaling = self.function().scaling();
+        let kept = if scaling.min > 0 {
+            self.plan(adopting, placement).kept
+        } else {
+            u32::from(is_awaited)
+        };
         let policy = IdlePolicy {
-            kept: if scaling.min > 0 {
-                self.plan(adopting, placement).kept
-            } else {
-                u32::from(is_awaited)
-            },
+            kept: kept.max(self.standby_count()),
             max: scaling.max,
             timeout: scaling.idle,
             forecast: self.demand.instances().unwrap_or(0),

@@ -60,7 +60,7 @@ section! {
         pub connections_max: usize = 4096,
         /// Maximum open client connections per listener from one address, or from one /64 network of IPv6. Further ones replace an idle one, or are closed immediately.
         /// Behind a proxy or load balancer, all clients have the same address: set this to `connections_max`.
-        pub connections_per_address_max: usize = 1024,
+        pub connections_per_address_max: usize = 2048,
         /// Maximum concurrent requests on one HTTP/2 connection.
         pub streams_max: u32 = 128,
         /// Time limit for a client to send the headers of a request.

@@ -6,6 +6,10 @@ use std::net::{SocketAddr, TcpListener, UdpSocket};
 /// How many ports to try. A port that is free for TCP may be in use for UDP.
 const ATTEMPTS: usize = 16;
 
+/// Connections that the kernel queues until the server accepts them, at most `net.core.somaxconn`. The kernel drops
+/// further attempts, and their senders repeat them only after a second.
+const BACKLOG: i32 = 4096;
+
 /// A port that is bound over TCP and UDP.
 #[derive(Debug)]
 pub struct PeerSockets {
@@ -26,6 +30,8 @@ impl PeerSockets {
         let mut attempt = 1;
         loop {
             let calls = TcpListener::bind(address)?;
+            // The standard library listens with a backlog of 128.
+            rustix::net::listen(&calls, BACKLOG)?;
             let bound = calls.local_addr()?;
             match UdpSocket::bind(bound) {
                 Ok(gossip) => {

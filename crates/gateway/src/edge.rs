@@ -40,8 +40,9 @@ mod progress;
 
 pub use inner::InnerListener;
 
-/// Connections that the kernel queues while a listener does not accept.
-const BACKLOG: u32 = 1024;
+/// Connections that the kernel queues while a listener does not accept, at most `net.core.somaxconn`. It holds a burst
+/// of `limits.connections_max`: a client whose attempt is dropped repeats it only after a second.
+const BACKLOG: u32 = 4096;
 
 /// How often a stopping node checks whether requests have finished.
 const FINISH_CHECK_INTERVAL: Duration = Duration::from_millis(20);

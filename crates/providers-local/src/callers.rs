@@ -29,7 +29,7 @@ mod networks;
 /// How long a call waits until its instance's address and invocations are known, which is right after the start.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Connections that the kernel queues until the listener accepts them.
-const BACKLOG: u32 = 1024;
+const BACKLOG: u32 = 4096;
 
 /// The instances that may call their node. Clones share everything.
 #[derive(Clone)]

@@ -45,12 +45,14 @@ section! {
         pub probe_interval: Duration = Duration::from_millis(250),
         /// Failed probes after which invocations are no longer routed to a peer.
         pub probe_misses_max: u32 = 2,
-        /// Time limit for connecting to a peer.
+        /// Time limit for connecting to a peer that does not respond. While the peer responds on other connections, a
+        /// call keeps waiting.
         #[serde(with = "humantime_serde")]
         pub connect_timeout: Duration = Duration::from_secs(1),
-        /// Maximum idle connections to one peer.
-        pub idle_connections_max: usize = 64,
-        /// Maximum open connections from peers to this node.
+        /// Maximum idle connections to one peer. Beyond 64 each, all peers together keep at most twice this number,
+        /// or an eighth of the open file limit.
+        pub idle_connections_max: usize = 2048,
+        /// Maximum open connections from peers to this node. Further calls go to another node or get 503.
         pub peer_connections_max: usize = 4096,
     }
 }

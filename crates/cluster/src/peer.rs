@@ -173,6 +173,20 @@ pub enum Error {
         /// Whether the peer responded: it can be reached, but refused this call.
         is_answer: bool,
     },
+    /// The peer is alive, but it or this node has no capacity for another connection. Nothing ran.
+    #[error("the link to peer {peer} is overloaded: {why}")]
+    Overloaded {
+        /// The peer's name.
+        peer: String,
+        /// The limit that was reached.
+        why: String,
+    },
+    /// The peer rejected the call because it is draining. Nothing ran.
+    #[error("peer {peer} is draining")]
+    Draining {
+        /// The peer's name.
+        peer: String,
+    },
     /// The connection was lost after the request may have arrived.
     #[error("peer {peer} was lost during the call: {why}")]
     Interrupted {
@@ -202,6 +216,8 @@ impl Error {
     pub fn code(&self) -> ErrorCode {
         match self {
             Self::Refused { .. } => ErrorCode::Unreachable,
+            Self::Overloaded { .. } => ErrorCode::Overloaded,
+            Self::Draining { .. } => ErrorCode::Draining,
             Self::Interrupted { .. } => ErrorCode::Interrupted,
             Self::Deadline { .. } => ErrorCode::DeadlineExceeded,
             Self::Protocol { .. } => ErrorCode::PeerProtocol,
@@ -211,7 +227,9 @@ impl Error {
     /// Whether the function may have run.
     pub fn effect(&self) -> Effect {
         match self {
-            Self::Refused { .. } => Effect::Refused,
+            Self::Refused { .. } | Self::Overloaded { .. } | Self::Draining { .. } => {
+                Effect::Refused
+            }
             Self::Interrupted { .. } | Self::Deadline { .. } | Self::Protocol { .. } => {
                 Effect::Interrupted
             }

@@ -7,4 +7,4 @@ mod pool;
 
 pub use self::connection::{Connection, Error, peek};
 pub use self::duplex::{Duplex, DuplexError, SendProgress, SendState};
-pub use self::pool::{Content, ExchangeOutcome, Pool, RequestTimeouts};
+pub use self::pool::{Content, ExchangeOutcome, Pool, RequestTimeouts, is_out_of_sockets};

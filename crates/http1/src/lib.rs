@@ -22,7 +22,7 @@ pub use self::batch::join_batch;
 pub use self::boxed::boxed;
 pub use self::client::{
     Connection, Content, Duplex, DuplexError, Error, ExchangeOutcome, Pool, RequestTimeouts,
-    SendProgress, SendState, peek,
+    SendProgress, SendState, is_out_of_sockets, peek,
 };
 pub use self::output::{Output, write_content_length, write_field};
 pub use self::timer::Timer;

@@ -118,7 +118,7 @@ impl HttpPeerClient {
         loop {
             let (mut connection, is_reused) = match connections.take() {
                 Some(connection) => (connection, true),
-                None => (Box::pin(open(&connections, deadline)).await?, false),
+                None => Box::pin(acquire(&connections, deadline)).await?,
             };
             let mut timer = std::mem::take(&mut connection.timer);
             let exchanged = {
@@ -274,16 +274,34 @@ impl PeerClient for HttpPeerClient {
     }
 }
 
-/// Opens a connection. No request was sent yet, so any failure here is a refusal.
-async fn open(connections: &PeerConnections, deadline: Instant) -> Result<Box<Connection>, Error> {
-    let opening = pin!(connections.open());
-    match until_peer_gone(connections, &mut Timer::default(), deadline, opening).await {
-        Ok(opened) => opened,
-        Err(error) => Err(Error::Refused {
-            peer: connections.peer.name.clone(),
-            why: format!("while connecting: {error}"),
-            is_answer: false,
-        }),
+/// Gets a connection for a call that found none idle. Returns whether it is reused.
+async fn acquire(
+    connections: &PeerConnections,
+    deadline: Instant,
+) -> Result<(Box<Connection>, bool), Error> {
+    connect_until(connections, deadline, connections.acquire()).await
+}
+
+/// Waits for a connection until the deadline. No request was sent yet, so any failure here is a refusal.
+async fn connect_until<T>(
+    connections: &PeerConnections,
+    deadline: Instant,
+    connecting: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    let responses = connections.responses();
+    match until_peer_gone(
+        connections,
+        &mut Timer::default(),
+        deadline,
+        pin!(connecting),
+    )
+    .await
+    {
+        Ok(connected) => connected,
+        Err(Error::Deadline { .. }) if connections.responses() != responses => {
+            Err(connections.overloaded("the deadline passed while connecting".into()))
+        }
+        Err(error) => Err(connections.unreachable(format!("while connecting: {error}"))),
     }
 }
 
@@ -308,16 +326,34 @@ async fn until_peer_gone<T>(
 
 /// Checks that the peer responds, on the connection kept for probes or on a new one. Connecting has a `timeout` of its own: it takes
 /// two round trips, so a distant peer that has missed one probe would miss all later ones.
+///
+/// A probe that times out still passes if the peer responded on another connection meanwhile, because in a burst it
+/// waits behind the calls on both nodes.
 async fn probe(connections: &PeerConnections, timeout: Duration) -> Result<(), Error> {
     let peer = &connections.peer;
     loop {
+        let responses = connections.responses();
         let (mut connection, is_reused) = match connections.take_probe() {
             Some(connection) => (connection, true),
-            None => (open(connections, Instant::now() + timeout).await?, false),
+            None => {
+                let deadline = Instant::now() + timeout;
+                match connect_until(connections, deadline, connections.open_probe()).await {
+                    Ok(connection) => (connection, false),
+                    Err(_) if connections.responses() != responses => return Ok(()),
+                    Err(error) => return Err(error),
+                }
+            }
         };
+        let responses = connections.responses();
         let deadline = Instant::now() + timeout;
         let exchange = Box::pin(connection.exchange(frame::probe_request(), SMALL_BYTES_MAX));
-        match until_peer_gone(connections, &mut Timer::default(), deadline, exchange).await? {
+        let exchanged =
+            until_peer_gone(connections, &mut Timer::default(), deadline, exchange).await;
+        if matches!(exchanged, Err(Error::Deadline { .. })) && connections.responses() != responses
+        {
+            return Ok(());
+        }
+        match exchanged? {
             Ok(answer) => {
                 connections.put_probe(connection);
                 return answer.into_message(peer).map(drop);

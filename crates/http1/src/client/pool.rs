@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
+use nix::errno::Errno;
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
@@ -265,6 +266,15 @@ impl Pool {
         }
         Box::new(Connection::new(stream))
     }
+}
+
+/// Whether connecting failed because this machine has no free file descriptor or port, which says nothing about the server.
+pub fn is_out_of_sockets(error: &io::Error) -> bool {
+    let errno = error.raw_os_error().map(Errno::from_raw);
+    matches!(
+        errno,
+        Some(Errno::EMFILE | Errno::ENFILE | Errno::EADDRNOTAVAIL)
+    )
 }
 
 #[cfg(test)]

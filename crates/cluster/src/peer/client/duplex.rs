@@ -20,7 +20,7 @@ use tokio_rustls::client::TlsStream;
 
 use super::connection::Connection;
 use super::pool::PeerConnections;
-use super::{open, until_peer_gone};
+use super::{acquire, until_peer_gone};
 use crate::peer::frame::{self, CONTINUE, KEPT, SMALL_BYTES_MAX};
 use crate::peer::{Error, Peer};
 
@@ -83,12 +83,15 @@ async fn connect(
     connections: &PeerConnections,
     deadline: Instant,
 ) -> Result<TlsStream<TcpStream>, Error> {
-    while let Some(mut connection) = connections.take() {
-        if connection.is_open().await {
+    loop {
+        let (mut connection, is_reused) = match connections.take() {
+            Some(connection) => (connection, true),
+            None => Box::pin(acquire(connections, deadline)).await?,
+        };
+        if !is_reused || connection.is_open().await {
             return Ok(connection.into_stream());
         }
     }
-    Ok(Box::pin(open(connections, deadline)).await?.into_stream())
 }
 
 /// Sends the head of the invocation, and reads the HTTP head of the response.

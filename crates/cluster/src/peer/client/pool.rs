@@ -1,13 +1,16 @@
 //! The pool of idle connections per peer, and which peers are lost.
 
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use foldhash::HashMap;
 use parking_lot::Mutex;
+use rustix::process::{Resource, getrlimit};
 use rustls::ClientConfig;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -19,8 +22,30 @@ use crate::peer::{Error, Fingerprint, Peer, tls};
 /// How long a connection may be idle: shorter than the idle timeout of common firewalls.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Boxed, since a connection is large and is moved several times for each call.
-type Connections = Vec<Box<Connection>>;
+/// How many connections to one peer are opened at once. More handshakes would delay probes on both nodes, and overflow
+/// the listen queue of an older peer, which holds 128.
+const HANDSHAKES_MAX: usize = 64;
+
+/// How often a connecting call checks the peer within `cluster.connect_timeout`. It counts checks instead of elapsed
+/// time, because this node may itself be paused or short of CPU.
+const CHECKS_PER_TIMEOUT: u32 = 4;
+
+/// After this many connect timeouts without a new connection, a peer that responds on its other connections counts as
+/// overloaded.
+const BUSY_TIMEOUTS_MAX: u32 = 5;
+
+/// The idle connections to each peer that need no permit from the budget that all peers share.
+const IDLE_UNBUDGETED_MAX: usize = 64;
+
+/// The budget of idle connections takes at most one in this many of the files that the process may open.
+const IDLE_FILES_SHARE: u64 = 8;
+
+#[derive(Debug)]
+struct IdleConnection {
+    /// Boxed, since a connection is large and is moved several times for each call.
+    connection: Box<Connection>,
+    _permit: Option<OwnedSemaphorePermit>,
+}
 
 /// The connections to one incarnation of a peer.
 #[derive(Debug)]
@@ -30,7 +55,13 @@ pub(super) struct PeerConnections {
     pub(super) tls: Arc<ClientConfig>,
     idle_max: usize,
     pub(super) connect_timeout: Duration,
-    idle: Mutex<Connections>,
+    idle: Mutex<Vec<IdleConnection>>,
+    idle_budget: Arc<Semaphore>,
+    handshakes: Semaphore,
+    /// Counts the completed handshakes.
+    opened: AtomicU64,
+    /// Counts the completed handshakes and responses, which prove that the peer is alive.
+    responses: AtomicU64,
     /// The idle connection for probes.
     probe: Mutex<Option<Box<Connection>>>,
     /// Cancelled when this incarnation of the peer is dead, removed or replaced.
@@ -59,38 +90,106 @@ impl PeerConnections {
     pub(super) fn take(&self) -> Option<Box<Connection>> {
         let mut idle = self.idle.lock();
         idle.pop()
+            .map(|idle| idle.connection)
             .filter(|connection| connection.idle_since.elapsed() < IDLE_TIMEOUT)
     }
 
-    /// Returns a connection to the pool if it is reusable.
+    /// Returns a connection to the pool after a response, if it is reusable.
     pub(super) fn put(&self, mut connection: Box<Connection>) {
+        self.responses.fetch_add(1, Ordering::Relaxed);
         connection.idle_since = Instant::now();
         let mut idle = self.idle.lock();
-        if connection.is_reusable() && idle.len() < self.idle_max && !self.gone.is_cancelled() {
-            idle.push(connection);
+        if !connection.is_reusable() || idle.len() >= self.idle_max || self.gone.is_cancelled() {
+            return;
+        }
+        let permit = (idle.len() >= IDLE_UNBUDGETED_MAX)
+            .then(|| Arc::clone(&self.idle_budget).try_acquire_owned());
+        if let Ok(permit) = permit.transpose() {
+            idle.push(IdleConnection {
+                connection,
+                _permit: permit,
+            });
         }
     }
 
-    /// Opens another connection.
-    pub(super) async fn open(&self) -> Result<Box<Connection>, Error> {
+    /// A number that changes whenever the peer completes a handshake or a response.
+    pub(super) fn responses(&self) -> u64 {
+        self.responses.load(Ordering::Relaxed)
+    }
+
+    /// Opens a connection for a call, or takes one that became idle while the call waited for its turn. Returns whether
+    /// the connection is reused.
+    pub(super) async fn acquire(&self) -> Result<(Box<Connection>, bool), Error> {
+        self.while_responsive(async {
+            let _permit = self.handshakes.acquire().await;
+            match self.take() {
+                Some(connection) => Ok((connection, true)),
+                None => Ok((self.connect().await?, false)),
+            }
+        })
+        .await
+    }
+
+    /// Opens a connection for probes, ahead of the calls that wait for one.
+    pub(super) async fn open_probe(&self) -> Result<Box<Connection>, Error> {
+        self.while_responsive(self.connect()).await
+    }
+
+    async fn connect(&self) -> Result<Box<Connection>, Error> {
         let address = self.peer.address;
-        let refused = |why: String| Error::Refused {
+        match Box::pin(Connection::open(address, Arc::clone(&self.tls))).await {
+            Ok(connection) => {
+                self.opened.fetch_add(1, Ordering::Relaxed);
+                self.responses.fetch_add(1, Ordering::Relaxed);
+                Ok(connection)
+            }
+            Err(error) if http1::is_out_of_sockets(&error) => {
+                Err(self.overloaded(format!("this node cannot open a connection: {error}")))
+            }
+            Err(error) => Err(self.unreachable(format!("connecting to {address} failed: {error}"))),
+        }
+    }
+
+    /// Waits for a connection as long as the peer makes progress. A fixed timeout would fail the end of a burst, while
+    /// this way all calls that wait for a dead peer still fail after one `connect_timeout`.
+    async fn while_responsive<T>(
+        &self,
+        connecting: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let address = self.peer.address;
+        let interval = self.connect_timeout / CHECKS_PER_TIMEOUT;
+        let mut connecting = pin!(connecting);
+        let mut responses = Progress::new(&self.responses);
+        let mut opened = Progress::new(&self.opened);
+        loop {
+            if let Ok(connected) = timeout(interval, &mut connecting).await {
+                return connected;
+            }
+            if responses.check() >= CHECKS_PER_TIMEOUT {
+                let limit = self.connect_timeout;
+                return Err(
+                    self.unreachable(format!("connecting to {address} took over {limit:?}"))
+                );
+            }
+            if opened.check() >= CHECKS_PER_TIMEOUT * BUSY_TIMEOUTS_MAX {
+                let limit = self.connect_timeout * BUSY_TIMEOUTS_MAX;
+                return Err(self.overloaded(format!("it accepted no connection for {limit:?}")));
+            }
+        }
+    }
+
+    pub(super) fn unreachable(&self, why: String) -> Error {
+        Error::Refused {
             peer: self.peer.name.clone(),
             why,
             is_answer: false,
-        };
-        match timeout(
-            self.connect_timeout,
-            Connection::open(address, Arc::clone(&self.tls)),
-        )
-        .await
-        {
-            Ok(Ok(connection)) => Ok(connection),
-            Ok(Err(error)) => Err(refused(format!("connecting to {address} failed: {error}"))),
-            Err(_) => Err(refused(format!(
-                "connecting to {address} took over {:?}",
-                self.connect_timeout
-            ))),
+        }
+    }
+
+    pub(super) fn overloaded(&self, why: String) -> Error {
+        Error::Overloaded {
+            peer: self.peer.name.clone(),
+            why,
         }
     }
 
@@ -101,6 +200,7 @@ impl PeerConnections {
 
     /// Keeps a connection for probes.
     pub(super) fn put_probe(&self, connection: Box<Connection>) {
+        self.responses.fetch_add(1, Ordering::Relaxed);
         if connection.is_reusable() && !self.gone.is_cancelled() {
             *self.probe.lock() = Some(connection);
         }
@@ -114,7 +214,34 @@ impl PeerConnections {
 
     fn close_expired(&self) {
         let mut idle = self.idle.lock();
-        idle.retain(|connection| connection.idle_since.elapsed() < IDLE_TIMEOUT);
+        idle.retain(|idle| idle.connection.idle_since.elapsed() < IDLE_TIMEOUT);
+    }
+}
+
+/// Watches a counter for changes.
+struct Progress<'a> {
+    counter: &'a AtomicU64,
+    seen: u64,
+    unchanged_checks: u32,
+}
+
+impl<'a> Progress<'a> {
+    fn new(counter: &'a AtomicU64) -> Self {
+        Self {
+            counter,
+            seen: counter.load(Ordering::Relaxed),
+            unchanged_checks: 0,
+        }
+    }
+
+    /// Returns the number of consecutive checks that found the counter unchanged.
+    fn check(&mut self) -> u32 {
+        if self.counter.load(Ordering::Relaxed) == self.seen {
+            self.unchanged_checks += 1;
+        } else {
+            *self = Self::new(self.counter);
+        }
+        self.unchanged_checks
     }
 }
 
@@ -123,6 +250,8 @@ impl PeerConnections {
 pub(super) struct ConnectionPool {
     credentials: Arc<Credentials>,
     idle_max: usize,
+    /// Bounds the idle connections that bursts to many peers leave behind.
+    idle_budget: Arc<Semaphore>,
     connect_timeout: Duration,
     peers: Mutex<HashMap<(SocketAddr, Fingerprint), Arc<PeerConnections>>>,
 }
@@ -133,9 +262,13 @@ impl ConnectionPool {
         idle_max: usize,
         connect_timeout: Duration,
     ) -> Self {
+        let files_max = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        let idle_files = usize::try_from(files_max / IDLE_FILES_SHARE).unwrap_or(usize::MAX);
+        let idle_budget = idle_max.saturating_mul(2).min(idle_files);
         Self {
             credentials,
             idle_max,
+            idle_budget: Arc::new(Semaphore::new(idle_budget.min(Semaphore::MAX_PERMITS))),
             connect_timeout,
             peers: Mutex::default(),
         }
@@ -161,6 +294,10 @@ impl ConnectionPool {
             idle_max: self.idle_max,
             connect_timeout: self.connect_timeout,
             idle: Mutex::default(),
+            idle_budget: Arc::clone(&self.idle_budget),
+            handshakes: Semaphore::new(HANDSHAKES_MAX),
+            opened: AtomicU64::new(0),
+            responses: AtomicU64::new(0),
             probe: Mutex::default(),
             gone: CancellationToken::new(),
             is_suspect: AtomicBool::new(false),

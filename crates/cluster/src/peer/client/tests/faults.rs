@@ -296,7 +296,7 @@ async fn other_versions_paths_and_heads_are_refused() {
     let pair = Pair::new();
     let check = async |line: &'static str, body: &'static [u8], status: u16| {
         let connections = pair.client.pool.connections_to(&pair.peer).unwrap();
-        let mut connection = open(&connections, Instant::now() + BOUND).await.unwrap();
+        let mut connection = connections.open_probe().await.unwrap();
         let request = frame::raw_request(line, Bytes::from_static(body));
         let answer = connection.exchange(request, SMALL_BYTES_MAX).await.unwrap();
         assert_eq!(answer.status.as_u16(), status, "{line}");

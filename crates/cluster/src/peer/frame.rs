@@ -51,6 +51,10 @@ pub(super) const CONTINUE: &[u8] = &[0; 4];
 /// The trailer that confirms that a streamed request was fully read, so the connection can be reused.
 pub(super) const KEPT: &str = "hearth-kept";
 
+/// The body of a 503 from a draining node. Any other 503 means overload. Older callers accept no other status for
+/// either case.
+const DRAINING: &str = "draining";
+
 /// The operations that peers call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Operation {
@@ -76,6 +80,8 @@ pub(super) enum Refusal {
     NotMember,
     /// The path names another version of the protocol.
     OtherVersion,
+    /// The node has reached `cluster.peer_connections_max`.
+    TooManyConnections,
     /// WebSockets have exhausted their share of the node's connections.
     TooManyWebSockets,
     /// The path or method is unknown.
@@ -309,7 +315,7 @@ impl Refusal {
     /// Builds the response; it closes the connection.
     pub(super) fn response(&self) -> Response<Message> {
         let (status, text) = match self {
-            Self::Draining => (StatusCode::SERVICE_UNAVAILABLE, "draining".to_owned()),
+            Self::Draining => (StatusCode::SERVICE_UNAVAILABLE, DRAINING.to_owned()),
             Self::TooLarge(bytes) => (
                 StatusCode::PAYLOAD_TOO_LARGE,
                 format!("at most {bytes} bytes are accepted"),
@@ -322,6 +328,10 @@ impl Refusal {
             Self::OtherVersion => (
                 StatusCode::UPGRADE_REQUIRED,
                 format!("this node uses peer protocol version {PROTOCOL_VERSION}"),
+            ),
+            Self::TooManyConnections => (
+                StatusCode::SERVICE_UNAVAILABLE,
+                "it has reached cluster.peer_connections_max".to_owned(),
             ),
             Self::TooManyWebSockets => (
                 StatusCode::SERVICE_UNAVAILABLE,
@@ -343,8 +353,9 @@ pub(super) fn refusal_error(peer: &Peer, status: StatusCode, text: &[u8]) -> Err
     let peer = peer.name.clone();
     let text: String = String::from_utf8_lossy(text).chars().take(256).collect();
     match status {
-        StatusCode::SERVICE_UNAVAILABLE
-        | StatusCode::PAYLOAD_TOO_LARGE
+        StatusCode::SERVICE_UNAVAILABLE if text == DRAINING => Error::Draining { peer },
+        StatusCode::SERVICE_UNAVAILABLE => Error::Overloaded { peer, why: text },
+        StatusCode::PAYLOAD_TOO_LARGE
         | StatusCode::BAD_REQUEST
         | StatusCode::FORBIDDEN
         | StatusCode::UPGRADE_REQUIRED

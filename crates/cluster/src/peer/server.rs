@@ -4,13 +4,13 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use config::settings::ClusterSettings;
-use tokio::net::{TcpListener, TcpStream};
+use parking_lot::Mutex;
+use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -24,10 +24,16 @@ mod callers;
 mod connection;
 
 use callers::Callers;
+use connection::ConnectionState;
 
-/// How long a draining node still responds "draining" on open connections. If it closed one with a request in transit, the caller
-/// would have to assume that the function may have run.
+/// The shortest drain, in which callers learn that they should send no more calls. If the node closed a connection with
+/// a request in transit, the caller would have to assume that the function may have run.
 const DRAIN_LINGER: Duration = Duration::from_millis(300);
+/// A caller probes while it has calls in flight here. After this many probe intervals without a probe, it has none.
+const QUIET_PROBE_INTERVALS: u32 = 4;
+/// The connections that are accepted beyond `cluster.peer_connections_max`. They serve probes and queries, and reject
+/// invocations. Closing them instead would make a full node look dead.
+const RESERVE_CONNECTIONS_MAX: usize = 1024;
 /// How long to wait when the process has no file descriptor left for another connection.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
@@ -73,26 +79,54 @@ struct Shared {
     acceptor: TlsAcceptor,
     handler: Arc<dyn PeerHandler>,
     callers: Callers,
+    connections_max: usize,
     connections: Arc<Semaphore>,
     /// Limits WebSocket connections, to reserve capacity for short calls and probes.
     websockets: Arc<Semaphore>,
     body_bytes_max: usize,
+    /// The invocations in progress. Closed when the server drains.
+    calls: TaskTracker,
+    /// The connections whose last response was long or streamed. Its end may wait in socket buffers for a slow client.
+    long_responses: TaskTracker,
+    probe_interval: Duration,
+    probed_at: Mutex<Option<Instant>>,
     /// Relayed connections. A drain neither waits for them nor ends them: `shutdown` does.
     relays: TaskTracker,
     shutdown: CancellationToken,
-    is_draining: AtomicBool,
-    /// Cancelled when no more connections are accepted.
-    closed: CancellationToken,
-    /// Cancelled when connections close after their current request.
-    finishing: CancellationToken,
-    /// Cancelled when connections close at once.
+    /// Cancelled when the drain begins.
+    draining: CancellationToken,
+    /// Cancelled when the drain has finished.
+    drained: CancellationToken,
+    /// Cancelled when the listener and the connections close.
     stop: CancellationToken,
+}
+
+impl Shared {
+    /// Whether connections without a call take more than half of `cluster.peer_connections_max`.
+    fn has_many_idle_connections(&self) -> bool {
+        let open = self.connections_max - self.connections.available_permits();
+        open.saturating_sub(self.calls.len()) > self.connections_max / 2
+    }
+
+    /// Waits until callers have read their long responses. A caller that has read one keeps its connection for up to
+    /// 90 s without saying so, but it stops probing.
+    async fn wait_for_readers(&self) {
+        let quiet = self.probe_interval * QUIET_PROBE_INTERVALS;
+        let is_probed = || self.probed_at.lock().is_some_and(|at| at.elapsed() < quiet);
+        self.long_responses.close();
+        loop {
+            let closed = timeout(self.probe_interval, self.long_responses.wait()).await;
+            if closed.is_ok() || !is_probed() {
+                return;
+            }
+        }
+    }
 }
 
 impl fmt::Debug for Shared {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Shared")
-            .field("is_draining", &self.is_draining)
+            .field("is_draining", &self.calls.is_closed())
             .finish_non_exhaustive()
     }
 }
@@ -120,14 +154,18 @@ impl PeerServer {
             acceptor: TlsAcceptor::from(Arc::new(tls)),
             handler,
             callers: Callers::new(members, stop.clone()),
+            connections_max: settings.peer_connections_max,
             connections: Arc::new(Semaphore::new(settings.peer_connections_max)),
             websockets: Arc::new(Semaphore::new(settings.peer_connections_max / 4 * 3)),
             body_bytes_max,
+            calls: TaskTracker::new(),
+            long_responses: TaskTracker::new(),
+            probe_interval: settings.probe_interval,
+            probed_at: Mutex::default(),
             relays: TaskTracker::new(),
             shutdown,
-            is_draining: AtomicBool::new(false),
-            closed: stop.child_token(),
-            finishing: stop.child_token(),
+            draining: stop.child_token(),
+            drained: stop.child_token(),
             stop,
         });
         let tasks = TaskTracker::new();
@@ -138,22 +176,36 @@ impl PeerServer {
 
     /// Whether the server rejects new invocations.
     pub fn is_draining(&self) -> bool {
-        self.shared.is_draining.load(Ordering::Acquire)
+        self.shared.calls.is_closed()
     }
 
-    /// Drains: accepts no connection, refuses new invocations, closes idle connections, and lets calls in flight finish until the
-    /// deadline. The server has stopped when this returns.
+    /// Rejects new invocations, and waits until the running ones have finished and their callers have read the responses.
+    ///
+    /// The server keeps accepting connections, because callers interrupt their calls when probes fail. It also keeps
+    /// serving queries and relays afterwards, for the work that the node has not stopped yet. Only if the deadline
+    /// passes does it [stop](Self::stop).
     pub async fn drain(&self, deadline: Instant) {
-        self.shared.is_draining.store(true, Ordering::Release);
-        self.shared.closed.cancel();
-        self.tasks.close();
-        sleep_until(deadline.min(Instant::now() + DRAIN_LINGER)).await;
-        self.shared.finishing.cancel();
-        tokio::select! {
-            () = self.tasks.wait() => {}
-            () = sleep_until(deadline) => tracing::info!("drain deadline passed, calls of peers are interrupted"),
+        let shared = &self.shared;
+        shared.calls.close();
+        shared.draining.cancel();
+        let finished = async {
+            sleep(DRAIN_LINGER).await;
+            shared.calls.wait().await;
+            shared.wait_for_readers().await;
+        };
+        if timeout_at(deadline, finished).await.is_err() {
+            if !shared.calls.is_empty() {
+                tracing::info!("drain deadline passed, calls of peers are interrupted");
+            }
+            self.stop().await;
         }
+        shared.drained.cancel();
+    }
+
+    /// Closes the listener and all connections except relays, which interrupts the calls in flight.
+    pub async fn stop(&self) {
         self.shared.stop.cancel();
+        self.tasks.close();
         self.tasks.wait().await;
     }
 }
@@ -164,31 +216,32 @@ impl Drop for PeerServer {
     }
 }
 
+/// Accepts connections until the server stops. When the reserve is full too, further ones wait in the kernel's queue.
 async fn accept(listener: TcpListener, shared: Arc<Shared>, tasks: TaskTracker) {
-    loop {
-        let accepted = tokio::select! {
-            () = shared.closed.cancelled() => return,
-            accepted = listener.accept() => accepted,
-        };
-        match accepted {
-            Ok((stream, _)) => admit(stream, &shared, &tasks),
-            Err(error) => {
-                tracing::debug!(%error, "accepting a peer connection failed");
-                sleep(ACCEPT_BACKOFF).await;
-            }
+    let reserve = Arc::new(Semaphore::new(RESERVE_CONNECTIONS_MAX));
+    let accepting = async {
+        loop {
+            let stream = match listener.accept().await {
+                Ok((stream, _)) => stream,
+                Err(error) => {
+                    tracing::debug!(%error, "accepting a peer connection failed");
+                    sleep(ACCEPT_BACKOFF).await;
+                    continue;
+                }
+            };
+            let (permit, is_reserve) = match Arc::clone(&shared.connections).try_acquire_owned() {
+                Ok(permit) => (Ok(permit), false),
+                Err(_) => tokio::select! {
+                    permit = Arc::clone(&shared.connections).acquire_owned() => (permit, false),
+                    permit = Arc::clone(&reserve).acquire_owned() => (permit, true),
+                },
+            };
+            let shared = Arc::clone(&shared);
+            tasks.spawn(async move {
+                connection::serve(stream, shared, ConnectionState::new(is_reserve)).await;
+                drop(permit);
+            });
         }
-    }
-}
-
-/// Serves a connection, or closes it when there are too many.
-fn admit(stream: TcpStream, shared: &Arc<Shared>, tasks: &TaskTracker) {
-    let Ok(permit) = Arc::clone(&shared.connections).try_acquire_owned() else {
-        metrics::counter!("hearth_peer_connections_shed_total").increment(1);
-        return;
     };
-    let shared = Arc::clone(shared);
-    tasks.spawn(async move {
-        connection::serve(stream, shared).await;
-        drop(permit);
-    });
+    shared.stop.run_until_cancelled(accepting).await;
 }

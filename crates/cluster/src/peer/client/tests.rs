@@ -20,6 +20,7 @@ use crate::membership::{LocalState, Member};
 use crate::peer::PeerHandler;
 use crate::peer::server::{self, PeerServer};
 
+mod burst;
 mod drain;
 mod duplex;
 mod faults;
@@ -113,6 +114,10 @@ impl PeerHandler for Scenario {
     }
 
     async fn query(&self, query: Bytes) -> Option<Bytes> {
+        if query == "hang" {
+            self.started.fetch_add(1, Ordering::SeqCst);
+            std::future::pending::<()>().await;
+        }
         (query == "known").then(|| "answer".into())
     }
 
@@ -188,7 +193,7 @@ fn serve(
     settings: &ClusterSettings,
     kill: &CancellationToken,
 ) -> (PeerServer, SocketAddr, Arc<Scenario>) {
-    let listener = std::net::TcpListener::bind(address).unwrap();
+    let listener = crate::listen::PeerSockets::bind(address).unwrap().calls;
     let address = listener.local_addr().unwrap();
     let scenario = Arc::new(Scenario::default());
     let server = PeerServer::start(server::Args {
@@ -250,6 +255,16 @@ impl Pair {
         time: Duration,
     ) -> Result<(ReplyHead, Bytes), Error> {
         invoke(&self.client, &self.peer, Bytes::from_static(payload), time).await
+    }
+
+    /// Returns another client of the same caller, which has no connections yet.
+    fn new_client(&self) -> HttpPeerClient {
+        HttpPeerClient::new(Args {
+            identity: &self.caller,
+            settings: &settings(),
+            members: self.client_sees.subscribe(),
+            body_bytes_max: BODY_BYTES_MAX,
+        })
     }
 
     /// Starts a call and waits until the handler has it.
@@ -317,6 +332,21 @@ fn check_refused(outcome: Result<(ReplyHead, Bytes), Error>, why: &str) {
     assert!(matches!(error, Error::Refused { .. }), "{error:?}");
     assert_eq!(error.effect(), Effect::Refused);
     assert!(error.to_string().contains(why), "{error}");
+}
+
+#[track_caller]
+fn check_rejected(outcome: Result<(ReplyHead, Bytes), Error>, code: ErrorCode) {
+    let error = outcome.unwrap_err();
+    assert_eq!(
+        (error.code(), error.effect()),
+        (code, Effect::Refused),
+        "{error}"
+    );
+}
+
+/// Returns a deadline that no test reaches.
+fn distant() -> Instant {
+    Instant::now() + Duration::from_secs(900)
 }
 
 #[track_caller]

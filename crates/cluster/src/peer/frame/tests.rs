@@ -48,21 +48,15 @@ fn every_refusal_is_a_refusal_to_the_caller() {
         Refusal::Malformed("no head".into()),
         Refusal::NotMember,
         Refusal::OtherVersion,
+        Refusal::TooManyConnections,
+        Refusal::TooManyWebSockets,
         Refusal::Unknown,
     ];
     for refusal in refusals {
         let status = refusal.response().status();
         assert_ne!(status, StatusCode::OK);
-        assert!(
-            matches!(
-                refusal_error(&peer, status, b"why"),
-                Error::Refused {
-                    is_answer: true,
-                    ..
-                }
-            ),
-            "{refusal:?}"
-        );
+        let effect = refusal_error(&peer, status, b"why").effect();
+        assert_eq!(effect, protocol::Effect::Refused, "{refusal:?}");
     }
     // After a status that no peer sends, the function may have run.
     assert!(matches!(

@@ -2,19 +2,22 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
-use http::{Request, Response};
+use http::header::CONNECTION;
+use http::{HeaderValue, Request, Response};
 use http_body::{Body, Frame, SizeHint};
 use http1::server::Incoming;
 use protocol::invocation::{Body as ReplyBody, BodyStream};
 use protocol::peer::InvokeHead;
+use tokio::time::Instant;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::Shared;
+use super::connection::ConnectionState;
 use crate::peer::frame::{
     self, BodyError, FRAME_BYTES_MAX, Logs, Message, Operation, Refusal, ResolveImage,
     ResolvedImage, SMALL_BYTES_MAX, Scaling, discard_body, read_body, read_small,
@@ -25,9 +28,11 @@ mod duplex;
 /// Answers one request. Dropped together with the handler's future when the caller disconnects.
 pub(super) async fn answer(
     shared: &Shared,
+    connection: &ConnectionState,
     mut request: Request<Incoming>,
 ) -> Response<AnswerBody> {
-    match perform(shared, &mut request).await {
+    connection.long_response.lock().take();
+    match perform(shared, connection, &mut request).await {
         Ok(response) => response,
         Err(refusal) => {
             discard_body(
@@ -42,26 +47,58 @@ pub(super) async fn answer(
 
 async fn perform(
     shared: &Shared,
+    connection: &ConnectionState,
     request: &mut Request<Incoming>,
 ) -> Result<Response<AnswerBody>, Refusal> {
-    match Operation::of(request)? {
-        Operation::Invoke => invoke(shared, request).await,
-        Operation::Probe => Ok(frame::probe_response().map(AnswerBody::Message)),
-        Operation::ResolveImage => resolve_image(shared, request).await,
-        Operation::Logs => logs(shared, request).await,
-        Operation::Scaling => scaling(shared, request).await,
-        Operation::Query => query(shared, request).await,
-        Operation::Stream => Box::pin(duplex::invoke(shared, request)).await,
+    let operation = Operation::of(request)?;
+    let mut response = match operation {
+        Operation::Invoke => invoke(shared, connection, request).await?,
+        Operation::Probe => {
+            *shared.probed_at.lock() = Some(Instant::now());
+            return Ok(frame::probe_response().map(AnswerBody::Message));
+        }
+        Operation::ResolveImage => resolve_image(shared, request).await?,
+        Operation::Logs => logs(shared, request).await?,
+        Operation::Scaling => scaling(shared, request).await?,
+        Operation::Query => query(shared, request).await?,
+        Operation::Stream => Box::pin(duplex::invoke(shared, connection, request)).await?,
+    };
+    let length = response.body().size_hint().exact();
+    let is_long = length.is_none_or(|length| length > SMALL_BYTES_MAX as u64);
+    if is_long && matches!(operation, Operation::Invoke | Operation::Stream) {
+        *connection.long_response.lock() = Some(shared.long_responses.token());
     }
+    // The connections that a burst leaves behind must not lock out other callers. They close with a response, because
+    // closing an idle one would race with its next request. The caller of a streamed request ignores this header.
+    if operation != Operation::Stream
+        && (connection.is_reserve || shared.has_many_idle_connections())
+    {
+        let close = HeaderValue::from_static("close");
+        response.headers_mut().insert(CONNECTION, close);
+    }
+    Ok(response)
+}
+
+/// Admits an invocation. A drain waits until the token is dropped.
+fn admit_call(shared: &Shared, connection: &ConnectionState) -> Result<TaskTrackerToken, Refusal> {
+    // The token is taken first, so that a drain that begins now either sees it or is seen.
+    let call = shared.calls.token();
+    if shared.calls.is_closed() {
+        return Err(Refusal::Draining);
+    }
+    if connection.is_reserve {
+        metrics::counter!("hearth_peer_connections_shed_total").increment(1);
+        return Err(Refusal::TooManyConnections);
+    }
+    Ok(call)
 }
 
 async fn invoke(
     shared: &Shared,
+    connection: &ConnectionState,
     request: &mut Request<Incoming>,
 ) -> Result<Response<AnswerBody>, Refusal> {
-    if shared.is_draining.load(Ordering::Acquire) {
-        return Err(Refusal::Draining);
-    }
+    let call = admit_call(shared, connection)?;
     let message = read(
         request,
         shared.body_bytes_max.saturating_add(FRAME_BYTES_MAX),
@@ -74,9 +111,15 @@ async fn invoke(
     }
     let (head, body) = shared.handler.invoke(head, payload).await;
     Ok(match body {
-        ReplyBody::Whole(body) => frame::invoke_response(&head, body).map(AnswerBody::Message),
-        ReplyBody::Stream(pieces) => frame::stream_response(&head, |head| {
-            AnswerBody::Stream(Streaming::Head(head, pieces))
+        ReplyBody::Whole(body) => {
+            frame::invoke_response(&head, body).map(|message| AnswerBody::Whole {
+                message,
+                _call: call,
+            })
+        }
+        ReplyBody::Stream(pieces) => frame::stream_response(&head, |head| AnswerBody::Stream {
+            streaming: Streaming::Head(head, pieces),
+            _call: call,
         }),
     })
 }
@@ -118,9 +161,9 @@ async fn logs(
         follow,
     } = read_small(&read(request, SMALL_BYTES_MAX).await?)?;
     let output = shared.handler.logs(&space, &function_id, follow).await;
-    // Followed output never ends, and a drain must not wait for it.
+    // Followed output never ends by itself. Its reader would take a closed connection for a failure.
     let output = output
-        .take_until(shared.finishing.clone().cancelled_owned())
+        .take_until(shared.drained.clone().cancelled_owned())
         .boxed();
     Ok(Response::new(AnswerBody::Pieces(output)))
 }
@@ -138,7 +181,15 @@ async fn read(request: &mut Request<Incoming>, bytes_max: usize) -> Result<Bytes
 pub(super) enum AnswerBody {
     Message(Message),
     Pieces(BoxStream<'static, io::Result<Bytes>>),
-    Stream(Streaming),
+    /// The response to an invocation.
+    Whole {
+        message: Message,
+        _call: TaskTrackerToken,
+    },
+    Stream {
+        streaming: Streaming,
+        _call: TaskTrackerToken,
+    },
     Duplex(Box<duplex::Answer>),
 }
 
@@ -183,29 +234,29 @@ impl Body for AnswerBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         match &mut *self {
-            Self::Message(message) => Pin::new(message)
+            Self::Message(message) | Self::Whole { message, .. } => Pin::new(message)
                 .poll_frame(cx)
                 .map(|frame| frame.map(|frame| frame.map_err(|never| match never {}))),
             Self::Pieces(pieces) => pieces
                 .as_mut()
                 .poll_next(cx)
                 .map(|piece| piece.map(|piece| piece.map(Frame::data))),
-            Self::Stream(streaming) => streaming.poll_frame(cx).map(|frame| frame.map(Ok)),
+            Self::Stream { streaming, .. } => streaming.poll_frame(cx).map(|frame| frame.map(Ok)),
             Self::Duplex(answer) => answer.poll_frame(cx).map(|frame| frame.map(Ok)),
         }
     }
 
     fn is_end_stream(&self) -> bool {
         match self {
-            Self::Message(message) => message.is_end_stream(),
-            Self::Pieces(_) | Self::Stream(_) | Self::Duplex(_) => false,
+            Self::Message(message) | Self::Whole { message, .. } => message.is_end_stream(),
+            Self::Pieces(_) | Self::Stream { .. } | Self::Duplex(_) => false,
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            Self::Message(message) => message.size_hint(),
-            Self::Pieces(_) | Self::Stream(_) | Self::Duplex(_) => SizeHint::default(),
+            Self::Message(message) | Self::Whole { message, .. } => message.size_hint(),
+            Self::Pieces(_) | Self::Stream { .. } | Self::Duplex(_) => SizeHint::default(),
         }
     }
 }

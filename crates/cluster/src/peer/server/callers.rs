@@ -77,7 +77,7 @@ pub(super) async fn watch_members(shared: Arc<Shared>) {
     let mut members = shared.callers.members.clone();
     loop {
         tokio::select! {
-            () = shared.finishing.cancelled() => return,
+            () = shared.stop.cancelled() => return,
             changed = members.changed() => match changed {
                 Ok(()) => {
                     let members = Arc::clone(&members.borrow_and_update());

@@ -8,10 +8,12 @@ use std::time::Duration;
 use futures_util::future::{Either, select};
 use http1::WhenWoken;
 use http1::server::{Activity, Options};
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::Shared;
 use super::answer::answer;
@@ -30,9 +32,26 @@ const OPTIONS: Options = Options {
     sends_date: false,
 };
 
-pub(super) async fn serve(stream: TcpStream, shared: Arc<Shared>) {
+/// The state that the requests of one connection share.
+pub(super) struct ConnectionState {
+    /// Whether the connection is beyond `cluster.peer_connections_max`.
+    pub(super) is_reserve: bool,
+    /// Counts the connection in `Shared::long_responses` until its next request.
+    pub(super) long_response: Mutex<Option<TaskTrackerToken>>,
+}
+
+impl ConnectionState {
+    pub(super) fn new(is_reserve: bool) -> Self {
+        Self {
+            is_reserve,
+            long_response: Mutex::default(),
+        }
+    }
+}
+
+pub(super) async fn serve(stream: TcpStream, shared: Arc<Shared>, state: ConnectionState) {
     let admitted = tokio::select! {
-        () = shared.finishing.cancelled() => return,
+        () = shared.stop.cancelled() => return,
         admitted = admit(stream, &shared) => admitted,
     };
     match admitted {
@@ -41,7 +60,7 @@ pub(super) async fn serve(stream: TcpStream, shared: Arc<Shared>) {
         {
             spawn_relay(stream, &shared);
         }
-        Some((stream, Some(gone))) => serve_member(stream, shared, gone).await,
+        Some((stream, Some(gone))) => serve_member(stream, &shared, &state, gone).await,
         Some((stream, None)) => {
             metrics::counter!("hearth_peer_strangers_total").increment(1);
             let _ = timeout(REFUSAL_TIMEOUT, refuse_non_member(stream)).await;
@@ -99,23 +118,25 @@ fn fingerprint(stream: &TlsStream<TcpStream>) -> Option<Fingerprint> {
 
 async fn serve_member(
     mut stream: TlsStream<TcpStream>,
-    shared: Arc<Shared>,
+    shared: &Shared,
+    state: &ConnectionState,
     gone: CancellationToken,
 ) {
+    let Some(caller) = fingerprint(&stream) else {
+        return;
+    };
     let activity = Activity::default();
-    let handler = |request| answer(&shared, request);
+    let handler = |request| answer(shared, state, request);
     let serving = pin!(async {
         http1::server::serve(&mut stream, OPTIONS, &activity, handler).await?;
         // The caller reads only as fast as its own client. Keepalive ends this wait if the caller vanishes.
-        let closed = http1::server::wait_for_close(&mut stream);
-        Box::pin(shared.finishing.run_until_cancelled(closed)).await;
+        Box::pin(http1::server::wait_for_close(&mut stream)).await;
         Ok(())
     });
+    // A response that a dead caller no longer reads must not delay a drain.
     let closed = pin!(gone.run_until_cancelled(async {
-        shared.finishing.cancelled().await;
-        if activity.close_after_request() {
-            std::future::pending::<()>().await;
-        }
+        shared.draining.cancelled().await;
+        Box::pin(shared.callers.wait_until_dead(caller)).await;
     }));
     if let Either::Left((ended, _)) = select(serving, WhenWoken::new(closed)).await {
         log_end(ended);

@@ -333,19 +333,6 @@ async fn noise_and_plain_http_do_no_harm() {
 }
 
 #[tokio::test]
-async fn connections_beyond_the_limit_are_refused() {
-    let pair = Pair::with(&ClusterSettings {
-        peer_connections_max: 1,
-        ..settings()
-    });
-    let call = pair.in_flight(b"wait").await;
-    check_refused(pair.invoke(b"hello").await, "connecting to");
-    pair.scenario.release.cancel();
-    call.await.unwrap();
-    pair.invoke(b"hello").await.unwrap();
-}
-
-#[tokio::test]
 async fn distant_peer_passes_a_probe_that_must_connect_first() {
     use tokio::io::AsyncWriteExt;
     const TIMEOUT: Duration = Duration::from_secs(2);
@@ -379,4 +366,36 @@ async fn distant_peer_passes_a_probe_that_must_connect_first() {
         probed = pair.client.probe(&far, TIMEOUT) => probed.unwrap(),
         ended = relay => panic!("the relay has ended: {ended:?}"),
     }
+}
+
+#[tokio::test]
+async fn query_over_the_limit_is_refused() {
+    let pair = Pair::new();
+    let query = Bytes::from(vec![0; SMALL_BYTES_MAX + 1]);
+    let deadline = Deadline::at(distant().into_std());
+    let error = pair
+        .client
+        .query(&pair.peer, query, deadline)
+        .await
+        .unwrap_err();
+    assert!(error.to_string().contains("413"), "{error}");
+}
+
+#[tokio::test]
+async fn output_that_never_begins_times_out() {
+    let pair = Pair::new();
+    let proxy = start_proxy(pair.peer.address).await;
+    let far = Peer {
+        address: proxy.address,
+        ..pair.peer.clone()
+    };
+    invoke(&pair.client, &far, Bytes::new(), BOUND)
+        .await
+        .unwrap();
+    proxy.is_cut.store(true, Ordering::SeqCst);
+    tokio::time::pause();
+    let space = Space::default_space();
+    let id = "hello".parse().unwrap();
+    let output = pair.client.logs(&far, &space, &id, true).await;
+    assert!(matches!(output, Err(Error::Deadline { .. })));
 }

@@ -32,7 +32,7 @@ async fn call(
 }
 
 /// Makes a call whose response streams what the sender is given.
-async fn streaming(pair: &Pair) -> (Pieces, BodyStream) {
+pub(super) async fn streaming(pair: &Pair) -> (Pieces, BodyStream) {
     let (sender, receiver) = mpsc::unbounded_channel();
     match call(pair, Some(receiver)).await {
         Body::Stream(stream) => (sender, stream),

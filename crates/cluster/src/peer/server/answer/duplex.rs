@@ -16,10 +16,12 @@ use protocol::peer::{InvokeHead, ReplyHead};
 use protocol::{Component, Deadline, Effect, ErrorCode, Failure};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::{AnswerBody, Streaming};
+use super::{AnswerBody, Streaming, admit_call};
 use crate::peer::frame::{self, CONTINUE, KEPT, Refusal};
 use crate::peer::server::Shared;
+use crate::peer::server::connection::ConnectionState;
 
 /// The body of the response.
 pub(in crate::peer::server) struct Answer {
@@ -31,18 +33,18 @@ pub(in crate::peer::server) struct Answer {
     /// Whether the request was read to its end.
     is_read: Arc<AtomicBool>,
     _websocket: Option<OwnedSemaphorePermit>,
+    _call: TaskTrackerToken,
 }
 
 pub(super) async fn invoke(
     shared: &Shared,
+    connection: &ConnectionState,
     request: &mut Request<Incoming>,
 ) -> Result<Response<AnswerBody>, Refusal> {
     // Take the body, so that a rejection does not wait for bytes that the caller is holding back.
     let mut body = std::mem::replace(request.body_mut(), Incoming::from(Bytes::new()));
     let head = read_head(&mut body).await?;
-    if shared.is_draining.load(Ordering::Acquire) {
-        return Err(Refusal::Draining);
-    }
+    let admitted = admit_call(shared, connection)?;
     let Some(stream) = head.call.as_ref().and_then(|call| call.stream.as_ref()) else {
         return Err(Refusal::Malformed("the call has no stream".to_owned()));
     };
@@ -61,6 +63,7 @@ pub(super) async fn invoke(
         reply: Streaming::Ended,
         is_read,
         _websocket: permit,
+        _call: admitted,
     })));
     response.extensions_mut().insert(FullDuplex);
     Ok(response)

@@ -5,7 +5,7 @@ mod stream;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use boxed_async::boxed_async;
@@ -14,6 +14,7 @@ use protocol::invocation::{AnswerRule, Body, RequestStream, StreamKind};
 use protocol::{Function, Invocation, Reply};
 use tokio::net::TcpStream;
 use tokio::time::timeout_at;
+use tokio_util::task::TaskTracker;
 
 use self::stream::Streaming;
 use super::InstanceExit;
@@ -41,12 +42,17 @@ struct Shared {
     concurrency: u32,
     limits: AnswerLimits,
     running: Arc<RunningInvocations>,
+    /// The running invocations that wait for a connection.
+    connecting: TaskTracker,
+    /// Counts the connections that were opened.
+    opened: AtomicU64,
     end: Arc<InstanceExit>,
     /// Set when a connection broke and nothing listened afterwards.
     is_down: AtomicBool,
 }
 
-/// How long connecting may take. The path is local, so a longer silence means that nothing listens.
+/// How long connecting may take. The path is local, so a longer silence means that nothing listens, or that the server's
+/// listen queue is full.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long to wait for an exit report after a connection breaks. `END_TIMEOUT` applies if the instance is no longer
@@ -78,6 +84,8 @@ impl HttpInstance {
             concurrency,
             limits,
             running,
+            connecting: TaskTracker::new(),
+            opened: AtomicU64::new(0),
             end,
             is_down: AtomicBool::new(false),
         };
@@ -115,13 +123,23 @@ impl Shared {
         request.extend_from_slice(b"\r\n");
     }
 
+    /// Connects to the instance. The kernel ignores attempts while the listen queue is full, and some servers queue only
+    /// 5 connections. So this keeps trying while the instance accepts or serves other calls.
     async fn connect(&self) -> std::io::Result<TcpStream> {
-        let connecting = TcpStream::connect(self.address);
-        match tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
-            Ok(connected) => connected,
-            Err(_) => Err(std::io::Error::other(format!(
-                "no response within {CONNECT_TIMEOUT:?}"
-            ))),
+        loop {
+            let opened = self.opened.load(Ordering::Relaxed);
+            let connecting = TcpStream::connect(self.address);
+            if let Ok(connected) = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
+                return connected.inspect(|_| {
+                    self.opened.fetch_add(1, Ordering::Relaxed);
+                });
+            }
+            let is_busy = self.opened.load(Ordering::Relaxed) != opened
+                || self.running.count() > self.connecting.len();
+            if !is_busy || self.end.why().is_some() {
+                let why = format!("no response within {CONNECT_TIMEOUT:?}");
+                return Err(std::io::Error::other(why));
+            }
         }
     }
 
@@ -136,6 +154,11 @@ impl Shared {
     async fn failure(&self, error: http1::Error, bounds: RequestTimeouts) -> Error {
         match error {
             http1::Error::TimedOut => timeout_error(bounds.limit()),
+            // An unreachable instance would be replaced, although it is not at fault.
+            http1::Error::NotSent(error) if http1::is_out_of_sockets(&error) => Error::Throttled {
+                why: format!("the node cannot open another connection: {error}"),
+                retry_after_ms: None,
+            },
             http1::Error::NotSent(error) => self.unreachable(&error),
             http1::Error::TooLarge => too_large(self.limits.stream),
             http1::Error::Malformed(why) => Error::Malformed {
@@ -193,7 +216,7 @@ impl Invoke for HttpInstance {
             is_of_head: call.is_some_and(|call| call.method == "HEAD"),
         };
         let head = |request: &mut Vec<u8>| shared.write_head(request, invocation);
-        let connect = || shared.connect();
+        let connect = || shared.connecting.track_future(shared.connect());
         let exchange = shared
             .pool
             .request(connect, head, Content::of(invocation), options, bounds);

@@ -88,6 +88,11 @@ impl RunningInvocations {
             .collect()
     }
 
+    /// Returns the number of running invocations.
+    pub fn count(&self) -> usize {
+        self.runs.lock().current.len()
+    }
+
     /// Returns `true` if no invocation is running.
     pub fn is_idle(&self) -> bool {
         self.runs.lock().current.is_empty()

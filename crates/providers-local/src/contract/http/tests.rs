@@ -17,6 +17,7 @@ use tokio_util::task::TaskTracker;
 
 use super::*;
 
+mod busy;
 mod kept;
 
 pub(super) fn function(timeout_ms: u32) -> Function {

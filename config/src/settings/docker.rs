@@ -20,7 +20,7 @@ section! {
         /// Time limit for a request to the engine, except pulls.
         #[serde(with = "humantime_serde")]
         pub call_timeout: Duration = Duration::from_secs(20),
-        /// Maximum concurrent requests to the engine.
+        /// Maximum concurrent requests to the engine. As many image transfers can run besides.
         pub calls_max: usize = 16,
         /// Time limit for pulling an image.
         #[serde(with = "humantime_serde")]

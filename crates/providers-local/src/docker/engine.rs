@@ -22,6 +22,8 @@ pub(crate) struct Engine {
     host: Option<String>,
     client: OnceLock<Client>,
     calls: Semaphore,
+    /// Limits image transfers and lookups at registries. They can take minutes, so they must not use the permits of `calls`.
+    transfers: Semaphore,
     call_timeout: Duration,
     state: watch::Sender<State>,
     /// Wakes the monitor when a call got no answer.
@@ -99,6 +101,7 @@ impl Engine {
             host: settings.host.clone(),
             client: OnceLock::new(),
             calls: Semaphore::new(settings.calls_max.clamp(1, Semaphore::MAX_PERMITS)),
+            transfers: Semaphore::new(settings.calls_max.clamp(1, Semaphore::MAX_PERMITS)),
             call_timeout: settings.call_timeout,
             state: watch::Sender::new(State::Unknown),
             call_failed: Notify::new(),
@@ -232,8 +235,8 @@ impl Engine {
         self.call_with(true, self.call_timeout, what, make).await
     }
 
-    /// Makes a call within `timeout`, including the wait for a permit.
-    pub(crate) async fn call_within<'a, T, F>(
+    /// Makes a call that transfers an image or waits for a registry. `timeout` includes the wait for a permit.
+    pub(crate) async fn transfer<'a, T, F>(
         &'a self,
         timeout: Duration,
         what: &'static str,
@@ -242,10 +245,15 @@ impl Engine {
     where
         F: Future<Output = Result<T, bollard::errors::Error>>,
     {
-        self.call_with(true, timeout, what, make).await
+        let transfer = |client| async move {
+            let _permit = self.transfers.acquire().await;
+            make(client).await
+        };
+        self.call_with(false, timeout, what, transfer).await
     }
 
-    /// Like [`Engine::call_within`]. A call that mostly waits for a container takes no permit, so that it delays no other.
+    /// Makes a call within `timeout`, including the wait for a permit. A call that mostly waits for a container takes no
+    /// permit, so that it delays no other.
     pub(super) async fn call_with<'a, T, F>(
         &'a self,
         needs_permit: bool,
@@ -479,5 +487,29 @@ mod tests {
         let start = engine.call("starting", |_| std::future::ready(Ok(())));
         let (stopped, started) = tokio::join!(biased; stop, start);
         assert!(stopped.is_err() && started.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_pulls_delay_no_other_call_and_end_at_their_timeout() {
+        let settings = DockerSettings {
+            // No request is sent.
+            host: Some("http://127.0.0.1:1".to_owned()),
+            ..DockerSettings::default()
+        };
+        let engine = Engine::new(&settings);
+        engine.state.send_replace(State::Up);
+        let hangs = |_| std::future::pending::<Result<(), bollard::errors::Error>>();
+        let pulls = (0..2 * settings.calls_max)
+            .map(|_| engine.transfer(settings.pull_timeout, "pulling", hangs));
+        let pulls = futures_util::future::join_all(pulls);
+        let start = async {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            engine
+                .call("starting", |_| std::future::ready(Ok(())))
+                .await
+        };
+        let (pulled, started) = tokio::join!(pulls, start);
+        assert!(started.is_ok());
+        assert!(pulled.iter().all(Result::is_err));
     }
 }

@@ -11,15 +11,16 @@ mod private;
 mod pull;
 pub(crate) mod unrestricted;
 
+use std::collections::HashMap;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
 use config::settings::DockerSettings;
 use parking_lot::Mutex;
 use protocol::Function;
 use protocol::function::{ContainerProvider, Provider};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OwnedMutexGuard, oneshot};
 use tokio::time::Instant;
 
 use self::collect::PulledImages;
@@ -42,8 +43,8 @@ pub(super) struct Images {
     disk_bytes_max: u64,
     /// Signals that images were added or removed.
     changed: Notify,
-    /// Held during a pull: simultaneous starts of one function pull once, and different images are pulled one after the other.
-    pulling: tokio::sync::Mutex<()>,
+    /// The lock of each reference that is being pulled, so that simultaneous starts pull it once.
+    pulling: Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>,
     /// Held while an image is loaded from the cluster's blobs. A load can outlast the start that triggered it.
     loading: tokio::sync::Mutex<()>,
 }
@@ -61,7 +62,7 @@ impl Images {
             pulled: Mutex::new(PulledImages::load(data_dir)),
             disk_bytes_max: settings.image_disk_max.as_u64(),
             changed: Notify::new(),
-            pulling: tokio::sync::Mutex::default(),
+            pulling: Mutex::default(),
             loading: tokio::sync::Mutex::default(),
         }
     }
@@ -74,6 +75,21 @@ impl Images {
     /// Triggers a listing after an event about images.
     pub(super) fn changed(&self) {
         self.changed.notify_one();
+    }
+
+    /// Waits until no other start pulls this reference.
+    async fn lock_pull(&self, reference: &str) -> OwnedMutexGuard<()> {
+        let lock = {
+            let mut pulling = self.pulling.lock();
+            pulling.retain(|_, lock| lock.strong_count() > 0);
+            let lock: Arc<_> = pulling
+                .get(reference)
+                .and_then(Weak::upgrade)
+                .unwrap_or_default();
+            pulling.insert(reference.to_owned(), Arc::downgrade(&lock));
+            lock
+        };
+        lock.lock_owned().await
     }
 }
 
@@ -120,17 +136,39 @@ pub(super) async fn ensure(
         }
     }
     let began = Instant::now();
-    let _pull_lock = images.pulling.lock().await;
+    let lock = images.lock_pull(reference).await;
     if let Some(id) = find(docker, &container.image, container.digest.as_deref()).await? {
         return Ok((id, None));
     }
     let id = match load::load(docker, &function.space, reference).await {
         Ok(Some(id)) => id,
-        Ok(None) => pull_missing(docker, container).await?,
+        Ok(None) => pull_in_task(docker, container, lock).await?,
         // A registry may have it too, also for other architectures. If not, the cluster's error counts.
-        Err(error) => pull_missing(docker, container).await.map_err(|_| error)?,
+        Err(error) => pull_in_task(docker, container, lock)
+            .await
+            .map_err(|_| error)?,
     };
     Ok((id, Some(micros(began))))
+}
+
+/// Waits for a pull that continues if this future is dropped. The engine cancels a pull whose client disconnects, so an
+/// image that takes longer than the start timeout might otherwise never arrive.
+async fn pull_in_task(
+    docker: &Docker,
+    container: &ContainerProvider,
+    lock: OwnedMutexGuard<()>,
+) -> Result<String, Error> {
+    let (sender, pulled) = oneshot::channel();
+    let owner = docker.clone();
+    let container = container.clone();
+    docker.spawn(async move {
+        // The start may have timed out.
+        let _ = sender.send(Box::pin(pull_missing(&owner, &container)).await);
+        drop(lock);
+    });
+    pulled.await.map_err(|_| Error::EngineUnavailable {
+        why: "the pull was interrupted".into(),
+    })?
 }
 
 async fn pull_missing(docker: &Docker, container: &ContainerProvider) -> Result<String, Error> {

@@ -23,7 +23,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
-use super::mock_engine::{Behaviour, IMAGE, MockEngine, UnrelatedServer};
+use super::mock_engine::{Behaviour, ENDLESS_IMAGE, IMAGE, MockEngine, UnrelatedServer};
 use super::program::{eventually, function, invocation, spec};
 
 /// A node's provider; its tasks end with it.
@@ -228,6 +228,30 @@ async fn final_and_temporary_errors_of_a_pull_are_distinguished() {
             "{failed:?}"
         );
     }
+}
+
+#[tokio::test]
+async fn slow_pull_outlives_its_start_and_delays_no_other_image() {
+    let engine = MockEngine::start(Behaviour {
+        pull_error: "manifest unknown".into(),
+        ..Behaviour::default()
+    });
+    let node = node(&engine, DockerSettings::default());
+    let slow = container("http", ENDLESS_IMAGE, 8080);
+    let other = container("http", "registry.test/missing:1", 8080);
+    tokio::select! {
+        started = node.docker.start(spec(&slow)) => panic!("the start ended: {started:?}"),
+        () = eventually("the pull begins", || async { (engine.endless_pulls() == 1).then_some(()) }) => {}
+    }
+    // The first start was dropped, as at its timeout. The next one waits for the same pull.
+    tokio::select! {
+        biased;
+        started = node.docker.start(spec(&slow)) => panic!("the start ended: {started:?}"),
+        started = node.docker.start(spec(&other)) => {
+            assert!(matches!(started, Err(Error::ImageNotFound { .. })), "{started:?}");
+        }
+    }
+    assert_eq!(engine.endless_pulls(), 1);
 }
 
 #[tokio::test]

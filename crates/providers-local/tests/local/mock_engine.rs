@@ -15,6 +15,8 @@ use tokio::task::JoinSet;
 
 /// The image that the engine has; all others it pulls.
 pub(crate) const IMAGE: &str = "present:1";
+/// An image whose pull never ends.
+pub(crate) const ENDLESS_IMAGE: &str = "endless";
 
 /// How the engine behaves.
 #[derive(Debug, Clone, Default)]
@@ -59,6 +61,7 @@ struct State {
     credentials: Mutex<String>,
     output: Mutex<Output>,
     ids: AtomicU64,
+    endless_pulls: AtomicU64,
     /// The ports of containers that run.
     running: tokio::sync::Mutex<JoinSet<()>>,
 }
@@ -98,6 +101,7 @@ impl MockEngine {
             credentials: Mutex::default(),
             output: Mutex::default(),
             ids: AtomicU64::new(1),
+            endless_pulls: AtomicU64::new(0),
             running: tokio::sync::Mutex::default(),
         });
         let mut serving = JoinSet::new();
@@ -181,6 +185,11 @@ impl MockEngine {
         self.state.networks.lock().len()
     }
 
+    /// How many pulls of [`ENDLESS_IMAGE`] have begun.
+    pub(crate) fn endless_pulls(&self) -> u64 {
+        self.state.endless_pulls.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn credentials(&self) -> String {
         self.state.credentials.lock().clone()
     }
@@ -201,6 +210,10 @@ impl State {
             ("GET", ["images" | "containers", "json"]) => (200, json!([])),
             ("GET", ["images", IMAGE, "json"]) => (200, json!({"Id": "sha256:1"})),
             ("GET", ["images", ..]) => (404, json!({"message": "No such image"})),
+            ("POST", ["images", "create"]) if request.query.contains(ENDLESS_IMAGE) => {
+                self.endless_pulls.fetch_add(1, Ordering::Relaxed);
+                std::future::pending().await
+            }
             ("POST", ["images", "create"]) => {
                 *self.credentials.lock() = request.credentials.clone();
                 let error = behaviour.pull_error;

@@ -90,7 +90,7 @@ pub(super) async fn load(
     });
     let options = ImportImageOptionsBuilder::new().quiet(true).build();
     let engine = &docker.shared.engine;
-    let loading = engine.call_within(settings.pull_timeout, "loading an archive", |client| {
+    let loading = engine.transfer(settings.pull_timeout, "loading an archive", |client| {
         let steps = client.import_image_stream(options, body, None);
         steps
             .map_ok(|step| step.stream.unwrap_or_default() + "\n")

@@ -105,7 +105,7 @@ pub(crate) async fn resolve_remote(
         .await?
         .map(Into::into);
     let resolved = engine
-        .call_within(
+        .transfer(
             settings.resolve_timeout,
             "resolving an image",
             |client| async move { client.inspect_registry_image(image, credentials).await },

@@ -72,7 +72,7 @@ pub(crate) async fn pull(
         .build();
     let credentials = credentials(settings, &reference).await?.map(Into::into);
     let pulled = engine
-        .call_within(
+        .transfer(
             settings.pull_timeout,
             "pulling an image",
             |client| async move {

@@ -56,3 +56,21 @@ impl Watchers {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn watcher_that_missed_events_is_told_to_list_again() {
+        let watchers = Watchers::default();
+        let mut events = watchers.subscribe();
+        for _ in 0..=EVENTS_MAX {
+            watchers.notify(ProviderEvent::Lost);
+        }
+        let queued = std::iter::from_fn(|| events.try_recv().ok()).count();
+        assert_eq!(queued, EVENTS_MAX);
+        watchers.retry_notification();
+        assert!(matches!(events.try_recv(), Ok(ProviderEvent::Restored)));
+    }
+}

@@ -196,4 +196,15 @@ mod tests {
         let stream = TcpStream::connect(test.address()).await.unwrap();
         assert!(wait_accepted(&stream, unknown).await);
     }
+
+    /// A server that binds its port first, and then loads for a long time.
+    #[tokio::test]
+    async fn server_that_listens_but_is_slow_to_accept_is_ready() {
+        let server = PortTest::start();
+        let stream = TcpStream::connect(server.address()).await.unwrap();
+        tokio::time::pause();
+        let connected = Instant::now();
+        assert!(wait_accepted(&stream, |_| Some(false)).await);
+        assert!(connected.elapsed() >= ACCEPT_TIMEOUT);
+    }
 }

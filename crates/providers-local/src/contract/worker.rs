@@ -148,3 +148,19 @@ impl Invoke for WorkerInstance {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_an_early_exit_fails_the_start_of_a_worker() {
+        for (exits_after, is_started) in [(4, false), (20, true)] {
+            let until = Instant::now() + Duration::from_secs(30);
+            let exit = sleep(Duration::from_secs(exits_after));
+            assert_eq!(wait_until_steady(until, exit).await.is_ok(), is_started);
+        }
+    }
+}

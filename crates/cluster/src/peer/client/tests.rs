@@ -315,6 +315,16 @@ fn head() -> InvokeHead {
     }
 }
 
+fn relay_request() -> relay::Request {
+    relay::Request {
+        space: Space::default_space(),
+        function_id: "db".parse().unwrap(),
+        versions: vec![None],
+        port: 5432,
+        may_wake: false,
+    }
+}
+
 async fn until(what: &str, mut test: impl FnMut() -> bool) {
     let from = Instant::now();
     while !test() {

@@ -266,3 +266,21 @@ async fn busy_connection_is_not_reused_after_stray_bytes_or_its_end() {
         }
     }
 }
+
+#[tokio::test]
+async fn connections_of_a_burst_close_with_a_reset() {
+    let scene = Scene::new().await;
+    let mut resets = Vec::new();
+    let mut streams = Vec::new();
+    for _ in 0..=ORDERLY_CLOSES_MAX {
+        streams.push(TcpStream::connect(scene.address()).await.unwrap());
+        scene.listener.accept().await.unwrap();
+    }
+    tokio::time::pause();
+    for stream in streams {
+        let stream = scene.pool.open(stream).into_stream();
+        resets.push(stream.linger().unwrap().is_some());
+    }
+    assert_eq!(resets.pop(), Some(true));
+    assert!(!resets.contains(&true));
+}

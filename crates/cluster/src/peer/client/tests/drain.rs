@@ -83,13 +83,7 @@ async fn check_reachable(pair: &Pair) {
     let deadline = Deadline::at(distant().into_std());
     let answer = client.query(&pair.peer, "known".into(), deadline).await;
     assert_eq!(answer.unwrap(), "answer");
-    let request = relay::Request {
-        space: Space::default_space(),
-        function_id: "db".parse().unwrap(),
-        versions: vec![None],
-        port: 5432,
-        may_wake: false,
-    };
+    let request = relay_request();
     let rejection = client.relay(&pair.peer, &request).await.unwrap_err();
     assert_eq!(
         rejection,

@@ -399,3 +399,17 @@ async fn output_that_never_begins_times_out() {
     let output = pair.client.logs(&far, &space, &id, true).await;
     assert!(matches!(output, Err(Error::Deadline { .. })));
 }
+
+#[tokio::test(start_paused = true)]
+async fn relay_to_a_silent_peer_times_out() {
+    let pair = Pair::new();
+    let listener = std::net::TcpListener::bind(any_port()).unwrap();
+    let silent = peer(&pair.callee, listener.local_addr().unwrap());
+    let request = relay_request();
+    let relay = timeout(BOUND, pair.client.relay(&silent, &request));
+    let rejection = relay.await.unwrap().unwrap_err();
+    assert!(
+        matches!(rejection, relay::RelayRejection::Unreachable(_)),
+        "{rejection:?}"
+    );
+}

@@ -228,3 +228,28 @@ async fn requests_from_other_addresses_are_refused() {
         "the instance did not cause it"
     );
 }
+
+#[tokio::test]
+async fn connections_beyond_the_limit_are_closed_and_the_instance_keeps_working() {
+    let (scene, mut runtime) = Scene::one().await;
+    let mut leaked = Vec::new();
+    for _ in 0..60 {
+        leaked.push(Runtime::connect(scene.api).await);
+    }
+    assert_eq!(leaked.pop().unwrap().read_answer().await.status, 0);
+    let call = scene.invoke("one", None);
+    runtime.given().await;
+    assert_eq!(runtime.response("one", "1").await.status, 202);
+    ended(call).await.unwrap();
+}
+
+#[tokio::test]
+async fn request_that_stalls_is_closed() {
+    let (scene, _runtime) = Scene::one().await;
+    let mut stalled = Runtime::connect(scene.api).await;
+    stalled.0.write_all(b"GET /2018").await.unwrap();
+    tokio::time::pause();
+    let began = Instant::now();
+    assert_eq!(stalled.0.read(&mut [0]).await.unwrap_or(0), 0);
+    assert!(began.elapsed() >= LambdaSettings::default().request_timeout);
+}

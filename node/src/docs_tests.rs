@@ -90,6 +90,7 @@ fn every_relative_link_leads_somewhere() {
 fn every_promise_and_rule_names_tests_that_exist() {
     for (page, at_least) in [
         ("docs/internals/tests.md", 400),
+        ("docs/internals/timeouts.md", 80),
         ("docs/reference/event-gateway.md", 80),
     ] {
         let text = read(&root().join(page));

@@ -127,6 +127,10 @@ impl Invoker {
                     PeerError::Refused {
                         is_answer: true, ..
                     } => route.health.note_answered(),
+                    PeerError::Draining { .. } => {
+                        route.health.note_answered();
+                        route.health.note_draining();
+                    }
                     PeerError::Refused { .. } => route.health.note_refused(),
                     _ => {}
                 }

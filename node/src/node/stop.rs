@@ -104,6 +104,7 @@ impl NodeHandle {
         // The inner listener closes last, because stopping instances use it to reach private names and the node.
         self.edge.end(Instant::now() + INNER_TIMEOUT).await;
         self.membership.shutdown().await;
+        self.peer_server.stop().await;
         self.stop.cancel();
         self.tracker.close();
         let _ = tokio::time::timeout_at(deadline, self.tracker.wait()).await;

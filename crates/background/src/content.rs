@@ -2,12 +2,14 @@
 //! and binary data becomes base64. Long values are truncated.
 
 use base64::Engine;
+use bytes::Bytes;
 use protocol::api::ExecutionResult;
 use protocol::destination::Content;
 use protocol::event::is_json;
 use protocol::{Component, Effect, ErrorCode, Failure};
 use queue::Delivery;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
 /// A payload or result, rendered as JSON.
@@ -17,6 +19,19 @@ pub struct ReadableContent {
     /// `base64` for binary data.
     pub encoding: Option<String>,
     pub truncated: bool,
+}
+
+/// The content of a delivery that stands in for one that could not be queued. [`decode`] fails with its reason.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Placeholder {
+    pub(crate) reason: Failure,
+}
+
+impl Placeholder {
+    pub(crate) fn encode(&self) -> Bytes {
+        let encoded = rmp_serde::to_vec_named(self).expect("a failure can be serialized");
+        encoded.into()
+    }
 }
 
 /// Renders up to `bytes_max` bytes as JSON.
@@ -75,6 +90,9 @@ pub fn payload(bytes: &[u8], content_type: &str, bytes_max: usize) -> Content {
 /// Decodes the content of a delivery. `kind` describes it in the error message.
 pub(crate) fn decode<T: DeserializeOwned>(delivery: &Delivery, kind: &str) -> Result<T, Failure> {
     rmp_serde::from_slice(&delivery.event).map_err(|error| {
+        if let Ok(Placeholder { reason }) = rmp_serde::from_slice(&delivery.event) {
+            return reason;
+        }
         let message = format!("the queued {kind} cannot be decoded: {error}");
         let code = ErrorCode::Internal;
         let queue = Component::Queue;

@@ -18,7 +18,7 @@ use config::{Revision, Store};
 use protocol::{
     Component, Effect, ErrorCode, ExecutionId, Failure, Function, FunctionId, Record, Space,
 };
-use queue::Delivery;
+use queue::{Delivery, DeliveryId};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use support::clock::now_ms;
@@ -35,6 +35,7 @@ mod events;
 mod failing;
 mod holds;
 mod members;
+mod placeholder;
 mod rejoin;
 mod sequence;
 mod serial;
@@ -408,6 +409,11 @@ impl Member {
         writes.push(Write::Delete(self.key()));
         writes.extend(self.parked().deletions());
         Wakeup::store(&self.group, writes)
+    }
+
+    /// The ID of an event's parked delivery, with which its name ends.
+    fn parked_id(&self) -> Option<DeliveryId> {
+        self.name.split_once('-')?.1.parse().ok()
     }
 
     fn parked(&self) -> Parked {

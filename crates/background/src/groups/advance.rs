@@ -115,16 +115,13 @@ impl GroupDispatcher {
             let why = "its payload is missing from the store, or damaged";
             Failure::new(ErrorCode::Internal, Component::Store, Effect::Refused, why)
         };
-        let space = &member.group.space;
-        if let Some(id) = record.execution {
-            // This does nothing if the job has already finished. The sweep sends the notifications.
-            self.jobs
-                .give_up(space, id, fencing_token, &failure)
-                .await?;
-        } else if groups.read(&key).await?.is_some() {
-            tracing::error!(%space, function = %member.group.function_id, error = %failure, "event of a group lost");
-            groups.leave(&key).await?;
-        }
+        let Some(id) = record.execution else {
+            return Box::pin(self.queue_placeholder(member, fencing_token, failure)).await;
+        };
+        // This does nothing if the job has already finished. The sweep sends the notifications.
+        self.jobs
+            .give_up(&member.group.space, id, fencing_token, &failure)
+            .await?;
         Ok(true)
     }
 }

@@ -121,9 +121,9 @@ impl StoredMember {
 
     /// The ID that an event's delivery has in a queue, once it is released.
     pub(crate) fn delivery_id(&self) -> Option<DeliveryId> {
-        let (_, parked) = self.name().split_once('-')?;
+        let parked = self.record.member.parked_id()?;
         let token = self.record.fencing_token;
-        Some(super::admission::delivery_id(parked.parse().ok()?, token))
+        Some(super::admission::delivery_id(parked, token))
     }
 }
 

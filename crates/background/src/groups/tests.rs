@@ -20,6 +20,7 @@ use crate::executions::{Error, Options, StartTime, submit};
 use crate::fixtures::{TestNode, emitter, until};
 
 mod acceptance;
+mod damage;
 mod rejoining;
 
 const DAY: Duration = Duration::from_secs(86_400);

@@ -1,0 +1,122 @@
+//! Stored work that cannot be queued fails visibly, and does not block its group.
+
+use protocol::execution::Status;
+use queue::delivery::is_retryable;
+
+use super::*;
+
+/// Deletes the only record under a prefix, or replaces its value.
+async fn damage(cluster: &Cluster, prefix: &str, value: Option<&'static [u8]>) {
+    let store = &cluster.store;
+    let entries = store.list(prefix).await.unwrap().entries;
+    let [entry] = &entries[..] else {
+        panic!("{entries:?}");
+    };
+    if let Some(value) = value {
+        store.put(&entry.key, value.into(), None).await.unwrap();
+    } else {
+        store.delete(&entry.key, None).await.unwrap();
+    }
+}
+
+/// Checks that a delivery fails permanently and becomes a dead letter. Returns the reason.
+async fn dead_letter(node: &Arc<Emitter>, leased: &LeasedDelivery) -> Failure {
+    let stored = Delivery::decode(&leased.delivery.encode()).unwrap();
+    assert_eq!(stored.group_ticket, leased.delivery.group_ticket);
+    let reason = deliver(node, leased).await.unwrap_err();
+    assert!(!is_retryable(&reason, &[]), "{reason:?}");
+    let outcome = Outcome::DeadLetter {
+        reason: reason.clone(),
+        answer: Bytes::new(),
+    };
+    let invoker = DeliveryInvoker::new(Arc::clone(node), node.queue().guarantee());
+    let settled = invoker.failed(leased, &reason, outcome.clone()).await;
+    assert_eq!(settled, outcome);
+    invoker.dead_letter_stored(&leased.delivery).await;
+    reason
+}
+
+#[tokio::test]
+async fn event_with_a_missing_or_damaged_payload_becomes_a_dead_letter() {
+    for value in [None, Some(&b"damaged"[..])] {
+        let cluster = Cluster::new(1);
+        let node = &cluster.nodes[0];
+        emit(node, "a", '1').await;
+        damage(&cluster, "parked/", value).await;
+        emit(node, "a", '2').await;
+        let leased = release(node).await;
+        assert_eq!(leased.len(), 1);
+        let reason = dead_letter(node, &leased[0]).await;
+        assert!(reason.message.contains("or damaged"), "{reason}");
+        cluster.work().await;
+        assert_eq!(cluster.runs(), "2");
+        assert_eq!(cluster.store.count(PREFIX).await.unwrap(), 0);
+    }
+}
+
+#[tokio::test]
+async fn job_with_a_missing_or_damaged_payload_fails() {
+    for value in [None, Some(&b"damaged"[..])] {
+        let cluster = Cluster::new(1);
+        let node = &cluster.nodes[0];
+        emit(node, "a", '1').await;
+        let first = cluster.store.list("parked/").await.unwrap().entries;
+        let id = send(node, "a", '2').await;
+        let mut parked = cluster.store.list("parked/").await.unwrap().entries;
+        parked.retain(|entry| !first.contains(entry));
+        damage(&cluster, &parked[0].key, value).await;
+        send(node, "a", '3').await;
+        cluster.work().await;
+        let space = Space::default_space();
+        let (execution, _) = node.executions().get(&space, id).await.unwrap();
+        assert_eq!(execution.status, Status::Failed);
+        assert_eq!(cluster.runs(), "13");
+    }
+}
+
+#[tokio::test]
+async fn dead_letter_of_an_oversized_event_identifies_it() {
+    let cluster = Cluster::new(1);
+    let node = &cluster.nodes[0];
+    let event = event("a", &"x".repeat(100_000));
+    node.emit(&[emission(&event)], None, "/").await.unwrap();
+    let original = release(node).await.remove(0);
+    node.queue().cancel(original.delivery.id).await.unwrap();
+    let key = &original.delivery.group_ticket.as_ref().unwrap().member_key;
+    let (record, _) = node.jobs().groups().read(key).await.unwrap().unwrap();
+    let too_large = Failure::from(&queue::Error::TooLarge { bytes: 2, max: 1 });
+    let dispatcher = node.jobs().group_dispatcher();
+    let queueing = || Box::pin(dispatcher.queue_placeholder(&record.member, 1, too_large.clone()));
+    assert!(queueing().await.unwrap());
+
+    let leased = release(node).await.remove(0);
+    assert!(leased.delivery.encode().len() < 1_000);
+    assert_eq!(leased.delivery.origin, original.delivery.origin);
+    let reason = dead_letter(node, &leased).await;
+    assert_eq!(reason.code, ErrorCode::PayloadTooLarge);
+    assert!(reason.message.contains(&event.id), "{reason}");
+
+    // An event that has left its group gets no further placeholder.
+    node.queue().cancel(leased.delivery.id).await.unwrap();
+    assert!(queueing().await.unwrap());
+    assert!(release(node).await.is_empty());
+}
+
+#[tokio::test]
+async fn placeholder_that_a_full_queue_rejects_is_offered_again() {
+    let cluster = Cluster::new(1);
+    let [full, other] = &cluster.nodes;
+    emit(full, "a", '1').await;
+    damage(&cluster, "parked/", None).await;
+    let filler = queue::backend::conformance::deliveries("g", 1).remove(0);
+    let another = || Delivery {
+        id: DeliveryId::random(),
+        function_id: "f".parse().unwrap(),
+        ..filler.clone()
+    };
+    while full.queue().enqueue(vec![another()]).await.is_ok() {}
+    let leased = release(full).await;
+    assert!(leased.iter().all(|one| one.delivery.group_ticket.is_none()));
+    fire(other, LEASE_MS).await;
+    dead_letter(other, &release(other).await[0]).await;
+}

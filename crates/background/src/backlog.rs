@@ -211,9 +211,13 @@ impl Emitter {
     ) -> Result<GroupsCancelled, Error> {
         let groups = self.jobs().groups();
         let selection = Selection::new(space, request.function.as_ref(), request.group.as_deref());
-        // Members whose names sort after `end` have joined since the first request.
+        // Members whose names sort after `end` have joined since the first request. `end` also identifies the
+        // cancellation. Its random suffix tells apart equal positions of two nodes, and sorts before any member's ID.
         let (end, mut after) = match &request.after {
-            None => (groups.next_position().await?.name(0, 0), None),
+            None => {
+                let suffix = format!("0.{:016x}", rand::random::<u64>());
+                (groups.next_position().await?.name(0, suffix), None)
+            }
             Some(cursor) => match cursor.split_once(':') {
                 Some((end, after)) if selection.accepts_cursor(after) => {
                     (end.to_owned(), Some(after.to_owned()))
@@ -221,7 +225,7 @@ impl Emitter {
                 _ => return Err(invalid_cursor(cursor)),
             },
         };
-        let hold = groups.hold(&selection).await?;
+        let hold = groups.hold(&selection, &end).await?;
         let until = Instant::now() + REQUEST_TIME_MAX;
         let mut cancelled = GroupsCancelled::default();
         for _ in 0..PAGES_MAX {

@@ -422,6 +422,31 @@ async fn group_is_held_between_requests_and_keeps_later_work() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn finished_cancellation_leaves_the_hold_of_another() {
+    let cluster = Cluster::start();
+    cluster.emit("a", PAGE_LEN + 10).await;
+    settle().await;
+    // A slow store ends the request after its first page.
+    *cluster.store.commit_delay.lock() = Duration::from_secs(1);
+    let mut unfinished = of_group("a");
+    unfinished.after = cluster.cancel(&unfinished).await.next;
+    *cluster.store.commit_delay.lock() = Duration::ZERO;
+    assert!(unfinished.after.is_some());
+    let matching_nothing = CancelGroups {
+        since_ms: Some(u64::MAX),
+        ..of_group("a")
+    };
+    for node in &cluster.nodes {
+        let cancelling = node.cancel_groups(&cluster.space, &matching_nothing);
+        assert_eq!(Box::pin(cancelling).await.unwrap().next, None);
+    }
+    cluster.work().await;
+    assert_eq!(cluster.calls(), 0);
+    assert_eq!(cluster.cancel(&unfinished).await.next, None);
+    assert_eq!(cluster.store.count("group-holds/").await.unwrap(), 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn abandoned_hold_stops_successors_on_other_nodes_until_it_expires() {
     let cluster = Cluster::start();
     for _ in 0..3 {
@@ -433,7 +458,7 @@ async fn abandoned_hold_stops_successors_on_other_nodes_until_it_expires() {
         cluster.nodes[1]
             .jobs()
             .groups()
-            .hold(&selection)
+            .hold(&selection, "abandoned")
             .await
             .unwrap(),
     );

@@ -1,7 +1,8 @@
 //! Keeps groups from releasing members while their work is being cancelled. See ADR 0106.
 //!
-//! A hold is a record at `group-holds/<space>/<function>/<hash>`, with `*` for any. Each node watches these records, so
-//! advancing a group needs no further read. A hold expires, in case its client disappears.
+//! A hold is a record at `group-holds/<space>/<function>/<hash>/<owner>`, with `*` for any. Each cancellation has its own,
+//! so that none lifts another's. Each node watches these records, so advancing a group needs no further read. A hold
+//! expires, in case its client disappears.
 
 use std::collections::HashMap;
 
@@ -46,18 +47,22 @@ struct HoldRecord {
 pub(crate) struct Hold<'a> {
     groups: &'a Groups,
     selection: &'a Selection,
+    /// Hash of the cancellation's ID, which is client input after the first request.
+    owner: String,
 }
 
 impl Groups {
-    /// Stores or renews a hold.
+    /// Stores or renews the hold of a cancellation. All requests of one cancellation pass the same ID.
     pub(crate) async fn hold<'a>(
         &'a self,
         selection: &'a Selection,
+        cancellation_id: &str,
     ) -> Result<Hold<'a>, StoreError> {
         self.holds.0.lock().own.push(selection.clone());
         let hold = Hold {
             groups: self,
             selection,
+            owner: GroupId::hash_of(cancellation_id),
         };
         hold.renew().await?;
         Ok(hold)
@@ -148,7 +153,7 @@ impl Hold<'_> {
         self.groups.store.put(&key, record, None).await.map(drop)
     }
 
-    /// Lets the groups continue on all nodes.
+    /// Lets the groups continue on all nodes, unless another cancellation holds them.
     pub(crate) async fn lift(self) -> Result<(), StoreError> {
         self.groups.store.delete_in_batches(vec![self.key()]).await
     }
@@ -161,7 +166,7 @@ impl Hold<'_> {
         } = self.selection;
         let function = function_id.as_ref().map_or("*", FunctionId::as_str);
         let hash = hash.as_deref().unwrap_or("*");
-        format!("{HOLDS}{space}/{function}/{hash}")
+        format!("{HOLDS}{space}/{function}/{hash}/{}", self.owner)
     }
 }
 

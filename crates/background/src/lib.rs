@@ -35,6 +35,7 @@
 pub mod backlog;
 mod callee;
 pub mod content;
+mod damaged;
 mod deliver;
 pub mod destinations;
 pub mod emit;

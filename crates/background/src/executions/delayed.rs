@@ -13,7 +13,7 @@ use queue::Delivery;
 use serde::{Deserialize, Serialize};
 
 use super::timers::POLL_INTERVAL_MS;
-use super::{Error, Executions, PAGE, Record, count, key_under, now_ms, parse};
+use super::{EXECUTIONS, Error, Executions, PAGE, Record, count, key_under, now_ms, parse};
 use crate::parked::{self, DELAYED_AREA, Parked, Reservation};
 
 pub(super) const RECORDS: &str = "delayed/";
@@ -95,6 +95,28 @@ impl Executions {
             }
             try_join_all(commits).await?;
         }
+    }
+
+    /// Derives the timer of a parked execution from its record. Looks in every space, because a timer's key names none.
+    pub(super) async fn rebuild_timer(&self, id: ExecutionId) -> Result<Option<Timer>, StoreError> {
+        // Delayed records come first, because they move to the other prefix.
+        for prefix in [RECORDS, EXECUTIONS] {
+            let mut after = None::<String>;
+            loop {
+                let mut page = self.store.list_page(prefix, after.as_deref(), 1).await?;
+                let Some(first) = page.pop() else {
+                    break;
+                };
+                let name = first.key.split('/').nth(1).unwrap_or_default();
+                if let Ok(space) = name.parse::<Space>()
+                    && let Some(stored) = self.read(&space, id).await?
+                {
+                    return Ok(stored.record.timer());
+                }
+                after = Some(format!("{prefix}{name}/~").max(first.key));
+            }
+        }
+        Ok(None)
     }
 
     /// Checks that a delivery of this size fits both the store and the queue, and that etcd has space for new work.

@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep};
 use super::delayed::{OVERDUE, TIMERS, Timer, timer_key};
 use super::submit::QueuedInvocation;
 use super::{Error, Executions, delivery_id, now_ms};
+use crate::damaged;
 use crate::node::Node;
 use crate::quota_queue::QuotaQueue;
 
@@ -146,22 +147,25 @@ impl DelayTimers {
         let Some(timers) = joining.await? else {
             return Ok(false);
         };
-        if timers.is_empty() {
-            return Ok(true);
-        }
         let mut lease = Transaction::default();
         let mut firing = Vec::new();
         for timer in timers {
-            let name = timer.key.rsplit('/').next().unwrap_or_default();
-            let leased = timer_key(now_ms + LEASE_MS, name);
+            let parsed = match timer.decode::<Timer>() {
+                Ok(parsed) => parsed,
+                Err(error) => {
+                    Box::pin(self.repair(timer, &error)).await?;
+                    continue;
+                }
+            };
+            let leased = timer_key(now_ms + LEASE_MS, name_of(&timer));
             let unchanged = (timer.key.clone(), Precondition::At(timer.revision));
             lease.preconditions.push(unchanged);
-            match serde_json::from_slice::<Timer>(&timer.value) {
-                Ok(parsed) => firing.push(self.fire(leased.clone(), parsed)),
-                Err(error) => tracing::warn!(key = timer.key, %error, "malformed execution timer"),
-            }
+            firing.push(self.fire(leased.clone(), parsed));
             let moved = [Write::Delete(timer.key), Write::Put(leased, timer.value)];
             lease.writes.extend(moved);
+        }
+        if firing.is_empty() {
+            return Ok(true);
         }
         // Bypass group commit, where each conflict between nodes would slow down unrelated writes.
         if !self.executions.store().try_commit(lease).await? {
@@ -172,6 +176,30 @@ impl DelayTimers {
             are_taken &= is_taken?;
         }
         Ok(are_taken)
+    }
+
+    /// Rebuilds a malformed timer from its execution's record, so that it fires at the next poll. Without such a record,
+    /// sets the timer aside.
+    async fn repair(&self, timer: Entry, error: &StoreError) -> Result<(), StoreError> {
+        let rebuilt = match name_of(&timer).parse() {
+            Ok(id) => self.executions.rebuild_timer(id).await?,
+            Err(_) => None,
+        };
+        let transaction = Transaction {
+            preconditions: vec![(timer.key.clone(), Precondition::At(timer.revision))],
+            writes: match &rebuilt {
+                Some(rebuilt) => vec![Write::Put(timer.key, rebuilt.encode())],
+                None => damaged::set_aside(timer).into(),
+            },
+        };
+        if self.executions.store().try_commit(transaction).await? {
+            if rebuilt.is_some() {
+                tracing::warn!(%error, "malformed execution timer rebuilt");
+            } else {
+                tracing::error!(%error, "malformed execution timer set aside");
+            }
+        }
+        Ok(())
     }
 
     /// Queues the execution of a leased timer, and releases the lease. Returns `false` if the queue rejected it.
@@ -280,6 +308,10 @@ fn is_active(paused: &watch::Receiver<bool>) -> bool {
 fn time_of(timer: &Entry) -> u64 {
     let time = timer.key.split('/').nth(1);
     time.and_then(|time| time.parse().ok()).unwrap_or_default()
+}
+
+fn name_of(timer: &Entry) -> &str {
+    timer.key.rsplit('/').next().unwrap_or_default()
 }
 
 /// The prefix of the overdue timers of the same function.

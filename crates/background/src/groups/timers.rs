@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep};
 
 use super::check::Check;
 use super::{Error, GroupDispatcher, GroupId, function_prefix, to_json};
+use crate::damaged;
 
 const TIMERS: &str = "group-timers/";
 
@@ -123,25 +124,42 @@ impl GroupDispatcher {
         }
         let mut lease = Transaction::default();
         let mut firing = Vec::new();
+        let mut malformed = Vec::new();
         for entry in due {
+            let unchanged = (entry.key.clone(), Precondition::At(entry.revision));
+            lease.preconditions.push(unchanged);
+            let timer = match entry.decode::<Timer>() {
+                Ok(timer) => timer,
+                Err(error) => {
+                    malformed.push(error);
+                    lease.writes.extend(damaged::set_aside(entry));
+                    continue;
+                }
+            };
             let leased = key(
                 now_ms + LEASE_MS,
                 &format!("{:016x}", rand::random::<u64>()),
             );
-            match serde_json::from_slice::<Timer>(&entry.value) {
-                Ok(timer) => firing.push(self.fire_timer(leased.clone(), timer, now_ms)),
-                Err(error) => tracing::warn!(key = entry.key, %error, "malformed group timer"),
-            }
-            let unchanged = (entry.key.clone(), Precondition::At(entry.revision));
-            lease.preconditions.push(unchanged);
+            firing.push(self.fire_timer(leased.clone(), timer, now_ms));
             let moved = [Write::Delete(entry.key), Write::Put(leased, entry.value)];
             lease.writes.extend(moved);
         }
         // Bypass group commit, where each conflict between nodes would slow down unrelated writes.
-        if store.try_commit(lease).await? {
-            for outcome in join_all(firing).await {
-                outcome?;
+        if !store.try_commit(lease).await? {
+            return Ok(true);
+        }
+        for error in &malformed {
+            tracing::error!(%error, "malformed group timer set aside");
+        }
+        let outcomes = join_all(firing).await;
+        if !malformed.is_empty() {
+            // Any group may have depended on such a timer to advance.
+            for (space, function_id) in limits_of(&self.node.registry()).keys() {
+                self.wake_function(space, function_id).await?;
             }
+        }
+        for outcome in outcomes {
+            outcome?;
         }
         Ok(true)
     }

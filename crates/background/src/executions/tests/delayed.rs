@@ -221,6 +221,51 @@ async fn due_executions_wait_for_room_without_blocking_other_functions() {
     assert_eq!(stored(&*store).await, [0; 4]);
 }
 
+/// Overwrites every record under a prefix.
+async fn damage(store: &dyn Store, prefix: &str) {
+    for entry in store.list(prefix).await.unwrap().entries {
+        store.put(&entry.key, "{".into(), None).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn malformed_timers_are_rebuilt_from_their_executions() {
+    let (store, [first, second]) = two_nodes(100);
+    for name in ["default/f", "default/f", "default/f", "other/f"] {
+        delay(&first, name).await.unwrap();
+    }
+    damage(&*store, "execution-timers/").await;
+    for _ in 0..2 {
+        timers(&first).release_due(next_week_ms()).await.unwrap();
+    }
+    assert_eq!(first.queue().stats().waiting, 3);
+    assert_eq!(stored(&*store).await, [0, 1, 0, 1]);
+    damage(&*store, "execution-overdue/").await;
+    timers(&second).release_overdue().await.unwrap();
+    assert_eq!(second.queue().stats().waiting, 1);
+    assert_eq!(stored(&*store).await, [0; 4]);
+    assert_eq!(store.count("damaged/").await.unwrap(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn malformed_timer_without_an_execution_is_set_aside() {
+    let (store, [node, _]) = two_nodes(100);
+    delay(&node, "default/f").await.unwrap();
+    let unknown = ExecutionId::at(SystemTime::now());
+    for key in [
+        format!("execution-timers/0000000000000001/{unknown}"),
+        format!("execution-timers/0000000000000001/{unknown}.partial"),
+        format!("execution-overdue/default/f/0000000000000001/{unknown}"),
+    ] {
+        store.put(&key, "{".into(), None).await.unwrap();
+    }
+    timers(&node).release_due(next_week_ms()).await.unwrap();
+    timers(&node).release_overdue().await.unwrap();
+    assert_eq!(node.queue().stats().waiting, 1);
+    assert_eq!(stored(&*store).await, [0; 4]);
+    assert_eq!(store.count("damaged/").await.unwrap(), 3);
+}
+
 #[tokio::test(start_paused = true)]
 async fn full_space_is_refused_only_new_delays_until_one_is_cancelled() {
     let (store, [first, second]) = two_nodes(10);

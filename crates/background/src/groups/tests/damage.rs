@@ -120,3 +120,16 @@ async fn placeholder_that_a_full_queue_rejects_is_offered_again() {
     fire(other, LEASE_MS).await;
     dead_letter(other, &release(other).await[0]).await;
 }
+
+#[tokio::test]
+async fn malformed_timer_is_set_aside_and_its_group_advances() {
+    let cluster = Cluster::new(1);
+    let [dead, alive] = &cluster.nodes;
+    emit(dead, "a", '1').await;
+    damage(&cluster, "group-timers/", Some(b"{")).await;
+    fire(alive, LEASE_MS).await;
+    deliver(alive, &release(alive).await[0]).await.unwrap();
+    assert_eq!(cluster.runs(), "1");
+    assert_eq!(cluster.leftovers().await, 0);
+    assert_eq!(cluster.store.count("damaged/").await.unwrap(), 1);
+}

@@ -1,4 +1,5 @@
 //! Gathers the facts of a node. Its traffic does not grow with the cluster: it probes a few peers, and a few nodes ask etcd.
+//! Only the first node may ask all others, whether they listen for domains.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -15,7 +16,7 @@ use catalog::Registry;
 use catalog::progress::{FailedRun, RUNS_PREFIX};
 use cluster::{Member, Members};
 use config::etcd::MemberHealth;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use protocol::{FunctionId, NodeId, ScheduleRecord, Space};
 use queue::backend::Backlog;
 use serde::{Deserialize, Serialize};
@@ -82,7 +83,9 @@ impl Doctor {
         let members: Arc<Members> = Arc::clone(&args.members.borrow());
         let (later, earlier) = split_live(&members, &args.node_id);
         let checks_store = earlier.len() < STORE_CHECKERS_MAX;
+        let is_first = earlier.is_empty();
         let live = [later, earlier].concat();
+        let unprobed = unprobed_to_ask(&live, is_first && self.lacks_domain_listener());
         let mut peers = Vec::new();
         let mut dead = Vec::new();
         for &member in live.iter().take(PROBED_MAX) {
@@ -107,7 +110,7 @@ impl Doctor {
         let listed_count = machines.as_ref().map(Vec::len);
         let unheard = self.machines_unknown_to_gossip(&members, machines.unwrap_or_default());
         let (
-            peers,
+            (peers, further),
             mut dead,
             unheard,
             seeds,
@@ -117,7 +120,7 @@ impl Doctor {
             executions,
             failed_runs,
         ) = tokio::join!(
-            join_all(peers),
+            join(join_all(peers), ask_each(unprobed, queries)),
             join_all(dead),
             unheard,
             self.probe_seeds(members.is_empty()),
@@ -142,9 +145,9 @@ impl Doctor {
             || live
                 .iter()
                 .any(|member| member.state.drain.is_none() && !member.state.is_draining);
-        let lacks_domain_listener = self.lacks_domain_listener()
-            && peers.len() == live.len()
-            && peers.iter().all(|peer| peer.lacks_domain_listener);
+        let probed = peers.iter().map(|peer| peer.lacks_domain_listener);
+        let lacks_domain_listener =
+            self.lacks_domain_listener() && all_lack_listener(live.len(), probed.chain(further));
         Facts {
             settings: &args.settings,
             now_ms: now_ms(),
@@ -356,20 +359,47 @@ fn split_live<'a>(members: &'a Members, own: &NodeId) -> (Vec<&'a Member>, Vec<&
         .partition(|member| member.id > *own)
 }
 
+/// The live peers that a node asks for their listeners without probing them. One node does so for the whole cluster.
+fn unprobed_to_ask<T>(live: &[T], asks_all: bool) -> &[T] {
+    let unprobed = live.get(PROBED_MAX..).filter(|_| asks_all);
+    unprobed.unwrap_or_default()
+}
+
+/// Whether every live peer has confirmed that it lacks a domain listener. A peer that was not asked may have one.
+fn all_lack_listener(live_len: usize, replies: impl Iterator<Item = bool>) -> bool {
+    replies.filter(|&lacks| lacks).count() == live_len
+}
+
+/// Returns for each peer whether it reports that it lacks a domain listener.
+async fn ask_each(members: &[&Member], queries: &PeerQueries) -> Vec<bool> {
+    let mut asking = Vec::new();
+    for member in members {
+        asking.push(ask_peer(member, queries));
+    }
+    let answers = join_all(asking).await;
+    let lacking = answers.iter().map(|answer| answer.lacks_domain_listener);
+    lacking.collect()
+}
+
+/// Returns the default response if the peer does not respond.
+async fn ask_peer(member: &Member, queries: &PeerQueries) -> ProbeResponse {
+    let query = encode(&Query::Probe);
+    let answer = queries.ask(&member.peer, query, PROBE_TIMEOUT).await;
+    answer
+        .ok()
+        .and_then(|bytes| serde_json::from_slice(&bytes).ok())
+        .unwrap_or_default()
+}
+
 async fn probe_live(member: &Member, queries: &PeerQueries) -> LivePeer {
     let address = member.peer.address;
     let ask = async {
         let sent_ms = local_ms();
-        let query = encode(&Query::Probe);
-        let answer = queries.ask(&member.peer, query, PROBE_TIMEOUT).await;
+        let answer = ask_peer(member, queries).await;
         (sent_ms, answer, local_ms())
     };
     // Open a new connection, because a firewall may still allow established ones.
     let (reach, (sent_ms, answer, received_ms)) = tokio::join!(connect(address), ask);
-    let answer: ProbeResponse = answer
-        .ok()
-        .and_then(|bytes| serde_json::from_slice(&bytes).ok())
-        .unwrap_or_default();
     let (mut join_port, etcd_ports) = tokio::join!(
         connect_each(address.ip(), answer.join_port.as_slice()),
         connect_each(address.ip(), &answer.etcd_ports),
@@ -421,6 +451,28 @@ fn clock_lead_ms(sent_ms: u64, peer_ms: u64, received_ms: u64) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Counts the nodes that report a missing listener. `lacking` has an entry for each node, in ID order.
+    fn count_reporters(lacking: &[bool]) -> usize {
+        let reports = |&own: &usize| {
+            let live = [&lacking[own + 1..], &lacking[..own]].concat();
+            let further = unprobed_to_ask(&live, own == 0 && lacking[own]);
+            let replies = live.iter().take(PROBED_MAX).chain(further);
+            lacking[own] && all_lack_listener(live.len(), replies.copied())
+        };
+        (0..lacking.len()).filter(reports).count()
+    }
+
+    #[test]
+    fn missing_domain_listener_is_reported_in_a_cluster_of_any_size() {
+        for len in 1..=30 {
+            assert!(count_reporters(&vec![true; len]) > 0, "{len}");
+            for listening in 0..len {
+                let lacking: Vec<_> = (0..len).map(|node| node != listening).collect();
+                assert_eq!(count_reporters(&lacking), 0, "{listening} of {len}");
+            }
+        }
+    }
 
     #[test]
     fn clock_lead_leaves_out_the_duration_of_the_call() {

@@ -44,11 +44,12 @@ fn from_options(
     args: &RegisterArgs,
     id: &FunctionId,
 ) -> Result<Record, Failure> {
+    let health_command = args.health_command.clone().map(|line| Text::list(line.0));
     let function = Function {
         worker: false,
-        health: None,
-        health_host: None,
-        health_command: Vec::new(),
+        health: args.health.clone(),
+        health_host: args.health_host.clone(),
+        health_command: health_command.unwrap_or_default(),
         log_output: None,
         volumes: [].into(),
         needs: Vec::new(),
@@ -60,7 +61,7 @@ fn from_options(
         version: None,
         provider: provider(args)?,
         limits: unless_default(LimitsSpec {
-            start_timeout_seconds: None,
+            start_timeout_seconds: args.start_timeout_seconds,
             stop_timeout_seconds: None,
             memory_mb: args.memory_mb,
             cpus: args.cpus,

@@ -81,6 +81,7 @@ pub struct RegisterArgs {
     #[arg(long, value_name = "FILE", conflicts_with_all = [
         "contract", "port", "env", "secret", "command", "arguments", "memory_mb", "cpus", "disk_mb", "timeout_ms", "concurrency",
         "body_bytes", "rate", "burst", "concurrent", "min", "max", "idle_seconds", "freeze", "placement", "idempotent", "attempts", "max_age_seconds", "retry_on", "on_success", "on_failure", "hops_max", "read_only_root", "capability", "no_network", "event_format", "durable", "execution_timeout_seconds", "retention_days",
+        "health", "health_host", "health_command", "start_timeout_seconds",
     ])]
     pub(super) file: Option<PathBuf>,
 
@@ -115,6 +116,22 @@ pub struct RegisterArgs {
     /// Program and arguments to run with `--process`, or in place of the image's command
     #[arg(value_name = "COMMAND", last = true)]
     pub(super) arguments: Vec<String>,
+
+    /// Check health with a `GET` request to this path, which must respond with 2xx
+    #[arg(long, value_name = "PATH", help_heading = HEALTH)]
+    pub(super) health: Option<String>,
+
+    /// Host header of health checks [default: one of the function's domains]
+    #[arg(long, value_name = "HOST", requires = "health", help_heading = HEALTH)]
+    pub(super) health_host: Option<String>,
+
+    /// Check health with a command inside the instance, such as 'pg_isready -h localhost'; it runs without a shell
+    #[arg(long, value_name = "COMMAND", value_parser = command_line, conflicts_with_all = ["health", "health_host"], help_heading = HEALTH)]
+    pub(super) health_command: Option<CommandLine>,
+
+    /// Seconds that an instance may take to become ready [default: the node's node.start_timeout, plus 60 with a health check]
+    #[arg(long, value_name = "N", help_heading = HEALTH)]
+    pub(super) start_timeout_seconds: Option<u32>,
 
     /// Memory per instance, in MiB [default: 128]
     #[arg(long, value_name = "N", help_heading = LIMITS)]
@@ -227,10 +244,15 @@ pub struct RegisterArgs {
 }
 
 const CODE: &str = "Code";
+const HEALTH: &str = "Health";
 const LIMITS: &str = "Limits";
 const SCALING: &str = "Scaling and retries";
 const WORKFLOWS: &str = "Workflows";
 const SANDBOX: &str = "Sandbox";
+
+/// A program and its arguments, given as one option.
+#[derive(Debug, Clone)]
+pub(super) struct CommandLine(pub(super) Vec<String>);
 
 /// The interface between the node and the code of a container or process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -360,6 +382,10 @@ fn warn_of_ignored_options(options: &Options, args: &RegisterArgs) {
         ("--cpus", args.cpus.is_some()),
         ("--min", args.min.is_some()),
         ("--idle-seconds", args.idle_seconds.is_some()),
+        (
+            "--start-timeout-seconds",
+            args.start_timeout_seconds.is_some(),
+        ),
     ];
     for (flag, is_set) in of_instances {
         if is_set && args.url.is_some() {
@@ -384,6 +410,14 @@ fn is_about(failure: &Failure, id: &FunctionId, what: &str) -> bool {
     failure
         .message
         .starts_with(&format!("Function \"{id}\" {what}"))
+}
+
+/// Splits a command into words, with the quoting rules of a POSIX shell.
+fn command_line(text: &str) -> Result<CommandLine, &'static str> {
+    let words = shlex::split(text).filter(|words| !words.is_empty());
+    words
+        .map(CommandLine)
+        .ok_or("expected a program and its arguments, with every quote closed")
 }
 
 fn destination(text: &str) -> Result<Destination, String> {

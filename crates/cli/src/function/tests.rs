@@ -82,6 +82,45 @@ fn register_sends_every_option() {
 }
 
 #[test]
+fn register_sends_health_options() {
+    check_record(
+        "f --image i --health /_/ready --health-host a.example --start-timeout-seconds 60",
+        json!({"space":"default","functionId":"f","type":"container","provider":{"image":"i"},
+            "health":"/_/ready","healthHost":"a.example","limits":{"startTimeoutSeconds":60}}),
+    );
+    check_record(
+        "f --image i --health-command sh␣-c␣'test␣-f␣up' -- serve",
+        json!({"space":"default","functionId":"f","type":"container","provider":{"image":"i","command":["serve"]},
+            "healthCommand":["sh","-c","test -f up"]}),
+    );
+}
+
+#[test]
+fn invalid_health_options_are_rejected_without_a_request() {
+    for (options, expected) in [
+        ("--image i --health up", "expected a path"),
+        ("--image i --contract stdio --health /", "http contract"),
+        ("--url http://h/ --health-command true", "http contract"),
+        ("--image i --start-timeout-seconds 0", "startTimeoutSeconds"),
+    ] {
+        check_bad(&format!("f {options}"), "", expected);
+    }
+    for options in [
+        "--image i --health / --health-command true",
+        "--image i --health-host a.example",
+        "--image i --health-host a.example --health-command true",
+        "--image i --health-command 'open",
+        "--image i --health-command ␣",
+        "--file f.json --health /",
+        "--file f.json --health-command true",
+        "--file f.json --start-timeout-seconds 5",
+    ] {
+        let parsed = parse(&format!("function register f {options}"));
+        assert!(parsed.is_err(), "{options}");
+    }
+}
+
+#[test]
 fn placement_has_one_value_for_each_label() {
     check_bad(
         "f --image i --placement disk=ssd --placement gpu=1 --placement disk=hdd",

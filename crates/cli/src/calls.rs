@@ -69,6 +69,7 @@ pub(crate) async fn run(
     let heading = [
         "STARTED",
         "FUNCTION",
+        "VERSION",
         "RELEASE",
         "TRIGGER",
         "STATUS",
@@ -90,7 +91,7 @@ pub(crate) async fn run(
     warn(&warnings, console)
 }
 
-fn row(call: CallSummary) -> [String; 8] {
+fn row(call: CallSummary) -> [String; 9] {
     let none = || "-".to_owned();
     let trigger = match (call.method, call.path) {
         (Some(method), Some(path)) => format!("{method} {path}"),
@@ -101,6 +102,7 @@ fn row(call: CallSummary) -> [String; 8] {
     [
         shown_time(call.started_at_ms),
         call.function_id,
+        call.version.map_or_else(none, |number| number.to_string()),
         call.release.map_or_else(none, |number| number.to_string()),
         trigger,
         call.status.map_or_else(none, |status| status.to_string()),
@@ -116,7 +118,7 @@ mod tests {
 
     #[test]
     fn calls_are_listed_with_what_is_missing() {
-        let list = r#"{"calls":[{"invocationId":"a1","functionId":"web","release":4,"trigger":"http","method":"GET","path":"/cart",
+        let list = r#"{"calls":[{"invocationId":"a1","functionId":"web","version":2,"release":4,"trigger":"http","method":"GET","path":"/cart",
             "status":500,"startedAtMs":0,"durationUs":1250,"node":"n1"}],"truncated":false,"dropped":3,"missingNodes":["n2"]}"#;
         let server = Server::new(&[("200 OK", &[], list)]);
         let outcome = server.run("calls web --status failed");
@@ -127,7 +129,7 @@ mod tests {
         let row = outcome.out.lines().last().unwrap().split_whitespace();
         assert_eq!(
             row.collect::<Vec<_>>().join(" "),
-            "1970-01-01T00:00:00.000Z web 4 GET /cart 500 1.2ms a1 -"
+            "1970-01-01T00:00:00.000Z web 2 4 GET /cart 500 1.2ms a1 -"
         );
         assert!(outcome.err.contains("3 calls") && outcome.err.ends_with("nodes: n2\n"));
     }

@@ -64,6 +64,7 @@ pub(crate) struct CallList {
 pub(crate) struct CallSummary {
     pub(crate) invocation_id: String,
     pub(crate) function_id: String,
+    pub(crate) version: Option<u32>,
     pub(crate) release: Option<u64>,
     pub(crate) trigger: String,
     pub(crate) method: Option<String>,

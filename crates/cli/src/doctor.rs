@@ -10,13 +10,15 @@ use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
 
-/// The exit codes, for the help.
+/// The end of the help.
 pub(crate) const AFTER_HELP: &str = "\
+With --space, check only the workloads of that space. Its members can do this too.
+
 Exit codes:
   0   No check found an error; there may be warnings
   1   A check found an error, or the node does not respond
   64  Invalid usage or input; no request was sent
-  77  Not authorised: the command needs an admin's token";
+  77  Not authorised: without --space, the command needs an admin's token";
 
 /// A node responds within 6 s, even if its peers and etcd do not.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -72,8 +74,14 @@ pub(crate) fn report_failure(
 }
 
 async fn request(options: &Options) -> Result<ApiResponse, Failure> {
-    let call = paths::findings().get().timeout(TIMEOUT);
+    let space = options.explicit_space();
+    let path = space.map_or_else(paths::findings, paths::space_findings);
+    let call = path.get().timeout(TIMEOUT);
     let response = Api::config(options)?.call(call).await?;
+    if response.status == StatusCode::FORBIDDEN && space.is_none() {
+        let hint = "a member can check the workloads of a space with `hearth doctor --space NAME`";
+        return Err(response.failure().hint(hint));
+    }
     if response.status == StatusCode::NOT_FOUND {
         let hint = "the node may run an earlier version that does not support `doctor`; select another one with --api";
         return Err(response.failure().hint(hint));
@@ -144,6 +152,15 @@ mod tests {
     }
 
     #[test]
+    fn space_is_checked_only_if_it_is_named() {
+        let body = r#"{"checks":["workloads"],"findings":[]}"#;
+        let server = Server::new(&[("200 OK", &[], body)]);
+        let outcome = server.run("doctor --space team");
+        check_ok(&outcome, "all checks passed: workloads\n");
+        assert_eq!(server.request().line, "GET /v1/spaces/team/findings");
+    }
+
+    #[test]
     fn only_an_error_exits_1() {
         let text = "warning [disk] on n1: it is full\n  remedy: enlarge it\n\npassed: clock\n";
         check_ok(
@@ -171,5 +188,6 @@ mod tests {
     fn refusal_is_no_finding() {
         let outcome = Server::new(&[("403 Forbidden", &[], r#"{"error":"no"}"#)]).run("doctor");
         assert_eq!((outcome.code, outcome.out.as_str()), (77, ""));
+        assert!(outcome.err.contains("doctor --space"), "{}", outcome.err);
     }
 }

@@ -45,12 +45,13 @@ const COMMANDS: [(SpaceUse, &[&str]); 4] = [
     ]),
     (SpaceUse::Narrows, &[
         "dead-letter list", "dead-letter show", "dead-letter redrive", "dead-letter purge", "key list", "admin users", "space list",
+        "doctor",
     ]),
     (SpaceUse::Refused, &[
         "node", "cluster", "cluster rotate-secret", "export", "import", "user delete", "key revoke",
         "cluster drain", "cluster undrain", "cluster init", "cluster join", "cluster recover", "cluster machines", "cluster remove",
         "cluster token", "cluster token list", "cluster token revoke", "cluster rotate-admin-token", "cluster rotate-keys",
-        "doctor", "image import", "image share", "image unshare", "image shared",
+        "image import", "image share", "image unshare", "image shared",
         "admin init", "admin recover", "admin create-user", "admin set-role", "admin set-password", "admin set-limits",
         "admin delete-user", "alert add", "alert list", "alert remove", "alert test",
         "cluster backup", "cluster backup schedule", "cluster backup unschedule", "cluster backup now", "volume password",

@@ -109,7 +109,8 @@ fn lists_leave_out_other_spaces() {
     for command in commands(SpaceUse::Narrows) {
         let line = match command.as_str() {
             // See `named_dead_letter_of_another_space_is_refused`.
-            "dead-letter show" => continue,
+            // `doctor` asks another route; see `space_is_checked_only_if_it_is_named`.
+            "dead-letter show" | "doctor" => continue,
             "dead-letter redrive" | "dead-letter purge" => format!("{command} --all"),
             _ => format!("{command} --json"),
         };

@@ -39,7 +39,7 @@ section! {
         /// Interval at which the node looks up the addresses of the store, the queue and its peers for the firewall, and restores rules that another program removed.
         #[serde(with = "humantime_serde")]
         pub firewall_interval: Duration = Duration::from_secs(10),
-        /// TCP ports of this machine that function containers may reach despite the firewall, such as `["5432"]`.
+        /// TCP ports of this machine that function containers may reach despite the firewall, such as `[5432]`.
         pub host_ports: Vec<String> = Vec::new(),
         /// Maximum processes and threads per instance.
         pub pids_max: i64 = 256,

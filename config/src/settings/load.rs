@@ -342,6 +342,21 @@ fn is_array(text: &str) -> bool {
     })
 }
 
+/// Converts the numbers in `docker.host_ports` to strings, so that a port can be written either way.
+fn quote_host_ports(settings: &mut Dict) {
+    if let Some(Value::Dict(_, docker)) = settings.get_mut("docker")
+        && let Some(Value::Array(_, ports)) = docker.get_mut("host_ports")
+    {
+        for port in ports {
+            if let Some(number) = port.to_u128() {
+                *port = Value::from(number.to_string());
+            } else if matches!(port, Value::Num(..)) {
+                *port = Value::from(show(port));
+            }
+        }
+    }
+}
+
 /// The sources of settings. Later ones override earlier ones.
 #[derive(Default)]
 struct Layers {
@@ -366,7 +381,8 @@ impl Provider for Layer {
 }
 
 impl Layers {
-    fn push(&mut self, origin: Origin, settings: Dict) {
+    fn push(&mut self, origin: Origin, mut settings: Dict) {
+        quote_host_ports(&mut settings);
         let index = self.origins.len();
         self.origins.push(origin);
         self.figment = std::mem::take(&mut self.figment).merge(Layer { index, settings });

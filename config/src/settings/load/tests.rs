@@ -43,6 +43,23 @@ fn refused(file: &str, variables: &[(&str, &str)], flags: &[(&str, serde_json::V
 }
 
 #[test]
+fn host_ports_are_numbers_or_strings() {
+    let variable = |text| load("", &[("HEARTH_DOCKER__HOST_PORTS", text)], &[]);
+    for loaded in [
+        load("[docker]\nhost_ports = [4318, \"5432\"]", &[], &[]),
+        load("", &[], &[("docker.host_ports", json!([4318, 5432]))]),
+        variable("[4318, 5432]"),
+        variable("4318,5432"),
+    ] {
+        assert_eq!(loaded.unwrap().docker.host_ports, ["4318", "5432"]);
+    }
+    for port in ["0", "-1", "65536", "80.5"] {
+        let message = refused(&format!("[docker]\nhost_ports = [{port}]"), &[], &[]);
+        assert!(message.contains("a port from 1 to 65535"), "{message}");
+    }
+}
+
+#[test]
 fn credentials_of_aws_have_the_names_that_people_know() {
     let known = [
         ("AWS_ACCESS_KEY_ID", "AKID"),

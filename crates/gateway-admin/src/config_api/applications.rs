@@ -197,7 +197,7 @@ async fn deploy(
         .values()
         .filter_map(|function| Some(function.jwt.as_ref()?.key_source()))
         .collect();
-    let found = record_warnings::of_application(&spec, &place.0);
+    let found = record_warnings::of_application(&spec, &place.0, &shared.limits);
     let plan = release(&shared, &caller, place, &query, ReleaseSource::Spec(spec)).await?;
     let generated = plan.changes.iter().filter(|change| change.kind == "secret");
     let generated: Vec<_> = generated.map(|change| change.name.as_str()).collect();

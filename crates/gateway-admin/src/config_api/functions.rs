@@ -42,7 +42,7 @@ pub(super) async fn create(
     let catalog = shared.catalog().on_behalf_of(&caller);
     let stored = catalog.create(function).await?;
     let created = (StatusCode::CREATED, etag::record(&stored)).into_response();
-    let found = record_warnings::of_function(&stored.record, &body, &unknown);
+    let found = record_warnings::of_function(&stored.record, &body, &unknown, &shared.limits);
     Ok(warnings::attach(created, found))
 }
 
@@ -135,7 +135,7 @@ pub(super) async fn replace(
         of_backlog = Box::pin(warning).await;
     }
     let stored = catalog.update(function, expected).await?;
-    let mut found = record_warnings::of_function(&stored.record, &body, &unknown);
+    let mut found = record_warnings::of_function(&stored.record, &body, &unknown, &shared.limits);
     found.extend(of_backlog);
     found.extend(notes);
     let registry = shared.node.registry();

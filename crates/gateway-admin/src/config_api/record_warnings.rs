@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+use config::settings::LimitsSettings;
 use gateway_core::warnings;
 use protocol::application::ApplicationSpec;
 use protocol::subscription::{Cors, Method};
@@ -36,6 +37,7 @@ pub(super) fn of_function(
     function: &Function,
     body: &[u8],
     unknown: &[impl Display],
+    limits: &LimitsSettings,
 ) -> Vec<String> {
     let sent = sent_json(body);
     let mut found = Vec::from_iter(warnings::unknown_fields(unknown));
@@ -46,7 +48,20 @@ pub(super) fn of_function(
         function.function_id.as_str(),
     ));
     found.extend(unexpanded_references(function));
+    found.extend(unreachable_body_limit(function, limits));
     found
+}
+
+/// The warning for a function that allows larger bodies than the node reads.
+fn unreachable_body_limit(function: &Function, limits: &LimitsSettings) -> Option<String> {
+    let bytes = function.limits().body_bytes?;
+    let bytes_max = limits.body_max.as_u64();
+    (u64::from(bytes) > bytes_max).then(|| {
+        format!(
+            "limits.bodyBytes is {bytes}, but /invoke and routes accept at most {bytes_max} bytes: raise the nodes' \
+             limits.body_max, or stream larger bodies through a domain"
+        )
+    })
 }
 
 fn unexpanded_references(function: &Function) -> impl Iterator<Item = String> {
@@ -106,7 +121,11 @@ pub(super) fn of_subscription(subscription: &Subscription, sent: &Value) -> Vec<
 }
 
 /// The warnings for the records of an application. An invalid one has none, because its release is rejected.
-pub(super) fn of_application(spec: &ApplicationSpec, space: &Space) -> Vec<String> {
+pub(super) fn of_application(
+    spec: &ApplicationSpec,
+    space: &Space,
+    limits: &LimitsSettings,
+) -> Vec<String> {
     let mut all = Vec::new();
     for (id, released) in spec.records(space).unwrap_or_default() {
         let sent = &spec.functions[&id];
@@ -117,6 +136,9 @@ pub(super) fn of_application(spec: &ApplicationSpec, space: &Space) -> Vec<Strin
             .map(|(_, unknown)| Vec::from_iter(warnings::unknown_fields(unknown)))
             .unwrap_or_default();
         found.extend(unexpanded_references(&released.record));
+        if sent.domains.is_empty() {
+            found.extend(unreachable_body_limit(&released.record, limits));
+        }
         for (subscription, fields) in released.subscriptions.iter().zip(&sent.subscriptions) {
             found.extend(of_subscription(
                 subscription,

@@ -78,7 +78,7 @@ async fn create_function(
     let catalog = shared.catalog().on_behalf_of(&caller);
     let stored = catalog.create(function).await?;
     let created = etag::tagged(function_record(&stored.record), stored.revision);
-    let found = record_warnings::of_function(&stored.record, &body, &unknown);
+    let found = record_warnings::of_function(&stored.record, &body, &unknown, &shared.limits);
     Ok(warnings::attach(created, found))
 }
 
@@ -157,7 +157,7 @@ async fn replace_function(
     let expected = etag::expected_revision::<Function>(&shared, SPACE, &id, &fields).await?;
     let stored = catalog.update(function, expected).await?;
     let replaced = etag::tagged(function_record(&stored.record), stored.revision);
-    let found = record_warnings::of_function(&stored.record, &body, &unknown);
+    let found = record_warnings::of_function(&stored.record, &body, &unknown, &shared.limits);
     Ok(warnings::attach(replaced, found))
 }
 

@@ -100,6 +100,25 @@ async fn every_way_to_add_a_route_warns_about_braces() {
 }
 
 #[tokio::test]
+async fn body_limit_above_that_of_the_node_is_reported() {
+    for (bytes, warnings) in [(6 << 20, &[][..]), (30 << 20, &["limits.body_max"])] {
+        let sandbox = Sandbox::start();
+        let mut function = json!({"type": "container", "provider": {"image": "present"}, "limits": {"bodyBytes": bytes}});
+        let spec = json!({"functions": {"web": {"function": function}}});
+        function["functionId"] = json!("f");
+        let release = call("POST", "applications/shop/releases?dryRun=true");
+        for (request, body, status) in [
+            (call("POST", "functions"), &function, 201),
+            (call("PUT", "functions/f"), &function, 200),
+            (release, &spec, 200),
+        ] {
+            let answer = sandbox.admin(request.body(body.to_string())).await;
+            answer.has_warnings(status, warnings);
+        }
+    }
+}
+
+#[tokio::test]
 async fn subscription_fields_without_effect_are_reported() {
     let sandbox = Sandbox::start();
     sandbox.register("f").await;

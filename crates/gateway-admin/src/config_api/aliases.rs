@@ -1,6 +1,7 @@
 //! Aliases: names for versions of functions. An alias can split its calls between versions, and be rolled back.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
@@ -8,12 +9,16 @@ use catalog::{AliasPrecondition, VersionError};
 use config::Revision;
 use gateway_core::{Error, GatewayState, PathParams, warnings};
 use http::{HeaderMap, StatusCode, Uri};
-use protocol::api::{self, Errors};
-use protocol::{Alias, AliasName, FunctionId, Space};
+use protocol::api::{self, Errors, NodeScaling};
+use protocol::{Alias, AliasName, FunctionId, Space, Version};
+use tokio::time::timeout;
 
 use super::versions::invalid;
 use super::{JsonLine, etag, no_content_response, read_body};
 use crate::graceful::{self, GracefulOption};
+
+/// How long a change waits for the nodes' reports, which it only needs for a warning.
+const REPORT_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// List the aliases of a function.
 #[utoipa::path(
@@ -99,7 +104,35 @@ pub(super) async fn set(
         StatusCode::OK
     };
     let response = (status, etag::record(&written.stored)).into_response();
+    notes.extend(start_warnings(&shared, &written.stored.record).await);
     Ok(warnings::attach(response, notes))
+}
+
+/// Warns of the versions of an alias that are known not to start.
+async fn start_warnings(shared: &GatewayState, alias: &Alias) -> Vec<String> {
+    let id = &alias.function_id;
+    let reports = timeout(REPORT_TIME_MAX, shared.node.scaling(&alias.space, id));
+    let nodes = reports.await.unwrap_or_default();
+    let failing = alias
+        .versions()
+        .filter(|&version| fails_to_start(&nodes, version));
+    let found = failing.map(|version| {
+        format!("version {version} failed at its last start, so its calls may fail: see `hearth logs {id}`")
+    });
+    found.collect()
+}
+
+/// Whether a version has no instance, and its latest start on any node has failed.
+fn fails_to_start(nodes: &[NodeScaling], version: Version) -> bool {
+    let mut instances = nodes.iter().flat_map(|node| &node.instances);
+    let decisions = nodes.iter().flat_map(|node| &node.decisions);
+    // A start that is still running has no result yet. Any decision about an instance shows that one has succeeded.
+    let latest = decisions
+        .filter(|decision| decision.version == Some(version))
+        .filter(|decision| decision.instance.is_some() || decision.action == "fail")
+        .max_by_key(|decision| decision.at_ms);
+    latest.is_some_and(|decision| decision.instance.is_none())
+        && !instances.any(|instance| instance.version == Some(version))
 }
 
 /// Delete an alias; its versions remain.
@@ -189,4 +222,41 @@ async fn expected_revision(
     let name = name.to_owned();
     let changed = VersionError::AliasChanged { function, name };
     etag::expected(fields, current, catalog::Error::Version(changed)).await
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn node(instances: &[Value], decisions: &[&Value]) -> NodeScaling {
+        let report =
+            json!({"node": "n", "expected": [], "instances": instances, "decisions": decisions});
+        serde_json::from_value(report).unwrap()
+    }
+
+    #[test]
+    fn version_fails_to_start_until_an_instance_has_run() {
+        let failed = json!({"atMs": 2, "action": "fail", "version": 2, "reason": ""});
+        let retried = json!({"atMs": 3, "action": "start", "version": 2, "reason": ""});
+        let of_other = json!({"atMs": 2, "action": "fail", "version": 1, "reason": ""});
+        let stopped = |at_ms: u64| json!({"atMs": at_ms, "action": "stop", "instance": "i", "version": 2, "reason": ""});
+        let idle = json!({"id": "i", "version": 2, "state": "idle", "idleMs": 0, "memoryMb": 1, "reclaimed": false});
+        for (nodes, expected) in [
+            (vec![], false),
+            (vec![node(&[], &[&failed])], true),
+            (vec![node(&[], &[&failed, &retried])], true),
+            (vec![node(&[], &[&of_other, &retried])], false),
+            (vec![node(&[], &[&failed]), node(&[], &[&stopped(1)])], true),
+            (
+                vec![node(&[], &[&failed]), node(&[], &[&stopped(3)])],
+                false,
+            ),
+            (vec![node(&[], &[&failed]), node(&[idle], &[])], false),
+        ] {
+            let version = "2".parse().unwrap();
+            assert_eq!(fails_to_start(&nodes, version), expected, "{nodes:?}");
+        }
+    }
 }

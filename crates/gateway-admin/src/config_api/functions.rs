@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 use std::sync::Arc;
+use std::time::Duration;
 
 use accounts::Caller;
 use actors::replacement::Replacement;
@@ -12,10 +13,14 @@ use gateway_core::{Error, GatewayState, PathParams, warnings};
 use http::{HeaderMap, StatusCode};
 use protocol::api::{self, Errors, Functions};
 use protocol::{Function, FunctionId, Space};
+use tokio::time::timeout;
 
 use super::filter::MetadataFilter;
 use super::{JsonLine, etag, no_content_response, read_body, record_warnings, refused};
 use crate::graceful::{self, GracefulOption};
+
+/// How long a deletion waits for the size of the backlog, which it only needs for a warning.
+const COUNT_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Create a function.
 #[utoipa::path(
@@ -171,8 +176,33 @@ pub(super) async fn delete(
 ) -> Result<Response, Error> {
     let expected = etag::expected_revision::<Function>(&shared, &space, &id, &fields).await?;
     let catalog = shared.catalog();
-    catalog.delete::<Function>(&space, &id, expected).await?;
-    Ok(no_content_response())
+    // Count meanwhile, because the backlog starts to fail with the deletion.
+    let (warning, deleted) = tokio::join!(
+        Box::pin(backlog_warning(&shared, &space, &id)),
+        catalog.delete::<Function>(&space, &id, expected),
+    );
+    deleted?;
+    Ok(warnings::attach(no_content_response(), warning))
+}
+
+/// The warning for deleting a function that has waiting work. The queues of other nodes are not counted.
+async fn backlog_warning(shared: &GatewayState, space: &str, id: &str) -> Option<String> {
+    let space: Space = space.parse().ok()?;
+    let id: FunctionId = id.parse().ok()?;
+    let backlogs = shared.emitter.queue().backlogs();
+    let queued: usize = backlogs
+        .iter()
+        .filter(|backlog| backlog.space == space && backlog.function_id == id)
+        .map(|backlog| backlog.waiting)
+        .sum();
+    let grouped = timeout(COUNT_TIME_MAX, shared.emitter.group_backlog(&space, &id)).await;
+    let waiting = queued + grouped.ok().and_then(Result::ok).unwrap_or_default();
+    (waiting > 0).then(|| {
+        format!(
+            "function {id} had waiting work (at least {waiting}): its jobs fail, and its events become dead letters, \
+             unless a new function of this name receives them first"
+        )
+    })
 }
 
 /// Pause a function's background work.

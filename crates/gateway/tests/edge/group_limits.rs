@@ -1,6 +1,9 @@
-//! A change that lifts a function's limit per group warns if work waits in its groups.
+//! A change that lifts a function's limit per group, or deletes the function, warns if work is waiting.
+
+use std::time::{Duration, SystemTime};
 
 use protocol::{FunctionId, Space};
+use queue::backend::conformance::deliveries;
 use serde_json::{Value, json};
 
 use crate::applications::ended;
@@ -31,6 +34,26 @@ async fn fill_group(sandbox: &Sandbox, id: &str) {
         let answer = sandbox.invoke(job.to_string()).await;
         assert_eq!(answer.status, 202, "{answer:?}");
     }
+}
+
+#[tokio::test]
+async fn deletion_warns_of_waiting_work() {
+    let sandbox = Sandbox::start();
+    let mut record = function(Some(1));
+    record["functionId"] = json!("f");
+    let create = Call::post(&format!("{SPACE}/functions"), record.to_string());
+    sandbox.admin(create).await.has_warnings(201, &[]);
+    load(&sandbox, "f").await;
+    fill_group(&sandbox, "f").await;
+    let mut queued = [deliveries("f", 3), deliveries("other", 5)].concat();
+    for delivery in &mut queued {
+        delivery.not_before = Some(SystemTime::now() + Duration::from_secs(3_600));
+    }
+    let queue = sandbox.queues.emitter.queue();
+    queue.enqueue(queued).await.unwrap();
+    let delete = Call::new("DELETE", &format!("{SPACE}/functions/f"));
+    let deleted = sandbox.admin(delete).await;
+    deleted.has_warnings(204, &["(at least 5)"]);
 }
 
 #[tokio::test]

@@ -17,6 +17,7 @@ mod abandoned;
 mod declining;
 mod function_log;
 mod joining;
+mod neighbours;
 mod remote;
 mod request_streams;
 mod secrets;

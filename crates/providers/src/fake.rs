@@ -44,6 +44,7 @@ struct Script {
     run_delay: Duration,
     start_failures: VecDeque<Error>,
     run_failures: VecDeque<Error>,
+    statuses: VecDeque<u16>,
     streams: VecDeque<mpsc::UnboundedReceiver<Result<Bytes, Failure>>>,
     stop_failures: VecDeque<Error>,
     freezer: FreezerScript,
@@ -118,6 +119,7 @@ impl FakeProvider {
             run_delay: Duration::ZERO,
             start_failures: VecDeque::new(),
             run_failures: VecDeque::new(),
+            statuses: VecDeque::new(),
             streams: VecDeque::new(),
             stop_failures: VecDeque::new(),
             freezer: FreezerScript::default(),
@@ -163,6 +165,11 @@ impl FakeProvider {
     /// Makes the next invocation fail, after its delay.
     pub fn fail_next_run(&self, error: Error) {
         self.script().run_failures.push_back(error);
+    }
+
+    /// Sets the status of the next response; several calls set those of several responses.
+    pub fn respond_next_with(&self, status: u16) {
+        self.script().statuses.push_back(status);
     }
 
     /// Streams the pieces that are sent as the answer to the next invocation; the sender closes when the stream is dropped.
@@ -293,7 +300,10 @@ impl FakeProvider {
         let _ = held.wait_for(|is_held| !*is_held).await;
         match (failure, stream) {
             (Some(error), _) => Err(error),
-            (None, None) => Ok(reply(invocation.payload.clone().into())),
+            (None, None) => Ok(Reply {
+                status: self.script().statuses.pop_front().unwrap_or(200),
+                ..reply(invocation.payload.clone().into())
+            }),
             (None, Some(pieces)) => {
                 let pieces = stream::unfold(pieces, |mut pieces| async move {
                     let piece = pieces.recv().await?;

@@ -9,6 +9,9 @@
 
 mod application;
 mod cluster;
+mod link;
+mod load;
+mod program;
 mod runtime;
 
 use std::time::Duration;

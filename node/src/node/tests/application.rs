@@ -102,31 +102,45 @@ impl Application {
     }
 
     async fn release(&self, route: &str, body: Value, expected_status: &str) -> Result<()> {
-        let plan = self.admin(Method::POST, route, Some(body)).await?;
-        let route = format!("/releases/{}", plan["release"]["number"]);
-        let finished = async {
-            loop {
-                sleep(POLL_INTERVAL).await;
-                let release = self.admin(Method::GET, &route, None).await?;
-                if release["status"] != "checking" {
-                    return anyhow::Ok(release);
-                }
-            }
-        };
-        let release = timeout(TIMEOUT, finished)
-            .await
-            .context("release hangs")??;
-        let status = &release["status"];
-        ensure!(
-            status == expected_status,
-            "release is {status}: {}",
-            release["error"]
-        );
-        Ok(())
+        release(&self.client, &self.name, route, body, expected_status).await
     }
 
     async fn admin(&self, method: Method, route: &str, body: Option<Value>) -> Result<Value> {
         let path = format!("spaces/default/applications/{}{route}", self.name);
         self.client.admin(method, &path, body).await
     }
+}
+
+/// Posts a release or a rollback of an application, and waits until it has the expected status.
+pub(super) async fn release(
+    client: &Client,
+    name: &str,
+    route: &str,
+    body: Value,
+    expected_status: &str,
+) -> Result<()> {
+    let path = format!("spaces/default/applications/{name}");
+    let plan = client
+        .admin(Method::POST, &format!("{path}{route}"), Some(body))
+        .await?;
+    let path = format!("{path}/releases/{}", plan["release"]["number"]);
+    let finished = async {
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let release = client.admin(Method::GET, &path, None).await?;
+            if release["status"] != "checking" {
+                return anyhow::Ok(release);
+            }
+        }
+    };
+    let release = timeout(TIMEOUT, finished)
+        .await
+        .context("release hangs")??;
+    let status = &release["status"];
+    ensure!(
+        status == expected_status,
+        "release is {status}: {}",
+        release["error"]
+    );
+    Ok(())
 }

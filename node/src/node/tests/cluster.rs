@@ -1,18 +1,21 @@
-//! Two in-process nodes that share an in-memory store, and an HTTP client for them.
+//! In-process nodes that share an in-memory store, and an HTTP client for them.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use config::store::MemoryStore;
-use config::{Settings, Store};
-use reqwest::{Method, Response};
+use config::Settings;
+use config::store::{FaultyStore, MemoryStore};
+use reqwest::{Method, RequestBuilder, Response};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use test_servers::ports::Ports;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use super::link::{self, LinkState};
 use super::runtime::{FakeRuntime, Instances};
 use crate::telemetry::Metrics;
 use crate::{Node, NodeHandle};
@@ -27,7 +30,8 @@ const CLOCK_STEP: Duration = Duration::from_millis(5);
 
 pub(super) struct Cluster {
     pub(super) instances: Instances,
-    machines: [Machine; 2],
+    machines: [Machine; 3],
+    links: watch::Sender<LinkState>,
     http: reqwest::Client,
     _resources: (JoinSet<()>, Ports, TempDir),
 }
@@ -35,21 +39,31 @@ pub(super) struct Cluster {
 /// A node and the state that survives its restart.
 struct Machine {
     settings: Settings,
-    store: Arc<dyn Store>,
+    store: Arc<FaultyStore>,
     runtime: FakeRuntime,
     node: Option<NodeHandle>,
 }
 
+#[derive(Clone)]
 pub(super) struct Client {
     http: reqwest::Client,
-    addresses: gateway::Addresses,
+    pub(super) addresses: gateway::Addresses,
 }
 
 impl Cluster {
+    /// Starts two nodes.
     pub(super) async fn start() -> Box<Self> {
+        let mut cluster = Self::new(NODE_MEMORY_MB, false);
+        cluster.start_node(0).await;
+        cluster.start_node(1).await;
+        cluster
+    }
+
+    /// Prepares three machines, whose nodes are not running. With `has_links`, the first two can lose each other.
+    pub(super) fn new(memory_mb: u32, has_links: bool) -> Box<Self> {
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let mut ticker = JoinSet::new();
-        ticker.spawn(async {
+        let mut tasks = JoinSet::new();
+        tasks.spawn(async {
             loop {
                 sleep(CLOCK_STEP).await;
             }
@@ -59,10 +73,19 @@ impl Cluster {
         std::fs::write(&secret_file, "0123456789abcdef".repeat(4)).unwrap();
         let ports = Ports::reserve();
         let address = || format!("127.0.0.1:{}", ports.take());
-        let peers = [address(), address()];
-        let store: Arc<dyn Store> = Arc::new(MemoryStore::new());
+        let peer_ports = [(); 3].map(|()| ports.take());
+        let links = watch::Sender::new(LinkState::Up);
+        let mut peer_host = "127.0.0.1".to_owned();
+        if has_links {
+            peer_host = link::HOST.to_string();
+            for port in &peer_ports[..2] {
+                tasks.spawn(link::relay(*port, links.subscribe()));
+            }
+        }
+        let seeds = [0, 1].map(|index| format!("{peer_host}:{}", peer_ports[index]));
+        let records = Arc::new(MemoryStore::new());
         let instances = Instances::default();
-        let machines = [0, 1].map(|index| {
+        let machines = [0, 1, 2].map(|index| {
             let name = format!("n{index}");
             let flags = json!({
                 "node.name": name,
@@ -73,9 +96,10 @@ impl Cluster {
                 "listen.functions": address(),
                 "listen.events": address(),
                 "listen.config": address(),
-                "listen.peer": peers[index],
+                "listen.peer": format!("127.0.0.1:{}", peer_ports[index]),
+                "node.advertise": peer_host,
                 "listen.inner_port": ports.take(),
-                "cluster.seeds": peers,
+                "cluster.seeds": seeds,
                 "cluster.secret_file": secret_file,
                 // Periodic work accounts for most of the test's CPU time.
                 "cluster.gossip_interval": "400ms",
@@ -83,33 +107,53 @@ impl Cluster {
                 "cluster.secret_reload_interval": "1h",
                 "secrets.dir": dir.path(),
                 "queue.backend": "memory",
-                "executor.memory_max": format!("{NODE_MEMORY_MB}MiB"),
+                "executor.memory_max": format!("{memory_mb}MiB"),
             });
             Machine {
                 settings: Settings::load(None, &serde_json::from_value(flags).unwrap()).unwrap(),
-                store: Arc::clone(&store),
+                store: Arc::new(FaultyStore {
+                    records: Arc::clone(&records),
+                    ..FaultyStore::default()
+                }),
                 runtime: FakeRuntime::new(index, instances.clone()),
                 node: None,
             }
         });
         let http = reqwest::Client::builder().no_proxy().timeout(TIMEOUT);
-        let mut cluster = Box::new(Self {
+        Box::new(Self {
             instances,
             machines,
+            links,
             http: http.build().unwrap(),
-            _resources: (ticker, ports, dir),
-        });
-        for machine in &mut cluster.machines {
-            machine.start().await.unwrap();
-        }
-        let has_joined = |machine: &Machine| {
-            machine.node().has_loaded_records() && machine.node().live_peers() == 1
-        };
-        support::testing::until("the nodes have joined", || {
-            cluster.machines.iter().all(has_joined)
+            _resources: (tasks, ports, dir),
         })
-        .await;
-        cluster
+    }
+
+    /// Starts a node, and waits until all running nodes know each other.
+    pub(super) async fn start_node(&mut self, node: usize) {
+        self.machines[node].start().await.unwrap();
+        let nodes: Vec<_> = self
+            .machines
+            .iter()
+            .filter_map(|machine| machine.node.as_ref())
+            .collect();
+        let has_joined =
+            |node: &&NodeHandle| node.has_loaded_records() && node.live_peers() + 1 == nodes.len();
+        support::testing::until("the nodes have joined", || nodes.iter().all(has_joined)).await;
+    }
+
+    /// Cuts a node off from its peer and the store, and ends its instances. To the others, it is gone.
+    pub(super) async fn lose(&self, node: usize, links: LinkState) {
+        self.links.send_replace(links);
+        let machine = &self.machines[node];
+        machine.store.is_down.store(true, Ordering::SeqCst);
+        machine.runtime.power_off().await;
+    }
+
+    pub(super) fn set_store_down(&self, is_down: bool) {
+        for machine in &self.machines {
+            machine.store.is_down.store(is_down, Ordering::SeqCst);
+        }
     }
 
     pub(super) fn client(&self, node: usize) -> Client {
@@ -127,8 +171,7 @@ impl Cluster {
     }
 
     pub(super) async fn stop(&mut self) {
-        let [first, second] = &mut self.machines;
-        tokio::join!(first.stop(), second.stop());
+        futures_util::future::join_all(self.machines.iter_mut().map(Machine::stop)).await;
     }
 }
 
@@ -138,10 +181,13 @@ impl Machine {
     }
 
     async fn start(&mut self) -> Result<()> {
-        let mut node = Node::new(self.settings.clone()).with_store(Arc::clone(&self.store));
+        let mut node = Node::new(self.settings.clone()).with_store(Arc::clone(&self.store) as _);
         node.container_runtime = Some(Arc::new(self.runtime.clone()));
         let node = Box::pin(node.start(&Metrics::disabled())).await?;
-        self.runtime.set_generation(node.identity.generation());
+        self.runtime.attach(
+            node.identity.generation(),
+            node.running.control.invoker.clone(),
+        );
         self.node = Some(node);
         Ok(())
     }
@@ -150,7 +196,11 @@ impl Machine {
         if let Some(node) = self.node.take() {
             // The log store closes on its own thread, in real time. Close it first, so that the downtime does not depend on it.
             node.running.control.output.disk().close().await;
-            Box::pin(node.stop()).await;
+            let work_deadline = node.work_deadline();
+            if let Some(until) = work_deadline {
+                Box::pin(node.finish_jobs(until, |_| {})).await;
+            }
+            Box::pin(node.stop_after_calls(work_deadline)).await;
         }
     }
 }
@@ -163,8 +213,7 @@ impl Client {
         path: &str,
         body: Option<Value>,
     ) -> Result<Value> {
-        let url = format!("http://{}/v1/{path}", self.addresses.config);
-        let mut request = self.http.request(method, url);
+        let mut request = self.config(method, path);
         if let Some(body) = body {
             request = request.json(&body);
         }
@@ -175,9 +224,33 @@ impl Client {
         Ok(serde_json::from_str(&body).unwrap_or_default())
     }
 
+    pub(super) fn config(&self, method: Method, path: &str) -> RequestBuilder {
+        let url = format!("http://{}/v1/{path}", self.addresses.config);
+        self.http.request(method, url)
+    }
+
+    pub(super) fn visit(&self, host: &str, path: &str) -> RequestBuilder {
+        let url = format!("http://{}{path}", self.addresses.events);
+        self.http.get(url).header("host", host)
+    }
+
+    /// Queues a job for each payload.
+    pub(super) async fn submit(
+        &self,
+        function: &str,
+        payloads: &[Value],
+    ) -> reqwest::Result<Response> {
+        let url = format!("http://{}/invoke/batch", self.addresses.functions);
+        let items: Vec<_> = payloads
+            .iter()
+            .map(|payload| json!({"payload": payload}))
+            .collect();
+        let body = json!({"function_name": function, "items": items});
+        self.http.post(url).json(&body).send().await
+    }
+
     pub(super) async fn get(&self, host: &str) -> reqwest::Result<Response> {
-        let url = format!("http://{}/", self.addresses.events);
-        self.http.get(url).header("host", host).send().await
+        self.visit(host, "/").send().await
     }
 
     pub(super) async fn invoke(&self, space: &str, function: &str) -> reqwest::Result<Response> {

@@ -1,9 +1,11 @@
 //! A fake container runtime with disks. Unlike the scripted `FakeProvider`, it derives an instance's behaviour from its
 //! function record, and records what runs across all nodes.
 
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use actors::Invoker;
 use anyhow::ensure;
 use boxed_async::boxed_async;
 use parking_lot::Mutex;
@@ -17,11 +19,16 @@ use providers::{
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
 
 use super::cluster::{POLL_INTERVAL, TIMEOUT};
+use super::program;
 
-/// A worker with this `BUILD` variable crashes at startup. Other workloads crash on every request.
+/// A worker or a [`program`] with this `BUILD` variable crashes at startup. Other workloads crash on every request.
 pub(super) const BROKEN_BUILD: &str = "broken";
+
+/// A function with this variable runs the [`program`], and takes this many milliseconds to start.
+pub(super) const START_MS: &str = "START_MS";
 
 const START_TIME: Duration = Duration::from_millis(300);
 const STOP_TIME: Duration = Duration::from_millis(300);
@@ -41,6 +48,9 @@ struct State {
     timeline: Vec<(Instant, String)>,
     lifetimes: Lifetimes,
     has_disk_conflict: bool,
+    /// The most instances that each function had at once.
+    peaks: HashMap<String, usize>,
+    finished_jobs: HashSet<String>,
 }
 
 /// How the lifetimes of the tracked function's instances related to each other.
@@ -58,6 +68,10 @@ pub(super) struct Instance {
     pub(super) node: usize,
     pub(super) build: String,
     pub(super) secret: String,
+    /// Cancelled when the instance is told to stop, or dies.
+    pub(super) exit: CancellationToken,
+    /// Set if the instance runs the [`program`].
+    start_time: Option<Duration>,
     phase: Phase,
     disks: Vec<DiskId>,
     listing: FoundInstance,
@@ -84,6 +98,28 @@ impl Instances {
 
     pub(super) fn take_lifetimes(&self) -> Lifetimes {
         std::mem::take(&mut self.0.lock().lifetimes)
+    }
+
+    pub(super) fn count_on(&self, node: usize) -> usize {
+        let state = self.0.lock();
+        state
+            .alive
+            .iter()
+            .filter(|instance| instance.node == node)
+            .count()
+    }
+
+    /// Returns the most instances that a function has had at once.
+    pub(super) fn peak(&self, function: &str) -> usize {
+        self.0.lock().peaks.get(function).copied().unwrap_or(0)
+    }
+
+    pub(super) fn note_finished_job(&self, id: &str) {
+        self.0.lock().finished_jobs.insert(id.to_owned());
+    }
+
+    pub(super) fn has_finished_job(&self, id: &str) -> bool {
+        self.0.lock().finished_jobs.contains(id)
     }
 
     pub(super) fn check_disks(&self) -> anyhow::Result<()> {
@@ -150,17 +186,28 @@ impl Instances {
             return;
         };
         instance.phase = phase;
+        if matches!(phase, Phase::Stopping | Phase::Exited) {
+            instance.exit.cancel();
+        }
+        let function = instance.listing.function_id.to_string();
         let Instance {
             node,
             build,
             secret,
             ..
         } = instance;
-        let change = format!("n{node} {id} build={build} secret={secret} {phase:?}");
+        let change = format!("n{node} {function} {id} build={build} secret={secret} {phase:?}");
         state.timeline.push((Instant::now(), change));
         state
             .alive
             .retain(|instance| instance.phase != Phase::Exited);
+        let of_function = state
+            .alive
+            .iter()
+            .filter(|instance| instance.listing.function_id.as_str() == function);
+        let count = of_function.count();
+        let peak = state.peaks.entry(function).or_default();
+        *peak = count.max(*peak);
         let phases: Vec<_> = state.tracked().map(|instance| instance.phase).collect();
         state.lifetimes.had_overlap |= phases.len() > 1;
         state.lifetimes.had_gap |= !phases.contains(&Phase::Ready);
@@ -195,6 +242,9 @@ struct Host {
     volumes: Vec<Volume>,
     /// Keeps the channel of [`Launch::watch`] open.
     watcher: Option<mpsc::Sender<ProviderEvent>>,
+    /// Makes the nested calls of instances.
+    invoker: Option<Invoker>,
+    is_dead: bool,
 }
 
 impl FakeRuntime {
@@ -203,6 +253,8 @@ impl FakeRuntime {
             generation: Generation(0),
             volumes: Vec::new(),
             watcher: None,
+            invoker: None,
+            is_dead: false,
         };
         Self {
             node,
@@ -211,12 +263,40 @@ impl FakeRuntime {
         }
     }
 
-    pub(super) fn set_generation(&self, generation: Generation) {
-        self.host.lock().generation = generation;
+    pub(super) fn attach(&self, generation: Generation, invoker: Invoker) {
+        let mut host = self.host.lock();
+        host.generation = generation;
+        host.invoker = Some(invoker);
+    }
+
+    pub(super) fn invoker(&self) -> Invoker {
+        self.host.lock().invoker.clone().unwrap()
+    }
+
+    pub(super) fn instances(&self) -> &Instances {
+        &self.instances
+    }
+
+    pub(super) async fn crash(&self, id: &InstanceId) {
+        self.instances.set_phase(id, Phase::Exited);
+        let watcher = self.host.lock().watcher.clone().unwrap();
+        // The node may have stopped.
+        let _ = watcher.send(ProviderEvent::Gone(id.clone())).await;
+    }
+
+    /// Ends all instances, and starts no more.
+    pub(super) async fn power_off(&self) {
+        self.host.lock().is_dead = true;
+        for found in Launch::list(self).await.unwrap() {
+            self.instances.set_phase(&found.id, Phase::Exited);
+        }
     }
 
     fn create_instance(&self, spec: &LaunchSpec) -> Result<Instance, Error> {
         let host = self.host.lock();
+        if host.is_dead {
+            return Err(unsupported());
+        }
         let mut state = self.instances.0.lock();
         let disks: Vec<_> = spec
             .volumes
@@ -234,12 +314,15 @@ impl FakeRuntime {
         let id: InstanceId = format!("fake-{}", state.next_id).parse().unwrap();
         let record = json!(*spec.function);
         let build = record["provider"]["env"]["BUILD"].as_str();
+        let start_ms = record["provider"]["env"][START_MS].as_str();
         let secret = spec.secrets.env.first().map(|(_, value)| value.expose());
         let instance = Instance {
             id: id.clone(),
             node: self.node,
             build: build.unwrap_or_default().to_owned(),
             secret: String::from_utf8_lossy(secret.unwrap_or_default()).into_owned(),
+            exit: CancellationToken::new(),
+            start_time: start_ms.map(|text| Duration::from_millis(text.parse().unwrap())),
             phase: Phase::Starting,
             disks,
             listing: FoundInstance {
@@ -259,7 +342,7 @@ impl FakeRuntime {
     fn connect(&self, id: &InstanceId) -> Arc<dyn Invoke> {
         Arc::new(Connection {
             id: id.clone(),
-            instances: self.instances.clone(),
+            runtime: self.clone(),
         })
     }
 }
@@ -275,11 +358,16 @@ impl Launch for FakeRuntime {
         {
             sleep(POLL_INTERVAL).await;
         }
-        let Instance { id, build, .. } = self.create_instance(&spec)?;
+        let Instance {
+            id,
+            build,
+            start_time,
+            ..
+        } = self.create_instance(&spec)?;
         let invoke = self.connect(&id);
         self.instances.set_phase(&id, Phase::Starting);
-        sleep(START_TIME).await;
-        if spec.function.worker && build == BROKEN_BUILD {
+        sleep(start_time.unwrap_or(START_TIME)).await;
+        if (spec.function.worker || start_time.is_some()) && build == BROKEN_BUILD {
             let why = "the program crashed".to_owned();
             return Err(Error::StartFailed { why });
         }
@@ -401,16 +489,19 @@ impl Disks for FakeRuntime {
 #[derive(Debug)]
 struct Connection {
     id: InstanceId,
-    instances: Instances,
+    runtime: FakeRuntime,
 }
 
 #[boxed_async]
 impl Invoke for Connection {
     async fn invoke(&self, function: &Function, invocation: &Invocation) -> Result<Reply, Error> {
-        let instance = self.instances.find(&self.id);
+        let instance = self.runtime.instances.find(&self.id);
         let Some(instance) = instance.filter(|instance| instance.phase == Phase::Ready) else {
             return Err(Error::unreachable("the instance has stopped"));
         };
+        if instance.start_time.is_some() {
+            return program::run(&self.runtime, &instance, invocation).await;
+        }
         if instance.build == BROKEN_BUILD {
             let why = "the program crashed".to_owned();
             return Err(Error::Interrupted { why });
@@ -436,9 +527,10 @@ impl Invoke for Connection {
 /// Removes the instance if its start failed or was cancelled.
 impl Drop for Connection {
     fn drop(&mut self) {
-        let instance = self.instances.find(&self.id);
+        let instances = &self.runtime.instances;
+        let instance = instances.find(&self.id);
         if instance.is_some_and(|instance| instance.phase == Phase::Starting) {
-            self.instances.set_phase(&self.id, Phase::Exited);
+            instances.set_phase(&self.id, Phase::Exited);
         }
     }
 }

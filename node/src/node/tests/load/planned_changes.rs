@@ -1,0 +1,192 @@
+//! Planned changes that fail, or lack memory, or meet work that does not finish.
+
+use reqwest::Method;
+use serde_json::json;
+
+use super::deployment::{Deployment, get, host};
+use super::*;
+use crate::node::tests::cluster::Client;
+use crate::node::tests::runtime::BROKEN_BUILD;
+
+const FUNCTION: &str = "slow-start";
+
+/// Starts nodes, the first of which runs a function of 1 GiB.
+async fn start(nodes: usize, memory_mb: u32, workload: Workload) -> Box<Cluster> {
+    let mut cluster = Cluster::new(memory_mb, false);
+    cluster.start_node(0).await;
+    Deployment::create(&cluster.client(0), Event::Update, &[workload])
+        .await
+        .unwrap();
+    for node in 1..nodes {
+        cluster.start_node(node).await;
+    }
+    cluster.instances.track(workload.function());
+    cluster
+}
+
+/// Replaces the function gracefully, and returns the status with the warning or the error.
+async fn update(client: &Client, build: &str) -> (u16, String) {
+    let path = format!("spaces/default/functions/{FUNCTION}?graceful=true");
+    let record = Workload::SlowStart.record(build);
+    let response = client
+        .config(Method::PUT, &path)
+        .json(&record)
+        .send()
+        .await
+        .unwrap();
+    let status = response.status().as_u16();
+    let text = match response.headers().get("x-hearth-warning") {
+        Some(warning) => warning.to_str().unwrap().to_owned(),
+        None if status == 200 => String::new(),
+        None => response.text().await.unwrap(),
+    };
+    (status, text)
+}
+
+async fn running(client: &Client) -> String {
+    get(client, FUNCTION, "/work/1").await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_replacement_changes_nothing_and_the_old_instance_keeps_serving() {
+    let cluster = start(2, NODE_MEMORY_MB, Workload::SlowStart).await;
+    let client = cluster.client(1);
+    cluster.instances.take_lifetimes();
+
+    let (status, error) = update(&client, BROKEN_BUILD).await;
+
+    assert_eq!(status, 502, "{error}");
+    assert!(
+        error.contains("nothing was changed") && error.contains("the program crashed"),
+        "{error}"
+    );
+    assert_eq!(running(&client).await, "v1 old");
+    assert!(!cluster.instances.take_lifetimes().had_gap);
+    assert_eq!(update(&client, "v2").await, (200, String::new()));
+    assert_eq!(running(&client).await, "v2 old");
+}
+
+#[tokio::test(start_paused = true)]
+async fn replacement_starts_on_another_node_if_it_does_not_fit_beside_the_old_instance() {
+    let cluster = start(2, 1536, Workload::SlowStart).await;
+    cluster.instances.take_lifetimes();
+
+    assert_eq!(update(&cluster.client(0), "v2").await, (200, String::new()));
+
+    assert_eq!(running(&cluster.client(0)).await, "v2 old");
+    assert!(!cluster.instances.take_lifetimes().had_gap);
+}
+
+#[tokio::test(start_paused = true)]
+async fn old_instance_stops_first_if_no_node_has_memory_for_both_and_starts_again_after_a_failure()
+{
+    let cluster = start(1, 1536, Workload::SlowStart).await;
+    let client = cluster.client(0);
+
+    let (status, error) = update(&client, BROKEN_BUILD).await;
+    assert_eq!(status, 502, "{error}");
+    assert_eq!(running(&client).await, "v1 old");
+
+    let calls = async {
+        sleep(Duration::from_secs(10)).await;
+        running(&client).await
+    };
+    let ((status, warning), waiting_call) = tokio::join!(update(&client, "v2"), calls);
+    assert_eq!(status, 200, "{warning}");
+    assert!(warning.contains("no node has memory for both"), "{warning}");
+    assert_eq!(waiting_call, "v2 old");
+    assert_eq!(cluster.instances.peak(FUNCTION), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn standby_instance_stops_if_its_change_is_abandoned() {
+    let cluster = start(1, NODE_MEMORY_MB, Workload::SlowStart).await;
+    let client = cluster.client(0);
+
+    let abandoned = tokio::time::timeout(Duration::from_secs(15), update(&client, "v2")).await;
+
+    assert!(abandoned.is_err());
+    assert_eq!(cluster.instances.running().len(), 2);
+    let is_gone = || cluster.instances.running().len() == 1;
+    support::testing::until_within(
+        "the standby instance has stopped",
+        Duration::from_secs(20),
+        is_gone,
+    )
+    .await;
+    assert_eq!(running(&client).await, "v1 old");
+}
+
+#[tokio::test(start_paused = true)]
+async fn update_without_the_option_takes_effect_at_once() {
+    let cluster = start(1, NODE_MEMORY_MB, Workload::SlowStart).await;
+    let client = cluster.client(0);
+    let path = format!("spaces/default/functions/{FUNCTION}");
+    let began = Instant::now();
+
+    client
+        .admin(Method::PUT, &path, Some(Workload::SlowStart.record("v2")))
+        .await
+        .unwrap();
+
+    assert!(began.elapsed() < Duration::from_secs(5));
+    assert_eq!(running(&client).await, "v2 old");
+}
+
+#[tokio::test(start_paused = true)]
+async fn function_that_no_peer_can_run_stays_reachable_while_a_restart_waits_for_a_long_call() {
+    let mut cluster = start(2, NODE_MEMORY_MB, Workload::LongCall).await;
+    let client = cluster.client(1);
+    let function = Workload::LongCall.function();
+    let mut record = Workload::LongCall.record("v1");
+    record["placement"] = json!({"name": "n0"});
+    let path = format!("spaces/default/functions/{function}?graceful=true");
+    client
+        .admin(Method::PUT, &path, Some(record))
+        .await
+        .unwrap();
+
+    let long_call = client.visit(&host(function), "/work/80000").send();
+    let restart = async {
+        sleep(Duration::from_secs(1)).await;
+        Box::pin(cluster.restart(0)).await
+    };
+    let later_call = async {
+        sleep(Duration::from_secs(60)).await;
+        get(&client, function, "/work/1").await
+    };
+    let (long_call, restart, later_call) = tokio::join!(long_call, restart, later_call);
+
+    assert_eq!(long_call.unwrap().status(), 200);
+    restart.unwrap();
+    assert_eq!(later_call.unwrap(), "v1 old");
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_exits_within_sixteen_minutes_although_a_call_runs_longer() {
+    let mut cluster = start(2, NODE_MEMORY_MB, Workload::LongCall).await;
+    let client = cluster.client(1);
+    let function = Workload::LongCall.function();
+    let mut record = Workload::LongCall.record("v1");
+    record["limits"]["timeoutMs"] = json!(3_600_000);
+    let path = format!("spaces/default/functions/{function}");
+    client
+        .admin(Method::PUT, &path, Some(record))
+        .await
+        .unwrap();
+    sleep(LEAD_TIME).await;
+
+    let call = client
+        .visit(&host(function), "/work/3000000")
+        .timeout(Duration::from_secs(3600));
+    let restart = async {
+        sleep(Duration::from_secs(1)).await;
+        let began = Instant::now();
+        Box::pin(cluster.restart(0)).await.unwrap();
+        began.elapsed()
+    };
+    let (response, took) = tokio::join!(call.send(), restart);
+
+    assert!((15 * 60..16 * 60).contains(&took.as_secs()), "{took:?}");
+    assert_eq!(response.unwrap().status(), 502);
+}

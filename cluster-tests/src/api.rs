@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use protocol::api::{Actors, Cluster, Route};
-use reqwest::{Certificate, Client, Method, RequestBuilder, Response};
+use reqwest::{Certificate, Client, ClientBuilder, Method, RequestBuilder, Response};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -154,6 +154,12 @@ pub fn https_client(authority: &str) -> Client {
 }
 
 fn client_trusting(authority: Option<Certificate>) -> Client {
+    let client = client_builder(authority).build();
+    client.expect("build an HTTP client")
+}
+
+/// The settings of [`client`] and [`https_client`].
+pub(crate) fn client_builder(authority: Option<Certificate>) -> ClientBuilder {
     // Fails only if a provider is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
     Client::builder()
@@ -164,8 +170,6 @@ fn client_trusting(authority: Option<Certificate>) -> Client {
         .timeout(Duration::from_secs(90))
         // The pool may hold a connection that never carried a request. A node closes that after `limits.head_timeout`.
         .pool_idle_timeout(Duration::from_secs(5))
-        .build()
-        .expect("build an HTTP client")
 }
 
 /// Sends a request and reads the whole response.

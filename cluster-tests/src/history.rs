@@ -36,6 +36,7 @@ pub use run::{Outcome, run};
 pub use scenario::Scenario;
 pub use size::Size;
 
+use crate::heavy_load;
 use crate::order::{self, Groups, Violation};
 
 /// How long before a kill a success may not yet have reached the queue's disk or etcd.
@@ -96,6 +97,8 @@ pub enum Broken {
     CallFailed,
     /// Peers still forwarded more than half as many of their calls to a slow node as before.
     SlowNodeKeptWork,
+    /// A call of the heavy load failed or waited, and no fault explains that.
+    HeavyLoad(heavy_load::Violation),
 }
 
 /// The results of checking a record.
@@ -129,6 +132,8 @@ pub struct Findings {
     pub wait_ms_max: Option<u64>,
     /// The synchronous calls.
     pub availability: Availability,
+    /// The long calls and bursts, if the run had them. They are not part of the record.
+    pub heavy_load: Option<heavy_load::Counts>,
     /// Violated guarantees, with event and subscriber.
     pub broken: Vec<(Broken, String)>,
 }
@@ -282,6 +287,13 @@ impl Findings {
             .count()
     }
 
+    fn add_heavy_load(&mut self, findings: heavy_load::Findings) {
+        self.heavy_load = Some(findings.counts);
+        for (violation, what) in findings.broken {
+            self.broken.push((Broken::HeavyLoad(violation), what));
+        }
+    }
+
     fn breaks(&mut self, broken: Broken, id: &str, subscriber: &str) {
         self.broken.push((broken, format!("{id} for {subscriber}")));
     }
@@ -302,6 +314,7 @@ impl fmt::Display for Broken {
             Self::CallHung => "call hung",
             Self::CallFailed => "call failed for no reason",
             Self::SlowNodeKeptWork => "slow node kept its work",
+            Self::HeavyLoad(violation) => return fmt::Display::fmt(violation, f),
         })
     }
 }

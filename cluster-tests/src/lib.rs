@@ -30,6 +30,7 @@ pub mod commands;
 pub mod disk;
 pub mod doctor;
 pub mod engine;
+pub mod heavy_load;
 pub mod history;
 pub mod images;
 pub mod issuer;

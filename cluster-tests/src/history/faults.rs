@@ -14,21 +14,19 @@ use super::writers::Writers;
 use super::{Cause, Injection, Ledger, Line, millis, now_ms};
 use crate::chaos::Rng;
 use crate::disk::Disk;
+use crate::heavy_load::{self, HeavyLoad, STOP_TIMEOUT};
 use crate::namespace::Network;
 use crate::nats::Nats;
 use crate::node::Node;
 use crate::record::Record;
 use crate::sandbox::Sandbox;
-use crate::wait::outage;
+use crate::wait::{outage, until};
 
 /// The session timeout of the queues in a scenario.
 pub(super) const SESSION: Duration = Duration::from_secs(2);
 
 /// How long a started node may take to be ready on a busy machine.
 const READY: Duration = Duration::from_secs(60);
-
-/// How long a node may take to end after SIGTERM; longer than `node.drain_timeout`.
-const DRAINED: Duration = Duration::from_secs(60);
 
 /// How long a call that a node sent before its kill may take to reach the function.
 const ON_ITS_WAY: Duration = Duration::from_secs(1);
@@ -68,10 +66,13 @@ pub(super) struct FaultInjector {
     pub(super) ledger: Arc<Ledger>,
     /// The clients that call functions, if the scenario has them.
     pub(super) callers: Option<Callers>,
+    /// The long calls and bursts, if the scenario has callers or drains.
+    pub(super) heavy_load: Option<HeavyLoad>,
 }
 
 impl FaultInjector {
     /// Injects a fault in several rounds, each in the middle of its share of the events, so that there is traffic.
+    /// Returns the rounds that can explain a failure or a wait of the heavy load.
     ///
     /// # Panics
     /// When a node or a store does not recover.
@@ -81,7 +82,13 @@ impl FaultInjector {
         rounds: usize,
         writers: &Writers,
         rng: &mut Rng,
-    ) {
+    ) -> Vec<heavy_load::Fault> {
+        if fault == Fault::Drain {
+            // There are fewer rounds, because each lasts for a slow start and a long call.
+            Box::pin(self.drain(rounds.div_ceil(2), writers)).await;
+            return Vec::new();
+        }
+        let mut faults = Vec::new();
         let rounds = match fault {
             Fault::LostMachine => 1,
             _ if fault.is_lasting() => rounds.min(2),
@@ -98,6 +105,13 @@ impl FaultInjector {
             Box::pin(self.round(fault, round, place, rng)).await;
             if fault != Fault::Nothing {
                 let injection = injection(fault, from_ms, &nodes[place]);
+                if injection.excused_until_ms > 0 {
+                    faults.push(heavy_load::Fault {
+                        span: from_ms..injection.excused_until_ms,
+                        nodes: affected_nodes(fault, round, place, &nodes),
+                        may_fail_calls: true,
+                    });
+                }
                 self.ledger.note(&Line::Fault(injection));
             }
             if matches!(fault, Fault::OneWay | Fault::LostMachine) {
@@ -106,6 +120,38 @@ impl FaultInjector {
             if let Some(callers) = &self.callers {
                 callers.wait_recovered().await;
             }
+            if let Some(load) = &self.heavy_load {
+                // Otherwise the next round would find no running long calls.
+                load.wait_warm().await;
+            }
+        }
+        faults
+    }
+
+    /// Restarts the node that runs the long calls. Notes no trouble in the record, since a drain explains no repeated delivery.
+    async fn drain(&self, rounds: usize, writers: &Writers) {
+        let load = self.heavy_load.as_ref().expect("a drain has long calls");
+        for round in 0..rounds {
+            let name = load.wait_warm().await;
+            let node = self
+                .sandbox
+                .named(&name.expect("the slow function is warm"));
+            writers.begin(2 * round, 2 * rounds).await;
+            let from_ms = now_ms();
+            node.term();
+            // The handover outlasts a share of the events, so half of the share waits until the listeners are about to close.
+            until("the node is no longer ready", STOP_TIMEOUT, || async {
+                !node.is_ready().await
+            })
+            .await;
+            writers.begin(2 * round + 1, 2 * rounds).await;
+            let status = node.exited(STOP_TIMEOUT).await;
+            assert!(status.success(), "{} did not drain: {status}", node.name());
+            node.restart();
+            node.wait_ready(READY).await;
+            let injection = injection(Fault::Drain, from_ms, &node);
+            self.ledger.note(&Line::Fault(injection));
+            self.sandbox.wait_settled().await;
         }
     }
 
@@ -128,11 +174,10 @@ impl FaultInjector {
         self.ledger
             .note(&Line::Slots(affected * usize::from(SLOTS)));
         match fault {
-            Fault::Nothing => {}
+            Fault::Nothing | Fault::Drain => {}
             Fault::KillOne => self.kill(std::slice::from_ref(&nodes[place]), rng).await,
             Fault::KillAll => self.kill(&nodes, rng).await,
             Fault::Stop => self.stop(&nodes[place], rng).await,
-            Fault::Drain => drain(&nodes[place]).await,
             Fault::KillStore => self.kill_store(rng).await,
             Fault::Replicas => self.hurt_replicas(round, rng).await,
             Fault::Cut => self.cut(place, is_even, rng).await,
@@ -330,6 +375,17 @@ fn injection(fault: Fault, from_ms: u64, node: &Node) -> Injection {
     }
 }
 
+/// The names of the nodes whose calls a round may fail.
+fn affected_nodes(fault: Fault, round: usize, place: usize, nodes: &[Node]) -> Vec<String> {
+    let count = match fault {
+        Fault::KillAll | Fault::FullDisk => nodes.len(),
+        Fault::Cut if round.is_multiple_of(2) => 2,
+        _ => 1,
+    };
+    let affected = nodes.iter().cycle().skip(place).take(count);
+    affected.map(|node| node.name().to_owned()).collect()
+}
+
 fn place_of(node: usize) -> u8 {
     u8::try_from(node).expect("there are few nodes")
 }
@@ -343,13 +399,4 @@ async fn slow_down(node: &Node) {
         node.cont();
         outage(SLOW_RUN).await;
     }
-}
-
-/// Notes no trouble in the record, since a drain explains no repeated delivery.
-async fn drain(node: &Node) {
-    node.term();
-    let status = node.exited(DRAINED).await;
-    assert!(status.success(), "{} did not drain: {status}", node.name());
-    node.restart();
-    node.wait_ready(READY).await;
 }

@@ -9,6 +9,7 @@ use super::callers::CALLS_PER_SECOND;
 use super::plot::Plot;
 use super::report::{seconds, write_details};
 use super::{Broken, Report, scenario};
+use crate::heavy_load::Scale;
 
 const HEAD: &str = "\
 | scenario | fault | seed | accepted | lost | duplicated | calls | failed calls | time to recover | longest wait | verdict |
@@ -24,6 +25,10 @@ const COLUMNS: &str = "\
 | calls, failed calls | synchronous calls, which clients do not retry. The verdict is `kept` only if a fault explains each failure |
 | time to recover | from the beginning of a fault to the end of the last call that failed or took more than 1 s; the longest of the scenario |
 | longest wait | from the 202 for an event to its first delivery attempt; the longest of the scenario |";
+
+const HEAVY_LOAD_HEAD: &str = "\
+| scenario | long calls | quick calls | failed | waited for a start | calls in bursts | rejected as overload | failed in bursts |
+|---|--:|--:|--:|--:|--:|--:|--:|";
 
 struct Page<'a> {
     report: &'a Report,
@@ -52,6 +57,38 @@ impl Report {
         };
         for (path, text) in [(path, page.to_string()), (plot_path.as_path(), plot)] {
             std::fs::write(path, text).with_context(|| format!("write {}", path.display()))?;
+        }
+        Ok(())
+    }
+}
+
+impl Page<'_> {
+    fn write_heavy_load(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let long_call = Scale::FULL.long_call.as_secs();
+        let start = Scale::FULL.start.as_secs();
+        let burst_len = Scale::FULL.burst_len;
+        writeln!(
+            f,
+            "\n## Long calls, slow starts and bursts\n\n\
+            Each scenario also sends quick calls and calls of {long_call} s to a function that takes {start} s to start, and bursts of \
+            {burst_len} calls to another. The verdict is `kept` only if an unplanned fault explains each failure and each wait.\n\n\
+            {HEAVY_LOAD_HEAD}"
+        )?;
+        for (name, _, outcome) in &self.report.0 {
+            let outcome = outcome.as_ref().ok();
+            if let Some(counts) = outcome.and_then(|outcome| outcome.findings.heavy_load) {
+                writeln!(
+                    f,
+                    "| `{name}` | {} | {} | {} | {} | {} | {} | {} |",
+                    counts.long,
+                    counts.quick,
+                    counts.failed,
+                    counts.waited,
+                    counts.burst,
+                    counts.burst_rejected,
+                    counts.burst_failed,
+                )?;
+            }
         }
         Ok(())
     }
@@ -100,9 +137,11 @@ impl fmt::Display for Page<'_> {
                 outcome.verdict(),
             )?;
         }
+        writeln!(f, "\n{COLUMNS}")?;
+        self.write_heavy_load(f)?;
         writeln!(
             f,
-            "\n{COLUMNS}\n\n## Calls over time\n\n![Successful and failed calls per second in each scenario]({})",
+            "\n## Calls over time\n\n![Successful and failed calls per second in each scenario]({})",
             self.plot_name
         )?;
         if report.all_promises_held() {
@@ -125,7 +164,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::history::{History, Outcome};
+    use crate::heavy_load::Counts;
+    use crate::history::{Findings, History, Outcome};
 
     #[test]
     fn page_has_the_figures_of_the_record_and_its_plot() {
@@ -139,7 +179,14 @@ mod tests {
         let outcome = Outcome {
             name: "etcd-kill-one",
             seed: 7,
-            findings: history.evaluate(),
+            findings: Findings {
+                heavy_load: Some(Counts {
+                    long: 30,
+                    burst: 500,
+                    ..Counts::default()
+                }),
+                ..history.evaluate()
+            },
             took: Duration::ZERO,
             kept: None,
         };
@@ -157,6 +204,7 @@ mod tests {
             "Made by a test.",
             "| 7 | 2 | 1 | 1 | 2 | 1 | 0.5 s | 1.2 s | BROKEN |",
             "| BROKE OFF |",
+            "| `etcd-kill-one` | 30 | 0 | 0 | 0 | 500 | 0 | 0 |",
             "](faults.svg)",
             "etcd-kill-one: lost: 2 for a",
             "etcd-cut broke off: no etcd",

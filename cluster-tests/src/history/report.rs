@@ -144,7 +144,7 @@ pub(super) fn seconds(ms: Option<u64>) -> String {
     }
 }
 
-/// Writes the violations, the causes of duplicates, the counts of jobs, and the path of the logs.
+/// Writes the violations, the causes of duplicates, the counts of jobs and of the heavy load, and the path of the logs.
 pub(super) fn write_details(
     f: &mut fmt::Formatter<'_>,
     name: &str,
@@ -171,6 +171,9 @@ pub(super) fn write_details(
     }
     if findings.order.jobs > 0 {
         writeln!(f, "{name}: {}", findings.order)?;
+    }
+    if let Some(counts) = findings.heavy_load {
+        writeln!(f, "{name}: {counts}")?;
     }
     match &outcome.kept {
         Some(dir) => writeln!(

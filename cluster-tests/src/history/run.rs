@@ -20,6 +20,7 @@ use super::writers::Writers;
 use super::{Broken, Findings, Ledger, Line, Size, lost, senders};
 use crate::chaos::Rng;
 use crate::disk::Disk;
+use crate::heavy_load::HeavyLoad;
 use crate::namespace::Network;
 use crate::node::{Node, NodeOptions};
 use crate::ports::Ports;
@@ -74,11 +75,19 @@ pub async fn run(scenario: &Scenario, size: Size, seed: u64) -> Outcome {
         .scene
         .hurt(scenario.fault, size.rounds, &writers, &mut rng);
     let grouped = Box::pin(senders::send_jobs(&writers, size.grouped_jobs));
-    tokio::join!(writers.write(), grouped, faults);
+    let ((), (), faults) = tokio::join!(writers.write(), grouped, faults);
     if let Some(callers) = run.scene.callers.take() {
         callers.stop().await;
     }
+    let heavy_history = match run.scene.heavy_load.take() {
+        Some(load) => Some(load.stop(faults).await),
+        None => None,
+    };
     let mut findings = run.settle(size.settled).await;
+    if let Some(history) = heavy_history {
+        history.save(run.scene.sandbox.dir());
+        findings.add_heavy_load(history.evaluate());
+    }
     let drifts = run.drifts().await;
     findings.broken.extend(drifts);
     if scenario.fault == Fault::FullDisk {
@@ -190,6 +199,11 @@ impl Run {
         if size.has_calls || scenario.fault.is_lasting() {
             callers = Some(Box::pin(start_callers(&sandbox, scenario.fault, &ledger)).await);
         }
+        let mut heavy_load = None;
+        if callers.is_some() || scenario.fault == Fault::Drain {
+            let load = HeavyLoad::register_and_start(&sandbox, size.heavy_load);
+            heavy_load = Some(Box::pin(load).await);
+        }
         let scene = FaultInjector {
             sandbox,
             backend: scenario.backend,
@@ -197,6 +211,7 @@ impl Run {
             disks,
             ledger,
             callers,
+            heavy_load,
         };
         Self {
             scene,

@@ -37,7 +37,7 @@ pub enum Fault {
     KillAll,
     /// A node is stopped for longer than the timeout of its session and leases, and resumed.
     Stop,
-    /// Each node in turn receives SIGTERM, and is restarted once it has exited.
+    /// The node that runs the long calls receives SIGTERM, and is restarted once it has exited.
     Drain,
     /// The store, which may contain the queue, is killed and restarted.
     KillStore,

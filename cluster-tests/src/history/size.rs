@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::scenario::Scenario;
 use super::subscriber::Behaviour;
+use crate::heavy_load::Scale;
 
 /// The shortest time over which a full run emits its events.
 const PACE_MIN: Duration = Duration::from_secs(20);
@@ -30,6 +31,8 @@ pub struct Size {
     pub grouped_jobs: usize,
     /// Whether clients also call functions. Faults that the cluster must route around always include calls.
     pub has_calls: bool,
+    /// The long calls, the slow start and the bursts of a run with calls or drains.
+    pub heavy_load: Scale,
     /// Whether one event gets a type without subscribers, so that a node accepts and drops it. This tests the checker.
     pub drops_event: bool,
 }
@@ -45,6 +48,7 @@ impl Size {
         has_jobs: false,
         grouped_jobs: 0,
         has_calls: false,
+        heavy_load: Scale::SHORT,
         drops_event: false,
     };
 
@@ -67,6 +71,7 @@ impl Size {
                 has_jobs: true,
                 grouped_jobs,
                 has_calls: true,
+                heavy_load: Scale::FULL,
                 drops_event: false,
             }
         });

@@ -56,6 +56,11 @@ async fn cut_network_links_lose_no_events() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn drain_fails_and_delays_no_call_of_a_slow_function() {
+    check(["etcd-drain"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn long_calls_avoid_unreachable_and_lost_nodes() {
     check([
         "etcd-one-way",

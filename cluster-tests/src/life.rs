@@ -33,6 +33,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::clock::Clock;
+use crate::heavy_load::{HeavyLoad, Scale};
 use crate::issuer::Issuer;
 use crate::machines::{Machine, Site, WAIT_MAX, wait_healthy};
 use crate::node::Node;
@@ -96,13 +97,16 @@ pub async fn run(plan: Plan, instances: Instances, programs: &Path) -> Outcome {
     let life = Arc::new(Box::pin(Life::start(instances, programs)).await);
     let tasks = TaskTracker::new();
     let stop = CancellationToken::new();
-    let begun = Instant::now();
     let ended = CancellationToken::new();
     let record = tasks.spawn({
         let life = Arc::clone(&life);
         let ended = ended.clone();
         async move { life.application.write_record(ended).await }
     });
+    let machines = life.machines.clone();
+    let nodes = move || machines.iter().map(Machine::node).collect();
+    let heavy_load = Box::pin(HeavyLoad::start(Scale::FULL, ":live", nodes)).await;
+    let begun = Instant::now();
     let clients = tasks.spawn(Box::pin(Arc::clone(&life).run_clients(stop.clone())));
     let steps = plan.steps().iter().map(|&step| {
         let life = Arc::clone(&life);
@@ -115,6 +119,9 @@ pub async fn run(plan: Plan, instances: Instances, programs: &Path) -> Outcome {
     let mut outcomes = join_all(steps).await;
     stop.cancel();
     outcomes.push(clients.await.map_err(|error| format!("clients: {error}")));
+    let faults = life.history.lock().faults.clone();
+    let heavy_history = heavy_load.stop(faults).await;
+    heavy_history.save(life.site.dir());
     let finish = tasks.spawn(Box::pin(Arc::clone(&life).finish()));
     outcomes.push(
         finish
@@ -132,6 +139,11 @@ pub async fn run(plan: Plan, instances: Instances, programs: &Path) -> Outcome {
     let record = life.application.read_record();
     let mut broken = history.evaluate(&record);
     let mut summary = history.summary(&record);
+    let heavy_findings = heavy_history.evaluate();
+    let _ = write!(summary, "; {}", heavy_findings.counts);
+    for (violation, what) in heavy_findings.broken {
+        broken.push((Check::HeavyLoad(violation), what));
+    }
     let runtimes: &[&str] = match instances {
         Instances::Processes => &["process"],
         Instances::Containers => &RUNTIMES,

@@ -3,6 +3,8 @@
 //! `GET` responds with `RELEASE` and `PASSWORD`. The program fails to start if either is `broken`. `POST` runs a job or
 //! a schedule slot. With the argument `consume`, the program runs as a worker without a port.
 //!
+//! As in the example `sleep`, `SLEEP_START_MS` delays the start, and the payload `{"ms":250}` delays the response.
+//!
 //! If `LIFE_RECORD` is set, the program reports these lines to that address:
 //!
 //! - `TIME start RUNTIME` when an instance starts.
@@ -40,6 +42,8 @@ fn main() -> io::Result<()> {
             thread::park();
         }
     }
+    let start_ms = variable("SLEEP_START_MS").parse().unwrap_or(0);
+    thread::sleep(Duration::from_millis(start_ms));
     let port: u16 = variable("PORT").parse().map_err(io::Error::other)?;
     let listener = TcpListener::bind(("0.0.0.0", port))?;
     thread::scope(|scope| {
@@ -94,6 +98,8 @@ fn work(body: &Value) -> io::Result<bool> {
     } else if let Some(slot) = body["time"].as_str() {
         record_first_call()?;
         record("slot", slot)?;
+    } else if let Some(ms) = body["ms"].as_u64() {
+        thread::sleep(Duration::from_millis(ms));
     }
     Ok(true)
 }

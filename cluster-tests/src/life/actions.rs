@@ -14,6 +14,7 @@ use super::checks::{Check, Disturbance, Window};
 use super::clients::{LONG_WAIT_SECONDS, job, workflow};
 use super::plan::{Action, Step};
 use super::{Life, SETTLED, now_ms};
+use crate::heavy_load::{Fault, STOP_TIMEOUT};
 use crate::machines::{Machine, Outcome, WAIT_MAX, wait_healthy};
 use crate::wait::{eventually, outage};
 
@@ -21,6 +22,8 @@ use crate::wait::{eventually, outage};
 const HARMLESS_PAUSE: Duration = Duration::from_secs(4);
 /// How long a change may take to show, including a fault of the machine that is asked.
 const EFFECTIVE: Duration = Duration::from_secs(40);
+/// How long after a repair the nodes may still take each other for unreachable.
+const RECONNECTED_MS: u64 = 8_000;
 const CLOCK_ERROR_SECONDS: i64 = 5 * 3600;
 const BACKLOG_LEN: usize = 40;
 const CANCELLED_DELAY_SECONDS: u32 = 20;
@@ -227,11 +230,12 @@ impl Life {
         let _one = self.locks.operator.lock().await;
         let machine = &self.machines[step.machine];
         let other = &self.machines[(step.machine + 1) % 3];
+        let wait = format!("{}s", STOP_TIMEOUT.as_secs());
         let words: &[&str] = match step.action {
             Action::Replace => return self.replace(step.machine, other).await,
             Action::Restore => return self.restore(step.machine).await,
             Action::VolumeBackup | Action::VolumeMove => return self.operate_volumes(step).await,
-            Action::Drain => &["drain", machine.name(), "--wait", "30s"],
+            Action::Drain => &["drain", machine.name(), "--wait", &wait],
             Action::Rotate => &["rotate-secret"],
             Action::RotateKeys => &["rotate-keys", "--yes"],
             _ => &["backup", "now"],
@@ -304,6 +308,7 @@ impl Life {
         join_all(others.map(|other| join(other, machine))).await;
         wait_healthy(&self.machines.each_ref()).await;
         self.note_window(Disturbance::Restore, begun_ms);
+        self.note_fault(&self.machines, begun_ms, true);
     }
 
     async fn inject(&self, step: Step) {
@@ -346,6 +351,8 @@ impl Life {
             },
             begun_ms,
         );
+        // Peers may start an instance of their own even during a short pause, which explains waits but no failures.
+        self.note_fault(std::slice::from_ref(machine), begun_ms, !is_harmless);
         // Two pauses in a row would be a long one.
         outage(Duration::from_secs(2)).await;
     }
@@ -395,6 +402,16 @@ impl Life {
             .lock()
             .windows
             .push(Window { disturbance, span });
+    }
+
+    /// Records a fault of these machines for the checks of the heavy load.
+    fn note_fault(&self, machines: &[Machine], begun_ms: u64, may_fail_calls: bool) {
+        let names = machines.iter().map(|machine| machine.name().to_owned());
+        self.history.lock().faults.push(Fault {
+            span: begun_ms..now_ms() + RECONNECTED_MS,
+            nodes: names.collect(),
+            may_fail_calls,
+        });
     }
 
     pub(super) fn note_failure(&self, begun_ms: u64, outcome: &Outcome) {

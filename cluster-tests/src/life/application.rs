@@ -1,4 +1,5 @@
-//! The files of the application: a web server, a function for jobs, a schedule and notifications, a workflow, and the worker `consumer`.
+//! The files of the application: a web server, a function for jobs, a schedule and notifications, a workflow, the worker `consumer`,
+//! and the functions of the heavy load.
 
 use std::fs;
 use std::io::Write;
@@ -15,6 +16,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::containers::{IMAGE, RUNTIMES};
+use crate::heavy_load::{BURST, BURST_IDLE_SECONDS, CONCURRENCY, MODEL, Scale};
 use crate::issuer::AUDIENCE;
 use crate::process::with_environment;
 
@@ -161,6 +163,7 @@ impl Application {
         };
         let web = shop("web");
         let worker = shop("worker");
+        let start_ms = Scale::FULL.start.as_millis();
         let manifest = format!(
             r#"app = "shop"
 
@@ -188,6 +191,19 @@ durable = true
 {on_failure}
 limits.concurrency = 8
 env = {{ RELEASE = "{release}", OWNER = "{dir}/checkout/" }}
+
+[functions.{MODEL}]
+{serve}
+limits.concurrency = {CONCURRENCY}
+scaling.min = 1
+secrets = [{{ name = "password", env = "PASSWORD" }}]
+env = {{ RELEASE = "{release}", SLEEP_START_MS = "{start_ms}", OWNER = "{dir}/{MODEL}/" }}
+
+[functions.{BURST}]
+{serve}
+limits.concurrency = {CONCURRENCY}
+scaling = {{ min = 1, max = 1, idleSeconds = {BURST_IDLE_SECONDS} }}
+env = {{ RELEASE = "{release}", OWNER = "{dir}/{BURST}/" }}
 
 {report}
 "#

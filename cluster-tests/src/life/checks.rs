@@ -9,6 +9,7 @@ use std::ops::Range;
 use protocol::Feature;
 use protocol::time::unix_ms;
 
+use crate::heavy_load;
 use crate::order::{Counts, Groups, Job, Violation};
 
 /// How long a fault may be felt after its repair: a takeover, an election, and a cold start.
@@ -22,6 +23,7 @@ const CLOCK_SKEW_MS_MAX: u64 = 2_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Check {
     VisitSucceeds,
+    HeavyLoad(heavy_load::Violation),
     BrokenSecretIsHarmless,
     WorkIsAccepted,
     WorkEnds,
@@ -49,7 +51,7 @@ pub(super) enum Check {
     DatabaseKeepsRunning,
 }
 
-pub(super) const PROMISES: [(Check, &str); 26] = [
+pub(super) const PROMISES: [(Check, &str); 29] = [
     (
         Check::TokenIsRequired,
         "the site serves nobody without a token, and a CI job stays in its space",
@@ -57,6 +59,18 @@ pub(super) const PROMISES: [(Check, &str); 26] = [
     (
         Check::VisitSucceeds,
         "visits fail only during a fault, and not in a pause of up to 4 s",
+    ),
+    (
+        Check::HeavyLoad(heavy_load::Violation::CallFailed),
+        "a call of a slow function fails only if a fault hits one of its nodes",
+    ),
+    (
+        Check::HeavyLoad(heavy_load::Violation::CallWaited),
+        "a call waits for a slow start only after a fault",
+    ),
+    (
+        Check::HeavyLoad(heavy_load::Violation::BurstFailed),
+        "a burst is served or rejected as overload, unless a fault hits one of its nodes",
     ),
     (
         Check::BrokenSecretIsHarmless,
@@ -150,6 +164,8 @@ pub(super) const KNOWN_FAILURES: [Check; 0] = [];
 #[derive(Debug, Default)]
 pub(super) struct History {
     pub(super) windows: Vec<Window>,
+    /// The windows that can explain a failure or a wait of the heavy load, with their nodes.
+    pub(super) faults: Vec<heavy_load::Fault>,
     pub(super) failed_commands: Vec<(Range<u64>, String)>,
     /// What the actions have found themselves.
     pub(super) broken: Vec<(Check, String)>,

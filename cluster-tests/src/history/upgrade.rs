@@ -1,5 +1,8 @@
 //! Upgrades three nodes one by one, while clients call functions and emit events through haproxy. Jobs, workflows and
 //! groups wait meanwhile, and a volume holds data.
+//!
+//! The heavy load bypasses haproxy, so that each of its failures can be attributed to nodes. Those of the old version are
+//! excused, because they may cut long calls and drop bursts. A last restart therefore tests the drain of the new version.
 
 mod groups;
 mod volume;
@@ -21,6 +24,7 @@ use super::run::subscribe;
 use super::subscriber::{Behaviour, Subscriber};
 use super::writers::emit;
 use super::{Broken, EmitResult, Findings, Ledger, Line, now_ms};
+use crate::heavy_load::{self, Fault, HeavyLoad, STOP_TIMEOUT, Scale};
 use crate::load::{self, Call, Load, Targets};
 use crate::node::{self, Node, NodeOptions};
 use crate::proxy::LoadBalancer;
@@ -46,7 +50,7 @@ const EVENT_INTERVAL: Duration = Duration::from_millis(50);
 /// How long the cluster serves with each number of upgraded nodes.
 const STAGE: Duration = Duration::from_secs(10);
 
-/// How long a node may take to drain or to get ready, the last events to be delivered, and due executions to end.
+/// How long a node may take to get ready, the last events to be delivered, and due executions to end.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Failures of each kind that are reported in detail.
@@ -59,6 +63,7 @@ pub struct Outcome {
     /// The results of the events and grouped jobs that did not get 202.
     failed_emits: Vec<String>,
     findings: Findings,
+    heavy_load: heavy_load::Findings,
     ends: ExecutionResults,
     /// Whether the volume kept its data, or `None` if the old version has no volumes.
     volume: Option<anyhow::Result<()>>,
@@ -69,8 +74,10 @@ pub struct Outcome {
 impl Outcome {
     /// Whether every request succeeded, every event was delivered, groups kept their order, every execution ended
     /// correctly, and the volume kept its data. Delivery is at least once, so duplicates of events are allowed.
+    /// Only nodes of the old version may fail or delay calls of the heavy load.
     pub fn is_ok(&self) -> bool {
         self.calls.iter().all(Call::is_ok)
+            && self.heavy_load.broken.is_empty()
             && self.failed_emits.is_empty()
             && self.findings.count(Broken::Lost) == 0
             && self.findings.count(Broken::OutOfOrder) == 0
@@ -103,6 +110,13 @@ impl fmt::Display for Outcome {
             None => writeln!(f, "no volume was tested: the old version has none")?,
             Some(Ok(())) => writeln!(f, "the volume kept its data")?,
             Some(Err(error)) => writeln!(f, "broken volume: {error:#}")?,
+        }
+        writeln!(f, "{}", self.heavy_load.counts)?;
+        for (violation, what) in &self.heavy_load.excused {
+            writeln!(f, "excused for the old version: {violation}: {what}")?;
+        }
+        for (violation, what) in &self.heavy_load.broken {
+            writeln!(f, "{violation}: {what}")?;
         }
         for call in failed_calls.iter().take(DETAILS_MAX) {
             writeln!(f, "failed call: {:?}", call.outcome)?;
@@ -157,6 +171,7 @@ pub async fn run(old: &Path, workflow: &Path, progress: fn(&str)) -> anyhow::Res
     } else {
         None
     };
+    let heavy_load = Box::pin(HeavyLoad::register_and_start(&sandbox, Scale::FULL)).await;
     let groups = Box::pin(Groups::start(&sandbox, &ledger)).await?;
     let waiting = Box::pin(Waiting::start(&sandbox, workflow)).await?;
 
@@ -168,23 +183,17 @@ pub async fn run(old: &Path, workflow: &Path, progress: fn(&str)) -> anyhow::Res
     let stop = CancellationToken::new();
     let writers = (0..WRITERS).map(|writer| emit_events(entry, writer, &ledger, &stop));
     let upgrade = Box::pin(async {
-        outage(STAGE).await;
-        let mut upgraded_ms = 0;
-        for node in sandbox.nodes() {
-            restart(&node).await;
-            upgraded_ms = now_ms();
-            progress(&format!("{} runs {}", node.name(), new.display()));
-            outage(STAGE).await;
-            sandbox.wait_settled().await;
-        }
+        let upgraded = upgrade_nodes(&sandbox, &heavy_load, &new, progress).await;
         stop.cancel();
-        upgraded_ms
+        upgraded
     });
     let senders = join_all(groups.iter().map(|groups| groups.send(entry, &stop)));
-    let (mut failed_emits, failed_sends, upgraded_ms) =
+    let (mut failed_emits, failed_sends, (upgraded_ms, old_nodes)) =
         tokio::join!(join_all(writers), senders, upgrade);
     failed_emits.extend(failed_sends);
     let calls = join_all(loads.map(Load::stop)).await;
+    let heavy_history = heavy_load.stop(old_nodes).await;
+    heavy_history.save(sandbox.dir());
     if let Some(groups) = &groups {
         groups.resume(entry).await?;
     }
@@ -199,6 +208,7 @@ pub async fn run(old: &Path, workflow: &Path, progress: fn(&str)) -> anyhow::Res
         calls: calls.into_iter().flatten().collect(),
         failed_emits: failed_emits.into_iter().flatten().collect(),
         findings,
+        heavy_load: heavy_history.evaluate(),
         ends,
         volume,
         kept: None,
@@ -237,13 +247,47 @@ async fn start_cluster(binary: &Path, has_volumes: bool) -> Sandbox {
     sandbox
 }
 
-/// Drains a node, starts it on the same data directory, and waits until it is ready.
-async fn restart(node: &Node) {
+/// Upgrades each node, and then restarts the one that runs the long calls. Returns when the last node was upgraded, and the
+/// lifetime of each old node as a fault.
+async fn upgrade_nodes(
+    sandbox: &Sandbox,
+    heavy_load: &HeavyLoad,
+    new: &Path,
+    progress: fn(&str),
+) -> (u64, Vec<Fault>) {
+    outage(STAGE).await;
+    let mut upgraded_ms = 0;
+    let mut old_nodes = Vec::new();
+    for node in sandbox.nodes() {
+        let exited_ms = restart(&node).await;
+        old_nodes.push(Fault {
+            span: 0..exited_ms,
+            nodes: vec![node.name().to_owned()],
+            may_fail_calls: true,
+        });
+        upgraded_ms = now_ms();
+        progress(&format!("{} runs {}", node.name(), new.display()));
+        outage(STAGE).await;
+        sandbox.wait_settled().await;
+        heavy_load.wait_warm().await;
+    }
+    let name = heavy_load.wait_warm().await;
+    let node = sandbox.named(&name.expect("the slow function is warm"));
+    restart(&node).await;
+    progress(&format!("{} has restarted once more", node.name()));
+    sandbox.wait_settled().await;
+    (upgraded_ms, old_nodes)
+}
+
+/// Drains a node, starts it on the same data directory, and waits until it is ready. Returns when the old process exited.
+async fn restart(node: &Node) -> u64 {
     node.term();
-    let status = node.exited(WAIT_MAX).await;
+    let status = node.exited(STOP_TIMEOUT).await;
+    let exited_ms = now_ms();
     assert!(status.success(), "{} ended with {status}", node.name());
     node.restart();
     node.wait_ready(WAIT_MAX).await;
+    exited_ms
 }
 
 /// Emits events at a fixed rate until `stop`, and repeats none. Returns the results other than 202.
@@ -320,6 +364,17 @@ mod tests {
         };
         assert!(!broken.is_ok());
         assert!(broken.to_string().contains("volume: the file is missing"));
+    }
+
+    #[test]
+    fn heavy_load_fails_upgrade_unless_an_old_node_explains_it() {
+        let found = (heavy_load::Violation::CallFailed, "502".to_owned());
+        let mut outcome = Outcome::default();
+        outcome.heavy_load.excused.push(found.clone());
+        assert!(outcome.is_ok());
+        assert!(outcome.to_string().contains("excused for the old version"));
+        outcome.heavy_load.broken.push(found);
+        assert!(!outcome.is_ok());
     }
 
     #[test]

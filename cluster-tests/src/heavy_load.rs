@@ -98,7 +98,7 @@ impl Scale {
     /// The scale of the test suite. A long call still outlasts the time after which a node gives up on a silent peer.
     /// Bursts are small, because on a busy machine their handshakes would delay the probes between the nodes.
     pub const SHORT: Self = Self {
-        long_call: Duration::from_secs(10),
+        long_call: Duration::from_secs(14),
         start: Duration::from_secs(3),
         burst_len: 30,
     };

@@ -40,8 +40,10 @@ struct Shared {
 struct Script {
     is_available: bool,
     is_silent: bool,
+    reports_listening: bool,
     start_delay: Duration,
     run_delay: Duration,
+    stop_delay: Option<Duration>,
     start_failures: VecDeque<Error>,
     run_failures: VecDeque<Error>,
     statuses: VecDeque<u16>,
@@ -115,8 +117,10 @@ impl FakeProvider {
         let script = Script {
             is_available: true,
             is_silent: false,
+            reports_listening: false,
             start_delay: Duration::ZERO,
             run_delay: Duration::ZERO,
+            stop_delay: None,
             start_failures: VecDeque::new(),
             run_failures: VecDeque::new(),
             statuses: VecDeque::new(),
@@ -152,9 +156,19 @@ impl FakeProvider {
         self.script().is_silent = true;
     }
 
+    /// Makes running instances report that they listen, so that a failed health check of a new one is repeated.
+    pub fn report_listening(&self) {
+        self.script().reports_listening = true;
+    }
+
     /// Makes every later invocation take `delay`.
     pub fn delay_runs(&self, delay: Duration) {
         self.script().run_delay = delay;
+    }
+
+    /// Makes every later stop take `delay`.
+    pub fn delay_stops(&self, delay: Duration) {
+        self.script().stop_delay = Some(delay);
     }
 
     /// Makes the next start fail, after its delay; several calls fail several starts.
@@ -454,6 +468,10 @@ impl Launch for FakeProvider {
     async fn stop(&self, id: &InstanceId) -> Result<(), Error> {
         self.script().counts.stops += 1;
         self.check_available()?;
+        let delay = self.script().stop_delay;
+        if let Some(delay) = delay {
+            tokio::time::sleep(delay).await;
+        }
         if let Some(error) = self.script().stop_failures.pop_front() {
             return Err(error);
         }
@@ -603,6 +621,10 @@ impl Invoke for FakeInstance {
                 Err(_) => Err(timeout_error(timeout)),
             },
         }
+    }
+
+    fn is_listening(&self) -> bool {
+        self.provider.script().reports_listening && !self.death.is_cancelled()
     }
 }
 

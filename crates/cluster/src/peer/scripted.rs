@@ -128,7 +128,17 @@ struct Script {
     calls: Vec<Call>,
     probes: HashMap<NodeId, u64>,
     copies: Option<u32>,
+    queries: QueryScript,
     dropped: u64,
+}
+
+/// What the peers do with queries.
+#[derive(Debug, Clone, Default)]
+enum QueryScript {
+    #[default]
+    Reject,
+    Answer(Bytes),
+    Hang,
 }
 
 impl ScriptedPeer {
@@ -148,6 +158,16 @@ impl ScriptedPeer {
     /// Sets the replica count that each peer reports for any worker.
     pub fn set_copies(&self, copies: Option<u32>) {
         self.0.lock().copies = copies;
+    }
+
+    /// Makes each peer respond to every query with `answer`.
+    pub fn answer_queries(&self, answer: impl Into<Bytes>) {
+        self.0.lock().queries = QueryScript::Answer(answer.into());
+    }
+
+    /// Makes queries and requests for scaling reports hang until their deadline. Probes still pass.
+    pub fn hang_queries(&self) {
+        self.0.lock().queries = QueryScript::Hang;
     }
 
     /// The invocations so far, in order.
@@ -196,6 +216,13 @@ fn refused(peer: &Peer, is_answer: bool) -> Error {
         peer: peer.name.clone(),
         why: "scripted".into(),
         is_answer,
+    }
+}
+
+async fn hang(peer: &Peer, deadline: Deadline) -> Error {
+    sleep_until(Instant::from_std(deadline.instant())).await;
+    Error::Deadline {
+        peer: peer.name.clone(),
     }
 }
 
@@ -284,8 +311,12 @@ impl PeerClient for ScriptedPeer {
         peer: &Peer,
         _: &Space,
         _: &FunctionId,
-        _: Deadline,
+        deadline: Deadline,
     ) -> Result<NodeScaling, Error> {
+        let hangs = matches!(self.0.lock().queries, QueryScript::Hang);
+        if hangs {
+            return Err(hang(peer, deadline).await);
+        }
         if !self.is_known(&peer.id) {
             return Err(refused(peer, false));
         }
@@ -296,8 +327,13 @@ impl PeerClient for ScriptedPeer {
         })
     }
 
-    async fn query(&self, peer: &Peer, _: Bytes, _: Deadline) -> Result<Bytes, Error> {
-        Err(refused(peer, self.is_known(&peer.id)))
+    async fn query(&self, peer: &Peer, _: Bytes, deadline: Deadline) -> Result<Bytes, Error> {
+        let queries = self.0.lock().queries.clone();
+        match queries {
+            QueryScript::Reject => Err(refused(peer, self.is_known(&peer.id))),
+            QueryScript::Answer(answer) => Ok(answer),
+            QueryScript::Hang => Err(hang(peer, deadline).await),
+        }
     }
 
     async fn logs(

@@ -57,6 +57,8 @@ pub mod images;
 mod in_flight;
 mod instances;
 pub mod invoker;
+#[cfg(test)]
+mod limit_tests;
 mod log_sweep;
 mod outlier;
 pub mod output;

@@ -118,6 +118,9 @@ impl PeerHandler for Scenario {
             self.started.fetch_add(1, Ordering::SeqCst);
             std::future::pending::<()>().await;
         }
+        if query == "flood" {
+            return Some(vec![7; frame::QUERY_ANSWER_BYTES_MAX + 1].into());
+        }
         (query == "known").then(|| "answer".into())
     }
 

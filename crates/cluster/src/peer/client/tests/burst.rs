@@ -66,6 +66,48 @@ async fn idle_connections_leave_half_of_the_limit_to_other_callers() {
 }
 
 #[tokio::test]
+async fn idle_connections_to_all_peers_share_a_budget() {
+    raise_open_file_limit();
+    // The budget is twice this limit, so four peers use it up.
+    let pair = Pair::with(&ClusterSettings {
+        idle_connections_max: 128,
+        ..settings()
+    });
+    let real = pair.client.pool.connections_to(&pair.peer).unwrap();
+    let mut peers = Vec::new();
+    for _ in 0..5 {
+        let (other, listener) = silent_peer(&pair);
+        let connections = pair.client.pool.connections_to(&other).unwrap();
+        for _ in 0..128 {
+            connections.put(real.acquire().await.unwrap().0);
+        }
+        peers.push((connections, listener));
+    }
+    let kept: Vec<_> = peers
+        .iter()
+        .map(|(connections, _)| std::iter::from_fn(|| connections.take()).count())
+        .collect();
+    assert_eq!(kept, [128, 128, 128, 128, 64]);
+}
+
+#[tokio::test]
+async fn connection_beyond_the_reserve_waits_until_another_closes() {
+    raise_open_file_limit();
+    let pair = Pair::with(&ClusterSettings {
+        peer_connections_max: 1,
+        ..settings()
+    });
+    let mut silent = Vec::new();
+    for _ in 0..=1024 {
+        silent.push(TcpStream::connect(pair.peer.address).await.unwrap());
+    }
+    let short = Duration::from_millis(200);
+    pair.client.probe(&pair.peer, short).await.unwrap_err();
+    silent.truncate(1000);
+    pair.client.probe(&pair.peer, BOUND).await.unwrap();
+}
+
+#[tokio::test]
 async fn full_peer_rejects_calls_as_overload_and_answers_probes_and_queries() {
     let pair = Pair::with(&ClusterSettings {
         peer_connections_max: 1,

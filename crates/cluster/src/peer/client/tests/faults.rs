@@ -382,6 +382,19 @@ async fn query_over_the_limit_is_refused() {
 }
 
 #[tokio::test]
+async fn query_with_too_large_an_answer_fails_and_the_next_succeeds() {
+    let pair = Pair::new();
+    let deadline = Deadline::at(distant().into_std());
+    let query = |text: &'static str| pair.client.query(&pair.peer, text.into(), deadline);
+    let outcome = query("flood").await.map(|answer| answer.len());
+    assert!(
+        matches!(outcome, Err(Error::Protocol { .. })),
+        "{outcome:?}"
+    );
+    assert_eq!(query("known").await.unwrap(), "answer");
+}
+
+#[tokio::test]
 async fn output_that_never_begins_times_out() {
     let pair = Pair::new();
     let proxy = start_proxy(pair.peer.address).await;

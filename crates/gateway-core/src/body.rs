@@ -176,4 +176,28 @@ mod tests {
             assert_eq!(outcome.is_ok(), is_read, "{piece_bytes} B each {pause_s} s");
         }
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn endless_body_is_rejected_after_a_bounded_discard() {
+        static PIECE: [u8; 1 << 20] = [0; 1 << 20];
+        let limits = EdgeLimits::new(LimitsSettings::default());
+        // The seventh piece exceeds `limits.body_max`. Then a fast sender reaches 64 MiB first, and a slow one 2 s.
+        for (pause_ms, discarded) in [(1, 65), (300, 6)] {
+            let mut sent = 0;
+            let pieces = stream::repeat(()).then(|()| async move {
+                time::sleep(Duration::from_millis(pause_ms)).await;
+                std::io::Result::Ok(Frame::data(Bytes::from_static(&PIECE)))
+            });
+            let pieces = pieces.inspect(|_| sent += 1);
+            let outcome = read(
+                &HeaderMap::new(),
+                &mut StreamBody::new(Box::pin(pieces)),
+                &limits,
+            )
+            .await;
+            let too_large = Error::body_too_large(limits.body_max.as_u64());
+            assert_eq!(outcome.unwrap_err().code(), too_large.code());
+            assert_eq!(sent, 7 + discarded, "1 MiB each {pause_ms} ms");
+        }
+    }
 }

@@ -198,3 +198,23 @@ pub(crate) fn full_tag(text: &str) -> Result<String, Error> {
         Ok(reference.whole())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn image_with_more_than_128_layers_is_rejected() {
+        let parse_with = |count: usize| {
+            let diff_ids = vec![format!("sha256:{}", "0".repeat(64)); count];
+            let file =
+                json!({"os": "linux", "architecture": "amd64", "rootfs": {"diff_ids": diff_ids}});
+            Configuration::parse_any_platform(file.to_string().as_bytes(), count).map(drop)
+        };
+        parse_with(128).unwrap();
+        let error = parse_with(129).unwrap_err().to_string();
+        assert!(error.contains("129 layers, expected 1 to 128"), "{error}");
+    }
+}

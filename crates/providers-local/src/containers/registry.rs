@@ -80,3 +80,29 @@ pub(crate) fn count_pull(is_ok: bool) {
     let outcome = if is_ok { "ok" } else { "failed" };
     metrics::counter!("hearth_image_pulls_total", "outcome" => outcome).increment(1);
 }
+
+#[cfg(test)]
+mod tests {
+    use std::future::Ready;
+    use std::net::{Ipv4Addr, TcpListener};
+
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn tag_at_a_silent_registry_is_unavailable_after_ten_seconds() {
+        // Another test may have installed it already.
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let silent = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let image = format!("{}/app:1", silent.local_addr().unwrap());
+        let options = registry_options(&DockerSettings::default(), &ContainersSettings::default());
+        let began = Instant::now();
+        let resolved = Box::pin(resolve_public(&options, &image, None::<Ready<_>>)).await;
+        assert!(
+            matches!(resolved, Err(Error::ImageUnavailable { .. })),
+            "{resolved:?}"
+        );
+        assert_eq!(began.elapsed().as_secs(), 10);
+    }
+}

@@ -253,3 +253,53 @@ async fn request_that_stalls_is_closed() {
     assert_eq!(stalled.0.read(&mut [0]).await.unwrap_or(0), 0);
     assert!(began.elapsed() >= LambdaSettings::default().request_timeout);
 }
+
+#[tokio::test]
+async fn request_is_rejected_if_the_address_of_its_instance_stays_unknown() {
+    let (server, _end) = server(&function(1, 1_000)).await;
+    let began = Instant::now();
+    let mut runtime = Runtime::connect(server.address()).await;
+    runtime.request_next().await;
+    tokio::time::pause();
+    runtime.0.readable().await.unwrap();
+    tokio::time::resume();
+    assert!(began.elapsed() >= Duration::from_secs(5));
+    runtime.read_answer().await.is_error(403, "Forbidden");
+}
+
+/// Registers an extension for these events, on a new connection.
+async fn register(server: &Server, name: &str, events: &[&str]) -> ApiAnswer {
+    let body = json!({ "events": events }).to_string();
+    let length = body.len();
+    let request = format!(
+        "POST /2020-01-01/extension/register HTTP/1.1\r\nhost: x\r\nlambda-extension-name: {name}\r\ncontent-length: {length}\r\n\r\n{body}"
+    );
+    let mut extension = Runtime::connect(server.address()).await;
+    extension.0.write_all(request.as_bytes()).await.unwrap();
+    extension.read_answer().await
+}
+
+#[tokio::test]
+async fn eleventh_extension_is_rejected() {
+    let (server, _end) = server(&function(1, 1_000)).await;
+    server.set_instance_address(LOCAL);
+    for number in 0..10 {
+        let answer = register(&server, &format!("agent-{number}"), &[]).await;
+        assert_eq!(answer.status, 200, "{answer:?}");
+    }
+    let answer = register(&server, "agent-10", &[]).await;
+    answer.is_error(403, "Extension.TooManyExtensions");
+}
+
+#[cfg(feature = "docker")]
+#[tokio::test]
+async fn extension_that_never_finishes_delays_the_stop_by_two_seconds() {
+    let (server, end) = server(&function(1, 1_000)).await;
+    server.set_instance_address(LOCAL);
+    let _process = server.expect_extension("agent").unwrap();
+    assert_eq!(register(&server, "agent", &["SHUTDOWN"]).await.status, 200);
+    tokio::time::pause();
+    let began = Instant::now();
+    end.stop_notice.give().await;
+    assert_eq!(began.elapsed().as_secs(), 2);
+}

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -19,6 +20,7 @@ use tokio::sync::Barrier;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::events::{http as on, subscribe};
@@ -151,6 +153,46 @@ async fn requests_of_one_connection_run_at_once() {
     });
     let statuses = futures_util::future::join_all(calls).await;
     assert_eq!(statuses, [StatusCode::OK; 8]);
+}
+
+#[tokio::test]
+async fn requests_beyond_the_stream_limit_wait_and_succeed() {
+    let secure = Secure::start();
+    let (mut client, _task) = secure.client(secure.sandbox.addresses.functions).await;
+    // After one response, the client knows the server's settings.
+    send(&mut client, invoke()).await;
+    let release = CancellationToken::new();
+    let released = release.clone();
+    secure.sandbox.node.on_invoke(move |_| {
+        let released = released.clone();
+        async move {
+            released.cancelled().await;
+            Ok(replied(None, "done"))
+        }
+    });
+    let calls = (0..150).map(|_| {
+        let mut client = client.clone();
+        async move { send(&mut client, invoke()).await.status() }
+    });
+    let releasing = async {
+        let running = || secure.sandbox.node.calls() - 1;
+        eventually("all streams are in use", || running() >= 128).await;
+        assert_eq!(running(), 128);
+        release.cancel();
+    };
+    let (statuses, ()) = tokio::join!(futures_util::future::join_all(calls), releasing);
+    assert_eq!(statuses, [StatusCode::OK; 150]);
+}
+
+#[tokio::test]
+async fn unfinished_tls_handshake_does_not_hold_up_a_shutdown() {
+    let mut secure = Secure::start();
+    let address = secure.sandbox.addresses.functions;
+    let _silent = TcpStream::connect(address).await.unwrap();
+    // The server accepts in order, so after this it has accepted the silent connection.
+    drop(secure.connect(address, &[b"http/1.1"]).await);
+    // This is less than `limits.head_timeout`, which would also close the connection.
+    assert!(secure.sandbox.finish(Duration::from_secs(8)).await);
 }
 
 #[tokio::test]

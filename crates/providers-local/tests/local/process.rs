@@ -272,6 +272,22 @@ async fn start_is_repeated_if_the_port_was_taken_for_a_moment() {
 }
 
 #[tokio::test]
+async fn start_fails_after_three_ports_that_were_taken() {
+    let dir = tempfile::tempdir().unwrap();
+    let attempts = dir.path().join("attempts");
+    let script = r#"echo >> "$0"; echo 'Address already in use' >&2; exit 1"#;
+    let command = json!(["sh", "-c", script, attempts]);
+    let function =
+        function(json!({"functionId": "f", "type": "process", "provider": {"command": command}}));
+    let process_provider = provider(&outputs());
+    let failed = process_provider.start(spec(&function)).await.unwrap_err();
+    assert_eq!(failed.code(), ErrorCode::StartFailed);
+    assert!(failed.to_string().contains("already in use"), "{failed}");
+    let log = std::fs::read_to_string(attempts).unwrap();
+    assert_eq!(log.lines().count(), 3);
+}
+
+#[tokio::test]
 async fn failed_start_blames_the_node_only_for_its_own_fault() {
     let callers = Callers::new(LOCAL, mpsc::channel(1).0);
     let too_long = "a".repeat(4 << 20);

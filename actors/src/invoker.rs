@@ -388,7 +388,8 @@ impl Invoker {
         attempt.routed();
         match choice {
             Choice::Local | Choice::Wait | Choice::Cold => {
-                attempt.may_return = self.may_return(registered, attempt);
+                // A peer's instance may appear later, for example if this node has just restarted.
+                attempt.may_return = !attempt.has_returned;
                 Box::pin(self.wait_and_run(&pool, registered, invocation, attempt)).await
             }
             Choice::Peer(id) => {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use catalog::registry::RegisteredFunction;
 use protocol::{Component, ErrorCode, InstanceKey, NodeId};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use super::{Attempt, AttemptOutcome, Invoker, refusal};
 use crate::instances::pool::PoolStatus;
@@ -39,13 +39,18 @@ impl Invoker {
             return Some(attempt.checkout(pool, until).await);
         }
         let free_elsewhere = async {
-            let begun = Instant::now();
+            let begins_by = Instant::now() + START_BEGINS_WITHIN;
             let mut changes = self.parts.routes.changes();
-            while changes.changed().await.is_ok() {
+            loop {
+                tokio::select! {
+                    Ok(()) = changes.changed() => {}
+                    () = sleep_until(begins_by), if Instant::now() < begins_by => {}
+                    else => pending().await,
+                }
                 let status = pool.status();
                 let has_free_slot = |counts: Counts| counts.free > 0;
                 // Stay until the start has begun. It continues, and serves later calls.
-                let may_leave = status.starting > 0 || begun.elapsed() >= START_BEGINS_WITHIN;
+                let may_leave = status.starting > 0 || Instant::now() >= begins_by;
                 if may_leave
                     && !has_instance(&status)
                     && self.any_peer(pool.key(), &attempt.refused_by, has_free_slot)
@@ -53,7 +58,6 @@ impl Invoker {
                     return;
                 }
             }
-            pending::<()>().await;
         };
         tokio::select! {
             biased;

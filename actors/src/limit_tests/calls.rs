@@ -114,10 +114,8 @@ async fn call_moves_to_a_free_peer_if_its_start_does_not_begin_within_a_second()
 
     let begun = Instant::now();
     let gossip = async {
-        for free_slots in 1..=3 {
-            sleep(Duration::from_millis(400)).await;
-            node.set_members([full_peer(free_slots)]).await;
-        }
+        sleep(Duration::from_millis(400)).await;
+        node.set_members([full_peer(1)]).await;
     };
     let (outcome, ()) = tokio::join!(
         async {

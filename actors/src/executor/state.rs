@@ -302,6 +302,8 @@ impl State {
         // 4. Drain the surplus. Instances that move to peers go first, so that they do not count among those to keep.
         entry.rebalance(adopting, now, placement);
         entry.drain_idle(role, adopting, now, placement);
+        let evictions = self.capacity.evictions_for_children(self.inventory(), key);
+        actions.extend(self.evict(evictions, Some(key), now));
 
         // 5. Stop drained instances before scaling, so that a start waits for their memory instead of evicting others.
         actions.extend(self.stop_drained(key, now));
@@ -418,7 +420,7 @@ impl State {
             is_coming: self.inventory().coming(key) > 0
                 || budget.has_claim(key)
                 || budget.has_room(key, request.function.limits().memory_mb),
-            is_freeing: self.stops.frees_capacity_soon(now),
+            is_freeing: self.stops.len() > 0,
         };
         let standby = self.pools[key].standby_mut();
         let state = standby.map_or(StandbyState::Complete, |standby| {

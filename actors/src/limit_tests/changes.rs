@@ -114,7 +114,8 @@ async fn change_waits_for_the_memory_of_a_stopping_instance() {
     let node = TestNode::start().await;
     let fields = json!({"limits": {"memoryMb": 4000}});
     let old = warm(&node, "echo", fields.clone()).await;
-    warm(&node, "slow", fields.clone()).await;
+    let slow = json!({"limits": {"memoryMb": 4000}, "stopTimeoutSeconds": 15});
+    warm(&node, "slow", slow).await;
     node.provider.delay_stops(seconds(4));
     let begun = Instant::now();
     delete(&node, "slow").await;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use protocol::{InstanceId, InstanceKey};
 use tokio::time::Instant;
 
-use super::children::Children;
+use super::children::{self, Children};
 use super::demand::MemoryUse;
 use super::share::{Eviction, FairShare, Resources};
 use super::{InstancePlacement, Inventory, neighbours};
@@ -99,6 +99,29 @@ impl Capacity {
             needed_mb > budget.memory_max_mb()
         };
         budget.set_headroom(key, if is_exempt { 0 } else { missing_mb });
+    }
+
+    /// Takes one instance from a pool that filled the memory before its first nested call, or before its children stopped.
+    pub(super) fn evictions_for_children(
+        &self,
+        inventory: Inventory<'_>,
+        key: InstanceKey,
+    ) -> Vec<Eviction> {
+        let budget = &self.budget;
+        let missing_mb = Children::of(inventory, budget.nested_calls(), key).missing_mb;
+        if missing_mb == 0 || inventory.stops.len() > 0 {
+            return Vec::new();
+        }
+        let entry = &inventory.pools[key];
+        let idle = self.candidates(inventory, key);
+        let idle_mb: u64 = idle.iter().map(|idle| idle.instance.memory_mb).sum();
+        let can_spare = entry.pool().is_some_and(|pool| {
+            let status = pool.status();
+            status.open == status.up && status.open > entry.function().scaling().min.max(1)
+        });
+        let is_lacking = budget.used().memory_mb + missing_mb > budget.memory_max_mb() + idle_mb;
+        let eviction = Eviction::DrainNextIdle(key, 1, children::YIELDED);
+        Vec::from_iter((can_spare && is_lacking).then_some(eviction))
     }
 
     /// Chooses what to evict so that a pool can thaw a reclaimed instance or, if it has none, start a new one.

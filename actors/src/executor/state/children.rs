@@ -7,6 +7,8 @@ use protocol::{InstanceKey, Workload};
 use super::Inventory;
 use crate::instances::nested_calls::NestedCalls;
 
+pub(super) const YIELDED: &str = "the functions that it calls need its memory";
+
 /// What the nested calls of one function need on this node.
 #[derive(Debug, Default)]
 pub(super) struct Children {

@@ -10,10 +10,10 @@ use super::share::{Eviction, Resources};
 use super::{InstancePlacement, Inventory, PoolEntry};
 use crate::instances::PoolKind;
 
-pub(super) const YIELDED: &str = "the node is short of capacity, and calls wait for a function of the space that has no instance";
+pub(super) const YIELDED: &str = "the node is short of capacity, and another function or version in the space needs its first instance";
 
-/// Chooses the evictions that free what the `starving` pool is `lacking` beyond the `idle` instances. Returns `None` if it has an
-/// instance somewhere, or its neighbours cannot spare enough.
+/// Chooses the evictions that free what the `starving` pool is `lacking` beyond the `idle` instances, for its waiting calls or a
+/// planned change. Returns `None` if it has an instance somewhere, or its neighbours cannot spare enough.
 pub(super) fn evictions(
     inventory: Inventory<'_>,
     placement: &dyn InstancePlacement,
@@ -21,7 +21,9 @@ pub(super) fn evictions(
     mut lacking: Resources,
     idle: &HashSet<&InstanceId>,
 ) -> Option<Vec<Eviction>> {
-    if !starving.has_waiters() || inventory.in_cluster(starving.registered().key, placement) > 0 {
+    let is_for_calls = starving.has_waiters();
+    let is_needed = is_for_calls || starving.standby().is_some();
+    if !is_needed || inventory.in_cluster(starving.registered().key, placement) > 0 {
         return None;
     }
     let space = &starving.function().space;
@@ -43,9 +45,14 @@ pub(super) fn evictions(
         }
     }
     for (key, entry) in neighbours {
-        let keeps_one =
-            inventory.registry.is_protected(entry.function()) || placement.instances(key) == 0;
-        evictions.extend(take_from(entry, keeps_one, idle, &mut lacking));
+        let function = entry.function();
+        let kept = if is_for_calls {
+            u32::from(inventory.registry.is_protected(function) || placement.instances(key) == 0)
+        } else {
+            // The change may still fail, so it takes only what a backlog has added.
+            function.scaling().min.max(1)
+        };
+        evictions.extend(take_from(entry, kept, idle, &mut lacking));
     }
     (lacking == Resources::default()).then_some(evictions)
 }
@@ -53,7 +60,7 @@ pub(super) fn evictions(
 /// Takes instances from one pool until nothing is `lacking`.
 fn take_from(
     entry: &PoolEntry,
-    keeps_one: bool,
+    kept: u32,
     idle: &HashSet<&InstanceId>,
     lacking: &mut Resources,
 ) -> Vec<Eviction> {
@@ -65,7 +72,7 @@ fn take_from(
         PoolKind::Pool(pool) => pool,
         PoolKind::Runs(runs) => {
             // Runs finish by themselves, and the claim then keeps their memory.
-            for _ in u32::from(keeps_one)..runs.running() {
+            for _ in kept..runs.running() {
                 take(size);
             }
             return Vec::new();
@@ -83,7 +90,7 @@ fn take_from(
     instances.sort_by_key(|instance| Reverse(instance.busy));
     let mut evictions = Vec::new();
     let mut yielding = 0;
-    for instance in instances.into_iter().skip(keeps_one.into()).rev() {
+    for instance in instances.into_iter().skip(kept as usize).rev() {
         if !take(Resources::of_instance(instance.memory_mb)) {
             break;
         }

@@ -255,7 +255,10 @@ async fn job_that_crashes_alone_fails_and_its_next_attempt_runs_alone() {
     node.provider.delay_runs(Duration::from_secs(5));
     let crashes = async {
         crash_under(&node, key, 2).await;
-        until("the instance is gone", || status(&node, key).busy == 0).await;
+        until("the job is repeated", || {
+            node.provider.counts().invocations == 3
+        })
+        .await;
         crash_under(&node, key, 1).await;
     };
 
@@ -315,10 +318,13 @@ async fn explicit_start_timeout_covers_a_health_check_that_responds_with_500() {
         let node = TestNode::start().await;
         node.register("echo", json!({"health": "/ready", "limits": limits}))
             .await;
+        node.provider.report_listening();
+
         for _ in 0..20 {
             node.provider.respond_next_with(500);
         }
 
-        assert_eq!(call(&node, "echo").await.is_ok(), starts, "{limits}");
+        let outcome = call(&node, "echo").await;
+        assert_eq!(outcome.is_ok(), starts, "{limits}: {outcome:?}");
     }
 }

@@ -249,7 +249,8 @@ fn judge(
                 observation.waited
             ),
             (Some(error), GracePeriod) if error == traffic::CLOSED && ended >= WEBSOCKET_GRACE => {}
-            (Some(error), RejectsJobs) if error.starts_with("503") && is_after_event => {}
+            (Some(error), RejectsJobs) if error.contains("store_unavailable") && is_after_event => {
+            }
             // The memory queue of this test loses its jobs with its node, which a client cannot notice.
             (Some(_), LosesRunning) if began < DETECTION_TIME && workload == Workload::Crashes => {}
             (Some(_), LosesRunning)

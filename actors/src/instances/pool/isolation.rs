@@ -23,8 +23,8 @@ pub(super) struct Isolation {
     pub(super) waiters: VecDeque<Waiter>,
     /// When the last isolated job finished.
     pub(super) finished_at: Option<Instant>,
-    /// The instances that recently failed while they ran several calls.
-    shared_crashes: VecDeque<InstanceId>,
+    /// The instances that recently failed while they ran several calls, and when.
+    shared_crashes: VecDeque<(InstanceId, Instant)>,
 }
 
 /// Which calls an instance accepts.
@@ -41,9 +41,10 @@ pub(super) enum Tenancy {
 impl Isolation {
     /// Records that an instance failed while it ran `busy` calls.
     pub(super) fn note_crash(&mut self, id: &InstanceId, busy: u32) {
-        if busy > 1 && !self.shared_crashes.contains(id) {
+        if busy > 1 {
+            self.shared_crashes.retain(|(other, _)| other != id);
             self.shared_crashes.truncate(CRASHES_MAX - 1);
-            self.shared_crashes.push_front(id.clone());
+            self.shared_crashes.push_front((id.clone(), Instant::now()));
         }
     }
 }
@@ -96,7 +97,9 @@ impl Checkout {
         let mut slots = self.pool.slots.lock();
         let busy = slots.find(&self.id).map_or(0, |instance| instance.busy);
         slots.isolation.note_crash(&self.id, busy);
-        slots.isolation.shared_crashes.contains(&self.id)
+        // A server can outlive the crash of its worker process. That crash says nothing about later calls.
+        (slots.isolation.shared_crashes.iter())
+            .any(|(id, at)| *id == self.id && self.sent_at.is_some_and(|sent_at| sent_at < *at))
     }
 }
 

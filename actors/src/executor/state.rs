@@ -967,6 +967,11 @@ impl State {
     ) -> Vec<Action> {
         let mut actions = Vec::new();
         for eviction in evictions {
+            if let Eviction::Drain(key, _, neighbours::YIELDED)
+            | Eviction::DrainNextIdle(key, _, neighbours::YIELDED) = eviction
+            {
+                self.capacity.note_yield(key, now);
+            }
             match eviction {
                 Eviction::Reclaim(kind, transition) => {
                     let task = FreezerTask::Reclaim(transition);
@@ -998,7 +1003,9 @@ impl State {
                     if let Some(pool) = self.pools.pool(key) {
                         // Each sweep repeats the request for as long as the capacity is needed.
                         let until = now + self.dependencies.settings.sweep_interval * 2;
-                        pool.drain_next_idle(count, reason, until);
+                        if pool.drain_next_idle(count, reason, until) {
+                            self.log_eviction(key, None, for_key, reason);
+                        }
                     }
                 }
                 Eviction::ShortenStop(id) => self.stops.shorten(&id, now),
@@ -1012,7 +1019,7 @@ impl State {
         actions
     }
 
-    /// Logs the eviction of an instance of the pool `key`. One that is still starting has no ID.
+    /// Logs the eviction of an instance of the pool `key`. One that is still starting, or not chosen yet, has no ID.
     fn log_eviction(
         &self,
         key: InstanceKey,

@@ -3,8 +3,9 @@
 //! Memory is first reclaimed from frozen instances. Then the least valuable idle instances stop, then those of spaces
 //! that exceed their fair share, and finally those of neighbours that have several. Protected instances never do.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use protocol::{InstanceId, InstanceKey};
 use tokio::time::Instant;
@@ -20,6 +21,9 @@ use crate::instances::{Budget, Kind};
 /// A function that uses at least `1 / OWN_SHARE` of the node's memory or instance limit evicts nothing.
 const OWN_SHARE: u64 = 2;
 
+/// How long a pool that gave up an instance evicts nothing. Otherwise its backlog would take the memory back after one call.
+const YIELD_TIME: Duration = Duration::from_secs(60);
+
 const EVICTED: &str =
     "the node is short of capacity, and this idle instance was the least valuable";
 
@@ -30,6 +34,9 @@ pub(super) struct Capacity {
     blocked: BTreeSet<InstanceKey>,
     /// Pools that lacked capacity since the last sweep began. Only their claims on the budget outlast that sweep.
     starved: HashSet<InstanceKey>,
+
+    /// When pools were last asked to give up an instance for a neighbour.
+    yielded_at: HashMap<InstanceKey, Instant>,
     memory_use: MemoryUse,
 }
 
@@ -49,6 +56,7 @@ impl Capacity {
             budget,
             blocked: BTreeSet::new(),
             starved: HashSet::new(),
+            yielded_at: HashMap::new(),
             memory_use: MemoryUse::new(),
         }
     }
@@ -64,6 +72,10 @@ impl Capacity {
         self.starved.insert(key);
     }
 
+    pub(super) fn note_yield(&mut self, key: InstanceKey, now: Instant) {
+        self.yielded_at.insert(key, now);
+    }
+
     pub(super) fn take_blocked(&mut self) -> BTreeSet<InstanceKey> {
         std::mem::take(&mut self.blocked)
     }
@@ -75,6 +87,7 @@ impl Capacity {
     pub(super) fn begin_sweep(&mut self, now: Instant, memory_share: f64) {
         self.memory_use.begin_sweep(now, memory_share);
         self.starved.clear();
+        self.yielded_at.retain(|_, at| now < *at + YIELD_TIME);
     }
 
     /// Releases the claims of pools that did not ask for capacity during the sweep.
@@ -132,7 +145,8 @@ impl Capacity {
         now: Instant,
         placement: &dyn InstancePlacement,
     ) -> Vec<Eviction> {
-        if inventory.stops.frees_capacity_soon(now) {
+        let has_yielded = self.yielded_at.contains_key(&for_key) && inventory.present(for_key) > 0;
+        if has_yielded || inventory.stops.frees_capacity_soon(now) {
             return Vec::new();
         }
         let Some(shortage) = self.shortage(inventory, for_key) else {

@@ -56,13 +56,15 @@ impl Pool {
         !was_draining
     }
 
-    /// Drains the next `count` instances that finish their calls, unless `until` passes first.
-    pub(crate) fn drain_next_idle(&self, count: u32, reason: &'static str, until: Instant) {
-        self.slots.lock().drain_request = Some(DrainRequest {
+    /// Drains the next `count` instances that finish their calls, unless `until` passes first. Returns whether the request is new.
+    pub(crate) fn drain_next_idle(&self, count: u32, reason: &'static str, until: Instant) -> bool {
+        let request = DrainRequest {
             count,
             reason,
             until,
-        });
+        };
+        let earlier = self.slots.lock().drain_request.replace(request);
+        earlier.is_none_or(|earlier| earlier.count == 0 || earlier.until <= Instant::now())
     }
 
     /// Drains all instances.

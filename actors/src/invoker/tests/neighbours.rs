@@ -124,6 +124,25 @@ async fn function_without_an_instance_gets_memory_from_a_backlog_in_its_space() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn backlog_takes_its_memory_back_only_after_a_minute() {
+    let node = TestNode::start().await;
+    let record = json!({"limits": {"memoryMb": 4000}, "scaling": {"idleSeconds": 600}});
+    let busy = node.register("busy", record.clone()).await;
+    let other = node.register("other", record).await;
+    node.provider.delay_runs(Duration::from_secs(2));
+
+    during_backlog(&node, "busy", 6, async {
+        until("the memory is full", || status(&node, busy).open == 2).await;
+        call(&node, "other").await.unwrap();
+
+        sleep(Duration::from_secs(50)).await;
+        assert_eq!(status(&node, other).open, 1);
+        until("the backlog grows again", || status(&node, busy).open == 2).await;
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn busy_function_keeps_its_only_instance() {
     let node = TestNode::start().await;
     let busy = node
@@ -276,6 +295,29 @@ async fn job_that_crashes_alone_fails_and_its_next_attempt_runs_alone() {
     let (bad, good) = tokio::join!(job(&node, "bad", &Repeatable), beside);
     assert!(bad.is_ok() && good.is_ok());
     assert_eq!(node.provider.up().len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn crash_of_a_worker_process_does_not_excuse_later_crashes_of_its_server() {
+    let node = TestNode::start().await;
+    let record = json!({"limits": {"concurrency": 4}, "scaling": {"max": 1}});
+    node.register("jobs", record).await;
+    node.provider.report_listening();
+    node.provider.delay_runs(Duration::from_secs(2));
+    let crash_next_run = || {
+        let why = "the connection was closed".into();
+        node.provider
+            .fail_next_run(ProviderError::Interrupted { why });
+    };
+    crash_next_run();
+    let outcomes = join_all(["a", "b"].map(|payload| job(&node, payload, &Repeatable))).await;
+    assert!(outcomes.iter().all(Result::is_ok), "{outcomes:?}");
+
+    crash_next_run();
+    let alone = job(&node, "c", &Repeatable).await;
+
+    assert_eq!(failure(alone).code, ErrorCode::Interrupted);
+    assert_eq!(node.provider.counts().invocations, 4);
 }
 
 /// Keeps the first instance busy for ten seconds, and returns how many of the other calls fail meanwhile. Each is answered with 500.

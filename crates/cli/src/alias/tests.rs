@@ -15,7 +15,7 @@ fn an_alias_is_set() {
         "created hello:prod in space default: routes to version 3, 10 % to 4, x-canary: 1 to 4\n",
     );
     let request = server.last_request();
-    let line = "PUT /v1/spaces/default/functions/hello/aliases/prod";
+    let line = "PUT /v1/spaces/default/functions/hello/aliases/prod?graceful=true";
     assert_eq!(request.line, line);
     let body: Value = serde_json::from_str(&request.body).unwrap();
     let sent = json!({
@@ -43,8 +43,16 @@ fn one_command_rolls_back() {
         &server.run("rollback hello prod"),
         "rolled back hello:prod in space default: routes to version 2\n",
     );
-    let line = "POST /v1/spaces/default/functions/hello/aliases/prod/rollback";
+    let line = "POST /v1/spaces/default/functions/hello/aliases/prod/rollback?graceful=true";
     assert_eq!(server.request().line, line);
+}
+
+#[test]
+fn immediate_switch_does_not_wait_for_instances() {
+    let server = Server::new(&[("200 OK", &[], ALIAS)]);
+    server.run("alias set hello prod --version 3 --immediate");
+    let line = "PUT /v1/spaces/default/functions/hello/aliases/prod";
+    assert_eq!(server.last_request().line, line);
 }
 
 #[test]

@@ -79,6 +79,7 @@ pub(super) async fn read(
         (status = 404, description = "There is no such function", body = Errors),
         (status = 409, description = "The function has the maximum number of aliases, or a concurrent request changed the alias", body = Errors),
         (status = 412, description = "`if-match` does not match the current revision", body = Errors),
+        (status = 502, description = "With `graceful`: the new version failed to start, so nothing was changed", body = Errors),
     ),
 )]
 pub(super) async fn set(
@@ -172,6 +173,7 @@ pub(super) async fn delete(
         (status = 404, description = "There is no such alias", body = Errors),
         (status = 409, description = "The alias has no previous version, that version was deleted, or a concurrent request changed the alias", body = Errors),
         (status = 412, description = "`if-match` does not match the current revision", body = Errors),
+        (status = 502, description = "With `graceful`: the new version failed to start, so nothing was changed", body = Errors),
     ),
 )]
 pub(super) async fn roll_back(

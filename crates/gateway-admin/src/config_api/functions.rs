@@ -109,6 +109,7 @@ pub(super) async fn read(
         (status = 404, description = "There is no such function", body = Errors),
         (status = 409, description = "A concurrent request changed the function", body = Errors),
         (status = 412, description = "`if-match` does not match the current revision", body = Errors),
+        (status = 502, description = "With `graceful`: the new version failed to start, so nothing was changed", body = Errors),
     ),
 )]
 pub(super) async fn replace(

@@ -29,7 +29,8 @@ const POST: &str = "POST /v1/spaces/default/functions";
 const INVOKE: &str = "POST /invoke";
 const GET_CANDIDATE: &str = "GET /v1/spaces/default/functions/greet.candidate";
 const DELETE: &str = "DELETE /v1/spaces/default/functions/greet.candidate";
-const PUT: &str = "PUT /v1/spaces/default/functions/greet";
+const PUT: &str = "PUT /v1/spaces/default/functions/greet?graceful=true";
+const PUT_AT_ONCE: &str = "PUT /v1/spaces/default/functions/greet";
 
 #[test]
 fn existing_function_is_replaced_after_the_new_version_answered() {
@@ -207,7 +208,7 @@ fn unchanged_function_keeps_its_instances() {
     assert_eq!(outcome.code, 0, "{}", outcome.err);
     assert_eq!(
         lines(&server.requests()),
-        [GET, super::CAPABILITIES, PUT, INVOKE]
+        [GET, super::CAPABILITIES, PUT_AT_ONCE, INVOKE]
     );
 }
 

@@ -120,7 +120,7 @@ fn execution_of_a_candidate_is_stopped_before_its_deletion() {
     let expected = [
         stop.as_str(),
         "DELETE /v1/spaces/default/functions/greet.candidate",
-        "PUT /v1/spaces/default/functions/greet",
+        "PUT /v1/spaces/default/functions/greet?graceful=true",
     ];
     assert_eq!(lines(&server.requests()[5..8]), expected);
 }

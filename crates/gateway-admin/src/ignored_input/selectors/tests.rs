@@ -12,6 +12,7 @@ fn every_query_parameter_has_a_decision() {
         "name",
         "id",
         "force",
+        "graceful",
         "from",
         "dryRun",
         "unbuilt",

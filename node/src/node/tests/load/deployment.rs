@@ -136,8 +136,8 @@ impl Deployment {
         for workload in &self.workloads {
             let fills_memory = matches!(workload, Workload::Backlog | Workload::FanOut);
             if self.event == Event::SecretChange && fills_memory {
-                // A full node has no room for replacements, so its instances serve until their start timeout.
-                tokio::time::sleep(std::time::Duration::from_secs(40)).await;
+                // A full node has no room for replacements, so its instances serve for their start timeout of a minute.
+                tokio::time::sleep(std::time::Duration::from_secs(75)).await;
             }
             let running = get(client, workload.function(), "/work/1").await?;
             ensure!(

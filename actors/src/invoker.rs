@@ -389,7 +389,7 @@ impl Invoker {
         match choice {
             Choice::Local | Choice::Wait | Choice::Cold => {
                 // A peer's instance may appear later, for example if this node has just restarted.
-                attempt.may_return = !attempt.has_returned;
+                attempt.may_return = attempt.returns.has_more();
                 Box::pin(self.wait_and_run(&pool, registered, invocation, attempt)).await
             }
             Choice::Peer(id) => {

@@ -7,6 +7,7 @@ use protocol::{Effect, Failure, Function, NodeId, Phases};
 use providers::Error as ProviderError;
 use tokio::time::Instant;
 
+use super::wait::Returns;
 use super::{AttemptOutcome, Detach, Job, micros};
 use crate::instances::{Checkout, Pool, WaitError};
 
@@ -34,8 +35,7 @@ pub(super) struct Attempt {
     pub(super) is_refused_here: bool,
     /// Whether the call abandons its wait for a node's first instance once another node has a free slot.
     pub(super) may_return: bool,
-    /// Whether the call has abandoned such a wait. It is then routed only to nodes with instances.
-    pub(super) has_returned: bool,
+    pub(super) returns: Returns,
     /// Whether a node failed to pull the image. The call is then routed only to nodes that have it.
     pub(super) needs_image: bool,
     /// Whether the request is streamed, which older peers do not support.
@@ -73,7 +73,7 @@ impl Attempt {
             declined_by: Vec::new(),
             is_refused_here: false,
             may_return: false,
-            has_returned: false,
+            returns: Returns::default(),
             needs_image: false,
             has_request_stream: false,
             peer_refusals: 0,

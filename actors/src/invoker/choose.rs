@@ -177,8 +177,8 @@ impl Invoker {
 /// Excludes nodes on which a start would not help: those that earlier attempts rule out, and leaving nodes that are replaced.
 fn narrow(local: &mut Local, peers: &mut [Remote], attempt: &Attempt) {
     let runs_here = local.site.instances > 0 && local.may_wait && !attempt.is_refused_here;
-    let needs_instance =
-        attempt.has_returned && (runs_here || peers.iter().any(|peer| peer.site.instances > 0));
+    let needs_instance = attempt.returns.has_returned()
+        && (runs_here || peers.iter().any(|peer| peer.site.instances > 0));
     let serves = |site: &Site| !site.is_leaving && site.instances > 0;
     let is_replaced = serves(&local.site) || peers.iter().any(|peer| serves(&peer.site));
     let peers = peers.iter_mut().map(|peer| &mut peer.site);

@@ -243,7 +243,8 @@ impl Invoker {
             ReplyOutcome::Failed(failure)
                 if failure.code == ErrorCode::FunctionBusy
                     && attempt.may_return
-                    && instances == 0 =>
+                    && instances == 0
+                    && attempt.returns.accepts(&failure) =>
             {
                 attempt.on_returned()
             }
@@ -283,6 +284,9 @@ impl Attempt {
     fn fail_or_retry(&mut self, id: &NodeId, failure: Failure, may_retry: bool) -> AttemptOutcome {
         if !may_retry {
             return AttemptOutcome::Failed(failure);
+        }
+        if failure.code == ErrorCode::FunctionBusy {
+            self.returns.full_peers.push(id.clone());
         }
         self.refused_by.push(id.clone());
         self.retry(failure)

@@ -389,6 +389,7 @@ impl Attempt {
                 "the function was replaced or deleted while the invocation waited",
             )),
             WaitError::Full => {
+                self.returns.is_full_here = true;
                 self.is_refused_here = true;
                 self.local_failures += 1;
                 let message = format!(

@@ -137,7 +137,7 @@ impl Invoker {
             };
         }
         // The call must keep waiting on that peer, since no other node can serve it.
-        attempt.has_returned = true;
+        attempt.returns.forbid();
         let failure = match self
             .forward(&volume.node_id, true, target, invocation, attempt)
             .await

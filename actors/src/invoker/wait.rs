@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use catalog::registry::RegisteredFunction;
-use protocol::{Component, ErrorCode, InstanceKey, NodeId};
+use protocol::{Component, ErrorCode, Failure, InstanceKey, NodeId};
 use tokio::time::{Instant, sleep_until};
 
 use super::{Attempt, AttemptOutcome, Invoker, refusal};
@@ -17,14 +17,50 @@ use crate::router::slots::Counts;
 /// A start that has not begun by then probably lacks memory.
 const START_BEGINS_WITHIN: Duration = Duration::from_secs(1);
 
+/// A burst needs several rounds, because all waiting calls leave together and overflow the queue of the node with instances.
+const RETURNS_MAX: u8 = 8;
+
+const RETURNED: &str =
+    "the node's first instance is still starting, and another node has a free slot";
+
+/// How often a call has abandoned a wait, and the nodes that may accept it after the next time.
+#[derive(Debug, Default)]
+pub(super) struct Returns {
+    count: u8,
+    /// The peers that rejected the call only because their queue was full.
+    pub(super) full_peers: Vec<NodeId>,
+    pub(super) is_full_here: bool,
+}
+
+impl Returns {
+    /// Such a call is routed to nodes with instances, as long as one accepts it.
+    pub(super) fn has_returned(&self) -> bool {
+        self.count > 0
+    }
+
+    pub(super) fn has_more(&self) -> bool {
+        self.count < RETURNS_MAX
+    }
+
+    pub(super) fn forbid(&mut self) {
+        self.count = RETURNS_MAX;
+    }
+
+    /// Whether to treat the `function_busy` of a peer without instances as a return. Its queue may be full instead, and
+    /// repeating that would add to the overload.
+    pub(super) fn accepts(&self, failure: &Failure) -> bool {
+        !self.has_returned() || failure.message == RETURNED
+    }
+}
+
 impl Invoker {
     /// Whether the invocation could go to a node with instances instead of waiting for a start.
     pub(super) fn may_return(&self, registered: &RegisteredFunction, attempt: &Attempt) -> bool {
         let pools = self.parts.pools.load();
         let runs_here = (pools.get(registered.key)).is_some_and(|pool| pool.instances() > 0);
         let has_instances = |counts: Counts| counts.instances > 0;
-        !attempt.has_returned
-            && (runs_here || self.any_peer(registered.key, &attempt.refused_by, has_instances))
+        attempt.returns.has_more()
+            && (runs_here || self.any_peer(registered.key, attempt, has_instances))
     }
 
     /// Waits for a slot of the pool; `None` if the invocation should go to another node instead.
@@ -53,7 +89,7 @@ impl Invoker {
                 let may_leave = status.starting > 0 || Instant::now() >= begins_by;
                 if may_leave
                     && !has_instance(&status)
-                    && self.any_peer(pool.key(), &attempt.refused_by, has_free_slot)
+                    && self.any_peer(pool.key(), attempt, has_free_slot)
                 {
                     return;
                 }
@@ -66,24 +102,33 @@ impl Invoker {
         }
     }
 
-    fn any_peer(&self, key: InstanceKey, except: &[NodeId], test: impl Fn(Counts) -> bool) -> bool {
+    fn any_peer(&self, key: InstanceKey, attempt: &Attempt, test: impl Fn(Counts) -> bool) -> bool {
         let routes = self.parts.routes.load();
         routes.peers.values().any(|route| {
             let slots = route.slots(key);
             slots.is_some_and(|slots| test(slots.counts()) && slots.stats().symptom().is_none())
                 && route.is_usable()
-                && !except.contains(&route.peer.id)
+                && (!attempt.refused_by.contains(&route.peer.id)
+                    || attempt.returns.full_peers.contains(&route.peer.id))
         })
     }
 }
 
 impl Attempt {
-    /// Reroutes a call that abandoned its wait. This happens at most once, so it does not count as a retry.
+    /// Reroutes a call that abandoned its wait, also to nodes that were full before. This does not count as a retry.
     pub(super) fn on_returned(&mut self) -> AttemptOutcome {
-        (self.has_returned, self.is_forwarded) = (true, false);
-        let message =
-            "the node's first instance is still starting, and another node has a free slot";
-        let failure = refusal(ErrorCode::FunctionBusy, Component::Function, message);
+        self.returns.count += 1;
+        let full_peers = std::mem::take(&mut self.returns.full_peers);
+        self.refused_by.retain(|id| !full_peers.contains(id));
+        self.without_slot.clear();
+        self.peer_refusals = 0;
+        if std::mem::take(&mut self.returns.is_full_here) {
+            self.is_refused_here = false;
+            self.local_failures = self.local_failures.saturating_sub(1);
+        }
+        self.is_forwarded = false;
+        let failure = refusal(ErrorCode::FunctionBusy, Component::Function, RETURNED);
+
         AttemptOutcome::Retry(failure.retry_after_ms(100))
     }
 }

@@ -129,6 +129,41 @@ async fn call_moves_to_a_free_peer_if_its_start_does_not_begin_within_a_second()
 }
 
 #[tokio::test(start_paused = true)]
+async fn call_leaves_a_slow_start_up_to_eight_times_for_a_peer_that_was_full() {
+    for (rejections, is_forwarded) in [(6, true), (100, false)] {
+        let node = TestNode::start().await;
+        node.provider.delay_starts(seconds(20));
+        let key = node.register("echo", json!({})).await;
+        let busy = protocol::Failure::new(
+            protocol::ErrorCode::FunctionBusy,
+            protocol::Component::Function,
+            Effect::Refused,
+            "the queue is full",
+        );
+        let steps = (0..rejections).map(|_| Step::fail(busy.clone()));
+        node.peers
+            .script(&node_id("n2"), steps.chain([Step::reply("peer")]));
+        node.set_members([member("n2", &[(key, 1, 1)])]).await;
+
+        let gossip = async {
+            for free_slots in 2.. {
+                sleep(Duration::from_millis(400)).await;
+                node.set_members([member("n2", &[(key, free_slots, 1)])])
+                    .await;
+            }
+        };
+        let completed = tokio::select! {
+            outcome = call(&node, "echo") => outcome.unwrap(),
+            () = gossip => unreachable!(),
+        };
+
+        assert_eq!(completed.is_forwarded, is_forwarded, "{rejections}");
+        // Each round tries the peer's free slot, and then its queue.
+        assert!(node.peers.calls().len() <= 18, "{rejections}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn parent_is_remembered_with_32_children_for_eight_days() {
     let space = Space::default_space();
     let parent: FunctionId = "parent".parse().unwrap();

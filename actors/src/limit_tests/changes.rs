@@ -63,6 +63,25 @@ async fn change_of_twenty_functions_starts_all_their_replacements() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn change_does_not_take_effect_while_calls_wait_for_the_old_version_to_start() {
+    let node = TestNode::start().await;
+    node.provider.delay_starts(seconds(20));
+    let old = node.register("echo", json!({})).await;
+    let begun = Instant::now();
+    let change = async {
+        sleep(seconds(15)).await;
+        let all = vec![replacement("echo", old, json!({}))];
+        start(&node, all).await.unwrap();
+        begun.elapsed()
+    };
+
+    let (outcome, ready_after) = tokio::join!(call(&node, "echo"), change);
+
+    outcome.unwrap();
+    assert!(ready_after >= seconds(35), "{ready_after:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn change_proceeds_without_a_peer_that_does_not_respond() {
     let node = TestNode::start().await;
     let old = warm(&node, "echo", json!({})).await;

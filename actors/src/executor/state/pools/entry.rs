@@ -180,7 +180,7 @@ impl PoolEntry {
         self.standby().map_or(0, Standby::count)
     }
 
-    /// Counts the open instances that recent calls or `scaling.min` have needed.
+    /// Counts the open instances that recent calls or `scaling.min` have needed, or else the start that calls wait for.
     pub(crate) fn instances_in_use(&self) -> u32 {
         let Some(pool) = self.pool() else {
             return 0;
@@ -189,7 +189,8 @@ impl PoolEntry {
         let needed = (self.demand.recent_peak())
             .max(status.working)
             .max(self.function().scaling().min);
-        status.open.min(needed.max(1))
+        let is_awaited = status.starting > 0 && self.has_waiters();
+        status.open.min(needed.max(1)).max(is_awaited.into())
     }
 
     pub(crate) fn has_waiters(&self) -> bool {

@@ -150,6 +150,11 @@ impl Cluster {
         machine.runtime.power_off().await;
     }
 
+    /// Sets `node.drain_timeout`, from the next start of the node.
+    pub(super) fn set_drain_timeout(&mut self, node: usize, timeout: Option<Duration>) {
+        self.machines[node].settings.node.drain_timeout = timeout;
+    }
+
     pub(super) fn set_store_down(&self, is_down: bool) {
         for machine in &self.machines {
             machine.store.is_down.store(is_down, Ordering::SeqCst);

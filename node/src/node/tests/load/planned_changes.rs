@@ -190,3 +190,33 @@ async fn node_exits_within_sixteen_minutes_although_a_call_runs_longer() {
     assert!((15 * 60..16 * 60).contains(&took.as_secs()), "{took:?}");
     assert_eq!(response.unwrap().status(), 502);
 }
+
+#[tokio::test(start_paused = true)]
+async fn explicit_drain_timeout_and_a_node_without_peers_keep_their_limits() {
+    for (has_peer, drain_timeout, limit) in [(true, Some(18), 18), (false, None, 30)] {
+        let mut cluster = Cluster::new(NODE_MEMORY_MB, false);
+        cluster.set_drain_timeout(0, drain_timeout.map(Duration::from_secs));
+        cluster.start_node(0).await;
+        let client = cluster.client(0);
+        Deployment::create(&client, Event::Update, &[Workload::LongCall])
+            .await
+            .unwrap();
+        if has_peer {
+            cluster.start_node(1).await;
+        }
+
+        // Neither the call nor the 20 s start of a replacement fits into the limit.
+        let host = host(Workload::LongCall.function());
+        let call = client.visit(&host, "/work/80000").send();
+        let restart = async {
+            sleep(Duration::from_secs(1)).await;
+            let began = Instant::now();
+            Box::pin(cluster.restart(0)).await.unwrap();
+            began.elapsed()
+        };
+        let (response, took) = tokio::join!(call, restart);
+
+        assert!((limit - 5..limit + 8).contains(&took.as_secs()), "{took:?}");
+        assert!(!response.is_ok_and(|response| response.status() == 200));
+    }
+}

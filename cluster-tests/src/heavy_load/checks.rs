@@ -95,7 +95,7 @@ pub struct Findings {
 pub struct Counts {
     /// The long calls of the slow function.
     pub long: usize,
-    /// Its quick calls.
+    /// The quick calls of the slow function.
     pub quick: usize,
     /// The long and quick calls that failed.
     pub failed: usize,
@@ -103,7 +103,7 @@ pub struct Counts {
     pub waited: usize,
     /// The calls of all bursts.
     pub burst: usize,
-    /// Those that were rejected as overload.
+    /// The calls in bursts that were rejected as overload.
     pub burst_rejected: usize,
     /// Those that failed in another way.
     pub burst_failed: usize,

@@ -63,7 +63,7 @@ async fn respond(
         ..Reply::default()
     };
     match action {
-        "work" => sleep(Duration::from_millis(number)).await,
+        "sleep" => sleep(Duration::from_millis(number)).await,
         "download" => reply.body = chunks(instance, invocation, Some(number)),
         "socket" => {
             reply.status = 101;
@@ -128,7 +128,7 @@ async fn call_child(invoker: &Invoker, parent: &Invocation) -> Result<(), Failur
         version: None,
         payload: Bytes::new(),
         content_type: String::new(),
-        call: Some(Arc::new(Call::check("/work/200", None))),
+        call: Some(Arc::new(Call::check("/sleep/200", None))),
         trace: TraceContext {
             chain: Some(Arc::new(chain)),
             ..TraceContext::default()

@@ -81,7 +81,7 @@ impl Deployment {
             let path = if *workload == Workload::FanOut {
                 "/fan-out/1"
             } else {
-                "/work/1"
+                "/sleep/1"
             };
             get(client, workload.function(), path)
         });
@@ -139,7 +139,7 @@ impl Deployment {
                 // A full node has no room for replacements, so its instances serve for their start timeout of a minute.
                 tokio::time::sleep(std::time::Duration::from_secs(75)).await;
             }
-            let running = get(client, workload.function(), "/work/1").await?;
+            let running = get(client, workload.function(), "/sleep/1").await?;
             ensure!(
                 running == expected,
                 "{workload:?} runs {running}, expected {expected}"

@@ -44,7 +44,7 @@ async fn update(client: &Client, build: &str) -> (u16, String) {
 }
 
 async fn running(client: &Client) -> String {
-    get(client, FUNCTION, "/work/1").await.unwrap()
+    get(client, FUNCTION, "/sleep/1").await.unwrap()
 }
 
 #[tokio::test(start_paused = true)]
@@ -146,14 +146,14 @@ async fn function_that_no_peer_can_run_stays_reachable_while_a_restart_waits_for
         .await
         .unwrap();
 
-    let long_call = client.visit(&host(function), "/work/80000").send();
+    let long_call = client.visit(&host(function), "/sleep/80000").send();
     let restart = async {
         sleep(Duration::from_secs(1)).await;
         Box::pin(cluster.restart(0)).await
     };
     let later_call = async {
         sleep(Duration::from_secs(60)).await;
-        get(&client, function, "/work/1").await
+        get(&client, function, "/sleep/1").await
     };
     let (long_call, restart, later_call) = tokio::join!(long_call, restart, later_call);
 
@@ -177,7 +177,7 @@ async fn node_exits_within_sixteen_minutes_although_a_call_runs_longer() {
     sleep(LEAD_TIME).await;
 
     let call = client
-        .visit(&host(function), "/work/3000000")
+        .visit(&host(function), "/sleep/3000000")
         .timeout(Duration::from_secs(3600));
     let restart = async {
         sleep(Duration::from_secs(1)).await;
@@ -207,7 +207,7 @@ async fn explicit_drain_timeout_and_a_node_without_peers_keep_their_limits() {
 
         // Neither the call nor the 20 s start of a replacement fits into the limit.
         let host = host(Workload::LongCall.function());
-        let call = client.visit(&host, "/work/80000").send();
+        let call = client.visit(&host, "/sleep/80000").send();
         let restart = async {
             sleep(Duration::from_secs(1)).await;
             let began = Instant::now();

@@ -139,15 +139,15 @@ impl Caller {
     ) -> Vec<Observation> {
         let id = workload.function();
         let short_calls =
-            |id, interval_ms| self.every(interval_ms, move || self.calls(1, id, "/work/1", 0));
+            |id, interval_ms| self.every(interval_ms, move || self.calls(1, id, "/sleep/1", 0));
         let (first, second) = match workload {
             Workload::LongCall => tokio::join!(
-                self.calls(1, id, "/work/120000", 120),
+                self.calls(1, id, "/sleep/120000", 120),
                 short_calls(id, 2_000)
             ),
             Workload::SlowStart => (short_calls(id, 1_000).await, Vec::new()),
             Workload::Burst => (
-                self.every(12_000, || self.calls(BURST_CALLS, id, "/work/200", 0))
+                self.every(12_000, || self.calls(BURST_CALLS, id, "/sleep/200", 0))
                     .await,
                 Vec::new(),
             ),
@@ -157,7 +157,7 @@ impl Caller {
             ),
             Workload::WebSocket => (self.in_parallel(1, || self.socket(id)).await, Vec::new()),
             Workload::Backlog => tokio::join!(
-                self.in_parallel(PARALLEL_CALLS, || self.calls(1, id, "/work/3000", 3)),
+                self.in_parallel(PARALLEL_CALLS, || self.calls(1, id, "/sleep/3000", 3)),
                 short_calls(NEIGHBOUR, 10_000)
             ),
             Workload::FanOut => (

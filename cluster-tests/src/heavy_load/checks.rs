@@ -105,7 +105,7 @@ pub struct Counts {
     pub burst: usize,
     /// The calls in bursts that were rejected as overload.
     pub burst_rejected: usize,
-    /// Those that failed in another way.
+    /// The calls in bursts that failed for a reason other than overload.
     pub burst_failed: usize,
 }
 

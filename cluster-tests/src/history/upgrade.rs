@@ -1,8 +1,9 @@
 //! Upgrades three nodes one by one, while clients call functions and emit events through haproxy. Jobs, workflows and
 //! groups wait meanwhile, and a volume holds data.
 //!
-//! The heavy load bypasses haproxy, so that each of its failures can be attributed to nodes. Those of the old version are
-//! excused, because they may cut long calls and drop bursts. A last restart therefore tests the drain of the new version.
+//! The heavy load bypasses haproxy, so that each of its failures can be attributed to nodes. Failures that involve a node of
+//! the old version are excused, because that version may cut long calls and drop bursts.
+//! A last restart therefore tests the drain of the new version.
 
 mod groups;
 mod volume;

@@ -1,7 +1,8 @@
 //! Tracks the pools that cannot start an instance yet, and chooses what to evict for them.
 //!
-//! Memory is first reclaimed from frozen instances. Then the least valuable idle instances stop, then those of spaces
-//! that exceed their fair share, and finally those of neighbours that have several. Protected instances never do.
+//! Memory is first reclaimed from frozen instances. If that is not enough, the node evicts the least valuable idle
+//! instances, then instances of spaces that exceed their fair share, and finally instances of functions in the same space
+//! that have several. It never evicts a protected instance.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;

@@ -155,7 +155,7 @@ impl PoolTable {
         is_opened
     }
 
-    /// Opens a pool for a record that is not stored yet, unless its instances would be the same as those of an open pool.
+    /// Opens a pool for a record that is not stored yet, unless an open pool already has the same instance key.
     pub(super) fn stage(
         &mut self,
         registered: &Arc<RegisteredFunction>,

@@ -154,7 +154,7 @@ impl PoolEntry {
         self.standby.as_mut()
     }
 
-    /// Begins to keep instances for a change. `demand` is that of the pool whose calls this one takes over.
+    /// Makes the pool hold standby instances for a planned change. `demand` comes from the pool that it replaces.
     pub(crate) fn begin_standby(&mut self, standby: Standby, demand: Option<PoolDemand>) {
         if let Some(demand) = demand.filter(|_| self.pool.instances() == 0) {
             self.inherit_demand(demand, standby.count());

@@ -30,4 +30,4 @@ etcd --version
 scripts/deps.sh build test
 # With the compiler of scripts/test-system.sh, so that its build is used.
 cargo nextest run "${with_clippy[@]}" \
-  --workspace --profile all -E 'binary_id(config::etcd) | (package(queue) & test(/^etcd::|a_queue_in_etcd/))'
+  --workspace --profile all -E 'binary_id(store::etcd) | (package(queue) & test(/^etcd::|a_queue_in_etcd/))'

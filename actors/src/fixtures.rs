@@ -13,9 +13,7 @@ use cluster::membership::scripted::{local_state, members};
 use cluster::membership::{LocalState, Member};
 use cluster::peer::scripted::ScriptedPeer;
 use cluster::{Members, PeerClient};
-use config::clock::Heartbeat;
-use config::store::MemoryStore;
-use config::{Revision, Settings, Store};
+use config::Settings;
 use parking_lot::Mutex;
 use protocol::invocation::TraceContext;
 use protocol::{
@@ -24,6 +22,8 @@ use protocol::{
 use providers::fake::FakeProvider;
 use providers::{Error, Invoke, LaunchedInstance, Outputs};
 use serde_json::{Value, json};
+use store::clock::Heartbeat;
+use store::{MemoryStore, Revision, Store};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;

@@ -3,11 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::Store;
-use config::store::{Epoch, Error};
 use log_store::{Functions, LogStore};
 use protocol::time::duration_ms;
 use protocol::{Function, FunctionId, Record, Space};
+use store::{Epoch, Error, Store};
 use support::clock::retention_ms;
 
 use crate::calls::RegisteredFunctions;
@@ -77,11 +76,10 @@ impl LogSweep {
 mod tests {
     use catalog::Versioned;
     use catalog::snapshot::Publisher;
-    use config::Revision;
-    use config::store::{EmbeddedStore, History, MemoryStore};
     use log_store::Call;
     use protocol::application::Application;
     use serde_json::json;
+    use store::{EmbeddedStore, History, MemoryStore, Revision};
 
     use super::*;
     use crate::fixtures::{registered, registry};

@@ -111,11 +111,10 @@ impl Remote for WithSecrets {
 #[cfg(test)]
 mod tests {
     use catalog::testing::{TestCatalog, vault};
-    use config::Store;
-    use config::store::MemoryStore;
     use protocol::{Deadline, Hop, InvocationId, SecretName};
     use providers::HeaderSecrets;
     use serde_json::json;
+    use store::{MemoryStore, Store};
 
     use super::*;
 

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use catalog::registry::RegisteredFunction;
 use catalog::{Registry, Versioned};
-use config::Store;
 use protocol::secret::Target;
 use protocol::{Function, Record, SecretName, SecretRecord};
 use providers::{Error, HeaderSecrets, Secrets};
+use store::Store;
 use vault::{Plaintext, Vault};
 
 /// Decrypts secrets; cheap to clone.

@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering;
 
 use catalog::{Reader, Registry};
 use cluster::{Member, Members};
-use config::Store;
 use protocol::{FunctionId, Generation, InstanceKey, NodeId, Space, api};
+use store::Store;
 use tokio::sync::watch;
 
 use crate::actor_table::{ActorTable, Depths, Name, status_of};

@@ -11,10 +11,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use catalog::Reader;
 use cluster::PeerClient;
-use config::Store;
 use parking_lot::Mutex;
 use protocol::{FunctionId, NodeId, Space};
 use providers::Disks;
+use store::Store;
 
 pub use self::hold::VolumeHold;
 pub use self::report::DiskReport;

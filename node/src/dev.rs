@@ -17,8 +17,8 @@ use std::sync::Arc;
 use anyhow::{Context, bail};
 use config::Settings;
 use config::settings::{AuthMode, Flags};
-use config::store::embedded::EmbeddedStore;
 use serde_json::json;
+use store::EmbeddedStore;
 
 use self::function::Deployments;
 use self::process::{etcd_command, find_program};
@@ -145,7 +145,7 @@ async fn run_in_process(
         let schemes = settings.tls.schemes();
         let node = match &shared {
             Some(store) => {
-                Node::new(settings).with_store(Arc::clone(store) as Arc<dyn config::Store>)
+                Node::new(settings).with_store(Arc::clone(store) as Arc<dyn store::Store>)
             }
             None => Node::new(settings),
         };

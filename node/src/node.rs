@@ -10,8 +10,9 @@ use background::{EventSources, Scheduler};
 use cluster::Membership;
 use cluster::identity::Identity;
 use cluster::peer::server::PeerServer;
-use config::{Settings, Store};
+use config::Settings;
 use providers::Launch;
+use store::Store;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -70,7 +71,7 @@ pub enum StartError {
     SecretConflict(#[from] SecretConflict),
     /// The config store cannot be opened.
     #[error(transparent)]
-    Store(#[from] config::store::Error),
+    Store(#[from] store::Error),
     /// The event queue cannot be opened.
     #[error("{0}")]
     Queue(String),

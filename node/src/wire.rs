@@ -12,9 +12,8 @@ use bytesize::ByteSize;
 use catalog::Quotas;
 use cluster::identity::Identity;
 use cluster::{LocalState, Membership, PeerClient};
+use config::Settings;
 use config::settings::{PluginsSettings, QueueBackend};
-use config::store::{History, embedded::EmbeddedStore, etcd::EtcdStore};
-use config::{Settings, Store};
 use gateway::UnknownCaller;
 use limits::Limits;
 use log_store::LogStore;
@@ -23,6 +22,8 @@ use protocol::peer::PROTOCOL_VERSION;
 use providers::{AnswerLimits, Launch, Outputs};
 use providers_local::process::{self, Process};
 use providers_local::{Callers, Lambda, SecretDirs};
+use store::etcd::EtcdStore;
+use store::{EmbeddedStore, History, Store};
 use support::error_chain;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -78,7 +79,7 @@ pub(crate) struct Backends<'a> {
     pub(crate) vault: Vault,
     pub(crate) client: Arc<dyn PeerClient>,
     pub(crate) membership: &'a Arc<Membership>,
-    pub(crate) heartbeats: config::clock::Heartbeats,
+    pub(crate) heartbeats: store::clock::Heartbeats,
     pub(crate) callers: Callers,
     /// The limits of callers, functions and spaces.
     pub(crate) quotas: Quotas,

@@ -6,7 +6,6 @@ use std::time::Duration;
 use actors::Invoker;
 use actors::invoker::Request;
 use bytes::Bytes;
-use config::Store;
 use futures_util::future::poll_immediate;
 use parking_lot::Mutex;
 use protocol::invocation::TraceContext;
@@ -14,6 +13,7 @@ use protocol::{Function, FunctionId, InvocationId, Space};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use serde_json::json;
+use store::Store;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::task::TaskTracker;
 

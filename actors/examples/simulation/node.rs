@@ -14,12 +14,12 @@ use cluster::membership::in_memory::InMemoryGossip;
 use cluster::membership::scripted::local_state;
 use cluster::peer::Fingerprint;
 use cluster::{Membership, Peer, PeerClient};
-use config::store::MemoryStore;
-use config::{Keyring, Settings, Store};
+use config::{Keyring, Settings};
 use protocol::{Generation, NodeId};
 use providers::{Launch, Outputs};
 use rand::RngExt;
 use rand::rngs::StdRng;
+use store::{MemoryStore, Store};
 use tokio_util::task::TaskTracker;
 
 use crate::instances::Instances;

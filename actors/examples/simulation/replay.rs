@@ -8,7 +8,6 @@ use std::time::Duration;
 use actors::Invoker;
 use actors::invoker::Request;
 use anyhow::{Context, bail};
-use config::Store;
 use parking_lot::Mutex;
 use protocol::invocation::StartKind;
 use protocol::{Function, FunctionId};
@@ -17,6 +16,7 @@ use rand::{RngExt, SeedableRng};
 use scaling::trace::{Call, Trace};
 use serde::Serialize;
 use serde_json::json;
+use store::Store;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::TaskTracker;
 

@@ -6,8 +6,8 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use config::clock::Heartbeats;
 use protocol::NodeId;
+use store::clock::Heartbeats;
 use tokio::time::Instant;
 
 /// How long after its start a node of a cluster may not know all its peers; gossip settles within 1.3 s.

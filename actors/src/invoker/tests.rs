@@ -4,11 +4,11 @@ use bytes::Bytes;
 use cluster::membership::scripted::member;
 use cluster::membership::{LocalState, Member};
 use cluster::peer::scripted::Step as PeerStep;
-use config::Store as _;
 use protocol::{Generation, InstanceKey};
 use providers::Error as ProviderError;
 use providers::fake::FakeProvider;
 use serde_json::json;
+use store::Store as _;
 
 use super::*;
 use crate::fixtures::{TestNode, node_id, until};

@@ -4,10 +4,10 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::sync::{Arc, OnceLock};
 
 use cluster::peer::scripted::Step;
-use config::Store as _;
 use parking_lot::Mutex;
 use protocol::DiskId;
 use providers::PrivateNames;
+use store::Store as _;
 use tokio::net::TcpStream;
 
 use super::*;

@@ -3,11 +3,11 @@ use catalog::applications::{
 };
 use catalog::testing::TestCatalog;
 use catalog::{Capabilities, Releases};
-use config::store::MemoryStore;
 use protocol::application::ReleaseId;
 use protocol::{Failure, Version};
 use providers::Error as ProviderError;
 use serde_json::{Value, json};
+use store::MemoryStore;
 use tokio::time::sleep;
 
 use super::*;

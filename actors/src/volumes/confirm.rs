@@ -5,10 +5,10 @@ use std::io;
 use std::path::PathBuf;
 
 use catalog::registry::RegisteredFunction;
-use config::store::retry::{Attempts, STORE_TIMEOUT};
-use config::store::{Error as StoreError, Precondition};
 use protocol::{Deadline, DiskId, Function, Record, Volume};
 use providers::{Error, VolumeMount};
+use store::retry::{Attempts, STORE_TIMEOUT};
+use store::{Error as StoreError, Precondition};
 use tokio::fs;
 
 use super::LocalVolumes;

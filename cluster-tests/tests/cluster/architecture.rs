@@ -12,6 +12,7 @@ const GROUPS: &[&[&str]] = &[
     &["protocol", "sigv4", "http-client", "test-servers"],
     &["support"],
     &["config", "http1"],
+    &["store"],
     &[
         "vault",
         "oidc",
@@ -134,7 +135,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("oauth2", &["oidc"]),
     ("ractor", &["actors"]),
     ("async-nats", &["queue"]),
-    ("etcd-client", &["config", "queue", "machines"]),
+    ("etcd-client", &["store", "queue", "machines"]),
     ("chitchat", &["cluster"]),
     ("async-trait", &["cluster"]),
     ("instant-acme", &["certificates"]),

@@ -105,7 +105,7 @@ impl Setting for SignUp {
 }
 
 /// Maximum sessions or keys per user. One transaction deletes all of them, so together they must fit within
-/// [`crate::store::OPERATIONS_MAX`].
+/// `store::OPERATIONS_MAX`.
 const OWNED_MAX: usize = 50;
 
 /// A node reads the whole audit log to trim it.

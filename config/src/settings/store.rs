@@ -65,7 +65,7 @@ impl EtcdSettings {
     }
 
     /// Parses and checks the text of `endpoints_file`.
-    pub(crate) fn parse_endpoints(&self, file: &Path, text: &str) -> Result<Vec<String>, Error> {
+    pub fn parse_endpoints(&self, file: &Path, text: &str) -> Result<Vec<String>, Error> {
         let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
         let endpoints: Vec<_> = lines.map(str::to_owned).collect();
         let expected = "one URL per line";

@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use config::settings::{AuthSettings, Secret};
-use config::store::{Entry, Transaction, Write, unless_conflict};
-use config::{Revision, Store};
 use parking_lot::{RwLock, RwLockReadGuard};
 use serde::Serialize;
+use store::{Entry, Revision, Store, Transaction, Write, unless_conflict};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;

@@ -7,14 +7,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::Store;
 use config::settings::{AuthMode, AuthSettings};
-use config::store::Entry;
 use parking_lot::Mutex;
 use protocol::Space;
 use protocol::retention::RetentionIndex;
 use protocol::time::duration_ms;
 use serde::Serialize;
+use store::{Entry, Store};
 use support::clock::retention_ms;
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::sync::{Notify, Semaphore};

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use config::store::{Precondition, Transaction, Write};
 use protocol::Space;
 use protocol::json::read_exported;
 use serde::Deserialize;
 use serde_json::Value;
+use store::{Precondition, Transaction, Write};
 use vault::DataKey;
 
 use crate::records::user::{self, Role, UserId, UserState};

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use config::store;
 use protocol::time::duration_ms;
 use protocol::{Component, Effect, ErrorCode, Failure};
 

@@ -1,8 +1,8 @@
 //! Creates the first admin: while there is none, anyone who can read the log of a node may create one.
 
 use config::settings::{AuthMode, Secret};
-use config::store::{Precondition, Transaction, Write};
 use serde::{Deserialize, Serialize};
+use store::{Precondition, Transaction, Write};
 use subtle::ConstantTimeEq;
 use support::clock::now_ms;
 

@@ -4,8 +4,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use config::Revision;
-use config::store::{Follower, Listing, WatchEvent};
+use store::{Follower, Listing, Revision, WatchEvent};
 use support::clock::now_ms;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;

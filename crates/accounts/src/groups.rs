@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use config::store::Entry;
 use futures_util::future::try_join_all;
 use protocol::Space;
+use store::Entry;
 
 use crate::accounts::parse;
 use crate::follow::SyncProgress;

@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use config::retry_on_conflict;
 use config::settings::Secret;
-use config::store::{Entry, Precondition, Transaction, Write};
 use protocol::time::duration_ms;
+use store::{Entry, Precondition, Transaction, Write, retry_on_conflict};
 use support::clock::now_ms;
 
 use crate::accounts::{parse, value};

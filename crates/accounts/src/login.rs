@@ -3,10 +3,9 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use config::retry_on_conflict;
 use config::settings::{AuthSettings, Secret};
-use config::store::{Entry, Precondition, Transaction, Write};
 use protocol::time::duration_ms;
+use store::{Entry, Precondition, Transaction, Write, retry_on_conflict};
 use subtle::ConstantTimeEq;
 use support::Backoff;
 use support::clock::now_ms;

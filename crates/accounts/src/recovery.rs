@@ -5,9 +5,9 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use config::settings::Secret;
-use config::store::{Transaction, Write};
 use protocol::UserLimits;
 use protocol::api::RECOVERY_TOKEN_FILE;
+use store::{Transaction, Write};
 use subtle::ConstantTimeEq;
 use support::clock::now_ms;
 

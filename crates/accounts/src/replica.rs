@@ -8,10 +8,10 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use config::store::{Change, Entry, Listing};
 use foldhash::HashMap;
 use protocol::{Space, UserLimits};
 use serde::{Deserialize, Serialize};
+use store::{Change, Entry, Listing};
 
 use crate::records::user::{Role, UserId, UserState};
 use crate::records::{Millis, key, login, session, signing, space, user};

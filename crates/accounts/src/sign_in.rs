@@ -2,14 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use config::retry_on_conflict;
 use config::settings::OidcSettings;
-use config::store::{Precondition, Transaction, Write};
 use oidc::AuthenticatedUser;
 use protocol::Space;
 use protocol::time::duration_ms;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use store::{Precondition, Transaction, Write, retry_on_conflict};
 use support::clock::now_ms;
 
 use crate::accounts::{parse, value};

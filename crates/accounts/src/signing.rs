@@ -5,10 +5,10 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::store::{Listing, Precondition, Transaction, Write};
 use parking_lot::Mutex;
 use protocol::time::duration_ms;
 use ring::signature::{Ed25519KeyPair, KeyPair};
+use store::{Listing, Precondition, Transaction, Write};
 use support::clock::{now_ms, retention_ms};
 
 use crate::accounts::{rewritten, value};

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use config::retry_on_conflict;
-use config::store::retry::STORE_TIMEOUT;
-use config::store::{self, Precondition, Transaction, Write};
 use protocol::{Space, SpaceLimits};
+use store::retry::STORE_TIMEOUT;
+use store::{self, Precondition, Transaction, Write, retry_on_conflict};
 
 use crate::accounts::{parse, rewritten, value};
 use crate::groups::SpaceGroups;

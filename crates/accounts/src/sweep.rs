@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use config::store::{Transaction, Write};
+use store::{Transaction, Write};
 use support::clock::retention_ms;
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;

@@ -13,9 +13,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use config::Keyring;
 use config::settings::{AuthSettings, Secret};
-use config::store::MemoryStore;
-use config::{Keyring, Store};
+use store::{MemoryStore, Store};
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;

@@ -2,10 +2,9 @@
 
 use std::net::IpAddr;
 
-use config::retry_on_conflict;
 use config::settings::{Secret, SignUp};
-use config::store::{Entry, Precondition, Transaction, Write};
 use protocol::{Space, UserLimits};
+use store::{Entry, Precondition, Transaction, Write, retry_on_conflict};
 use support::clock::now_ms;
 
 use crate::accounts::{parse, rewritten, value};

@@ -1,6 +1,5 @@
 //! The errors of managing alert targets.
 
-use config::store;
 use protocol::{AlertTargetName, Component, Effect, ErrorCode, Failure};
 
 use crate::targets::TARGETS_MAX;

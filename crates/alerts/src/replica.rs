@@ -5,11 +5,10 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use config::Store;
-use config::store::{Change, Entry, Follower, WatchEvent};
 use parking_lot::Mutex;
 use protocol::alert::AlertTarget;
 use serde::{Deserialize, Serialize};
+use store::{Change, Entry, Follower, Store, WatchEvent};
 use support::failure_log::FailureLog;
 use tokio::sync::Notify;
 

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use boxed_async::boxed_async;
 use bytes::Bytes;
-use config::Store;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use protocol::alert::{AlertTarget, AlertTargetStatus, NewAlertTarget};
 use protocol::api::{Finding, Findings, Severity};
 use protocol::{AlertTargetName, NodeId};
+use store::Store;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until, timeout};
 use vault::Vault;

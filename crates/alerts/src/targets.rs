@@ -4,11 +4,10 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use config::Store;
-use config::store::retry::STORE_TIMEOUT;
-use config::store::{Entry, Precondition, unless_conflict};
 use protocol::AlertTargetName;
 use protocol::alert::{AlertFormat, AlertTarget, NewAlertTarget};
+use store::retry::STORE_TIMEOUT;
+use store::{Entry, Precondition, Store, unless_conflict};
 use url::Url;
 use vault::Vault;
 
@@ -127,7 +126,7 @@ fn default_name(format: AlertFormat, existing: &[AlertTarget]) -> AlertTargetNam
 #[cfg(test)]
 mod tests {
     use config::Keyring;
-    use config::store::MemoryStore;
+    use store::MemoryStore;
     use tokio::sync::watch;
 
     use super::*;

@@ -19,15 +19,15 @@ use background::testing::Posts;
 use background::{Destinations, Emitter, Executions, Node};
 use boxed_async::boxed_async;
 use catalog::{Quotas, Registry};
+use config::Settings;
 use config::settings::Origin;
-use config::store::{EmbeddedStore, Entry, EtcdStore, MemoryStore, Transaction, Write};
-use config::{Settings, Store};
 use futures_util::{StreamExt, stream};
 use protocol::invocation::TraceContext;
 use protocol::{ExecutionId, Feature, Function, InvocationId, Space};
 use queue::MemoryQueue;
 use queue::backend::memory;
 use serde::Serialize;
+use store::{EmbeddedStore, Entry, EtcdStore, MemoryStore, Store, Transaction, Write};
 use workflows::{FixtureSample, WorkflowFixture};
 
 const USAGE: &str = "usage: fill STORE.redb|SETTINGS.toml WORKFLOWS FAILED DELAYED";

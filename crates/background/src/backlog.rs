@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use config::retry_on_conflict;
 use futures_util::future::{join_all, try_join_all};
 use protocol::api::{CancelGroups, GroupedEvent, GroupedEvents, GroupsCancelled};
 use protocol::event::cloudevents::PARTITION_KEY;
@@ -10,6 +9,7 @@ use protocol::execution::Status;
 use protocol::time::unix_ms;
 use protocol::{Component, Effect, ErrorCode, Event, ExecutionId, Failure, FunctionId, Space};
 use queue::{Delivery, Origin};
+use store::retry_on_conflict;
 use tokio::time::Instant;
 use workflows::ErrorObject;
 

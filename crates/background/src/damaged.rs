@@ -1,7 +1,7 @@
 //! Moves malformed timers out of the way. They would otherwise be due forever, and deleting them would destroy the only
 //! evidence of the damage.
 
-use config::store::{Entry, Write};
+use store::{Entry, Write};
 
 /// The prefix that is put before the key of a malformed timer. Nothing reads these records.
 const PREFIX: &str = "damaged/";

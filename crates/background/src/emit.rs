@@ -9,13 +9,13 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use catalog::Registry;
 use config::settings::LambdaSettings;
-use config::store::Transaction;
 use metrics::Counter;
 use plugins::{Hooks, Stage};
 use protocol::event::AwsAccount;
 use protocol::subscription::WhenFull;
 use protocol::{Event, Failure, FunctionId, Space, Subscription};
 use queue::{Delivery, DeliveryId, MemoryQueue, Origin, Queue};
+use store::Transaction;
 use tokio::sync::watch;
 use workflows::Workflows;
 

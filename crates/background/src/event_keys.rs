@@ -10,13 +10,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use config::Revision;
-use config::store::retry::OUTAGE_BACKOFF;
-use config::store::{Entry, Error as StoreError, Precondition, Transaction, Write};
 use protocol::time::duration_ms;
 use protocol::{Component, Effect, ErrorCode, Event, Failure, Space, Subscription};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use store::retry::OUTAGE_BACKOFF;
+use store::{Entry, Error as StoreError, Precondition, Revision, Transaction, Write};
 use support::Backoff;
 use support::clock::now_ms;
 use tokio::time::Instant;

@@ -16,14 +16,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use config::settings::ExecutionsSettings;
-use config::store::retry::{ContentionError, OUTAGE_BACKOFF};
-use config::store::{Entry, Error as StoreError, GroupCommit, Precondition, Transaction, Write};
-use config::{Revision, Store, retry_on_conflict};
 use parking_lot::Mutex;
 use protocol::execution::Status;
 use protocol::{Component, Effect, ErrorCode, Execution, ExecutionId, Failure, Space, api};
 use queue::{DeliveryId, Queue};
 use serde::{Deserialize, Serialize};
+use store::retry::{ContentionError, OUTAGE_BACKOFF};
+use store::{
+    Entry, Error as StoreError, GroupCommit, Precondition, Revision, Store, Transaction, Write,
+    retry_on_conflict,
+};
 use support::clock::now_ms;
 use tokio::sync::Notify;
 use tokio::time::Instant;

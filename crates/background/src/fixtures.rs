@@ -6,12 +6,13 @@ use std::time::Duration;
 use actors::invoker::{CompletedInvocation, FailedInvocation, Request};
 use boxed_async::boxed_async;
 use catalog::{Quotas, Registry};
-use config::{Settings, Store};
+use config::Settings;
 use parking_lot::Mutex;
 use protocol::invocation::{Body, StartKind};
 use protocol::{Phases, Reply};
 use queue::MemoryQueue;
 use queue::backend::memory;
+use store::Store;
 pub(crate) use support::testing::until;
 
 use crate::testing::Posts;

@@ -10,17 +10,16 @@ use std::sync::Arc;
 
 use boxed_async::boxed_async;
 use bytes::Bytes;
-use config::store::retry::ContentionError;
-use config::store::{
-    Error as StoreError, GroupCommit, GroupRead, Precondition, Transaction, Write,
-};
-use config::{Revision, Store};
 use protocol::{
     Component, Effect, ErrorCode, ExecutionId, Failure, Function, FunctionId, Record, Space,
 };
 use queue::{Delivery, DeliveryId};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use store::retry::ContentionError;
+use store::{
+    Error as StoreError, GroupCommit, GroupRead, Precondition, Revision, Store, Transaction, Write,
+};
 use support::clock::now_ms;
 
 use crate::node::Node;

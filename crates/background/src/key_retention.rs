@@ -6,11 +6,10 @@
 use std::collections::BTreeSet;
 
 use config::settings::ExecutionsSettings;
-use config::store::{Entry, Error as StoreError, Precondition, Transaction, Write};
-use config::{Revision, Store};
 use protocol::retention;
 use protocol::time::duration_ms;
 use serde::{Deserialize, Serialize};
+use store::{Entry, Error as StoreError, Precondition, Revision, Store, Transaction, Write};
 use support::clock::now_ms;
 
 /// The keys of executions.

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::Store;
-use config::store::{Change, Entry, Follower, Listing, WatchEvent};
 use serde::de::DeserializeOwned;
+use store::{Change, Entry, Follower, Listing, Store, WatchEvent};
 use tokio::time::sleep;
 
 /// How often the owner looks at the records again, while there are any.

@@ -15,11 +15,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use config::Store;
-use config::store::{Error as StoreError, GroupRead, Write};
 use futures_util::future::try_join_all;
 use protocol::{Component, Effect, ErrorCode, Failure, FunctionId, Space};
 use queue::Delivery;
+use store::{Error as StoreError, GroupRead, Store, Write};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -8,8 +8,9 @@ use std::sync::Arc;
 
 use catalog::{Reader, Registry};
 use cluster::Members;
-use config::{Settings, Store};
+use config::Settings;
 use protocol::{EventSourceMapping, Generation, NodeId};
+use store::Store;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -219,7 +220,7 @@ mod tests {
                 function.function_id.clone(),
             );
             let mut registry = catalog::testing::registry([function], []);
-            registry.insert::<EventSourceMapping>(Versioned::new(mapping, config::Revision(1)));
+            registry.insert::<EventSourceMapping>(Versioned::new(mapping, store::Revision(1)));
             assert_eq!(enabled_mappings(&registry).is_empty(), is_paused);
         }
     }

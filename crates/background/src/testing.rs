@@ -8,7 +8,6 @@ use std::time::Duration;
 use boxed_async::boxed_async;
 use config::Settings;
 use config::settings::ExecutionsSettings;
-use config::store::MemoryStore;
 use parking_lot::Mutex;
 use plugins::Hooks;
 use protocol::destination::{Message, MessageArn};
@@ -17,6 +16,7 @@ use protocol::{Failure, Space};
 use queue::backend::memory;
 use queue::delivery::{self, Retry};
 use queue::{DeliveryLoop, MemoryQueue, Queue};
+use store::MemoryStore;
 use support::clock::now_ms;
 
 use crate::deliver::DeliveryInvoker;

@@ -1,7 +1,7 @@
 //! The error type of this crate.
 
-use config::store::retry::ContentionError;
 use protocol::{Component, Effect, ErrorCode, Failure};
+use store::retry::ContentionError;
 
 use crate::manifest::FORMAT;
 
@@ -60,7 +60,7 @@ pub enum Error {
     },
     /// The config store failed.
     #[error(transparent)]
-    Store(#[from] config::store::Error),
+    Store(#[from] store::Error),
 }
 
 impl Error {

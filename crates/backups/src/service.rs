@@ -8,11 +8,10 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::store::{Entry, Precondition, unless_conflict};
-use config::{Store, retry_on_conflict};
 use protocol::NodeId;
 use protocol::api::{BackupSchedule, BackupStatus};
 use serde::{Deserialize, Serialize};
+use store::{Entry, Precondition, Store, retry_on_conflict, unless_conflict};
 use support::clock::now_ms;
 use tokio::sync::watch;
 use tokio::time::timeout;

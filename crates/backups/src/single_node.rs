@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::Store;
-use config::store::{EmbeddedStore, Listing};
+use store::{EmbeddedStore, Listing, Store};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
@@ -177,7 +176,7 @@ fn write(
 
 #[cfg(test)]
 mod tests {
-    use config::store::MemoryStore;
+    use store::MemoryStore;
 
     use super::*;
 

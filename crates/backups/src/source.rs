@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use blob_store::{Code, Packages, stream_file};
 use boxed_async::boxed_async;
-use config::Store;
-use config::etcd::{Member, Members, save_snapshot};
+use store::Store;
+use store::etcd::{Member, Members, save_snapshot};
 
 use crate::{ChunkStream, Error, single_node};
 

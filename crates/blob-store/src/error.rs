@@ -33,7 +33,7 @@ pub enum Error {
     Disk(#[from] io::Error),
     /// The config store failed.
     #[error(transparent)]
-    Store(#[from] config::store::Error),
+    Store(#[from] store::Error),
 }
 
 impl Error {

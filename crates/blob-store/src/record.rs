@@ -1,12 +1,12 @@
 //! The record of an archive in the config store, and the records that use archives.
 
 use bytes::Bytes;
-use config::store::{Entry, Error as StoreError};
 use protocol::package::{Archive, Digest, LayerVersion, Package};
 use protocol::{Function, PublishedVersion, Record, Space};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use store::{Entry, Error as StoreError};
 
 /// Records that a space owns an archive. Each new use bumps the revision, so a conditional delete cannot remove an
 /// archive in use.

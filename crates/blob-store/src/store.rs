@@ -5,11 +5,11 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, Weak};
 
-use config::Store;
 use config::settings::PackagesSettings;
 use parking_lot::Mutex;
 use protocol::package::{Archive, Digest};
 use protocol::{Record, Space};
+use store::Store;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

@@ -1,10 +1,9 @@
 //! Function aliases. Each change writes a single record, so nodes never see a partial update.
 
-use config::store::{Entry, Error as StoreError, Precondition};
-use config::{Revision, retry_on_conflict};
 use protocol::stored::encode;
 use protocol::version::{Canary, Target};
 use protocol::{Alias, Function, FunctionUrl, PublishedVersion, Record, Version};
+use store::{Entry, Error as StoreError, Precondition, Revision, retry_on_conflict};
 
 use crate::registry::Registry;
 use crate::versions::{describe_versions, keys_of};

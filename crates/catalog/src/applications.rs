@@ -28,10 +28,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use accounts::Caller;
-use config::store::claim::ClaimTimer;
 use parking_lot::Mutex;
 use protocol::FunctionId;
 use protocol::application::{Application, Release, ReleaseView};
+use store::claim::ClaimTimer;
 
 pub use self::begin::{ReleaseMode, ReleaseRequest, ReleaseSource};
 pub use self::deploy::Deploy;

@@ -1,9 +1,9 @@
 //! Zip archives. A record can only use archives that are stored in its own space.
 
 use blob_store::{ArchiveRecord, Packages};
-use config::store::Precondition;
 use protocol::package::{Archive, Package};
 use protocol::{Function, Space};
+use store::Precondition;
 
 use crate::{Catalog, Change, Error};
 

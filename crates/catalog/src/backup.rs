@@ -10,10 +10,9 @@ use std::sync::Arc;
 
 use accounts::backup::{AccountReplacement, EmailConflict, index_emails, is_access_key};
 use blob_store::{ArchiveRecord, archives_of};
-use config::Store;
-use config::store::{self, Entry, Precondition, Transaction, Write};
 use protocol::{Component, Effect, ErrorCode, Failure};
 use serde_json::Value;
+use store::{self, Entry, Precondition, Store, Transaction, Write};
 use vault::Vault;
 
 use crate::features::require_features;

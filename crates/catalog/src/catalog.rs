@@ -11,10 +11,9 @@ use std::time::Duration;
 
 use blob_store::Packages;
 use config::settings::{SchedulesSettings, SecretsSettings, VersionsSettings};
-use config::store::retry::STORE_TIMEOUT;
-use config::store::{Entry, Error as StoreError, Listing};
-use config::{Revision, Store};
 use protocol::Space;
+use store::retry::STORE_TIMEOUT;
+use store::{Entry, Error as StoreError, Listing, Revision, Store};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use vault::Vault;

@@ -1,11 +1,11 @@
 //! One attempt to change the store: its preconditions and its writes.
 
 use bytes::Bytes;
-use config::store::{Entry, Precondition, Transaction, Write};
 use protocol::Record;
 use protocol::stored::keep_unknown;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use store::{Entry, Precondition, Transaction, Write};
 
 use crate::Error;
 

@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use config::etcd::MemberHealth;
-use config::store::{Precondition, Transaction, Write, unless_conflict};
-use config::{Revision, Store};
+use store::etcd::MemberHealth;
+use store::{Precondition, Revision, Store, Transaction, Write, unless_conflict};
 
 use crate::{Catalog, Error};
 
@@ -97,7 +96,7 @@ impl Drains<'_> {
 
 #[cfg(test)]
 mod tests {
-    use config::store::MemoryStore;
+    use store::MemoryStore;
 
     use super::*;
 

@@ -1,9 +1,9 @@
 //! Errors from reading and changing records.
 
-use config::store::Error as StoreError;
-use config::store::retry::ContentionError;
 use protocol::path::PathConflict;
 use protocol::{Component, Effect, ErrorCode, Failure, Function, Record, Space};
+use store::Error as StoreError;
+use store::retry::ContentionError;
 
 use crate::VersionError;
 use crate::access::Privilege;

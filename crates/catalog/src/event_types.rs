@@ -1,8 +1,8 @@
 //! Rules for event types. The authorizer must exist in the same space, and a type cannot be deleted while a
 //! subscription uses it.
 
-use config::Revision;
 use protocol::{EventTypeRecord, Function, Record, Subscription};
+use store::Revision;
 
 use crate::registry::Registry;
 use crate::{CATCH_UP, Catalog, Change, Error, Guarded, Index, Previous, Rules, guards};

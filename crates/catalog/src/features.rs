@@ -62,10 +62,9 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use boxed_async::boxed_async;
-    use config::Store;
-    use config::store::MemoryStore;
     use protocol::{ErrorCode, Failure, Function};
     use serde_json::{Value, json};
+    use store::{MemoryStore, Store};
 
     use super::*;
     use crate::Backup;

@@ -1,10 +1,10 @@
 //! Lambda layer versions. Functions copy what they need from a layer, so layers are not in the registry.
 
-use config::{Revision, retry_on_conflict};
 use protocol::Record;
 use protocol::package::LayerVersion;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use store::{Revision, retry_on_conflict};
 
 use crate::records::describe;
 use crate::versioned::{damaged, parse};

@@ -1,7 +1,7 @@
 //! Pauses and resumes the background work of functions.
 
-use config::retry_on_conflict;
 use protocol::{Function, Record, Workload};
+use store::retry_on_conflict;
 use support::clock::now_ms;
 
 use crate::records::{describe, known_record};

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use accounts::{Accounts, Caller};
 use config::settings::QuotasSettings;
-use config::store;
 use limits::{ExternalUsage, LimitExceeded, Limits, Permit, Rate, RateLimitStatus, Subject};
 use protocol::{Function, RateSpec, Record, Space};
 use tokio::time::Instant;

@@ -3,10 +3,9 @@
 use std::borrow::Borrow;
 use std::sync::Arc;
 
-use config::store::{Error as StoreError, Precondition};
-use config::{Revision, retry_on_conflict};
 use futures_util::FutureExt;
 use protocol::{Record, Space};
+use store::{Error as StoreError, Precondition, Revision, retry_on_conflict};
 
 use crate::error::lost_lease;
 use crate::registry::{Indexed, Registry, Table};

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use config::Revision;
 use protocol::schedule::Plan;
 use protocol::subscription::EventType;
 use protocol::{
     EventTypeRecord, Function, FunctionId, InstanceKey, Record, ScheduleRecord, SecretRecord,
     Space, Volume,
 };
+use store::Revision;
 use tokio::time::Instant;
 
 mod applications;

@@ -1,9 +1,8 @@
 //! Hooks with which each kind of record customizes the catalog's generic operations.
 
 use bytes::Bytes;
-use config::Revision;
-use config::store::Entry;
 use protocol::Record;
+use store::{Entry, Revision};
 
 use crate::access::{AccessRules, Privilege};
 use crate::registry::Registry;

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use config::store::Error as StoreError;
 use protocol::schedule::Invalid;
 use protocol::{Function, Record, ScheduleRecord};
+use store::Error as StoreError;
 use support::clock::now_ms;
 
 use crate::progress::{Progress, progress_key, progress_prefix, run_key};
@@ -121,7 +121,7 @@ pub(crate) async fn schedule_for(
     catalog: &Catalog,
     space: &str,
     function_id: &str,
-    guard: config::Revision,
+    guard: store::Revision,
 ) -> Result<Option<String>, Error> {
     let naming = catalog.naming(space, function_id, guard, Registry::table::<ScheduleRecord>);
     let schedule = naming.await?.into_iter().next();

@@ -3,14 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use config::store::Entry;
-use config::store::retry::ContentionError;
-use config::{Revision, retry_on_conflict};
 use protocol::{
     Domain, Function, FunctionId, PublishedVersion, Record, SecretName, SecretRecord, Space,
     Workload,
 };
 use rand::distr::{Alphanumeric, SampleString};
+use store::retry::ContentionError;
+use store::{Entry, Revision, retry_on_conflict};
 use support::clock::now_ms;
 use vault::Plaintext;
 

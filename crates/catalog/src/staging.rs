@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use boxed_async::boxed_async;
 use bytes::Bytes;
-use config::store::{Entry, Error, Listing, Precondition, Transaction, Watch, Write};
-use config::{Revision, Store};
 use parking_lot::Mutex;
+use store::{Entry, Error, Listing, Precondition, Revision, Store, Transaction, Watch, Write};
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::Catalog;
@@ -242,9 +241,9 @@ impl Store for Staging {
 mod tests {
     use std::sync::atomic::Ordering;
 
-    use config::store::{FaultyStore, MemoryStore};
     use protocol::{ErrorCode, Function, Subscription};
     use serde_json::json;
+    use store::{FaultyStore, MemoryStore};
 
     use super::*;
     use crate::testing::TestCatalog;

@@ -4,13 +4,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use config::Revision;
-use config::store::Entry;
 use protocol::domain::restriction::StoredForm;
 use protocol::path::PathConflict;
 use protocol::subscription::Mode;
 use protocol::{EventTypeRecord, Function, PathTree, Record, Subscription};
 use serde::Serialize;
+use store::{Entry, Revision};
 
 use crate::access::{AccessRules, Privilege};
 use crate::records::known_record;

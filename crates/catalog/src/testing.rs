@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use boxed_async::boxed_async;
+use config::Keyring;
 use config::settings::{SchedulesSettings, SecretsSettings};
-use config::{Keyring, Revision, Store};
 use protocol::{
     Component, Effect, ErrorCode, Failure, Function, SecretName, SecretRecord, Space, Subscription,
 };
+use store::{Revision, Store};
 use tokio::sync::{mpsc, watch};
 use tokio_util::task::TaskTracker;
 use vault::{Plaintext, Vault};

@@ -2,13 +2,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use boxed_async::boxed_async;
-use config::Revision;
-use config::store::{Entry, Error as StoreError, Listing, MemoryStore, Store, Transaction, Watch};
 use futures_util::future::join_all;
 use protocol::{
     Effect, ErrorCode, EventTypeRecord, Function, SecretRecord, Space, Subscription, SubscriptionId,
 };
 use serde_json::{Value, json};
+use store::{
+    Entry, Error as StoreError, Listing, MemoryStore, Revision, Store, Transaction, Watch,
+};
 use tokio::time::Instant;
 
 use super::*;

@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use config::store::Entry;
 use protocol::{Record, Subscription};
 use serde_json::value::RawValue;
+use store::Entry;
 
 use crate::registry::subscriptions::created_at;
 
@@ -42,7 +42,7 @@ fn without_created(mut entry: Entry) -> Entry {
 
 #[cfg(test)]
 mod tests {
-    use config::Revision;
+    use store::Revision;
 
     use super::*;
 

@@ -3,10 +3,9 @@
 use std::borrow::Borrow;
 use std::sync::Arc;
 
-use config::Revision;
-use config::store::{Entry, Error as StoreError};
 use protocol::Record;
 use serde::de::DeserializeOwned;
+use store::{Entry, Error as StoreError, Revision};
 
 /// A record with its store revision.
 #[derive(Debug, PartialEq, Eq)]

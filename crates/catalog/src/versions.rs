@@ -4,13 +4,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use config::store::retry::ContentionError;
-use config::store::{Entry, Precondition, Write};
-use config::{Revision, retry_on_conflict};
 use protocol::stored::encode;
 use protocol::workflow::version_prefix;
 use protocol::{Alias, Function, FunctionUrl, PublishedVersion, Record, Version};
 use serde::{Deserialize, Serialize};
+use store::retry::ContentionError;
+use store::{Entry, Precondition, Revision, Write, retry_on_conflict};
 use support::clock::now_ms;
 use tokio::time::Instant;
 
@@ -23,7 +22,7 @@ mod error;
 
 pub use error::VersionError;
 
-/// Records deleted per transaction. Must stay below [`config::store::ETCD_OPERATIONS_MAX`].
+/// Records deleted per transaction. Must stay below [`store::ETCD_OPERATIONS_MAX`].
 const BATCH_LEN: usize = 100;
 
 /// Releases may exceed `versions.per_function_max` by this factor, so that versions held by workflows do not block a

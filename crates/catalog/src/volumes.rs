@@ -7,9 +7,9 @@ mod sharing;
 
 use std::collections::BTreeSet;
 
-use config::store::Transaction;
 use protocol::application::{Application, Release};
 use protocol::{ErrorCode, Function, FunctionId, Record, Space, Volume};
+use store::Transaction;
 
 pub(crate) use self::claim::Claimant;
 pub use self::room::restore_reserve_mb;

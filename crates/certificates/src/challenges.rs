@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use config::Store;
-use config::store::retry::STORE_TIMEOUT;
 use serde::{Deserialize, Serialize};
+use store::Store;
+use store::retry::STORE_TIMEOUT;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until, timeout};
 

@@ -1,6 +1,5 @@
 //! Errors from changing certificates or ACME settings.
 
-use config::store;
 use protocol::{Component, Effect, ErrorCode, Failure};
 
 /// Why a change failed.

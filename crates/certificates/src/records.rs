@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use config::Revision;
-use config::store::claim::{self, ClaimTimer};
 use protocol::certificate::{
     AcmeSettings, CertificateSource, CertificateState, CertificateStatus, UploadedCertificate,
 };
 use protocol::{Record, Space};
 use serde::{Deserialize, Serialize};
+use store::Revision;
+use store::claim::{self, ClaimTimer};
 
 use crate::certificate::Certificate;
 use crate::ledger::{Ledger, Wait};

@@ -5,9 +5,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use config::Revision;
-use config::store::Precondition;
 use protocol::certificate::AcmeSettings;
+use store::{Precondition, Revision};
 use support::with_jitter;
 use tokio::time::{Instant, sleep};
 

@@ -6,13 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use config::store::{self, Precondition};
-use config::{Revision, Store};
 use parking_lot::RwLock;
 use protocol::certificate::{AcmeSettings, CertificateStatus, UploadedCertificate};
 use protocol::domain::DomainName;
 use protocol::{Record, Space};
 use rustls::sign::CertifiedKey;
+use store::{Precondition, Revision, Store};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use vault::{Plaintext, Vault};

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use config::Revision;
-use config::store::{self, Epoch, Precondition, Transaction, Write};
 use protocol::Record;
 use protocol::certificate::{CertificateState, UploadedCertificate};
+use store::{self, Epoch, Precondition, Revision, Transaction, Write};
 use tokio::time::{Instant, sleep};
 
 use crate::records::{ISSUED_PREFIX, ORDERS_PREFIX, challenge_key, ledger_key};

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use boxed_async::boxed_async;
 use config::Keyring;
-use config::store::FaultyStore;
 use parking_lot::Mutex;
 use protocol::Space;
 use protocol::certificate::{AcmeSettings, LETS_ENCRYPT};
 use protocol::time::duration_ms;
 use rcgen::{CertificateParams, KeyPair};
+use store::FaultyStore;
 use tempfile::TempDir;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};

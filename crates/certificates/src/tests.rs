@@ -1,12 +1,12 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use config::Store;
 use futures_util::future::join_all;
 use protocol::certificate::{
     AcmeSettings, CertificateSource as Source, CertificateState as State, CertificateStatus,
 };
 use protocol::{ErrorCode, Space};
+use store::Store;
 use tokio::time::{advance, sleep};
 
 use crate::orders::{FAILED_HOSTS_MAX, ORDERS_MAX};
@@ -105,7 +105,7 @@ async fn renewal_is_taken_over_when_its_node_is_killed() {
     assert!(age_ms.abs_diff(LIFETIME_MS * 2 / 3) < 5000, "{age_ms}");
 
     // A node that lives keeps its claim.
-    sleep(config::store::claim::LIFETIME * 2).await;
+    sleep(store::claim::LIFETIME * 2).await;
     assert_eq!(cluster.orders().len(), 2);
     cluster.kill(orders[1].node);
     *cluster.authority.delay.lock() = Duration::ZERO;

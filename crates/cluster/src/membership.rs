@@ -11,10 +11,11 @@ use chitchat::transport::Transport;
 use chitchat::{
     ChitchatConfig, ChitchatId, FailureDetectorConfig, NodeState, ProtocolVersion, spawn_chitchat,
 };
+use config::Keyring;
 use config::settings::ClusterSettings;
-use config::{Keyring, Store};
 use parking_lot::Mutex;
 use protocol::{Generation, NodeId};
+use store::Store;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use actors::invoker::FailedInvocation;
 use axum::response::IntoResponse;
-use config::store::retry::ContentionError;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use limits::{LimitExceeded, RateLimitStatus};
 use protocol::{Component, Effect, ErrorCode, Failure, Function};
+use store::retry::ContentionError;
 
 use crate::headers;
 

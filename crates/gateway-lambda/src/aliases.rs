@@ -7,13 +7,13 @@ use axum::Json;
 use axum::body::Bytes;
 use axum::response::{IntoResponse, Response};
 use catalog::{AliasPrecondition, VersionError, Versioned};
-use config::retry_on_conflict;
 use gateway_core::{Error, PathParams, Query};
 use http::StatusCode;
 use protocol::version::{LATEST, Target};
 use protocol::{Alias, AliasName, Qualifier, Version};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use store::retry_on_conflict;
 use utoipa::IntoParams;
 
 use crate::context::Context;

@@ -7,12 +7,12 @@ use axum::Json;
 use axum::body::Bytes;
 use background::sources::{Queue, SqsError};
 use catalog::Versioned;
-use config::retry_on_conflict;
 use gateway_core::{AwsKind, Error, PathParams, Query};
 use http::StatusCode;
 use protocol::EventSourceMapping;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use store::retry_on_conflict;
 use support::clock::now_ms;
 use utoipa::IntoParams;
 

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use accounts::Scope;
 use catalog::Versioned;
-use config::retry_on_conflict;
 use gateway_core::{AwsKind, Error};
 use protocol::Function;
 use serde_json::Value;
+use store::retry_on_conflict;
 
 use crate::configuration::{self, revision_id};
 use crate::context::Context;

@@ -3,13 +3,13 @@
 use accounts::Scope;
 use axum::Json;
 use axum::body::Bytes;
-use config::retry_on_conflict;
 use gateway_core::{Error, GatewayState, Query};
 use http::StatusCode;
 use protocol::event::rfc3339;
 use protocol::function_url::{AuthType, InvokeMode};
 use protocol::{AliasName, FunctionUrl, Qualifier};
 use serde_json::{Value, json};
+use store::retry_on_conflict;
 use support::clock::now_ms;
 
 mod requested;

@@ -5,13 +5,13 @@ use axum::Json;
 use axum::body::Bytes;
 use axum::response::{IntoResponse, Response};
 use catalog::{VersionError, Versioned};
-use config::retry_on_conflict;
-use config::store::retry::ContentionError;
 use gateway_core::{AwsKind, Error, Query};
 use http::StatusCode;
 use protocol::version::LATEST;
 use protocol::{Function, Version};
 use serde_json::{Map, Value, json};
+use store::retry::ContentionError;
+use store::retry_on_conflict;
 
 use crate::context::Context;
 use crate::function_request::FunctionRequest;

@@ -5,9 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use config::store::{self, Precondition, Store};
-use config::{Revision, retry_on_conflict};
 use protocol::stored::rewrite;
+use store::{Precondition, Revision, Store, retry_on_conflict};
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, timeout_at};
 

@@ -1,7 +1,5 @@
 //! Why a limit could not be settled with the store.
 
-use config::store;
-
 /// Why a settlement failed. The node keeps admitting calls within its local allowance.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {

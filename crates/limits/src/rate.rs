@@ -5,9 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use config::retry_on_conflict;
-use config::store::{self, Precondition, Store};
 use protocol::stored::rewrite;
+use store::{self, Precondition, Store, retry_on_conflict};
 use tokio::sync::Mutex;
 
 use crate::bucket::{Bucket, Rate, TOKEN, Timeline};

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use config::Store;
-use config::store::Entry;
 use serde::de::DeserializeOwned;
+use store::{Entry, Store};
 
 use crate::error::Error;
 

@@ -5,11 +5,10 @@ use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::Store;
 use config::settings::QuotasSettings;
-use config::store::{Change, Follower, WatchEvent};
 use foldhash::fast::RandomState;
 use parking_lot::RwLock;
+use store::{Change, Follower, Store, WatchEvent};
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, timeout_at};

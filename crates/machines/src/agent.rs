@@ -296,7 +296,7 @@ impl Agent {
     }
 
     /// The client of this machine's member of etcd, once that is a voter.
-    fn own_member(&self) -> Option<Arc<config::etcd::Member>> {
+    fn own_member(&self) -> Option<Arc<store::etcd::Member>> {
         let url = self.machine.etcd_client_url();
         self.store
             .members

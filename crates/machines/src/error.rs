@@ -3,9 +3,9 @@
 use std::fmt::Display;
 use std::path::Path;
 
-use config::store::retry::ContentionError;
 use protocol::{Component, Effect, ErrorCode, Failure};
 use serde::{Deserialize, Serialize};
+use store::retry::ContentionError;
 
 /// An error with a cause and a suggested fix. Errors are serialized and sent between machines.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -64,8 +64,8 @@ impl Error {
     }
 }
 
-impl From<config::store::Error> for Error {
-    fn from(error: config::store::Error) -> Self {
+impl From<store::Error> for Error {
+    fn from(error: store::Error) -> Self {
         let remedy =
             "try again; `hearth doctor` on a machine of the cluster shows the state of etcd";
         Self::new(ErrorCode::StoreUnavailable, error, remedy)

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::Members;
-use config::{Settings, Store};
+use config::Settings;
 use parking_lot::Mutex;
 use protocol::NodeId;
 use protocol::api::{Finding, Findings, Severity};
+use store::Store;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

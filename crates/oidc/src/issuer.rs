@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::Store;
 use jsonwebtoken::Header;
 use protocol::jwt::KeySource;
 use serde_json::Value;
+use store::Store;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::TaskTracker;

@@ -10,7 +10,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::Store;
 use config::settings::{OidcSettings, Secret};
 use http::Request;
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
@@ -27,6 +26,7 @@ use oauth2::{
 use protocol::jwt::secure_url;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use store::Store;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;

@@ -1,10 +1,9 @@
 //! `issuerkeys/<hash of the key source>`: the last fetched keys, for a node that needs them while their provider is down.
 
-use config::Store;
-use config::store::retry::STORE_TIMEOUT;
-use config::store::{Error, Transaction, Write};
 use protocol::jwt::KeySource;
 use ring::digest::{SHA256, digest};
+use store::retry::STORE_TIMEOUT;
+use store::{Error, Store, Transaction, Write};
 
 use crate::keys::KeySet;
 

@@ -7,8 +7,6 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
-use config::Store;
-use config::store::MemoryStore;
 use futures_util::future::join_all;
 use http::{Request, Response};
 use http_client::OutboundPolicy;
@@ -17,6 +15,7 @@ use protocol::JwtRequirement;
 use protocol::jwt::KeySource;
 use ring::signature::{Ed25519KeyPair, KeyPair};
 use serde_json::{Value, json};
+use store::{MemoryStore, Store};
 use support::clock::now_ms;
 use tokio::time::advance;
 use tokio_util::task::TaskTracker;

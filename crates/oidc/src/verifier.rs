@@ -3,12 +3,12 @@
 use std::fmt;
 use std::sync::Arc;
 
-use config::Store;
 use foldhash::HashMap;
 use http_client::{OutboundPolicy, UrlSource};
 use parking_lot::Mutex;
 use protocol::JwtRequirement;
 use protocol::jwt::{KeySource, secure_url};
+use store::Store;
 use support::clock::now_ms;
 use tokio_util::task::TaskTracker;
 

@@ -7,12 +7,11 @@ use std::time::{Duration, SystemTime};
 
 use boxed_async::boxed_async;
 use bytes::Bytes;
-use config::Revision;
-use config::store::Transaction;
 use protocol::{
     AliasName, Component, Effect, ErrorCode, ExecutionId, Failure, FunctionId, Space,
     SubscriptionId,
 };
+use store::{Revision, Transaction};
 use tokio::time::Instant;
 
 mod backlog;

@@ -1,6 +1,6 @@
 //! Cluster time, used to write and compare timestamps in records. Use `Instant` for durations.
 //!
-//! Cluster time is the time since boot plus an offset that `config::clock` sets, so changing the system clock does not
+//! Cluster time is the time since boot plus an offset that `store::clock` sets, so changing the system clock does not
 //! move it. A process without a node uses the system clock.
 
 use std::cell::Cell;

@@ -8,12 +8,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use config::store::retry::{ContentionError, STORE_TIMEOUT};
-use config::store::{self, Entry, Epoch, Precondition, unless_conflict};
-use config::{Keyring, Store, retry_on_conflict};
+use config::Keyring;
 use parking_lot::RwLock;
 use protocol::{Component, Effect, ErrorCode, Failure};
 use serde::{Deserialize, Serialize};
+use store::retry::{ContentionError, STORE_TIMEOUT};
+use store::{Entry, Epoch, Precondition, Store, retry_on_conflict, unless_conflict};
 use tokio::sync::{Mutex, watch};
 use zeroize::Zeroizing;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use config::retry_on_conflict;
 use protocol::{Space, Volume, VolumeName};
+use store::retry_on_conflict;
 use tokio::time::{Instant, sleep};
 
 use crate::peers::Request;

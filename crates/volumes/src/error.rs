@@ -1,8 +1,8 @@
 //! The error type of volume operations.
 
-use config::store::retry::ContentionError;
 use protocol::{Component, Effect, ErrorCode, Failure};
 use serde::{Deserialize, Serialize};
+use store::retry::ContentionError;
 
 /// An error from a volume operation. Errors are serialized and sent between nodes.
 #[derive(Debug, thiserror::Error, Serialize, Deserialize)]
@@ -63,8 +63,8 @@ impl From<Error> for Failure {
     }
 }
 
-impl From<config::store::Error> for Error {
-    fn from(error: config::store::Error) -> Self {
+impl From<store::Error> for Error {
+    fn from(error: store::Error) -> Self {
         Self::Other((&error).into())
     }
 }

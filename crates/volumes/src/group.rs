@@ -1,8 +1,8 @@
 //! Finds the volumes that are currently tied together by the functions that mount them. The records alone are not enough,
 //! because a record keeps a function after the function drops the volume.
 
-use config::retry_on_conflict;
 use protocol::Volume;
+use store::retry_on_conflict;
 
 use crate::operations::Operation;
 use crate::records::Records;

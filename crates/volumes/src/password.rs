@@ -6,12 +6,11 @@
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use config::retry_on_conflict;
 use config::settings::Secret;
-use config::store::{Entry, Precondition, unless_conflict};
 use protocol::stored::encode;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use store::{Entry, Precondition, retry_on_conflict, unless_conflict};
 
 use crate::peers::Request;
 use crate::{Error, Volumes};

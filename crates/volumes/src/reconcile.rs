@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use config::retry_on_conflict;
 use protocol::{DiskId, Volume};
 use providers::DiskStatus;
+use store::retry_on_conflict;
 
 use crate::records::{Records, set_aside};
 use crate::{Error, Volumes};

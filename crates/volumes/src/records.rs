@@ -2,12 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use config::Store;
-use config::store::{Entry, Precondition, Transaction, Write};
 use protocol::api::VolumeBackup;
 use protocol::stored::{encode, rewrite};
 use protocol::{DiskId, NodeId, Record, Space, Volume, VolumeName};
 use serde::{Deserialize, Serialize};
+use store::{Entry, Precondition, Store, Transaction, Write};
 
 use crate::Error;
 use crate::inventory::{Inventory, Loss};

@@ -6,8 +6,8 @@ use std::time::Duration;
 use actors::volumes::VolumeHold;
 use bytesize::ByteSize;
 use catalog::restore_reserve_mb;
-use config::retry_on_conflict;
 use protocol::{DiskId, ErrorCode, Volume};
+use store::retry_on_conflict;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::operations::Operation;

@@ -1,9 +1,9 @@
 //! The repository that receives a volume's next backup, and the record of its health. See docs/adr/0094.
 
 use backups::Location;
-use config::Store;
 use config::settings::Secret;
 use protocol::Volume;
+use store::Store;
 use support::clock::now_ms;
 
 use crate::Error;

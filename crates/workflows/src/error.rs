@@ -1,8 +1,8 @@
 //! Why a workflow was not started, read or changed.
 
-use config::store::Error as StoreError;
-use config::store::retry::ContentionError;
 use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure};
+use store::Error as StoreError;
+use store::retry::ContentionError;
 
 use crate::Status;
 

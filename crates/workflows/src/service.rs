@@ -7,13 +7,12 @@ use std::time::Duration;
 use actors::calls::FunctionKey;
 use blob_store::Packages;
 use catalog::{Catalog, Reader, Registry};
-use config::Store;
 use config::settings::{LambdaSettings, WorkflowsSettings};
-use config::store::{Error as StoreError, GroupCommit};
 use metrics::Counter;
 use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure, FunctionId, Space};
 use queue::Queue;
 use serde_json::Value;
+use store::{Error as StoreError, GroupCommit, Store};
 use support::clock::now_ms;
 use tokio::time::Instant;
 

@@ -15,13 +15,14 @@ use cluster::listen::PeerSockets;
 use cluster::peer::client::{self, HttpPeerClient};
 use cluster::peer::server::{self, PeerServer};
 use cluster::{LocalState, Membership, PeerClient};
-use config::clock::Heartbeats;
 use config::settings::{QueueBackend, Secret};
-use config::{Keyring, Settings, Store};
+use config::{Keyring, Settings};
 use gateway::{Access, Edge, InnerListener, Listeners};
 use monitor::{DoctorArgs, Monitor};
 use providers::Launch;
 use providers_local::Callers;
+use store::Store;
+use store::clock::Heartbeats;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -109,7 +110,7 @@ impl Node {
         let stop = CancellationToken::new();
         let tracker = TaskTracker::new();
         let keyring = watch::Sender::new(keyring);
-        let heartbeats = config::clock::start(
+        let heartbeats = store::clock::start(
             settings,
             identity.node_id(),
             keyring.subscribe(),

@@ -8,8 +8,9 @@ use alerts::{Alerts, Args, HttpTransport, Peer, Peers};
 use boxed_async::boxed_async;
 use bytes::Bytes;
 use cluster::Members;
-use config::{Settings, Store};
+use config::Settings;
 use protocol::NodeId;
+use store::Store;
 use tokio::sync::watch;
 use vault::Vault;
 

@@ -8,10 +8,11 @@ use anyhow::Context;
 use backups::FetchedBackup;
 use backups::{Backups, ClusterSource, Machines};
 use blob_store::Packages;
-use config::{Settings, Store};
+use config::Settings;
 use machines::Agent;
 use machines::setup::NewestBackup;
 use protocol::NodeId;
+use store::Store;
 use tokio::sync::watch;
 
 use super::archives::PACKAGES_DIR;

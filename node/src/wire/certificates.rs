@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use catalog::{Reader, Registry};
 use certificates::{Acme, Args, Hosts, Service};
-use config::{Settings, Store};
+use config::Settings;
 use protocol::Space;
+use store::Store;
 use vault::Vault;
 
 /// Creates the certificate service for the domains in `registry`.

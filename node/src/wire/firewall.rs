@@ -35,7 +35,7 @@ struct Server {
 struct Cluster {
     /// The seeds and NATS servers from the settings.
     configured: Vec<Server>,
-    etcd: Option<config::etcd::Members>,
+    etcd: Option<store::etcd::Members>,
     /// The ports that are blocked at each node, besides its peer port.
     machine_ports: Vec<u16>,
     queue: Weak<dyn Queue>,
@@ -53,7 +53,7 @@ pub(crate) async fn blocked_destinations(
     let cluster = Cluster {
         configured: configured_servers(settings),
         etcd: if etcd.is_used() {
-            Some(config::etcd::Members::new(etcd).await?)
+            Some(store::etcd::Members::new(etcd).await?)
         } else {
             None
         },

@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cluster::identity::Identity;
-use config::etcd::Members;
+use config::Settings;
 use config::settings::QueueBackend;
-use config::store::retry::OUTAGE_BACKOFF;
-use config::store::{self, EmbeddedStore, Entry};
-use config::{Settings, Store};
 use queue::backend::transfer::{self, Export};
 use sd_notify::NotifyState;
+use store::etcd::Members;
+use store::retry::OUTAGE_BACKOFF;
+use store::{EmbeddedStore, Entry, Store};
 use tokio::time::Instant;
 
 use super::queue::{export_embedded, import};

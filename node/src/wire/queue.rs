@@ -63,7 +63,7 @@ pub(super) async fn export_embedded(settings: &Settings) -> Result<Export, trans
 pub(super) async fn import(
     settings: &Settings,
     identity: &Identity,
-    members: &config::etcd::Members,
+    members: &store::etcd::Members,
     export: &Export,
 ) -> Result<(), transfer::Error> {
     match settings.queue.backend_for(&settings.store) {

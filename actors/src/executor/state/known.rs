@@ -152,7 +152,7 @@ mod tests {
             let mut before = registry(&[&registered("f", &json!({}))]);
             before.insert::<Application>(catalog::Versioned {
                 record: Arc::new(application),
-                revision: config::Revision(1),
+                revision: store::Revision(1),
             });
             let mut after = registry(&[]);
             after.functions_listed_at = is_listed.then(tokio::time::Instant::now);

@@ -1,8 +1,8 @@
 //! Records the outcome of asynchronous work in the audit entry of the request that started it.
 
-use config::store::Precondition;
 use protocol::Space;
 use serde_json::{Value, json};
+use store::Precondition;
 
 use super::{AuditLog, AuditOutcome, entry, shortened};
 use crate::Error;

@@ -1,7 +1,7 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use config::store::MemoryStore;
+use store::MemoryStore;
 use tokio_util::sync::CancellationToken;
 
 use super::*;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use config::store::retry::OUTAGE_BACKOFF;
-use config::store::{Entry, Transaction, Write};
 use protocol::retention;
+use store::retry::OUTAGE_BACKOFF;
+use store::{Entry, Transaction, Write};
 use support::failure_log::{FailureLog, FailureSummary};
 use support::with_jitter;
 use tokio::time::{self, Instant};

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use config::store::Write;
 use serde::{Deserialize, Serialize};
+use store::Write;
 
 use crate::accounts::value;
 use crate::{Error, UserId};

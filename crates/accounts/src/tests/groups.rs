@@ -3,10 +3,10 @@
 use std::sync::atomic::Ordering;
 
 use config::settings::OidcSettings;
-use config::store::{FaultyStore, Transaction, Write};
 use oidc::AuthenticatedUser;
 use protocol::{Space, UserLimits};
 use serde_json::{Value, json};
+use store::{FaultyStore, Transaction, Write};
 
 use super::*;
 use crate::groups::Access;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::Store;
 use config::settings::{AuthMode, AuthSettings, Secret, SignUp};
+use store::Store;
 
 use super::{EMAIL, PASSWORD, check, login, new_key, node, settings, sign_up, store};
 use crate::{Caller, CredentialError, Error, Events, Role, Scope, SpaceSettings};

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use config::Keyring;
-use config::store::FaultyStore;
 use protocol::alert::AlertFormat;
 use serde_json::Value;
+use store::FaultyStore;
 use tempfile::TempDir;
 use tokio::sync::watch;
 use tokio::time::sleep;

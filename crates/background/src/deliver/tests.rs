@@ -1,9 +1,9 @@
 use catalog::AliasPrecondition;
 use catalog::testing::TestCatalog;
 use config::Settings;
-use config::store::MemoryStore;
 use protocol::{Alias, Space, Subscription};
 use serde_json::{Value, json};
+use store::MemoryStore;
 
 use super::*;
 use crate::fixtures::TestNode;

@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use config::Store;
 use config::settings::ExecutionsSettings;
-use config::store::{Entry, Error as StoreError, Precondition};
 use protocol::time::duration_ms;
+use store::{Entry, Error as StoreError, Precondition, Store};
 use support::Pace;
 use support::clock::{now_ms, retention_lag_ms};
 use support::failure_log::FailureSummary;

@@ -8,14 +8,13 @@
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use config::store::{Error as StoreError, Precondition, Transaction, Write};
-use config::{Revision, retry_on_conflict};
 use protocol::execution::Status;
 use protocol::time::unix_ms;
 use protocol::{Execution, ExecutionId, FunctionId, Qualifier, Space};
 use queue::Delivery;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use store::{Error as StoreError, Precondition, Revision, Transaction, Write, retry_on_conflict};
 use support::Backoff;
 use tokio::time::{Duration, Instant};
 

@@ -5,11 +5,10 @@
 //! - A single node writes the delivery first. Its delivery loop waits for the record, and skips the delivery if none
 //!   arrives.
 
-use config::Revision;
-use config::store::{Error as StoreError, Precondition, Transaction, Write};
 use protocol::execution::Status;
 use protocol::{Effect, ExecutionId, Failure, Space};
 use queue::{Delivery, Location};
+use store::{Error as StoreError, Precondition, Revision, Transaction, Write};
 
 use super::{Error, Executions, Record, VersionedRecord, concurrent_change, count, execution_key};
 use crate::quota_queue::QuotaQueue;

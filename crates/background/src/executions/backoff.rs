@@ -5,14 +5,13 @@
 
 use std::time::Duration;
 
-use config::Revision;
-use config::store::{Error as StoreError, Transaction, Write};
 use futures_util::future::join_all;
 use protocol::execution::Status;
 use protocol::time::duration_ms;
 use protocol::{ExecutionId, Space};
 use queue::{DeliveryId, Queue};
 use serde::{Deserialize, Serialize};
+use store::{Error as StoreError, Revision, Transaction, Write};
 
 use super::{Error, Executions, PAGE, Record, delivery_id, now_ms};
 use crate::groups::StoredMember;

@@ -5,10 +5,10 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use actors::invoker::Request;
-use config::store::{OPERATIONS_MAX, Transaction, unless_conflict};
 use futures_util::future::try_join_all;
 use protocol::execution::Status;
 use protocol::{ExecutionId, Qualifier};
+use store::{OPERATIONS_MAX, Transaction, unless_conflict};
 
 use super::submit::{delivery, function, new_execution};
 use super::{Error, JobContext, NewExecution, Options, VersionedRecord, count};

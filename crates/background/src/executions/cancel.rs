@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use config::store::{Change, Follower, WatchEvent, Write};
 use futures_util::future::join_all;
 use protocol::execution::Status;
 use protocol::{Execution, ExecutionId, Space};
 use queue::DeliveryId;
+use store::{Change, Follower, WatchEvent, Write};
 
 use super::{
     CANCELLED, Error, Executions, PendingNotification, Record, count, delivery_id, end, not_found,

@@ -3,9 +3,9 @@
 //! One commit removes the job's record and stores the workflow under the same id, so no attempt or crash starts a second one.
 
 use actors::invoker::Request;
-use config::store::{Error as StoreError, Precondition, Transaction, Write};
 use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure};
 use queue::Completion;
+use store::{Error as StoreError, Precondition, Transaction, Write};
 use workflows::{CompletionOptions, StartOptions};
 
 use super::index::{CHECKS, IndexEntry, LOST_AFTER_MS};

@@ -5,12 +5,12 @@
 //! is full.
 
 use bytes::Bytes;
-use config::store::{Error as StoreError, Precondition, Transaction, Write};
 use futures_util::future::try_join_all;
 use protocol::execution::Status;
 use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure, FunctionId, Space};
 use queue::Delivery;
 use serde::{Deserialize, Serialize};
+use store::{Error as StoreError, Precondition, Transaction, Write};
 
 use super::timers::POLL_INTERVAL_MS;
 use super::{EXECUTIONS, Error, Executions, PAGE, Record, count, key_under, now_ms, parse};

@@ -7,11 +7,11 @@
 use std::collections::{HashMap, HashSet};
 
 use catalog::DeletedFunction;
-use config::store::{Entry, Precondition, unless_conflict};
 use futures_util::future::try_join_all;
 use parking_lot::RwLock;
 use protocol::time::unix_ms;
 use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure, FunctionId, Space};
+use store::{Entry, Precondition, unless_conflict};
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;
 

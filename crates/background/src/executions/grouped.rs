@@ -5,11 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use boxed_async::boxed_async;
-use config::Revision;
-use config::store::{Error as StoreError, Transaction, Write};
 use protocol::execution::Status;
 use protocol::{ExecutionId, Failure, Space};
 use queue::Delivery;
+use store::{Error as StoreError, Revision, Transaction, Write};
 
 use super::{
     Error, Executions, JobContext, Record, Run, VersionedRecord, count, execution_key, timers,

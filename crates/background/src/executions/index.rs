@@ -12,10 +12,9 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use config::Store;
-use config::store::{Entry, Error as StoreError, Write};
 use protocol::time::unix_ms;
 use protocol::{ExecutionId, Space};
+use store::{Entry, Error as StoreError, Store, Write};
 
 use super::{EXECUTIONS, PAGE, Record, execution_id};
 

@@ -8,13 +8,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use config::store::{Error as StoreError, Transaction, Write};
 use futures_util::future::try_join_all;
 use protocol::destination::Content;
 use protocol::execution::Status;
 use protocol::time::duration_ms;
 use protocol::{Execution, ExecutionId, Space, retention};
 use serde::{Deserialize, Serialize};
+use store::{Error as StoreError, Transaction, Write};
 
 use super::submit::QueuedInvocation;
 use super::{Error, Executions, PAGE, now_ms};

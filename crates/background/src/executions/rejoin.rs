@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use config::store::{Entry, Precondition, Transaction, Write};
 use futures_util::future::try_join_all;
 use protocol::ExecutionId;
 use protocol::execution::Status;
 use queue::Delivery;
+use store::{Entry, Precondition, Transaction, Write};
 
 use super::delayed::{self, Timer};
 use super::grouped::member_of;

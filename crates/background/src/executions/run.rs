@@ -4,11 +4,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use config::store::Write;
 use parking_lot::Mutex;
 use protocol::execution::{Attempt, Status, Trouble};
 use protocol::invocation::{JobAttempt, StartKind};
 use protocol::{ErrorCode, ExecutionId, Failure, Phases, Space, Version, api};
+use store::Write;
 use tokio_util::sync::CancellationToken;
 
 use super::{

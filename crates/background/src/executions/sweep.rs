@@ -5,14 +5,12 @@ use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use config::store::{
-    Entry, Error as StoreError, Precondition, Transaction, Write, unless_conflict,
-};
 use futures_util::future::try_join_all;
 use protocol::execution::{Status, Trouble};
 use protocol::time::{duration_ms, unix_ms};
 use protocol::{Component, ErrorCode, ExecutionId, retention};
 use serde::{Deserialize, Serialize};
+use store::{Entry, Error as StoreError, Precondition, Transaction, Write, unless_conflict};
 use support::clock::retention_ms;
 
 use super::accept::KeyRecord;

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use config::store::{Precondition, Write};
 use protocol::execution::{Status, Trouble};
 use protocol::invocation::StartKind;
 use protocol::time::unix_ms;
 use protocol::{Execution, ExecutionId, FunctionId, Phases, Space, api};
+use store::{Precondition, Write};
 
 use super::{EndOutcome, Error, Executions, Record, Run, count, end, execution_key, result_key};
 

@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::SystemTime;
 
-use config::store::MemoryStore;
 use protocol::execution::Attempt;
 use protocol::invocation::StartKind;
-use protocol::{FunctionId, Phases};
-
 use protocol::time::unix_ms;
+use protocol::{FunctionId, Phases};
+use store::MemoryStore;
 
 use super::list::SCANNED_RECORDS_MAX;
 use super::sweep::SweepReport;

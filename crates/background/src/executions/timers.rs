@@ -8,12 +8,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::store::{
-    Entry, Error as StoreError, Precondition, Transaction, Write, unless_conflict,
-};
 use futures_util::future::join_all;
 use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure};
 use queue::Delivery;
+use store::{Entry, Error as StoreError, Precondition, Transaction, Write, unless_conflict};
 use support::clock;
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::sync::watch;

@@ -6,15 +6,14 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use config::Revision;
-use config::store::retry::OUTAGE_BACKOFF;
-use config::store::{Error as StoreError, Precondition, Transaction, Write, unless_conflict};
 use parking_lot::Mutex;
 use protocol::time::{duration_ms, unix_ms};
 use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure};
 use queue::delivery::attempts_exhausted;
 use queue::{Attempt, Delivery, DeliveryId, GroupTicket, LeasedDelivery, Origin, Priority};
 use serde::{Deserialize, Serialize};
+use store::retry::OUTAGE_BACKOFF;
+use store::{Error as StoreError, Precondition, Revision, Transaction, Write, unless_conflict};
 use support::clock::now_ms;
 use tokio::time::{Instant, sleep};
 

@@ -1,10 +1,11 @@
 //! Advances a group: forgets the released members that have left, and queues the next ones. Any node may do so at any time.
 
-use config::retry_on_conflict;
-use config::store::{Error as StoreError, OPERATIONS_MAX, Transaction, Write, unless_conflict};
 use futures_util::future::join_all;
 use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure};
 use queue::{Delivery, Origin, Priority};
+use store::{
+    Error as StoreError, OPERATIONS_MAX, Transaction, Write, retry_on_conflict, unless_conflict,
+};
 use support::clock;
 
 use super::check::Check;

@@ -6,13 +6,12 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use config::Revision;
-use config::store::{Error as StoreError, Precondition, Transaction, Write, unless_conflict};
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use protocol::Function;
 use protocol::time::duration_ms;
 use serde::{Deserialize, Serialize};
+use store::{Error as StoreError, Precondition, Revision, Transaction, Write, unless_conflict};
 use support::clock;
 
 use super::timers::{self, LEASE_MS, Timer};

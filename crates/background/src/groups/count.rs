@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use config::store::{Entry, Error as StoreError};
 use serde::Deserialize;
+use store::{Entry, Error as StoreError};
 
 use super::members::{Selection, StoredMember};
 use super::view::HEAD;

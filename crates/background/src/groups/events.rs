@@ -4,9 +4,9 @@ use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
 use catalog::Registry;
-use config::store::{Transaction, Write};
 use protocol::{Effect, Event, Failure, FunctionId, Space};
 use queue::{Delivery, Location, Priority};
+use store::{Transaction, Write};
 
 use super::{Error, GroupId, Groups, Member, Wakeup};
 use crate::parked::{self, charge};

@@ -8,12 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use config::Store;
-use config::store::{Error as StoreError, GroupCommit, Transaction, Write};
 use parking_lot::Mutex;
 use protocol::time::duration_ms;
 use protocol::{FunctionId, Space};
 use queue::Delivery;
+use store::{Error as StoreError, GroupCommit, Store, Transaction, Write};
 use support::clock::now_ms;
 
 use super::timers::{self, Timer};

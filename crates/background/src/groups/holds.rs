@@ -6,10 +6,10 @@
 
 use std::collections::HashMap;
 
-use config::store::{Error as StoreError, Precondition, Transaction, Write};
 use parking_lot::Mutex;
 use protocol::FunctionId;
 use serde::{Deserialize, Serialize};
+use store::{Error as StoreError, Precondition, Transaction, Write};
 use support::clock::now_ms;
 
 use super::members::Selection;

@@ -1,13 +1,12 @@
 //! Lists the members of groups, and removes events from them.
 
-use config::Revision;
-use config::store::{
-    Entry, Error as StoreError, Precondition, Transaction, Write, unless_conflict,
-};
 use protocol::time::unix_ms;
 use protocol::{ExecutionId, FunctionId, Space};
 use queue::{Delivery, DeliveryId};
 use serde::{Deserialize, Serialize};
+use store::{
+    Entry, Error as StoreError, Precondition, Revision, Transaction, Write, unless_conflict,
+};
 
 use super::{GroupId, Groups, MemberRecord, PREFIX};
 

@@ -10,12 +10,11 @@ use std::fmt::Display;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use config::retry_on_conflict;
-use config::store::{Error as StoreError, Precondition, Transaction, Write};
 use parking_lot::Mutex;
 use protocol::time::duration_ms;
 use protocol::{Component, Effect, ErrorCode, Failure, FunctionId, Space};
 use queue::{Delivery, DeliveryId, Priority};
+use store::{Error as StoreError, Precondition, Transaction, Write, retry_on_conflict};
 use support::clock::now_ms;
 use tokio::time::{Instant, sleep_until};
 

@@ -9,12 +9,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use config::store::retry::STORE_TIMEOUT;
-use config::store::{Error as StoreError, Precondition, unless_conflict};
-use config::{Revision, Store, retry_on_conflict};
 use protocol::Effect;
 use protocol::time::unix_ms;
 use serde::{Deserialize, Serialize};
+use store::retry::STORE_TIMEOUT;
+use store::{
+    Error as StoreError, Precondition, Revision, Store, retry_on_conflict, unless_conflict,
+};
 use support::clock::now_ms;
 use tokio::sync::Mutex;
 use tokio::time::timeout;

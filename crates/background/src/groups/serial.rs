@@ -14,10 +14,9 @@
 
 use std::time::Duration;
 
-use config::Revision;
-use config::store::{Error as StoreError, Precondition, Transaction, Write, unless_conflict};
 use protocol::{Effect, ExecutionId};
 use queue::{Delivery, Location, Origin};
+use store::{Error as StoreError, Precondition, Revision, Transaction, Write, unless_conflict};
 
 use super::advance::claim;
 use super::check::Check;

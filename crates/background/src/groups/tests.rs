@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use actors::invoker::Request;
-use config::store::FaultyStore;
 use protocol::event::cloudevents::PARTITION_KEY;
 use protocol::invocation::TraceContext;
 use protocol::{Event, Function, InvocationId, Subscription};
 use queue::{Attempt, Completion, Deliver, LeasedDelivery, Outcome, Permits};
 use serde_json::json;
+use store::FaultyStore;
 use tokio::sync::watch;
 
 use super::check::CHECK_AFTER_MS;

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use catalog::Registry;
-use config::store::{Error as StoreError, Precondition, Transaction, Write};
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use protocol::{FunctionId, Space};
 use serde::{Deserialize, Serialize};
+use store::{Error as StoreError, Precondition, Transaction, Write};
 use support::clock::{self, now_ms};
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::sync::watch;

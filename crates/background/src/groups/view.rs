@@ -11,12 +11,11 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::Revision;
-use config::store::{Entry, Error as StoreError, Precondition, Transaction, Write};
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use queue::Delivery;
 use serde::{Deserialize, Serialize};
+use store::{Entry, Error as StoreError, Precondition, Revision, Transaction, Write};
 use support::clock::now_ms;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;

@@ -3,8 +3,8 @@
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
-use config::store::{Transaction, Write};
 use parking_lot::Mutex;
+use store::{Transaction, Write};
 use support::clock::now_ms;
 use tokio::sync::Notify;
 

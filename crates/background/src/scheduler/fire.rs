@@ -7,11 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use catalog::progress::{FiredSlot, PROGRESS_PREFIX, Progress, SlotClaim};
-use config::Store;
-use config::store::{Error as StoreError, Precondition, Transaction, Write};
 use metrics::{Counter, Histogram};
 use protocol::time::duration_ms;
 use protocol::{Effect, Generation, NodeId, Record};
+use store::{Error as StoreError, Precondition, Store, Transaction, Write};
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;
 

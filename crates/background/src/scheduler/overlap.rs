@@ -9,14 +9,13 @@
 use std::time::Duration;
 
 use catalog::progress::{FailedRun, run_key};
-use config::Store;
-use config::store::retry::OUTAGE_BACKOFF;
-use config::store::{Entry, Error as StoreError, Precondition, unless_conflict};
 use protocol::text::truncate_middle;
 use protocol::time::duration_ms;
 use protocol::{ExecutionId, Failure, ScheduleRecord, Space};
 use queue::{Delivery, Origin};
 use serde::{Deserialize, Serialize};
+use store::retry::OUTAGE_BACKOFF;
+use store::{Entry, Error as StoreError, Precondition, Store, unless_conflict};
 use tokio::time::Instant;
 use workflows::{Error as WorkflowError, Status};
 

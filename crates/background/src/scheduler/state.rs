@@ -10,11 +10,11 @@ use catalog::Registry;
 use catalog::progress::{Progress, SET_BACK_MIN_MS, SlotClaim};
 use catalog::registry::{RegisteredSchedule, Table};
 use cluster::Members;
-use config::Revision;
 use config::settings::SchedulesSettings;
 use protocol::schedule::{Missed, Plan};
 use protocol::time::duration_ms;
 use protocol::{Generation, InstanceKey, NodeId, ScheduleRecord};
+use store::Revision;
 use support::Backoff;
 use tokio::time::Instant;
 

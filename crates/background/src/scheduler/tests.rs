@@ -5,9 +5,9 @@ use std::cell::Cell;
 use catalog::registry::RegisteredSchedule;
 use catalog::snapshot::Publisher;
 use cluster::membership::scripted::{member, members};
-use config::store::{FaultyStore, MemoryStore, Precondition};
 use parking_lot::Mutex;
 use serde_json::json;
+use store::{FaultyStore, MemoryStore, Precondition};
 
 use super::*;
 use crate::fixtures::until;

@@ -9,11 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::Members;
-use config::store::claim::ClaimTimer;
-use config::store::{Entry, Error, Precondition, Transaction, Write, unless_conflict};
-use config::{Revision, Store};
 use protocol::{Generation, NodeId};
 use sha2::{Digest, Sha256};
+use store::claim::ClaimTimer;
+use store::{Entry, Error, Precondition, Revision, Store, Transaction, Write, unless_conflict};
 use support::failure_log::FailureLog;
 use tokio::sync::watch;
 use tokio::time::Instant;

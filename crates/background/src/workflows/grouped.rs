@@ -4,10 +4,10 @@
 //! it, it lifts the hold and hands the membership to the workflow.
 
 use bytes::Bytes;
-use config::store::Transaction;
 use protocol::workflow::Resume;
 use protocol::{ExecutionId, Failure, Space};
 use queue::{Delivery, DeliveryId, LeasedDelivery, Origin, Priority};
+use store::Transaction;
 use support::clock;
 use workflows::{EndHook, Error, Head, Membership};
 

@@ -6,14 +6,14 @@ use std::time::Duration;
 use actors::invoker::FailedInvocation;
 use catalog::testing::TestCatalog;
 use catalog::{Quotas, Reader, Registry};
-use config::store::MemoryStore;
-use config::{Settings, Store};
+use config::Settings;
 use parking_lot::Mutex;
 use protocol::invocation::{Body, StartKind, TraceContext};
 use protocol::{ExecutionId, Function, InvocationId, Phases, Reply, ScheduleRecord, Space};
 use queue::backend::{Permits, conformance, memory};
 use queue::{Attempt, Deliver, MemoryQueue, Outcome, Queue};
 use serde_json::{Value, json};
+use store::{MemoryStore, Store};
 use tokio::sync::watch;
 use workflows::{ErrorObject, Filter, Status, Workflows};
 

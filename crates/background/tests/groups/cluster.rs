@@ -4,11 +4,10 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use catalog::testing::TestCatalog;
-use config::Store;
-use config::store::MemoryStore;
 use protocol::{Function, Subscription};
 use queue::Location;
 use serde_json::json;
+use store::{MemoryStore, Store};
 use tokio::time::{Instant, advance, sleep};
 
 use crate::client::{Client, Jobs};

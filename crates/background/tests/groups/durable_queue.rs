@@ -6,8 +6,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use boxed_async::boxed_async;
-use config::store::{Transaction, unless_conflict};
-use config::{Revision, Store};
 use parking_lot::Mutex;
 use protocol::{Effect, Space};
 use queue::backend::{Backlog, memory};
@@ -15,6 +13,7 @@ use queue::{
     Audit, Delivery, DeliveryGuarantee, DeliveryId, DlqEntry, Error, Lease, LeasedDelivery,
     Location, MemoryQueue, Outcome, Permits, Queue, Stats,
 };
+use store::{Revision, Store, Transaction, unless_conflict};
 use support::clock;
 use tokio::time::Instant;
 

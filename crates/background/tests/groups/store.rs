@@ -4,12 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use boxed_async::boxed_async;
-use config::store::{Entry, Error, Listing, MemoryStore, Transaction, Watch};
-use config::{Revision, Store};
 use parking_lot::Mutex;
 use protocol::Effect;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use store::{Entry, Error, Listing, MemoryStore, Revision, Store, Transaction, Watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::TaskTracker;
 

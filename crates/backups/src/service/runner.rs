@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use config::store::Follower;
-use config::store::claim::{ClaimTimer, RENEW_INTERVAL};
 use futures_util::future::join3;
 use protocol::api::BackupStatus;
+use store::Follower;
+use store::claim::{ClaimTimer, RENEW_INTERVAL};
 use support::clock::now_ms;
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::sync::{Notify, watch};

@@ -1,5 +1,5 @@
-use config::store::MemoryStore;
 use serde_json::Value;
+use store::MemoryStore;
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};

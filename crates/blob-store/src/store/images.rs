@@ -9,13 +9,12 @@ use std::io::Read;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use config::Revision;
-use config::store::{Precondition, Transaction, Write, unless_conflict};
 use protocol::image::{ImageName, Reference, StoredImage, format_digest, owner};
 use protocol::package::Digest;
 use protocol::{NodeId, Space};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use store::{Precondition, Revision, Transaction, Write, unless_conflict};
 use support::clock::now_ms;
 
 pub(super) use self::sweep::ImageSweep;

@@ -3,12 +3,11 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
-use config::Revision;
-use config::store::{Error as StoreError, Precondition, Transaction, Write};
 use futures_util::future::join;
 use protocol::package::LayerVersion;
 use protocol::workflow::ARCHIVES_PREFIX;
 use protocol::{Function, PublishedVersion, Record, Space};
+use store::{Error as StoreError, Precondition, Revision, Transaction, Write};
 use support::clock::retention_ms;
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;

@@ -5,11 +5,11 @@ use std::time::Duration;
 use boxed_async::boxed_async;
 use bytes::Bytes;
 use bytesize::ByteSize;
-use config::store::{EmbeddedStore, History, MemoryStore};
 use parking_lot::Mutex;
 use protocol::NodeId;
 use protocol::package::Package;
 use serde_json::json;
+use store::{EmbeddedStore, History, MemoryStore};
 use tempfile::TempDir;
 
 use super::sweep::KnownUses;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use config::store::{Precondition, Transaction, Write};
 use protocol::package::Archive;
 use protocol::{Record, Space};
+use store::{Precondition, Transaction, Write};
 
 use super::{Packages, file_name};
 use crate::record::decode;

@@ -6,11 +6,10 @@ use std::io;
 use accounts::UserId;
 use boxed_async::boxed_async;
 use bytes::Bytes;
-use config::Store;
-use config::store::MemoryStore;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use protocol::{Component, Effect, ErrorCode, Failure};
 use serde_json::{Value, json};
+use store::{MemoryStore, Store};
 
 use super::*;
 use crate::Capabilities;

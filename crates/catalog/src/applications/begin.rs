@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use config::retry_on_conflict;
-use config::store::Entry;
 use futures_util::FutureExt;
 use protocol::application::{
     Application, ApplicationClaim, ApplicationSpec, RecordChange, Release, ReleasePlan,
@@ -16,6 +14,7 @@ use protocol::workload::Kind;
 use protocol::{
     ApplicationName, ErrorCode, Feature, Function, FunctionId, Space, Version, Workload,
 };
+use store::{Entry, retry_on_conflict};
 use support::clock::now_ms;
 
 use super::deploy::Deploy;

@@ -3,14 +3,13 @@
 
 use std::collections::BTreeSet;
 
-use config::retry_on_conflict;
-use config::store::Error as StoreError;
-use config::store::retry::ContentionError;
 use futures_util::FutureExt;
 use protocol::application::{Application, ApplicationClaim, LIVE_ALIAS, Release};
 use protocol::{
     ApplicationName, Domain, Function, FunctionId, Record, ScheduleRecord, Space, Subscription,
 };
+use store::retry::ContentionError;
+use store::{Error as StoreError, retry_on_conflict};
 
 use super::Releases;
 use super::begin::require_unclaimed;

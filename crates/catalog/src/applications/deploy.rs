@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use config::retry_on_conflict;
 use futures_util::FutureExt;
 use protocol::application::{Application, LIVE_ALIAS, Release};
 use protocol::{
     Alias, Domain, Feature, Function, FunctionId, PublishedVersion, Record, ScheduleRecord,
     Subscription, Version,
 };
+use store::retry_on_conflict;
 
 use super::Releases;
 use super::lease::Lease;
@@ -183,7 +183,7 @@ impl Releases {
 }
 
 /// The key prefix of a kind of record, and the revision that the registry has reached for it.
-fn progress<R: Rules>(registry: &Registry) -> (&'static str, config::Revision) {
+fn progress<R: Rules>(registry: &Registry) -> (&'static str, store::Revision) {
     (R::PREFIX, R::index(registry).revision())
 }
 

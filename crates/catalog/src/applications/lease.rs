@@ -3,15 +3,14 @@
 
 use std::sync::Arc;
 
-use config::retry_on_conflict;
-use config::store::claim::{self, ClaimTimer};
-use config::store::{Entry, Error as StoreError, Precondition};
 use parking_lot::Mutex;
 use protocol::application::Application;
 use protocol::stored::encode;
 use protocol::time::duration_ms;
 use protocol::{ApplicationName, Record, Space};
 use serde::{Deserialize, Serialize};
+use store::claim::{self, ClaimTimer};
+use store::{Entry, Error as StoreError, Precondition, retry_on_conflict};
 use support::clock::now_ms;
 
 use super::Releases;

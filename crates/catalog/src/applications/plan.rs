@@ -4,7 +4,6 @@ use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use config::store::{ETCD_OPERATIONS_MAX, Entry, Transaction};
 use futures_util::FutureExt;
 use protocol::application::{
     Application, ApplicationClaim, LIVE_ALIAS, RecordChange, Release, ReleasedFunction, live_alias,
@@ -14,6 +13,7 @@ use protocol::{
     Alias, ApplicationName, Domain, ErrorCode, Feature, Function, FunctionId, PublishedVersion,
     Record, ScheduleRecord, Space, Subscription, Version,
 };
+use store::{ETCD_OPERATIONS_MAX, Entry, Transaction};
 
 use super::{Releases, in_field};
 use crate::diff::{changed_fields, record_change};

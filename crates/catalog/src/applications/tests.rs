@@ -1,7 +1,5 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use config::Store;
-use config::store::MemoryStore;
 use parking_lot::Mutex;
 use protocol::application::{ReleasePlan, ReleaseStatus};
 use protocol::{
@@ -9,6 +7,7 @@ use protocol::{
     ScheduleRecord, Space, Subscription, Version,
 };
 use serde_json::{Value, json};
+use store::{MemoryStore, Store};
 
 use super::*;
 use crate::testing::TestCatalog;
@@ -475,7 +474,7 @@ async fn release_of_a_lost_node_blocks_others_until_its_lease_ends_and_then_stor
     assert!(shop.refusal(next.clone()).await.contains("is under way"));
 
     tokio::time::pause();
-    tokio::time::advance(config::store::claim::LIFETIME).await;
+    tokio::time::advance(store::claim::LIFETIME).await;
     assert_eq!(shop.apply(next).await.status, ReleaseStatus::Live);
     assert_eq!(shop.release(1).await.status, ReleaseStatus::Failed);
     assert_eq!(shop.ids::<Function>().await, ["web"]);

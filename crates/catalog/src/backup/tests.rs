@@ -1,7 +1,7 @@
 use config::Keyring;
-use config::store::MemoryStore;
 use protocol::SecretRecord;
 use serde_json::json;
+use store::MemoryStore;
 use tokio::sync::watch;
 use vault::Plaintext;
 

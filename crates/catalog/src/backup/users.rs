@@ -1,8 +1,8 @@
 //! The steps of an import that concern accounts: access keys keep their secrets, and the importer's account is replaced.
 
 use accounts::backup::{AccountReplacement, SEALED_SECRET, is_access_key, reseal_access_key};
-use config::store::{self, Transaction, Write};
 use serde_json::Value;
+use store::{Transaction, Write};
 
 use super::{BATCH_LEN, Backup, Error, Records};
 

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use config::Revision;
 use protocol::subscription::Method;
 use protocol::{CorsRecord, PathTree, Record, Space};
+use store::Revision;
 
 use super::records::Records;
 use super::replica::{gauge, spaces_of};

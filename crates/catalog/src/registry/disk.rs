@@ -6,10 +6,9 @@ use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use config::Revision;
-use config::store::{Entry, Listing};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use store::{Entry, Listing, Revision};
 use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 

@@ -7,9 +7,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::Store;
-use config::store::{Follower, Listing, WatchEvent};
 use futures_util::future::join_all;
+use store::{Follower, Listing, Store, WatchEvent};
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 

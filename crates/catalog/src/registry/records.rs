@@ -3,8 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use config::Revision;
-use config::store::{Change, Entry, Listing, WatchEvent};
+use store::{Change, Entry, Listing, Revision, WatchEvent};
 
 /// The records of one kind, by key. An unreadable record has no value, but is written to the snapshot on disk unchanged. Values
 /// are cheap to clone.

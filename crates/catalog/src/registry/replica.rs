@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use config::store::{Entry, Listing, WatchEvent};
 use protocol::application::Application;
 use protocol::{
     Alias, CorsRecord, Domain, Function, PublishedVersion, Record, SecretRecord, Space,
     Subscription, Volume,
 };
+use store::{Entry, Listing, WatchEvent};
 use tokio::time::Instant;
 
 use super::disk::Snapshot;

@@ -8,13 +8,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use config::Revision;
-use config::store::Entry;
 use foldhash::HashMap;
 use protocol::path::Params;
 use protocol::subscription::{EventType, Method, Mode};
 use protocol::{FunctionId, PathTree, Space, Subscription, SubscriptionId};
 use serde::Deserialize;
+use store::{Entry, Revision};
 
 use super::space_map::SpaceMap;
 use crate::persistent_map::PersistentMap;

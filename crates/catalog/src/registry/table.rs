@@ -4,9 +4,8 @@ use std::borrow::Borrow;
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use config::Revision;
-use config::store::Entry;
 use protocol::{Record, Space};
+use store::{Entry, Revision};
 
 use super::records::{AppliedEvents, Records};
 use super::replica::{gauge, spaces_of};

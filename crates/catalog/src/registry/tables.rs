@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use config::store::WatchEvent;
 use protocol::Space;
+use store::WatchEvent;
 
 use super::records::{AnyRecords, Records};
 use super::table::{Indexed, Table, read};

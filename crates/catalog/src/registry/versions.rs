@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use config::store::Entry;
 use protocol::{
     Alias, AliasName, Component, Effect, ErrorCode, Failure, Function, FunctionId,
     PublishedVersion, Qualifier, Record, Space, Version,
 };
+use store::Entry;
 
 use super::releases::same_as_current;
 use super::replica::{Replica, gauge, split, with_references};

@@ -4,13 +4,13 @@ use accounts::Caller;
 use blob_store::{Args, ObjectStore, Peers};
 use boxed_async::boxed_async;
 use bytes::Bytes;
+use config::Settings;
 use config::settings::{AuthMode, PackagesSettings};
-use config::store::MemoryStore;
-use config::{Settings, Store};
 use futures_util::stream::{self, StreamExt};
 use protocol::{Function, NodeId};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
+use store::{MemoryStore, Store};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 

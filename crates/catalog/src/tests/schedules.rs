@@ -1,8 +1,8 @@
 //! Schedules: conflicts between two nodes, and the progress when a record changes.
 
-use config::store::EmbeddedStore;
 use futures_util::future::join_all;
 use protocol::ScheduleRecord;
+use store::EmbeddedStore;
 
 use super::*;
 use crate::progress::progress_key;

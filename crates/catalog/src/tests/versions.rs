@@ -1,8 +1,8 @@
 use config::settings::VersionsSettings;
-use config::store::Write;
 use protocol::version::Target;
 use protocol::{Alias, PublishedVersion, Record, Version};
 use serde_json::{Value, json};
+use store::Write;
 
 use super::*;
 use crate::guards::NUMBERS_PREFIX;

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use config::store::Entry;
-use config::store::retry::ContentionError;
 use protocol::application::{Application, RecordChange, Release};
 use protocol::{DiskId, ErrorCode, Function, FunctionId, NodeId, Record, Volume, VolumeName};
+use store::Entry;
+use store::retry::ContentionError;
 use support::clock::now_ms;
 
 use super::conflict;

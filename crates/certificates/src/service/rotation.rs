@@ -1,9 +1,8 @@
 //! Rotates private keys after a machine was compromised.
 
-use config::retry_on_conflict;
-use config::store::{Precondition, unless_conflict};
 use protocol::Record;
 use protocol::certificate::UploadedCertificate;
+use store::{Precondition, retry_on_conflict, unless_conflict};
 
 use super::Service;
 use crate::error::Error;

@@ -9,12 +9,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::Store;
-use config::store::{self, History};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use protocol::NodeId;
 use rand::seq::SliceRandom;
+use store::{self, History, Store};
 use support::failure_log::FailureLog;
 use support::{Backoff, with_jitter};
 use tokio::sync::{mpsc, watch};

@@ -6,11 +6,11 @@ use std::time::Duration;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use catalog::{AliasPrecondition, VersionError};
-use config::Revision;
 use gateway_core::{Error, GatewayState, PathParams, warnings};
 use http::{HeaderMap, StatusCode, Uri};
 use protocol::api::{self, Errors, NodeScaling};
 use protocol::{Alias, AliasName, FunctionId, Space, Version};
+use store::Revision;
 use tokio::time::timeout;
 
 use super::versions::invalid;

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::response::Response;
-use config::etcd::MemberHealth;
-use config::retry_on_conflict;
 use gateway_core::{Error, GatewayState, PathParams, Query};
 use http::Uri;
 use protocol::api::{ClusterNode, DrainRequested, Errors};
 use protocol::{Component, Effect, ErrorCode, Failure, Feature, NodeId};
 use serde::Deserialize;
+use store::etcd::MemberHealth;
+use store::retry_on_conflict;
 use utoipa::IntoParams;
 
 use super::{JsonLine, removed};

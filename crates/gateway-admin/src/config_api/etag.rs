@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use axum::response::{IntoResponse, Response};
 use catalog::{Rules, Versioned};
-use config::Revision;
 use gateway_core::{Error, GatewayState, headers};
 use http::{HeaderMap, header};
 use protocol::Record;
 use serde::Serialize;
+use store::Revision;
 
 use super::JsonLine;
 

@@ -91,7 +91,7 @@ impl From<certificates::Error> for Error {
     }
 }
 
-fn store_error(error: &config::store::Error) -> Error {
+fn store_error(error: &store::Error) -> Error {
     let mut failure = Failure::from(error);
     if failure.effect == Effect::Interrupted {
         failure

@@ -3,11 +3,11 @@
 use accounts::Scope;
 use axum::Json;
 use axum::body::Bytes;
-use config::retry_on_conflict;
 use gateway_core::{AwsKind, Error, PathParams, Query};
 use http::StatusCode;
 use protocol::package::LayerVersion;
 use serde_json::{Value, json};
+use store::retry_on_conflict;
 
 use super::read_stored;
 use crate::context::Context;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use accounts::{Accounts, Args, Error, Events, NewKey, Role, Scope, SpaceSettings, Tokens, User};
+use config::Keyring;
 use config::settings::{AuthMode, AuthSettings, LimitsSettings, Secret};
-use config::store::MemoryStore;
-use config::{Keyring, Store};
 use protocol::Space;
 use serde_json::json;
+use store::{MemoryStore, Store};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;

@@ -6,8 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use certificates::{Acme, Args, Hosts, Service};
-use config::store::MemoryStore;
-use config::{Keyring, Settings, Store};
+use config::{Keyring, Settings};
 use http::{Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::client::conn::http2::handshake;
@@ -15,6 +14,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use protocol::{Domain, Function, Space};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
+use store::{MemoryStore, Store};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio_rustls::TlsConnector;

@@ -103,7 +103,7 @@ impl Sandbox {
             accounts,
             verifier: oidc::Verifier::new(
                 None,
-                Arc::new(config::store::MemoryStore::new()),
+                Arc::new(store::MemoryStore::new()),
                 Default::default(),
             ),
             sign_in: None,

@@ -1,6 +1,6 @@
 //! Three nodes on one store, with clocks of their own, in simulated time: their concurrent use, on whichever node calls enter.
 
-use config::store::{MemoryStore, WatchEvent};
+use store::{MemoryStore, WatchEvent};
 
 use super::*;
 
@@ -231,7 +231,7 @@ async fn a_node_that_needs_more_makes_another_give_back() {
             continue;
         };
         for change in changes {
-            if let config::store::Change::Put(entry) = change {
+            if let store::Change::Put(entry) = change {
                 cluster.nodes[0].on_change(entry.revision, &entry.value);
             }
         }

@@ -3,7 +3,7 @@
 
 use std::num::NonZeroU32;
 
-use config::store::{FaultyStore, MemoryStore};
+use store::{FaultyStore, MemoryStore};
 
 use super::*;
 

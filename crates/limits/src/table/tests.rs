@@ -1,8 +1,7 @@
 use std::num::NonZeroU32;
 
-use config::Revision;
-use config::store::{Entry, FaultyStore, Listing, MemoryStore, Transaction, Watch};
 use futures_util::future::join_all;
+use store::{Entry, FaultyStore, Listing, MemoryStore, Revision, Transaction, Watch};
 
 use super::*;
 
@@ -118,9 +117,9 @@ async fn changed_rate_applies_to_later_calls() {
 struct Silent(MemoryStore);
 
 impl Silent {
-    async fn fail<T>(after: Duration) -> Result<T, config::store::Error> {
+    async fn fail<T>(after: Duration) -> Result<T, store::Error> {
         sleep(after).await;
-        Err(config::store::Error::Unavailable {
+        Err(store::Error::Unavailable {
             why: "no answer".into(),
             effect: protocol::Effect::Refused,
         })
@@ -129,19 +128,15 @@ impl Silent {
 
 #[boxed_async::boxed_async]
 impl Store for Silent {
-    async fn get(&self, _: &str) -> Result<Option<Entry>, config::store::Error> {
+    async fn get(&self, _: &str) -> Result<Option<Entry>, store::Error> {
         Self::fail(Duration::from_secs(3)).await
     }
 
-    async fn get_within(
-        &self,
-        _: &str,
-        timeout: Duration,
-    ) -> Result<Option<Entry>, config::store::Error> {
+    async fn get_within(&self, _: &str, timeout: Duration) -> Result<Option<Entry>, store::Error> {
         Self::fail(timeout).await
     }
 
-    async fn list(&self, _: &str) -> Result<Listing, config::store::Error> {
+    async fn list(&self, _: &str) -> Result<Listing, store::Error> {
         Self::fail(Duration::from_secs(3)).await
     }
 
@@ -150,11 +145,11 @@ impl Store for Silent {
         _: &str,
         _: Option<&str>,
         _: usize,
-    ) -> Result<Vec<Entry>, config::store::Error> {
+    ) -> Result<Vec<Entry>, store::Error> {
         Self::fail(Duration::from_secs(3)).await
     }
 
-    async fn commit(&self, _: Transaction) -> Result<Revision, config::store::Error> {
+    async fn commit(&self, _: Transaction) -> Result<Revision, store::Error> {
         Self::fail(Duration::from_secs(3)).await
     }
 

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use config::etcd::Member;
 use etcd_client::{AlarmAction, AlarmOptions, AlarmType};
 use protocol::api::EtcdRole;
 use protocol::time::duration_ms;
+use store::etcd::Member;
 use support::clock::now_ms;
 use tokio::time::{sleep, timeout};
 
@@ -82,7 +82,7 @@ impl Agent {
             state.save_as(&beside).map(|()| true)
         };
         if blocking(prepare).await? {
-            config::etcd::save_snapshot(own, &file).await?;
+            store::etcd::save_snapshot(own, &file).await?;
         }
         Ok(())
     }

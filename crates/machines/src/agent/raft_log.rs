@@ -7,8 +7,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::etcd::Member;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use store::etcd::Member;
 use tokio::time::{sleep, timeout};
 
 use super::Agent;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::retry_on_conflict;
 use protocol::api::EtcdRole;
 use rand::seq::SliceRandom;
+use store::retry_on_conflict;
 use tokio::time::{Instant, sleep};
 
 use super::{Agent, TICK, TaskLog};

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use config::etcd::{Member, Members};
 use etcd_client::{GetOptions, MemberAddOptions};
+use store::etcd::{Member, Members};
 
 use crate::Error;
 

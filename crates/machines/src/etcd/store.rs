@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use config::Settings;
-use config::etcd::{Member, Members};
 use etcd_client::{Compare, CompareOp, GetOptions, Txn, TxnOp};
 use protocol::ErrorCode;
 use protocol::api::BackupStatus;
+use store::etcd::{Member, Members};
 
 use crate::Error;
 use crate::roster::Roster;

@@ -3,12 +3,11 @@
 
 use std::time::Duration;
 
-use config::Store;
-use config::store::EmbeddedStore;
 use futures_util::future::join_all;
 use protocol::api::MachineSetup;
 use protocol::{ErrorCode, Function, Record};
 use rcgen::KeyPair;
+use store::{EmbeddedStore, Store};
 use support::clock::now_ms;
 use tokio::time::{Instant, sleep};
 

@@ -12,11 +12,11 @@ use background::PausedFunction;
 use background::backlog::GroupBacklog;
 use catalog::progress::FailedRun;
 use config::Settings;
-use config::etcd::MemberHealth;
 use protocol::certificate::CertificateStatus;
 use protocol::{ExecutionId, FunctionId, ScheduleRecord, Space};
 use queue::backend::{Backlog, Stats};
 use serde::Deserialize;
+use store::etcd::MemberHealth;
 use support::Disk;
 
 #[derive(Debug)]

@@ -2,10 +2,10 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
-use config::store::MemoryStore;
 use http::{Response, StatusCode};
 use ring::signature::{Ed25519KeyPair, KeyPair};
 use serde_json::json;
+use store::MemoryStore;
 use support::clock::now_ms;
 
 use super::*;

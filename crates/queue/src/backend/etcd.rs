@@ -19,12 +19,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use boxed_async::boxed_async;
-use config::Revision;
-use config::etcd::Members;
 use config::settings::EtcdSettings;
-use config::store::Transaction;
 use metrics::{Counter, Gauge};
 use protocol::{Generation, NodeId, Space};
+use store::etcd::Members;
+use store::{Revision, Transaction};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::sync::DropGuard;
@@ -129,7 +128,7 @@ impl EtcdQueue {
         options: Options,
         failure_detector: Arc<dyn FailureDetector>,
         meters: Meters,
-    ) -> Result<Self, config::store::Error> {
+    ) -> Result<Self, store::Error> {
         let members = Members::new(settings).await?;
         let keys = Keys::new(settings, cluster_id);
         let patience = options.operation_timeout;

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use boxed_async::boxed_async;
-use config::etcd::testing::settings;
 use config::settings::JetStreamSettings;
 use parking_lot::Mutex;
 use protocol::{Component, Effect, ErrorCode, Failure, Generation, NodeId};
 use serde::{Deserialize, Serialize};
+use store::etcd::testing::settings;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use config::etcd::testing::{plain_client, settings};
 use config::settings::EtcdSettings;
 use parking_lot::Mutex;
 use protocol::{Generation, NodeId};
 use queue::backend::etcd::{FailureDetector, Meters, Options};
 use queue::backend::{Limits, conformance};
 use queue::{Delivery, DeliveryId, EtcdQueue, LeasedDelivery, Permits, Queue};
+use store::etcd::testing::{plain_client, settings};
 use test_servers::{Etcd, Link};
 use tokio::time::Instant;
 

@@ -3,12 +3,12 @@
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use config::etcd::Members;
-use config::etcd::testing::settings;
 use protocol::{Component, Effect, ErrorCode, Failure};
 use queue::backend::transfer::{Error, Export};
 use queue::backend::{conformance, embedded};
 use queue::{Delivery, DeliveryId, EmbeddedQueue, Outcome, Permits, Queue};
+use store::etcd::Members;
+use store::etcd::testing::settings;
 use test_servers::{Etcd, Nats};
 use tokio::time::Instant;
 

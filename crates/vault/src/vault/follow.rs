@@ -3,8 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use config::retry_on_conflict;
-use config::store::{Follower, Precondition, WatchEvent, unless_conflict};
+use store::{Follower, Precondition, WatchEvent, retry_on_conflict, unless_conflict};
 use tokio::time;
 use tokio_util::sync::CancellationToken;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use config::clock::{Heartbeat, Heartbeats};
-use config::store::retry::OUTAGE_BACKOFF;
+use store::clock::{Heartbeat, Heartbeats};
+use store::retry::OUTAGE_BACKOFF;
 use tokio::time::timeout;
 
 use super::{Error, Vault};

@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use config::store::MemoryStore;
+use store::MemoryStore;
 use tokio::time;
 use tokio_util::sync::CancellationToken;
 

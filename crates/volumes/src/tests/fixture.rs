@@ -17,8 +17,8 @@ use boxed_async::boxed_async;
 use bytes::Bytes;
 use cluster::membership::scripted::{local_state, member, members};
 use cluster::{LocalState, Members, Peer, PeerClient, ScriptedPeer, peer};
+use config::Settings;
 use config::settings::AuthMode;
-use config::{Settings, Store};
 use futures_util::stream::BoxStream;
 use parking_lot::Mutex;
 use protocol::api::{BackupSchedule, NodeScaling, VolumeBackup, VolumeOperation, VolumeRestore};
@@ -29,6 +29,7 @@ use protocol::{Deadline, DiskId, Function, FunctionId, Generation, NodeId, Recor
 use providers::Outputs;
 use providers::fake::FakeProvider;
 use serde_json::{Value, json};
+use store::Store;
 use support::testing::until;
 use tempfile::TempDir;
 use tokio::sync::watch;

@@ -5,9 +5,8 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use boxed_async::boxed_async;
-use config::store::{Entry, Error, FaultyStore, Listing, Transaction, Watch};
-use config::{Revision, Store};
 use parking_lot::Mutex;
+use store::{Entry, Error, FaultyStore, Listing, Revision, Store, Transaction, Watch};
 use tokio::time::Instant;
 
 #[derive(Debug, Clone, Copy)]

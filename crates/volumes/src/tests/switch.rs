@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use config::Store;
 use protocol::Space;
 use serde_json::json;
+use store::Store;
 use tokio::time::sleep;
 
 use super::fixture::{Cluster, GROUP};

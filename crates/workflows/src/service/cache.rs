@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::Revision;
 use parking_lot::Mutex;
 use protocol::{ExecutionId, Space};
+use store::Revision;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 

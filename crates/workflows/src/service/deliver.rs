@@ -8,8 +8,6 @@ use std::time::{Duration, UNIX_EPOCH};
 use actors::calls::Trigger;
 use actors::invoker::{CompletedInvocation, Request, StartGate};
 use boxed_async::boxed_async;
-use config::store::Error as StoreError;
-use config::store::retry::OUTAGE_BACKOFF;
 use protocol::invocation::{AnswerRule, Call as HttpCall, TraceContext};
 use protocol::time::duration_ms;
 use protocol::{
@@ -18,6 +16,8 @@ use protocol::{
 use queue::delivery::{is_capacity_rejection, is_retryable};
 use queue::{Attempt, Completion, Delivery, DeliveryId, Origin};
 use sha2::{Digest, Sha256};
+use store::Error as StoreError;
+use store::retry::OUTAGE_BACKOFF;
 use support::clock::now_ms;
 use tokio::time::Instant;
 

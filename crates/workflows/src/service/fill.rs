@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use config::settings::WorkflowsSettings;
-use config::store::Write;
 use protocol::function::DurableSpec;
 use protocol::invocation::TraceContext;
 use protocol::time::duration_ms;
 use protocol::{ExecutionId, FunctionId, InvocationId, Space};
 use serde::Serialize;
 use serde_json::json;
+use store::Write;
 use support::clock::now_ms;
 
 use super::index::COMPLETE;

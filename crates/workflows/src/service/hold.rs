@@ -1,7 +1,7 @@
 //! Holds a workflow until it has its turn in a group. The caller manages the group.
 
-use config::store::Transaction;
 use protocol::{ExecutionId, Space};
+use store::Transaction;
 
 use super::Workflows;
 use super::storage::Read;

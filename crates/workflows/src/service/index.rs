@@ -1,8 +1,7 @@
 //! Backfills the indexes of finished executions, which older nodes do not maintain.
 
-use config::store::{Error as StoreError, Precondition, Transaction, Write};
-use config::{Revision, retry_on_conflict};
 use protocol::{ExecutionId, Feature, Space};
+use store::{Error as StoreError, Precondition, Revision, Transaction, Write, retry_on_conflict};
 
 use super::maintenance::for_each;
 use super::storage::parse_head;

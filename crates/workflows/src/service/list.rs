@@ -2,11 +2,11 @@
 
 use std::collections::VecDeque;
 
-use config::store::Entry;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use protocol::time::unix_ms;
 use protocol::workflow::RUNNING_PREFIX;
 use protocol::{ExecutionId, FunctionId, Space, Version};
+use store::Entry;
 use support::clock::now_ms;
 
 use super::storage::{damaged, parse_head};

@@ -6,11 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use config::Revision;
-use config::store::{Error as StoreError, Precondition, Transaction, Write};
 use futures_util::{StreamExt, stream};
 use protocol::time::duration_ms;
 use protocol::{ExecutionId, Space};
+use store::{Error as StoreError, Precondition, Revision, Transaction, Write};
 use support::clock::{now_ms, retention_lag_ms};
 use support::failure_log::FailureSummary;
 use support::{Pace, periodic};

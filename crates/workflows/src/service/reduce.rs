@@ -1,8 +1,8 @@
 //! Frees storage in a space that nears its quota, by reducing its oldest succeeded and stopped executions to summaries.
 
 use bytes::Bytes;
-use config::store::Write;
 use protocol::Space;
+use store::Write;
 
 use super::maintenance::for_each;
 use super::storage::{damaged, record_transaction};

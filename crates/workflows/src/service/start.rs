@@ -7,7 +7,6 @@ use actors::invoker::{CompletedInvocation, Request, WorkflowRunner};
 use boxed_async::boxed_async;
 use bytes::Bytes;
 use catalog::Registry;
-use config::store::{Error as StoreError, Transaction};
 use protocol::application::{ReleaseId, live_alias};
 use protocol::invocation::{Chain, StartKind};
 use protocol::time::unix_ms;
@@ -15,6 +14,7 @@ use protocol::{
     Component, Effect, ErrorCode, ExecutionId, Failure, Feature, Function, FunctionId, Phases,
     Qualifier, Reply, Space, Version,
 };
+use store::{Error as StoreError, Transaction};
 use support::Backoff;
 use support::clock::now_ms;
 use tokio::time::{Instant, timeout_at};

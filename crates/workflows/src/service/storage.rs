@@ -1,11 +1,12 @@
 //! Loads executions from the store, and commits their changes: the head at the revision that was read, and one new entry of the log.
 
 use bytes::Bytes;
-use config::store::{Entry, Error as StoreError, Precondition, Transaction, Write};
-use config::{Revision, retry_on_conflict};
 use protocol::package::Archive;
 use protocol::{ExecutionId, Space};
 use serde::{Deserialize, Serialize};
+use store::{
+    Entry, Error as StoreError, Precondition, Revision, Transaction, Write, retry_on_conflict,
+};
 use support::clock::now_ms;
 use tokio::time::Instant;
 

@@ -1,12 +1,12 @@
 use actors::invoker::{CompletedInvocation, Request, StartGate};
 use boxed_async::boxed_async;
 use catalog::testing::TestCatalog;
-use config::store::{FaultyStore, MemoryStore, Transaction, Write};
 use protocol::invocation::TraceContext;
 use protocol::{Function, InvocationId, Version};
 use queue::backend::{Permits, conformance, memory};
 use queue::{Attempt, MemoryQueue, Origin};
 use serde_json::json;
+use store::{FaultyStore, MemoryStore, Transaction, Write};
 use support::clock::now_ms;
 use tokio::sync::watch;
 

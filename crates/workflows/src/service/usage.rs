@@ -5,10 +5,9 @@
 
 use std::collections::HashMap;
 
-use config::Store;
-use config::store::{Entry, Error as StoreError, Precondition};
 use parking_lot::Mutex;
 use protocol::Space;
+use store::{Entry, Error as StoreError, Precondition, Store};
 
 use super::keys;
 use crate::Error;

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use actors::view::NodeView;
 use cluster::Membership;
-use config::{Settings, Store};
+use config::Settings;
 use queue::Queue;
+use store::Store;
 
 /// How often the queue is asked whether it can deliver.
 const QUEUE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -41,7 +42,7 @@ pub(super) async fn report_processors(view: NodeView) {
 
 pub(super) async fn warn_about_etcd_ports(store: Arc<dyn Store>) {
     let Some(members) = store.etcd() else { return };
-    for endpoint in Box::pin(config::etcd::endpoints_with_peer_port(members)).await {
+    for endpoint in Box::pin(store::etcd::endpoints_with_peer_port(members)).await {
         tracing::warn!(
             endpoint,
             "this endpoint has etcd's peer port, which is for traffic between etcd members: set --etcd (store.etcd.endpoints) to \

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use config::Settings;
-use config::store::{FaultyStore, MemoryStore};
 use reqwest::{Method, RequestBuilder, Response};
 use serde_json::{Value, json};
+use store::{FaultyStore, MemoryStore};
 use tempfile::TempDir;
 use test_servers::ports::Ports;
 use tokio::sync::watch;

@@ -4,10 +4,10 @@ use std::fmt::Display;
 
 use config::Settings;
 use config::settings::QueueBackend;
-use config::store::EmbeddedStore;
 use futures_util::future::BoxFuture;
 use machines::Error;
 use queue::backend::{etcd, transfer};
+use store::EmbeddedStore;
 
 use super::{QUEUE, STORE};
 use crate::wire::queue::export_embedded;

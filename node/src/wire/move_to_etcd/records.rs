@@ -4,8 +4,7 @@
 //! because none of them is newer than the claim.
 
 use bytes::Bytes;
-use config::store::{Entry, Precondition, Transaction, Write};
-use config::{Revision, Store};
+use store::{Entry, Precondition, Revision, Store, Transaction, Write};
 
 use super::Error;
 
@@ -14,7 +13,7 @@ const CLAIM: &str = "move-to-etcd";
 /// The prefix of the queue in etcd, whose commits do not write the claim.
 const QUEUE_PREFIX: &str = "queue/";
 
-/// The maximum number of writes per commit. With the claim, it must fit in [`config::store::OPERATIONS_MAX`].
+/// The maximum number of writes per commit. With the claim, it must fit in [`store::OPERATIONS_MAX`].
 const COMMIT_LEN_MAX: usize = 100;
 /// The maximum size of a commit, well below etcd's default of 1.5 MiB. A larger record is committed alone.
 const COMMIT_BYTES_MAX: usize = 512 << 10;
@@ -129,7 +128,7 @@ fn batches(writes: Vec<Write>) -> Vec<Vec<Write>> {
 
 #[cfg(test)]
 mod tests {
-    use config::store::MemoryStore;
+    use store::MemoryStore;
 
     use super::*;
 

@@ -1,8 +1,8 @@
 //! Instances that have the old value of a secret.
 
 use catalog::Versioned;
-use config::Revision;
 use protocol::SecretRecord;
+use store::Revision;
 
 use super::*;
 

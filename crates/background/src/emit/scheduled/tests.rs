@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use catalog::Versioned;
-use config::{Revision, Settings};
+use config::Settings;
 use protocol::{ErrorCode, EventTypeRecord, Function, Subscription};
 use queue::{Queue, Stats};
 use serde_json::Value;
+use store::Revision;
 
 use super::*;
 use crate::fixtures::{TestNode, until};

@@ -1,6 +1,6 @@
 //! The limit on attempts, and the payloads of executions that have failed.
 
-use config::store::FaultyStore;
+use store::FaultyStore;
 
 use super::super::submit::QueuedInvocation;
 use super::*;

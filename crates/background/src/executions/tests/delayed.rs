@@ -3,11 +3,11 @@
 use actors::invoker::{CompletedInvocation, FailedInvocation, Request};
 use catalog::{Quotas, Registry};
 use config::Settings;
-use config::store::FaultyStore;
 use protocol::invocation::TraceContext;
 use protocol::{Feature, Function, InvocationId};
 use queue::backend::{conformance, memory};
 use queue::{LeasedDelivery, Permits};
+use store::FaultyStore;
 
 use super::super::submit::QueuedInvocation;
 use super::super::timers::LEASE_MS;

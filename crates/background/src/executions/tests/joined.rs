@@ -2,8 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
-use config::store::FaultyStore;
 use queue::{Delivery, Origin, Permits};
+use store::FaultyStore;
 
 use super::super::accept::Placement;
 use super::super::atomic_enqueue::AtomicEnqueue;

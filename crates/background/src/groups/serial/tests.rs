@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actors::invoker::Request;
-use config::store::{MemoryStore, Transaction, Write};
-use config::{Settings, Store};
+use config::Settings;
 use protocol::execution::Status;
 use protocol::invocation::TraceContext;
 use protocol::{ErrorCode, ExecutionId, Failure, Function, InvocationId, Space};
@@ -17,6 +16,7 @@ use queue::{
     Attempt, Completion, Deliver, LeasedDelivery, Location, MemoryQueue, Outcome, Permits,
 };
 use serde_json::json;
+use store::{MemoryStore, Store, Transaction, Write};
 use support::clock::now_ms;
 use tokio::sync::watch;
 

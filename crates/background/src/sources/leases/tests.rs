@@ -1,4 +1,4 @@
-use config::store::MemoryStore;
+use store::MemoryStore;
 use tokio::time::advance;
 
 use super::*;

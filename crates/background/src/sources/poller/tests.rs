@@ -165,7 +165,7 @@ async fn poll(mapping: EventSourceMapping, state: State) -> State {
     let mapping = Arc::new(mapping);
     registry.insert::<EventSourceMapping>(Versioned {
         record: Arc::clone(&mapping),
-        revision: config::Revision(1),
+        revision: store::Revision(1),
     });
     let fake = Arc::new(Fake {
         registry: Arc::new(registry),

@@ -5,14 +5,13 @@ use std::fs::File;
 use std::time::Duration;
 
 use bytes::Bytes;
-use config::store::Error as StoreError;
-use config::store::Precondition;
-use config::store::retry::STORE_TIMEOUT;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use protocol::image::{StoredImage, owner};
 use protocol::package::Digest;
 use protocol::{NodeId, Space};
+use store::retry::STORE_TIMEOUT;
+use store::{Error as StoreError, Precondition};
 
 use super::encode;
 use crate::record::decode;

@@ -4,11 +4,10 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::Revision;
-use config::store::{Precondition, unless_conflict};
 use protocol::image::{ImageName, StoredImage};
 use protocol::package::Digest;
 use protocol::{Function, NodeId, PublishedVersion, Record, Space};
+use store::{Precondition, Revision, unless_conflict};
 use tokio::time::Instant;
 
 use super::digests_of;

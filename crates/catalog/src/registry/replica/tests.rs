@@ -1,6 +1,5 @@
-use config::Revision;
-use config::store::Change;
 use serde_json::{Value, json};
+use store::{Change, Revision};
 
 use super::*;
 

@@ -1,7 +1,6 @@
-use config::Revision;
-use config::store::{Change, Listing, WatchEvent};
 use proptest::prelude::*;
 use serde_json::{Value, json};
+use store::{Change, Listing, Revision, WatchEvent};
 
 use super::*;
 

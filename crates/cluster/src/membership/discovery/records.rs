@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use config::Store;
-use config::store::{Error, Precondition, Revision, unless_conflict};
 use protocol::NodeId;
 use serde::{Deserialize, Serialize};
+use store::{Error, Precondition, Revision, Store, unless_conflict};
 use tokio::time::Instant;
 
 use crate::membership::Members;

@@ -1,6 +1,6 @@
 use std::path::Path;
 
-use config::store::MemoryStore;
+use store::MemoryStore;
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;

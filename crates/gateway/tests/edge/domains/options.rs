@@ -4,8 +4,8 @@ use std::io::Read;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use config::Store;
 use protocol::invocation::Headers;
+use store::Store;
 
 use super::*;
 use crate::support::eventually;

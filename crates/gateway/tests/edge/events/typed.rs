@@ -1,9 +1,9 @@
 //! Section 12: events of typed subscriptions, as Event Gateway's last versions had them.
 
 use catalog::Versioned;
-use config::Revision;
 use protocol::{CorsRecord, EventTypeRecord};
 use queue::{Queue, Stats};
+use store::Revision;
 
 use super::*;
 use crate::support::eventually;

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use config::settings::{OidcSettings, Secret};
-use config::store::MemoryStore;
 use oidc::{Attempt, SignIn};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
+use store::MemoryStore;
 use tokio_util::task::TaskTracker;
 
 use super::{MockProvider, create, merged, start_edge};

@@ -12,15 +12,13 @@ use boxed_async::boxed_async;
 use bytes::Bytes;
 use catalog::testing::TestCatalog;
 use catalog::{Backup, Capabilities, Catalog, Quotas, Registry};
-use config::Store;
-use config::store::FaultyStore;
-use config::store::MemoryStore;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt};
 use gateway::Node;
 use parking_lot::Mutex;
 use protocol::invocation::{Body, StartKind};
 use protocol::{Component, Effect, ErrorCode, Failure, FunctionId, Phases, Reply, Space, api};
+use store::{FaultyStore, MemoryStore, Store};
 
 /// How the scripted node handles an invocation.
 pub(crate) type Run = Box<

@@ -4,8 +4,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use bytesize::ByteSize;
-use config::etcd::{MemberHealth, MemberStatus};
 use protocol::api::Severity::{Error, Warning};
+use store::etcd::{MemberHealth, MemberStatus};
 
 use super::{Outcome, Problem, format_time, replace_machine};
 use crate::doctor::facts::{Backup, BackupStatus, Etcd, Facts, manages_etcd};

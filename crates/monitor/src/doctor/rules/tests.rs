@@ -3,9 +3,9 @@ use std::net::SocketAddr;
 
 use bytesize::ByteSize;
 use config::Settings;
-use config::etcd::{MemberHealth, MemberStatus};
 use config::settings::{AuthMode, SignUp};
 use protocol::certificate::{CertificateSource, CertificateState, CertificateStatus};
+use store::etcd::{MemberHealth, MemberStatus};
 use support::Disk;
 
 use super::*;

@@ -1,6 +1,6 @@
 //! Accepts new deliveries, together with records of the config store if the caller has any.
 
-use config::store::{Precondition, Transaction, Write};
+use store::{Precondition, Transaction, Write};
 
 use super::held::Batch;
 use super::keys::Keys;

@@ -4,9 +4,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::etcd::Member;
 use etcd_client::{Compare, CompareOp, GetOptions, KeyValue, Txn, TxnOp, TxnOpResponse};
+use protocol::NodeId;
 use serde::{Deserialize, Serialize};
+use store::etcd::Member;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::FailureDetector;
@@ -16,7 +17,6 @@ use super::shared::{Shared, of_etcd};
 use super::takeover::Takeover;
 use super::transaction::SessionStatus;
 use crate::backend::{DeliveryId, Error};
-use protocol::NodeId;
 
 /// The polling interval.
 const EVERY: Duration = Duration::from_millis(500);

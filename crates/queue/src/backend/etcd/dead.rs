@@ -1,10 +1,10 @@
 //! Dead letters in etcd. Any node can list, redrive and purge them.
 
-use config::etcd::FaultKind;
 use etcd_client::{
     Compare, CompareOp, GetOptions, KeyValue, ResponseHeader, Txn, TxnOp, TxnResponse,
 };
 use protocol::Effect;
+use store::etcd::FaultKind;
 
 use super::answered;
 use super::held::Batch;

@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use config::etcd::{Member, Members};
 use config::settings::EtcdSettings;
 use etcd_client::Txn;
 use protocol::NodeId;
+use store::etcd::{Member, Members};
 
 use super::BATCH_BYTES_MAX;
 use super::cluster_view::Owner;

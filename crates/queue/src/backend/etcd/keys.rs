@@ -8,8 +8,8 @@
 
 use std::fmt;
 
-use config::etcd::range_end;
 use config::settings::EtcdSettings;
+use store::etcd::range_end;
 
 use crate::backend::DeliveryId;
 

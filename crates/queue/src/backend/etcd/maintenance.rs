@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use config::etcd::{CompactionSchedule, StorageUsage};
+use store::etcd::{CompactionSchedule, StorageUsage};
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;
 

@@ -4,9 +4,9 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use config::etcd::Member;
 use etcd_client::{GetOptions, KeyValue, Txn, TxnOp, TxnOpResponse};
 use protocol::Space;
+use store::etcd::Member;
 
 use super::dead::PAGE_LEN;
 use super::keys::{DeadKey, Range};

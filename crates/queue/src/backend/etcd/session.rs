@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::etcd::Member;
-use config::store::retry::OUTAGE_BACKOFF;
 use etcd_client::Error;
+use store::etcd::Member;
+use store::retry::OUTAGE_BACKOFF;
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 

@@ -3,8 +3,8 @@
 use std::collections::{HashSet, VecDeque};
 use std::time::Duration;
 
-use config::etcd::Members;
 use parking_lot::Mutex;
+use store::etcd::Members;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -523,15 +523,15 @@ impl Job {
 }
 
 /// The text of an error from etcd.
-pub(super) fn why(error: config::store::Error) -> String {
+pub(super) fn why(error: store::Error) -> String {
     match error {
-        config::store::Error::Unavailable { why, .. } => format!("etcd: {why}"),
+        store::Error::Unavailable { why, .. } => format!("etcd: {why}"),
         error => error.to_string(),
     }
 }
 
 /// Converts an etcd error from an operation that changed nothing.
-pub(super) fn of_etcd(error: config::store::Error) -> Error {
+pub(super) fn of_etcd(error: store::Error) -> Error {
     Error::Unavailable(why(error))
 }
 

@@ -7,18 +7,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use config::etcd::{FaultKind, Member, Members};
 use etcd_client::{
     Compare, CompareOp, DeleteOptions, PutOptions, Txn, TxnOp, TxnOpResponse, TxnResponse,
 };
 use protocol::{Effect, Generation, NodeId};
 use serde::{Deserialize, Serialize};
+use store::etcd::{FaultKind, Member, Members};
 
 use super::keys::{Keys, Range, SessionId};
 use super::shared::why;
 
 /// The operations of one transaction, besides those of the session: etcd accepts 128 by default.
-pub(super) const OPS_MAX: usize = config::store::ETCD_OPERATIONS_MAX - 2;
+pub(super) const OPS_MAX: usize = store::ETCD_OPERATIONS_MAX - 2;
 /// The bytes that one transaction writes, approximately: etcd accepts 1.5 MiB by default.
 pub(super) const BYTES_MAX: usize = 1 << 20;
 

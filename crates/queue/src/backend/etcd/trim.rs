@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use config::etcd::Member;
 use etcd_client::{Txn, TxnOp};
 use protocol::Space;
+use store::etcd::Member;
 
 use super::dead::PAGE_LEN;
 use super::keys::DeadKey;

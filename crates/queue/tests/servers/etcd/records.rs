@@ -1,8 +1,7 @@
 //! Deliveries that are written together with records of the config store.
 
-use config::Store;
-use config::store::{EtcdStore, Precondition, Transaction, Write};
 use futures_util::future::join_all;
+use store::{EtcdStore, Precondition, Store, Transaction, Write};
 
 use super::*;
 

@@ -1,8 +1,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use config::store::MemoryStore;
-use config::{Keyring, Store};
+use config::Keyring;
+use store::{MemoryStore, Store};
 use tokio::sync::watch;
 
 use super::*;

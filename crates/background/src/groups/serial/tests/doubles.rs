@@ -4,16 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use boxed_async::boxed_async;
-use config::store::{
-    Entry, Error as StoreError, Listing, MemoryStore, Transaction, Watch, unless_conflict,
-};
-use config::{Revision, Store};
 use parking_lot::Mutex;
 use protocol::{Effect, Space};
 use queue::backend::{Audit, Backlog, DlqEntry, Error, Lease, Stats};
 use queue::{
     Delivery, DeliveryGuarantee, DeliveryId, LeasedDelivery, Location, MemoryQueue, Outcome,
     Permits, Queue,
+};
+use store::{
+    Entry, Error as StoreError, Listing, MemoryStore, Revision, Store, Transaction, Watch,
+    unless_conflict,
 };
 
 /// The operations that a node has sent to the store.

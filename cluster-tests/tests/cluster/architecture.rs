@@ -65,6 +65,10 @@ const NEVER: &[(&str, &str)] = &[
 /// The allowed dependencies of our crates outside that order.
 const BESIDE: &[(&str, &[&str])] = &[
     ("cli", &["protocol", "scaling", "support", "http-client"]),
+    (
+        "contracts",
+        &["protocol", "support", "config", "http1", "providers"],
+    ),
     ("plugins-wasm", &["support", "config", "plugins"]),
     (
         "providers-local",
@@ -72,12 +76,12 @@ const BESIDE: &[(&str, &[&str])] = &[
             "protocol",
             "support",
             "config",
-            "http1",
             "vault",
             "container-images",
             "blob-store",
             "container-runtime",
             "providers",
+            "contracts",
         ],
     ),
     (
@@ -157,6 +161,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "cluster",
             "certificates",
             "providers",
+            "contracts",
             "providers-local",
             "providers-remote",
             "gateway",
@@ -320,6 +325,7 @@ fn only_listed_files_read_the_clock_of_the_machine() {
         "/support/",
         "/cli/",
         "/providers",
+        "/contracts/",
         "/container-images/",
         "/http1/",
         "/faults/",

@@ -37,7 +37,7 @@ use crate::callers::{Callers, InstanceToken};
 use crate::private_names::{self, HostEntry, NameRuntime, Names};
 use crate::{AnswerLimits, Error, Lambda, Outputs, SecretDirs};
 
-pub(crate) use crate::contract::ready::micros;
+pub(crate) use contracts::ready::micros;
 
 /// The settings and dependencies of a container runtime.
 #[derive(Debug, Clone)]

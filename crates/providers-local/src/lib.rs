@@ -1,5 +1,5 @@
 //! Providers that run instances on the node's machine: containers in an engine (`docker.rs`) or the native runtime
-//! (`native.rs`), and plain processes (`process.rs`). `contract.rs` implements the protocols that instances speak.
+//! (`native.rs`), and plain processes (`process.rs`). The `contracts` crate implements the protocols that instances speak.
 //!
 //! A zip function is a container with two read-only mounts. Each provider runs one-off commands in its `attach.rs`.
 //! `containers/volumes.rs` manages disks, and `private_names.rs` redirects `NAME.internal` to the inner listener.
@@ -26,7 +26,6 @@
 
 mod callers;
 mod containers;
-mod contract;
 #[cfg(feature = "docker")]
 pub mod docker;
 #[cfg(feature = "native")]
@@ -45,5 +44,5 @@ pub use callers::{Callers, Instance};
 pub use containers::firewall::{BlockedDestinations, ClusterEndpoints};
 pub use containers::probe::{ProbeFailure, ProbeScope};
 pub use containers::{Setup, is_bridge};
-pub use contract::lambda::Lambda;
+pub use contracts::lambda::Lambda;
 pub use secrets::SecretDirs;

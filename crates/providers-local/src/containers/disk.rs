@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use boxed_async::boxed_async;
 use bytesize::ByteSize;
+use contracts::exit::out_of_disk;
 use futures_util::future::join_all;
 use support::Disk;
 use tokio::time::{Instant, sleep, timeout};
-
-use crate::contract::exit::out_of_disk;
 
 /// A container that may write files.
 #[boxed_async]

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use blob_store::UnpackedPackage;
 use container::ReadOnlyDir;
+use contracts::lambda::invalid_entrypoint;
 use protocol::function::{ContainerProvider, Provider};
 use protocol::package::Package;
 
 use super::Setup;
-use crate::contract::lambda::invalid_entrypoint;
 use crate::{Error, LaunchSpec};
 
 pub(super) const CODE_DIR: &str = "/var/task";

@@ -17,8 +17,9 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::hostname::{hostname_for, save_hostnames};
+use contracts::ready::ready_until;
+
 use self::store::{DiskLock, DiskState, DiskStore};
-use crate::contract::ready::ready_until;
 use crate::{Error, LaunchSpec};
 
 /// How a runtime keeps the content of disks.

@@ -4,6 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bollard::models::ContainerInspectResponse;
+use contracts::HttpInstance;
+use contracts::worker::WorkerInstance;
 use protocol::function::{TOKEN_VARIABLE, URL_VARIABLE};
 use protocol::secret::Target;
 use protocol::{Function, SecretUse, Workload};
@@ -15,8 +17,6 @@ use super::sandbox::{self, Sandbox};
 use super::{Docker, freeze, logs};
 use crate::callers::InstanceToken;
 use crate::containers::port;
-use crate::contract::HttpInstance;
-use crate::contract::worker::WorkerInstance;
 use crate::output::RunningInvocations;
 use crate::secrets::SecretDir;
 use crate::{Error, FoundInstance, Invoke};

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use bollard::container::{AttachContainerResults, LogOutput};
 use bollard::query_parameters::ResizeContainerTTYOptionsBuilder;
+use contracts::exit::out_of_memory;
+use contracts::session::alongside;
 use futures_util::StreamExt;
 use protocol::one_off::{CommandExit, RunInput, RunOutput, TerminalSize};
 use protocol::{InstanceId, Invocation, Phases};
@@ -13,8 +15,6 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{Docker, run};
 use crate::containers::start_timeout_error;
-use crate::contract::exit::out_of_memory;
-use crate::contract::session::alongside;
 use crate::output::RunningInvocations;
 use crate::{Error, LaunchSpec};
 

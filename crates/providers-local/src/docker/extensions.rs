@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use bollard::exec::StartExecResults;
 use bollard::models::ExecConfig;
 use bollard::query_parameters::DownloadFromContainerOptionsBuilder;
+use contracts::lambda::{EXTENSIONS_MAX, ExtensionProcess, Server};
 use futures_util::StreamExt;
 use parking_lot::Mutex;
 use protocol::{InstanceId, InstanceKey};
@@ -12,7 +13,6 @@ use protocol::{InstanceId, InstanceKey};
 use super::engine::CallError;
 use super::{Docker, fault};
 use crate::Error;
-use crate::contract::lambda::{EXTENSIONS_MAX, ExtensionProcess, Server};
 
 const DIRECTORY: &str = "/opt/extensions";
 /// The cache is emptied when it has this many instance keys.

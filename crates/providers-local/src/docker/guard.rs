@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use contracts::InstanceExit;
 use protocol::InstanceId;
 use support::Backoff;
 
@@ -10,7 +11,6 @@ use super::Docker;
 use crate::Error;
 use crate::callers::InstanceToken;
 use crate::containers::firewall::FirewallRule;
-use crate::contract::InstanceExit;
 use crate::secrets::SecretDir;
 
 /// Owns a container from before its creation until [`Guard::disarm`]; dropped earlier, it has a tracked task remove it.

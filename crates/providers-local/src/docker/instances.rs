@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blob_store::UnpackedPackage;
+use contracts::InstanceExit;
 use parking_lot::Mutex;
 use protocol::{Function, InstanceId};
 
@@ -14,7 +15,6 @@ use super::sandbox::Sandbox;
 use crate::Error;
 use crate::callers::InstanceToken;
 use crate::containers::firewall::FirewallRule;
-use crate::contract::InstanceExit;
 use crate::output::{InstanceLog, RunningInvocations};
 use crate::secrets::SecretDir;
 

@@ -4,6 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use container::Cgroup;
+use contracts::InstanceExit;
+use contracts::exit::BROKEN_RUNTIME;
+use contracts::lambda::{InstanceAccess, Server};
 use protocol::{InstanceId, Phases};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -14,9 +17,6 @@ use super::launch::{
 use super::{Docker, extensions, logs};
 use crate::containers::firewall::FirewallRule;
 use crate::containers::{micros, start_failed};
-use crate::contract::InstanceExit;
-use crate::contract::exit::BROKEN_RUNTIME;
-use crate::contract::lambda::{InstanceAccess, Server};
 use crate::output::RunningInvocations;
 use crate::{Error, LaunchSpec, LaunchedInstance};
 

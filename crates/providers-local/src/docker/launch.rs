@@ -8,6 +8,12 @@ use std::time::Duration;
 
 use bollard::models::{ContainerInspectResponse, ContainerState, EndpointSettings};
 use bollard::query_parameters::{CreateContainerOptionsBuilder, StartContainerOptions};
+use contracts::exit::out_of_memory;
+use contracts::lambda::Server;
+use contracts::ready::{NotReady, wait_ready_in};
+use contracts::stdio::describe_exit;
+use contracts::worker::WorkerInstance;
+use contracts::{HttpInstance, InstanceExit};
 use protocol::function::Contract;
 use protocol::{Function, InstanceId, Phases, Workload};
 use tokio::time::Instant;
@@ -21,12 +27,6 @@ use crate::containers::user::{passwd_entry, passwd_file};
 use crate::containers::{
     PORT_DEFAULT, micros, package, port, prefer_image_variables, start_failed, start_timeout_error,
 };
-use crate::contract::exit::out_of_memory;
-use crate::contract::lambda::Server;
-use crate::contract::ready::{NotReady, wait_ready_in};
-use crate::contract::stdio::describe_exit;
-use crate::contract::worker::WorkerInstance;
-use crate::contract::{HttpInstance, InstanceExit};
 use crate::output::RunningInvocations;
 use crate::secrets::Readers;
 use crate::{Error, Invoke, LaunchSpec, LaunchedInstance};

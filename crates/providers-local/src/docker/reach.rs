@@ -21,6 +21,7 @@ use bollard::models::{
     PortMap,
 };
 use bollard::query_parameters::{CreateContainerOptionsBuilder, StartContainerOptions};
+use contracts::ready::{NotReady, wait_ready};
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use protocol::function::Contract;
 use protocol::{Function, InstanceKey};
@@ -33,7 +34,6 @@ use super::guard::Guard;
 use super::network::Network;
 use super::{Docker, name};
 use crate::Error;
-use crate::contract::ready::{NotReady, wait_ready};
 
 /// How this node reaches the containers of a network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

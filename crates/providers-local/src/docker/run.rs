@@ -6,6 +6,8 @@ use std::time::Duration;
 use bollard::container::{AttachContainerResults, LogOutput};
 use bollard::errors::Error as BollardError;
 use bollard::query_parameters::{AttachContainerOptionsBuilder, WaitContainerOptionsBuilder};
+use contracts::exit::out_of_memory;
+use contracts::stdio;
 use futures_util::StreamExt;
 use protocol::function::Contract;
 use protocol::{InstanceId, Invocation, Phases, Reply};
@@ -16,8 +18,6 @@ use super::engine::CallError;
 use super::launch::{self, Created};
 use super::{Docker, oom};
 use crate::containers::{micros, start_timeout_error};
-use crate::contract::exit::out_of_memory;
-use crate::contract::stdio;
 use crate::output::{RunningInvocations, Writer};
 use crate::{Error, LaunchSpec};
 

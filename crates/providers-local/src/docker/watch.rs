@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bollard::models::EventMessage;
 use bollard::query_parameters::EventsOptionsBuilder;
+use contracts::exit::out_of_memory;
 use futures_util::StreamExt;
 use protocol::InstanceId;
 
@@ -12,7 +13,6 @@ use super::engine::{ProbeError, State};
 use super::name::labels;
 use super::{Docker, RunningContainer, now_seconds, oom};
 use crate::ProviderEvent;
-use crate::contract::exit::out_of_memory;
 use crate::output::{InstanceLog, now_us};
 
 /// How often to probe an engine that answers.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use container::{Container, Output};
+use contracts::worker::WorkerInstance;
 use protocol::{Function, FunctionId, Generation, InstanceId, InstanceKey, Space, Workload};
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +12,6 @@ use super::instance::Instance;
 use super::networks::Network;
 use super::{Native, start_error};
 use crate::callers::StoredToken;
-use crate::contract::worker::WorkerInstance;
 use crate::{Error, FoundInstance, Invoke};
 
 /// The metadata saved with a container. A later version removes containers whose labels it cannot read.

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use container::init::{EXIT_NOT_FOUND, missing_program};
+use contracts::exit::out_of_memory;
+use contracts::session::{alongside, relay};
 use protocol::one_off::CommandExit;
 use protocol::{Invocation, Phases};
 use providers::Session;
@@ -11,8 +13,6 @@ use tokio::net::unix::pipe::Sender;
 use super::background::DropInBackground;
 use super::disk::DiskUse;
 use super::{Native, instance, program};
-use crate::contract::exit::out_of_memory;
-use crate::contract::session::{alongside, relay};
 use crate::output::{Pipes, RunningInvocations};
 use crate::{Error, LaunchSpec};
 

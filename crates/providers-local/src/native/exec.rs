@@ -5,6 +5,8 @@ use std::os::fd::OwnedFd;
 use std::process::{ExitStatus, Stdio};
 
 use container::Exec;
+use contracts::exit::KILLED;
+use contracts::session::{relay_until_exit, stdin_bytes};
 use protocol::InstanceId;
 use protocol::one_off::{CommandExit, RunInput};
 use providers::{ExecSpec, Session};
@@ -16,8 +18,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Native, start_error};
 use crate::Error;
-use crate::contract::exit::KILLED;
-use crate::contract::session::{relay_until_exit, stdin_bytes};
 use crate::output::Pipes;
 
 pub(super) async fn run(

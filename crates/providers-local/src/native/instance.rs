@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use blob_store::UnpackedPackage;
 use container::{Cgroup, Container, ExecTarget, Exit, Output, Program};
+use contracts::exit::out_of_memory;
+use contracts::{HttpInstance, InstanceExit};
 use images::Image;
 use parking_lot::Mutex;
 use protocol::function::Contract;
@@ -26,8 +28,6 @@ use super::program::{command_template, issue_token};
 use super::{Native, start_error};
 use crate::callers::InstanceToken;
 use crate::containers::{environment, port};
-use crate::contract::exit::out_of_memory;
-use crate::contract::{HttpInstance, InstanceExit};
 use crate::output::{InstanceLog, Pipes, RunningInvocations, Writer, now_us};
 use crate::{Error, Invoke, ProviderEvent};
 

@@ -4,6 +4,10 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use contracts::exit::BROKEN_RUNTIME;
+use contracts::lambda::{InstanceAccess, Server};
+use contracts::ready::{NotReady, ready_until, wait_ready_in};
+use contracts::worker::WorkerInstance;
 use protocol::{Function, Phases, Workload};
 use tokio::time::Instant;
 
@@ -13,10 +17,6 @@ use super::instance::Instance;
 use super::program::{self, StartedProgram};
 use crate::callers::InstanceToken;
 use crate::containers::{micros, port, start_failed};
-use crate::contract::exit::BROKEN_RUNTIME;
-use crate::contract::lambda::{InstanceAccess, Server};
-use crate::contract::ready::{NotReady, ready_until, wait_ready_in};
-use crate::contract::worker::WorkerInstance;
 use crate::{Error, Invoke, LaunchSpec, LaunchedInstance};
 
 pub(super) async fn start(native: &Native, spec: &LaunchSpec) -> Result<LaunchedInstance, Error> {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use blob_store::UnpackedPackage;
 use container::{Bridge, Limits, Program, Started, WritablePaths};
+use contracts::lambda::{Server, invalid_entrypoint};
 use images::{Config, Image};
 use protocol::function::{ContainerProvider, Contract};
 use protocol::{Function, Phases};
@@ -21,7 +22,6 @@ use crate::containers::{
     SECRETS_DIR, environment, micros, package, pids_max, prefer_image_variables, provider,
     start_timeout_error,
 };
-use crate::contract::lambda::{Server, invalid_entrypoint};
 use crate::{Error, LaunchSpec};
 
 /// A program that was started, with what it needs while it runs.

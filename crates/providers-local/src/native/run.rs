@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 
+use contracts::exit::out_of_memory;
+use contracts::session::alongside;
+use contracts::stdio;
 use protocol::{Invocation, Phases, Reply};
 use tokio::io::AsyncWriteExt;
 use tokio::net::unix::pipe::Sender;
@@ -11,9 +14,6 @@ use super::background::DropInBackground;
 use super::disk::DiskUse;
 use super::{Native, instance, program};
 use crate::containers::micros;
-use crate::contract::exit::out_of_memory;
-use crate::contract::session::alongside;
-use crate::contract::stdio;
 use crate::output::RunningInvocations;
 use crate::{Error, LaunchSpec};
 

@@ -3,6 +3,8 @@
 use std::os::fd::AsFd;
 use std::sync::Arc;
 
+use contracts::exit::KILLED;
+use contracts::session::relay;
 use protocol::one_off::{CommandExit, RunCommand};
 use protocol::{InstanceId, Invocation};
 use providers::{ExecSpec, Session};
@@ -10,8 +12,6 @@ use tokio::net::UnixStream;
 
 use super::Process;
 use super::launch::{self, Input, Spawned, wait};
-use crate::contract::exit::KILLED;
-use crate::contract::session::relay;
 use crate::output::{Pipes, RunningInvocations};
 use crate::secrets::Readers;
 use crate::{Error, LaunchSpec};

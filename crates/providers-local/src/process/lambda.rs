@@ -3,14 +3,13 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
+use contracts::InstanceExit;
+use contracts::lambda::{InstanceAccess, Server};
+use contracts::ready::{micros, ready_until};
 use tokio::time::Instant;
 
 use super::Process;
 use super::launch::{StartingInstance, wait};
-use crate::contract::InstanceExit;
-use crate::contract::lambda::{InstanceAccess, Server};
-use crate::contract::ready::micros;
-use crate::contract::ready::ready_until;
 use crate::{Error, LaunchSpec, LaunchedInstance};
 
 /// Starts an instance, and waits until it asks for an invocation.

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use contracts::ready::micros;
+use contracts::stdio;
 use protocol::{Invocation, Phases, Reply};
 use tokio::time::Instant;
 
 use super::Process;
 use super::launch::{self, Spawned, State, wait};
-use crate::contract::ready::micros;
-use crate::contract::stdio;
 use crate::output::{RunningInvocations, Writer};
 use crate::secrets::Readers;
 use crate::{Error, LaunchSpec};

@@ -5,6 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use container::disk_usage::tree_bytes;
+use contracts::exit::out_of_disk;
 use parking_lot::Mutex;
 use protocol::DiskId;
 use serde_json::Value;
@@ -14,7 +15,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::named;
 use crate::containers::volumes::store::DiskState;
-use crate::contract::exit::out_of_disk;
 use crate::docker::{Docker, disk};
 
 /// The bytes of each disk, as last measured.

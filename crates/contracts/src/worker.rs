@@ -1,0 +1,163 @@
+//! Workers: programs that receive no invocations. A worker is ready once it accepts connections or, if it has no port,
+//! once it has stayed up for a while.
+
+mod recovery;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use boxed_async::boxed_async;
+use protocol::{Function, Invocation, Reply};
+use providers::{Error, Invoke};
+use tokio::time::{Instant, timeout_at};
+
+use crate::InstanceExit;
+use crate::ready::{NotReady, ready_until, wait_ready};
+
+/// Frameworks take seconds to load, and only then find that their settings are wrong.
+const STEADY_AFTER: Duration = Duration::from_secs(5);
+
+/// How long a check tries to connect to a worker whose start timeout has passed.
+const CHECK_TIME_MIN: Duration = Duration::from_secs(2);
+
+/// The pause between two questions to a database that recovers. It logs each one.
+const RECOVERY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A running worker. Only a release check invokes it, and succeeds if the worker is still running and listening on its
+/// port.
+#[derive(Debug)]
+pub struct WorkerInstance {
+    end: Arc<InstanceExit>,
+    /// The address of its container.
+    address: Option<SocketAddr>,
+    /// The worker's `port`.
+    port: Option<u16>,
+    /// The end of its start timeout, unless it was adopted.
+    ready_by: Option<Instant>,
+}
+
+impl WorkerInstance {
+    pub fn new(end: Arc<InstanceExit>) -> Self {
+        Self {
+            end,
+            address: None,
+            port: None,
+            ready_by: None,
+        }
+    }
+
+    /// A worker in a container, which the node reaches at this address if it has a port.
+    pub fn at(function: &Function, address: SocketAddr, end: Arc<InstanceExit>) -> Self {
+        Self {
+            address: Some(address),
+            port: function.private_port(),
+            ..Self::new(end)
+        }
+    }
+
+    /// Waits until it accepts a connection or is steady. One that does not listen keeps running: a database may be recovering, and
+    /// the port of an earlier record may be unused.
+    pub async fn wait_until_started<E>(
+        &mut self,
+        until: Instant,
+        ended: impl Future<Output = E>,
+    ) -> Result<(), E> {
+        self.ready_by = Some(until);
+        // An engine accepts at a published port whether or not the worker listens.
+        let Some(address) = self
+            .port
+            .and(self.address)
+            .filter(|address| !address.ip().is_loopback())
+        else {
+            return wait_until_steady(until, ended).await;
+        };
+        match wait_ready(address, until.min(Instant::now() + STEADY_AFTER), ended).await {
+            Err(NotReady::Ended(why)) => Err(why),
+            Ok(_) | Err(NotReady::TimedOut(_)) => Ok(()),
+        }
+    }
+
+    async fn check_port(&self, deadline: Instant) -> Result<(), Error> {
+        let Some((port, address)) = self.port.zip(self.address) else {
+            return Ok(());
+        };
+        let until = self
+            .ready_by
+            .unwrap_or(deadline)
+            .max(Instant::now() + CHECK_TIME_MIN);
+        match wait_ready(address, until.min(ready_until(deadline)), self.end.wait()).await {
+            Err(NotReady::TimedOut(last)) => Err(Error::StartFailed {
+                why: format!(
+                    "nothing listened on port {port} in time ({last}); a worker with a `port` must listen on 0.0.0.0:{port}, not on \
+                     127.0.0.1 or localhost; remove the field if it takes no connections, or raise limits.startTimeoutSeconds"
+                ),
+            }),
+            Ok(_) => wait_until_recovered(port, address, ready_until(deadline)).await,
+            Err(NotReady::Ended(_)) => Ok(()),
+        }
+    }
+}
+
+async fn wait_until_recovered(port: u16, address: SocketAddr, until: Instant) -> Result<(), Error> {
+    let recovered = async {
+        while recovery::is_recovering(port, address).await {
+            tokio::time::sleep(RECOVERY_INTERVAL).await;
+        }
+    };
+    timeout_at(until, recovered)
+        .await
+        .map_err(|_| Error::StartFailed {
+            why: format!(
+                "the database on port {port} is still recovering: raise limits.startTimeoutSeconds"
+            ),
+        })
+}
+
+/// Waits until a worker counts as ready, but not past `until`. Fails with the result of `ended` if the worker exits
+/// first.
+pub async fn wait_until_steady<E>(until: Instant, ended: impl Future<Output = E>) -> Result<(), E> {
+    let exit = timeout_at(until.min(Instant::now() + STEADY_AFTER), ended).await;
+    exit.ok().map_or(Ok(()), Err)
+}
+
+#[boxed_async]
+impl Invoke for WorkerInstance {
+    fn private_address(&self) -> Option<SocketAddr> {
+        self.address.filter(|_| self.is_listening())
+    }
+
+    /// A failed check does not stop it.
+    fn is_listening(&self) -> bool {
+        self.end.why().is_none()
+    }
+
+    async fn invoke(&self, _: &Function, check: &Invocation) -> Result<Reply, Error> {
+        self.check_port(check.deadline.instant().into()).await?;
+        match self.end.why() {
+            Some(why) => Err(Error::StartFailed {
+                why: why.to_owned(),
+            }),
+            None => Ok(Reply {
+                status: 200,
+                ..Reply::default()
+            }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_an_early_exit_fails_the_start_of_a_worker() {
+        for (exits_after, is_started) in [(4, false), (20, true)] {
+            let until = Instant::now() + Duration::from_secs(30);
+            let exit = sleep(Duration::from_secs(exits_after));
+            assert_eq!(wait_until_steady(until, exit).await.is_ok(), is_started);
+        }
+    }
+}

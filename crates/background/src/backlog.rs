@@ -48,6 +48,13 @@ pub struct GroupBacklog {
     pub oldest_group: Option<String>,
 }
 
+impl GroupBacklog {
+    /// How long the first of the waiting work has waited.
+    pub fn age(&self, now_ms: u64) -> Duration {
+        Duration::from_millis(now_ms.saturating_sub(self.oldest_at_ms))
+    }
+}
+
 /// The backlogs of all functions in the cluster.
 #[derive(Debug, Default)]
 pub struct GroupBacklogs {

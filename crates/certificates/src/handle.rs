@@ -1,24 +1,24 @@
 //! Certificate and challenge lookups for listeners.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use rustls::sign::CertifiedKey;
 
 use crate::Service;
 
-/// The listeners' handle to the certificates; cheap to clone. Lookups find nothing until a service is connected.
+/// The listeners' handle to the certificates; cheap to clone. The default has no service, and finds nothing.
 #[derive(Debug, Clone, Default)]
-pub struct Certificates(Arc<OnceLock<Service>>);
+pub struct Certificates(Option<Service>);
 
 impl Certificates {
-    /// Connects this handle and its clones. Only the first call has an effect.
-    pub fn connect(&self, service: Service) {
-        self.0.get_or_init(|| service);
+    /// Creates the handle to a service.
+    pub fn new(service: Service) -> Self {
+        Self(Some(service))
     }
 
-    /// The service, once it is connected.
+    /// The service, unless this is the default handle.
     pub fn service(&self) -> Option<&Service> {
-        self.0.get()
+        self.0.as_ref()
     }
 
     /// The certificate to serve for a host in lower case; an expired one if there is no other.

@@ -12,7 +12,7 @@ use gateway_core::revocation::CHECK_INTERVAL;
 pub async fn sweep(shared: Arc<GatewayState>) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let (Some(machines), Some(accounts)) = (shared.machines.get(), &shared.accounts) else {
+        let (Some(machines), Some(accounts)) = (shared.machines(), &shared.accounts) else {
             continue;
         };
         for (id, owner) in machines.token_owners() {

@@ -33,7 +33,7 @@ pub async fn sweep(shared: Arc<GatewayState>) {
     let mut open = OpenReleases::default();
     for round in (0..RETAINED_EVERY).cycle() {
         tokio::time::sleep(SWEEP_INTERVAL).await;
-        let releases = shared.releases();
+        let releases = &shared.releases;
         for (space, name) in releases.claimed_applications() {
             open.add(&shared, &space, &name).boxed().await;
             let recovered = releases.recover_application(space.as_str(), name.as_str());
@@ -60,7 +60,7 @@ pub(crate) async fn start(
     caller: &Caller,
     request: ReleaseRequest,
 ) -> Result<ReleasePlan, Error> {
-    let releases = shared.releases().on_behalf_of(caller);
+    let releases = shared.releases.on_behalf_of(caller);
     let (mut plan, deploy) = releases.begin(&request).boxed().await?;
     if let Some((deploy, release)) = deploy.zip(plan.release.as_ref()) {
         let id = ReleaseId {

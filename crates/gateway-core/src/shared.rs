@@ -1,12 +1,11 @@
 //! The state that all APIs of a node share.
 
 use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use accounts::Accounts;
 use actors::invoker::CompletedInvocation;
-use alerts::Alerts;
 use background::Emitter;
 use backups::Backups;
 use catalog::{Catalog, Releases};
@@ -14,7 +13,6 @@ use config::settings::LambdaSettings;
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, header};
 use http1::server::FieldLines;
-use monitor::Monitor;
 use protocol::DomainName;
 use protocol::domain::pattern;
 use protocol::invocation::TraceContext;
@@ -22,7 +20,6 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::Span;
-use volumes::Volumes;
 
 use crate::body::EdgeLimits;
 use crate::error::Error;
@@ -30,6 +27,7 @@ use crate::headers;
 use crate::machines::Machines;
 use crate::meters::{EventMeters, InvocationMeters};
 use crate::node::Node;
+use crate::services::Services;
 use crate::shares::{ShareOwner, SharePermit, Shares};
 
 /// Renders the metrics in the format of Prometheus.
@@ -74,18 +72,8 @@ pub struct GatewayState {
     pub events: EventMeters,
     /// Queues events for their subscribers.
     pub emitter: Arc<Emitter>,
-    /// Reports what the cluster is doing.
-    pub monitor: OnceLock<Arc<Monitor>>,
-    /// Set in a cluster created by `hearth cluster init`.
-    pub machines: OnceLock<Arc<dyn Machines>>,
-    /// Checks the queues of event source mappings.
-    pub sqs: OnceLock<Arc<dyn background::sources::SqsApi>>,
-    /// Schedules backups.
-    pub backups: OnceLock<Backups>,
-    /// Backs up, restores, moves and deletes volumes.
-    pub volumes: OnceLock<Arc<Volumes>>,
-    /// Posts findings to alert targets.
-    pub alerts: OnceLock<Arc<Alerts>>,
+    /// `None` only in tests that script the node, and therefore cannot start these services.
+    pub services: Option<Services>,
     /// The certificates of domains.
     pub certificates: certificates::Certificates,
     /// How long work may wait in the queue, unless its function says otherwise.
@@ -96,43 +84,32 @@ pub struct GatewayState {
     pub tasks: TaskTracker,
     /// Cancelled when the node stops accepting clients, to stop responses that would otherwise never finish.
     pub closing: CancellationToken,
-    /// Initialized by [`Self::releases`].
-    pub releases: OnceLock<Releases>,
+    /// Deploys, rolls back and deletes applications.
+    pub releases: Releases,
 }
 
 impl GatewayState {
-    /// The monitor, unless the gateway was built without one.
-    pub fn monitor(&self) -> Result<&Arc<Monitor>, Error> {
-        self.monitor.get().ok_or_else(Error::plain_not_found)
+    /// The node's services.
+    ///
+    /// # Errors
+    /// Fails only in tests that script the node.
+    pub fn services(&self) -> Result<&Services, Error> {
+        self.services.as_ref().ok_or_else(Error::plain_not_found)
     }
 
     /// The backup scheduler. A node started for a restore drill has none.
-    pub fn backups(&self) -> Result<&Backups, Error> {
-        let backups = self.backups.get();
-        backups.ok_or_else(|| {
-            Error::invalid("this node was started for a restore drill, and takes no backups")
-        })
+    pub fn backups(&self) -> Option<&Backups> {
+        self.services.as_ref()?.backups.as_ref()
     }
 
-    /// The volume service, unless the gateway was built without one.
-    pub fn volumes(&self) -> Result<&Arc<Volumes>, Error> {
-        self.volumes.get().ok_or_else(Error::plain_not_found)
-    }
-
-    /// The alert service, unless the gateway was built without one.
-    pub fn alerts(&self) -> Result<&Arc<Alerts>, Error> {
-        self.alerts.get().ok_or_else(Error::plain_not_found)
+    /// The machines of a cluster created by `hearth cluster init`.
+    pub fn machines(&self) -> Option<&Arc<dyn Machines>> {
+        self.services.as_ref()?.machines.as_ref()
     }
 
     /// Reads and changes records.
     pub fn catalog(&self) -> &Catalog {
         self.node.catalog()
-    }
-
-    /// Deploys, rolls back and deletes applications.
-    pub fn releases(&self) -> &Releases {
-        self.releases
-            .get_or_init(|| Releases::new(self.catalog().clone()))
     }
 
     /// The accounts of the cluster, unless the node has none.

@@ -85,7 +85,7 @@ pub async fn filter_log_events(
         text: pattern.required_term().map(str::to_owned),
         ..Filter::new(context.space, limit)
     };
-    let found = shared.monitor()?.oldest_lines(filter).await;
+    let found = shared.services()?.monitor.oldest_lines(filter).await;
     let found = found.map_err(|missing| {
         let message = format!(
             "node {} did not return complete results: {}. Try again, or use a shorter period; hearth logs \

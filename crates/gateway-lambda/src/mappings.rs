@@ -244,11 +244,7 @@ async fn check_function_and_queue(
         )),
         _ => error,
     })?;
-    let sqs = context
-        .shared
-        .sqs
-        .get()
-        .ok_or_else(Error::plain_not_found)?;
+    let sqs = &context.shared.services()?.sqs;
     let queue = Queue::open(Arc::clone(sqs), &mapping.space, &mapping.queue).await;
     let queue = queue.map_err(|error| {
         let kind = match error {

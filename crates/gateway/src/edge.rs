@@ -5,11 +5,12 @@ use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
 use background::Emitter;
+use catalog::Releases;
 use config::Settings;
 use config::settings::{AuthMode, CertificateFiles};
 use gateway_admin::config_api::send_alerts;
@@ -17,8 +18,7 @@ use gateway_admin::{deletion, join_tokens, releases};
 use gateway_core::body::EdgeLimits;
 use gateway_core::meters::{EventMeters, InvocationMeters};
 use gateway_core::shares::Shares;
-use gateway_core::{GatewayState, Node, RenderMetrics, TracePropagator, headers};
-use monitor::Monitor;
+use gateway_core::{GatewayState, Node, RenderMetrics, Services, TracePropagator, headers};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::Semaphore;
 use tokio::time::{self, Instant};
@@ -82,6 +82,20 @@ pub enum ListenError {
     /// TLS cannot be set up.
     #[error("listen.https: {0}")]
     Tls(String),
+}
+
+/// What an [`Edge`] serves.
+pub struct EdgeArgs {
+    pub node: Arc<dyn Node>,
+    pub emitter: Arc<Emitter>,
+    /// `None` only in tests that script the node.
+    pub services: Option<Services>,
+    /// The certificates of domains.
+    pub certificates: certificates::Certificates,
+    pub access: Access,
+    pub render_metrics: RenderMetrics,
+    /// Without it, a request's trace context is passed on unchanged and no span is created.
+    pub propagate: Option<TracePropagator>,
 }
 
 /// The HTTP edge, ready to be served.
@@ -266,17 +280,8 @@ impl Certificates {
 
 impl Edge {
     /// Builds the edge. The metrics recorder must be installed before, since metric handles are looked up once.
-    ///
-    /// Without `propagate`, a request's trace context is passed on unchanged and no span is created.
-    pub fn new(
-        listeners: Listeners,
-        settings: &Settings,
-        node: impl Node,
-        emitter: Arc<Emitter>,
-        access: Access,
-        render_metrics: RenderMetrics,
-        propagate: Option<TracePropagator>,
-    ) -> Self {
+    pub fn new(listeners: Listeners, settings: &Settings, args: EdgeArgs) -> Self {
+        let EdgeArgs { node, access, .. } = args;
         let Listeners {
             functions,
             events,
@@ -302,8 +307,8 @@ impl Edge {
             https_port: addresses.https.map(|address| address.port()),
             reserved_hosts: reserved_hosts(settings),
             node_name: headers::text(node.name()),
-            node: Arc::new(node),
-            releases: OnceLock::new(),
+            releases: Releases::new(node.catalog().clone()),
+            node,
             requires_token: settings.auth.mode != AuthMode::Off,
             accounts: access.accounts,
             verifier: access.verifier,
@@ -313,18 +318,13 @@ impl Edge {
             shares: Shares::new(&settings.limits),
             webhook_origins: settings.listen.webhook_origins.clone(),
             lambda: settings.lambda.clone(),
-            propagate,
-            render_metrics,
+            propagate: args.propagate,
+            render_metrics: args.render_metrics,
             invocations: InvocationMeters::register(),
             events: EventMeters::register(),
-            emitter,
-            monitor: OnceLock::new(),
-            machines: OnceLock::new(),
-            sqs: OnceLock::new(),
-            backups: OnceLock::new(),
-            volumes: OnceLock::new(),
-            alerts: OnceLock::new(),
-            certificates: certificates::Certificates::default(),
+            emitter: args.emitter,
+            services: args.services,
+            certificates: args.certificates,
             queued_age_max: settings.queue.max_age,
             start_timeout: settings.node.start_timeout,
             tasks: TaskTracker::new(),
@@ -375,59 +375,6 @@ impl Edge {
             reload_interval: settings.tls.reload_interval,
             deletion_interval: settings.auth.deletion_interval,
         }
-    }
-
-    /// Adds the monitor, which the routes of activity, history and events need.
-    #[must_use]
-    pub fn with_monitor(self, monitor: Arc<Monitor>) -> Self {
-        self.shared.monitor.get_or_init(|| monitor);
-        self
-    }
-
-    /// Adds the machines of a managed cluster, whose admin token the node then accepts too.
-    #[must_use]
-    pub fn with_machines(self, machines: Option<Arc<dyn gateway_core::Machines>>) -> Self {
-        if let Some(machines) = machines {
-            self.shared.machines.get_or_init(|| machines);
-        }
-        self
-    }
-
-    /// Adds access to SQS, which the routes of event source mappings need.
-    #[must_use]
-    pub fn with_sqs(self, sqs: Arc<dyn background::sources::SqsApi>) -> Self {
-        self.shared.sqs.get_or_init(|| sqs);
-        self
-    }
-
-    /// Adds the scheduled backups, if the node has them.
-    #[must_use]
-    pub fn with_backups(self, backups: Option<backups::Backups>) -> Self {
-        if let Some(backups) = backups {
-            self.shared.backups.get_or_init(|| backups);
-        }
-        self
-    }
-
-    /// Adds the operations on volumes.
-    #[must_use]
-    pub fn with_volumes(self, volumes: Arc<volumes::Volumes>) -> Self {
-        self.shared.volumes.get_or_init(|| volumes);
-        self
-    }
-
-    /// Adds the alerts, which are sent for as long as the edge serves clients.
-    #[must_use]
-    pub fn with_alerts(self, alerts: Arc<alerts::Alerts>) -> Self {
-        self.shared.alerts.get_or_init(|| alerts);
-        self
-    }
-
-    /// Adds the certificates of domains.
-    #[must_use]
-    pub fn with_certificates(self, service: certificates::Service) -> Self {
-        self.shared.certificates.connect(service);
-        self
     }
 
     /// Adds a separate listener for instances of the node's functions.
@@ -510,6 +457,12 @@ impl Edge {
             stops_accepting,
             open_files: self.open_files,
         }
+    }
+}
+
+impl fmt::Debug for EdgeArgs {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("EdgeArgs").finish_non_exhaustive()
     }
 }
 

@@ -33,7 +33,9 @@ mod surface;
 mod tls;
 
 pub use auth::{Access, Callers, CallingInstance, UnknownCaller};
-pub use edge::{Addresses, BindError, Edge, InnerListener, ListenError, Listeners, RunningEdge};
+pub use edge::{
+    Addresses, BindError, Edge, EdgeArgs, InnerListener, ListenError, Listeners, RunningEdge,
+};
 pub use gateway_core::spans::incoming_trace;
-pub use gateway_core::{Machines, Node, RenderMetrics, TracePropagator};
+pub use gateway_core::{Machines, Node, RenderMetrics, Services, TracePropagator};
 pub use tls::CertificateError;

@@ -14,15 +14,17 @@ type Cells<K, V> = HashMap<K, Arc<OnceCell<V>>>;
 
 /// The values of the latest tick.
 #[derive(Debug)]
-pub(crate) struct TickCache<K, V>(Mutex<(u32, Cells<K, V>)>);
+pub struct TickCache<K, V>(Mutex<(u32, Cells<K, V>)>);
 
-impl<K: Hash + Eq, V: Clone> TickCache<K, V> {
-    pub(crate) fn new() -> Self {
+impl<K, V> Default for TickCache<K, V> {
+    fn default() -> Self {
         Self(Mutex::default())
     }
+}
 
+impl<K: Hash + Eq, V: Clone> TickCache<K, V> {
     /// Returns the value of a key. Only the first caller of a tick runs `compute`; if it is cancelled, the next one does.
-    pub(crate) async fn get(&self, tick: u32, key: K, compute: impl Future<Output = V>) -> V {
+    pub async fn get(&self, tick: u32, key: K, compute: impl Future<Output = V>) -> V {
         self.cell(tick, key).get_or_init(|| compute).await.clone()
     }
 
@@ -46,7 +48,7 @@ mod tests {
 
     #[tokio::test]
     async fn value_is_computed_once_for_each_key_and_tick() {
-        let cache = TickCache::new();
+        let cache = TickCache::default();
         let slow = async {
             tokio::task::yield_now().await;
             1

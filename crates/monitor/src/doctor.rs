@@ -6,18 +6,23 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use actors::Control;
+use actors::queries::QueryHandler;
+use background::Emitter;
+use boxed_async::boxed_async;
+use bytes::Bytes;
 use cluster::Members;
 use config::Settings;
 use parking_lot::Mutex;
 use protocol::NodeId;
 use protocol::api::{Finding, Findings, Severity};
+use serde::{Deserialize, Serialize};
 use store::Store;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::Monitor;
-use crate::cache::TickCache;
-use crate::query::{NodeResponses, Query};
+use crate::query::{NodeResponses, TIMEOUT, ask_nodes, encode};
+use crate::{Monitor, TickCache};
 
 mod containers;
 mod facts;
@@ -37,7 +42,7 @@ const INTERVAL: Duration = Duration::from_secs(60);
 /// The time limit of a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time limit for gathering facts, which runs at most two probes in sequence.
-pub(crate) const TIME_MAX: Duration = PROBE_TIMEOUT.saturating_mul(2);
+const TIME_MAX: Duration = PROBE_TIMEOUT.saturating_mul(2);
 
 /// Lists the cluster's machines, including those that gossip has forgotten.
 pub trait MachineList: std::fmt::Debug + Send + Sync {
@@ -45,9 +50,12 @@ pub trait MachineList: std::fmt::Debug + Send + Sync {
     fn peers(&self) -> Vec<(String, String)>;
 }
 
-/// The dependencies of the checks, in addition to the node's services.
+/// The dependencies of the checks.
 #[derive(Debug)]
 pub struct DoctorArgs {
+    pub control: Control,
+    pub emitter: Arc<Emitter>,
+    pub monitor: Arc<Monitor>,
     pub settings: Arc<Settings>,
     pub node_id: NodeId,
     /// The node's version of Hearth.
@@ -73,9 +81,9 @@ pub struct DoctorArgs {
     pub is_drill: bool,
 }
 
-/// The state of the checks.
+/// Runs the checks.
 #[derive(Debug)]
-pub(crate) struct Doctor {
+pub struct Doctor {
     args: DoctorArgs,
     /// When this node first saw each learner of etcd, by its ID.
     learners: Mutex<BTreeMap<u64, Instant>>,
@@ -86,17 +94,29 @@ pub(crate) struct Doctor {
     started_at: Instant,
 }
 
+/// A JSON query for one node's part of the checks. A node rejects queries that its version does not support.
+#[derive(Debug, Serialize, Deserialize)]
+enum Query {
+    Findings,
+    Probe,
+    Workloads,
+}
+
 impl Doctor {
-    pub(crate) fn new(args: DoctorArgs) -> Self {
-        Self {
+    /// Creates the doctor and starts handling peer queries.
+    pub fn new(args: DoctorArgs) -> Arc<Self> {
+        let doctor = Arc::new(Self {
             args,
             learners: Mutex::default(),
             probed: containers::ProbeCache::default(),
-            merged: TickCache::new(),
-            workloads: TickCache::new(),
+            merged: TickCache::default(),
+            workloads: TickCache::default(),
             log: Mutex::default(),
             started_at: Instant::now(),
-        }
+        });
+        let handler = Arc::downgrade(&doctor);
+        doctor.args.control.queries.add_handler(handler);
+        doctor
     }
 
     /// Whether no live node has a lower ID.
@@ -106,24 +126,16 @@ impl Doctor {
         !peers.any(|member| member.is_alive && member.id < self.args.node_id)
     }
 
-    /// Whether no live node with this feature has a lower ID.
-    pub(crate) fn is_first_node_with(&self, feature: protocol::Feature) -> bool {
-        let members = self.args.members.borrow();
-        !members.values().any(|member| {
-            let mut features = member.state.features.iter();
-            member.is_alive
-                && member.id < self.args.node_id
-                && features.any(|name| name == feature.name())
-        })
-    }
-}
-
-impl Monitor {
     /// Runs the checks on all nodes. Callers of the same tick share one run.
     pub async fn findings(&self) -> Findings {
         let run = async {
             let (parts, workloads) = tokio::join!(
-                self.gather(Query::Findings, self.findings_here()),
+                ask_nodes(
+                    &self.args.control,
+                    encode(&Query::Findings),
+                    TIME_MAX + TIMEOUT,
+                    self.findings_here()
+                ),
                 self.workload_findings(),
             );
             let mut report = merge(parts);
@@ -134,8 +146,8 @@ impl Monitor {
             }
             report
         };
-        let tick = self.live.tick();
-        self.doctor.merged.get(tick, (), Box::pin(run)).await
+        let tick = self.args.monitor.tick();
+        self.merged.get(tick, (), Box::pin(run)).await
     }
 
     /// Keeps the gauge of this node's findings current, until the future is dropped.
@@ -145,7 +157,7 @@ impl Monitor {
             tokio::time::sleep(INTERVAL).await;
             self.findings_here().await;
             // This check asks every node, so only one node runs it for the gauge.
-            let workloads = if self.doctor.is_first_node() {
+            let workloads = if self.is_first_node() {
                 self.workload_findings().await
             } else {
                 None
@@ -155,20 +167,36 @@ impl Monitor {
     }
 
     /// Runs the checks of this node, and sets the gauge.
-    pub(crate) async fn findings_here(&self) -> Findings {
-        let backlogs = self.sampled.lock().backlogs.clone();
-        let facts = self.doctor.gather(&self.control, &self.emitter, backlogs);
-        let readiness = self.control.view.readiness();
-        let registry = self.control.registry.get();
-        let probed = self.doctor.probe_containers(readiness, &registry);
+    async fn findings_here(&self) -> Findings {
+        let DoctorArgs {
+            control,
+            emitter,
+            monitor,
+            ..
+        } = &self.args;
+        let facts = self.gather(control, emitter, monitor.backlogs());
+        let readiness = control.view.readiness();
+        let registry = control.registry.get();
+        let probed = self.probe_containers(readiness, &registry);
         let (mut facts, probed) = tokio::join!(Box::pin(facts), probed);
         facts.containers = probed;
-        facts.groups.clone_from(&self.sampled.lock().groups);
+        facts.groups = monitor.group_backlogs();
         let report = rules::apply(&facts);
         let checks = CHECKS.iter().copied().filter(|check| *check != WORKLOADS);
         export(checks, &report.findings);
-        self.doctor.log.lock().update(&report.findings);
+        self.log.lock().update(&report.findings);
         report
+    }
+}
+
+#[boxed_async]
+impl QueryHandler for Doctor {
+    async fn answer(&self, query: Bytes) -> Option<Bytes> {
+        Some(match serde_json::from_slice(&query).ok()? {
+            Query::Findings => encode(&self.findings_here().await),
+            Query::Probe => encode(&self.answer_probe()),
+            Query::Workloads => encode(&self.workload_report()),
+        })
     }
 }
 

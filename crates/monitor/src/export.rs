@@ -8,7 +8,6 @@ use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 use queue::backend::Backlog;
 
 use crate::api::Placement;
-use crate::groups;
 
 /// The bounds of the exported buckets, as powers of two of microseconds: 256 µs to 67 s.
 const BOUND_POWERS: [u32; 16] = [8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 22, 24, 26];
@@ -96,7 +95,7 @@ impl Exporter {
         for backlog in grouped {
             let key = (backlog.space.clone(), backlog.function_id.clone());
             let levels = all.entry(self.register(Some(key))).or_default();
-            let age = groups::age(backlog, support::clock::now_ms());
+            let age = backlog.age(support::clock::now_ms());
             levels.queued += backlog.waiting;
             levels.in_groups += backlog.waiting;
             levels.oldest = levels.oldest.max(age);

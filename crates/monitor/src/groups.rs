@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use background::backlog::GroupBacklog;
 use protocol::Feature;
 use tokio::time::{Instant, sleep};
 
@@ -19,7 +18,7 @@ impl Monitor {
     pub(crate) async fn sample_groups(&self) {
         let mut due = Instant::now();
         loop {
-            if !self.doctor.is_first_node_with(Feature::GroupBacklog) {
+            if !self.is_first_node_with(Feature::GroupBacklog) {
                 self.sampled.lock().groups.clear();
                 due = Instant::now();
             } else if due <= Instant::now() {
@@ -36,9 +35,15 @@ impl Monitor {
             sleep(INTERVAL).await;
         }
     }
-}
 
-/// How long the first of a function's waiting work has waited.
-pub(crate) fn age(backlog: &GroupBacklog, now_ms: u64) -> Duration {
-    Duration::from_millis(now_ms.saturating_sub(backlog.oldest_at_ms))
+    /// Whether no live node with this feature has a lower ID.
+    fn is_first_node_with(&self, feature: Feature) -> bool {
+        let members = self.members.borrow();
+        !members.values().any(|member| {
+            let mut features = member.state.features.iter();
+            member.is_alive
+                && member.id < self.node_id
+                && features.any(|name| name == feature.name())
+        })
+    }
 }

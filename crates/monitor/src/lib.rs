@@ -28,10 +28,13 @@ mod logs;
 pub mod matching;
 mod monitor;
 mod oldest_lines;
-mod query;
+pub mod query;
 mod usage;
 
-pub use doctor::{CHECKS, ContainerProbe, ContainerProblem, DoctorArgs, MachineList, ProbeStep};
+pub use cache::TickCache;
+pub use doctor::{
+    CHECKS, ContainerProbe, ContainerProblem, Doctor, DoctorArgs, MachineList, ProbeStep,
+};
 pub use export::call_duration_bounds;
 pub use live::STREAMS_MAX;
 pub use log_store::{Filter, FoundLine, StatusFilter};

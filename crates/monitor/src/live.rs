@@ -38,9 +38,9 @@ impl Live {
         Self {
             started: Instant::now(),
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
-            reports: TickCache::new(),
-            activities: TickCache::new(),
-            histories: TickCache::new(),
+            reports: TickCache::default(),
+            activities: TickCache::default(),
+            histories: TickCache::default(),
         }
     }
 

@@ -7,15 +7,15 @@ use actors::Control;
 use actors::calls::{FunctionKey, Sample};
 use background::Emitter;
 use background::backlog::GroupBacklog;
+use cluster::Members;
 use parking_lot::Mutex;
-use protocol::{FunctionId, Space};
+use protocol::{FunctionId, NodeId, Space};
 use queue::backend::Backlog;
 use serde::{Deserialize, Serialize};
 use support::clock::now_ms;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::MissedTickBehavior;
 
-use crate::doctor::{Doctor, DoctorArgs};
 use crate::export::Exporter;
 use crate::history::{History, UnsavedCounts};
 use crate::live::Live;
@@ -38,7 +38,9 @@ pub struct Monitor {
     pub(crate) shares_dead_letters: bool,
     pub(crate) searches: Semaphore,
     pub(crate) live: Live,
-    pub(crate) doctor: Doctor,
+    pub(crate) node_id: NodeId,
+    /// The other nodes.
+    pub(crate) members: watch::Receiver<Arc<Members>>,
     pub(crate) sampled: Mutex<SamplerState>,
     pub(crate) usage: Mutex<UsageTable>,
 }
@@ -73,7 +75,8 @@ impl Monitor {
         control: Control,
         emitter: Arc<Emitter>,
         shares_dead_letters: bool,
-        doctor: DoctorArgs,
+        node_id: NodeId,
+        members: watch::Receiver<Arc<Members>>,
     ) -> Arc<Self> {
         let monitor = Arc::new(Self {
             control,
@@ -81,13 +84,29 @@ impl Monitor {
             shares_dead_letters,
             searches: Semaphore::new(SEARCHES_MAX),
             live: Live::new(),
-            doctor: Doctor::new(doctor),
+            node_id,
+            members,
             sampled: Mutex::default(),
             usage: Mutex::default(),
         });
         let handler = Arc::downgrade(&monitor);
         monitor.control.queries.add_handler(handler);
         monitor
+    }
+
+    /// The number of the current tick. Readers of the same tick share their results in a [`TickCache`](crate::TickCache).
+    pub fn tick(&self) -> u32 {
+        self.live.tick()
+    }
+
+    /// The latest backlogs of this node's queue.
+    pub fn backlogs(&self) -> Vec<Backlog> {
+        self.sampled.lock().backlogs.clone()
+    }
+
+    /// The work that waits in the groups of the whole cluster. Empty on all nodes but one.
+    pub fn group_backlogs(&self) -> Vec<GroupBacklog> {
+        self.sampled.lock().groups.clone()
     }
 
     /// Moves the node's counts into the history and the metrics, and measures its instances, until the future is dropped.

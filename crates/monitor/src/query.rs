@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use actors::Control;
 use actors::queries::QueryHandler;
 use boxed_async::boxed_async;
 use bytes::Bytes;
@@ -12,10 +13,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::{HistoryRange, MissingNode};
 use crate::dead_letters::{self, Change, Selection};
-use crate::{Monitor, Scope, doctor};
+use crate::{Monitor, Scope};
 
 /// The timeout for queries that a peer serves from memory.
-const TIMEOUT: Duration = Duration::from_millis(1_500);
+pub const TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// A query for one node's data.
 #[derive(Debug, Serialize, Deserialize)]
@@ -37,9 +38,6 @@ pub(crate) enum Query {
         selection: Selection,
         change: Change,
     },
-    Findings,
-    Probe,
-    Workloads,
     Lines(Filter),
     Calls(Filter),
     OldestLines(Filter),
@@ -47,10 +45,10 @@ pub(crate) enum Query {
 
 /// The responses of all nodes to a query.
 #[derive(Debug)]
-pub(crate) struct NodeResponses<T> {
+pub struct NodeResponses<T> {
     /// The name and response of each node that responded.
-    pub(crate) answers: Vec<(String, T)>,
-    pub(crate) missing: Vec<MissingNode>,
+    pub answers: Vec<(String, T)>,
+    pub missing: Vec<MissingNode>,
 }
 
 impl Monitor {
@@ -64,26 +62,11 @@ impl Monitor {
             Query::SearchDeadLetters { .. } | Query::ChangeDeadLetters { .. } => {
                 dead_letters::TIME_MAX * 2 + TIMEOUT
             }
-            Query::Findings => doctor::TIME_MAX + TIMEOUT,
             Query::Lines(_) | Query::Calls(_) | Query::OldestLines(_) => SEARCH_TIME_MAX + TIMEOUT,
             Query::History { range, .. } if range.is_saved() => SEARCH_TIME_MAX + TIMEOUT,
             _ => TIMEOUT,
         };
-        let query = encode(&query);
-        let (peers, own) = tokio::join!(self.control.queries.ask_all(&query, timeout), own);
-        let mut parts = NodeResponses {
-            answers: vec![(self.control.node_name.to_string(), own)],
-            missing: Vec::new(),
-        };
-        let decode =
-            |bytes: Bytes| serde_json::from_slice(&bytes).map_err(|error| error.to_string());
-        for (node, answer) in peers {
-            match answer.and_then(decode) {
-                Ok(answer) => parts.answers.push((node, answer)),
-                Err(error) => parts.missing.push(MissingNode { node, error }),
-            }
-        }
-        parts
+        ask_nodes(&self.control, encode(&query), timeout, own).await
     }
 }
 
@@ -102,9 +85,6 @@ impl QueryHandler for Monitor {
             Query::ChangeDeadLetters { selection, change } => {
                 encode(&self.change_here(&selection, change).await)
             }
-            Query::Findings => encode(&self.findings_here().await),
-            Query::Probe => encode(&self.doctor.answer_probe()),
-            Query::Workloads => encode(&self.workload_report()),
             Query::Lines(filter) => encode(&self.lines_here(filter).await),
             Query::OldestLines(filter) => encode(&self.oldest_lines_here(filter).await),
             Query::Calls(filter) => encode(&self.calls_here(filter).await),
@@ -112,7 +92,33 @@ impl QueryHandler for Monitor {
     }
 }
 
-pub(crate) fn encode(value: &impl Serialize) -> Bytes {
+/// Sends a query to the peers while `own` computes this node's response.
+pub async fn ask_nodes<T: DeserializeOwned>(
+    control: &Control,
+    query: Bytes,
+    timeout: Duration,
+    own: impl Future<Output = T>,
+) -> NodeResponses<T> {
+    let (peers, own) = tokio::join!(control.queries.ask_all(&query, timeout), own);
+    let mut parts = NodeResponses {
+        answers: vec![(control.node_name.to_string(), own)],
+        missing: Vec::new(),
+    };
+    let decode = |bytes: Bytes| serde_json::from_slice(&bytes).map_err(|error| error.to_string());
+    for (node, answer) in peers {
+        match answer.and_then(decode) {
+            Ok(answer) => parts.answers.push((node, answer)),
+            Err(error) => parts.missing.push(MissingNode { node, error }),
+        }
+    }
+    parts
+}
+
+/// Encodes a query or a response.
+///
+/// # Panics
+/// Panics if a map has keys that JSON cannot represent.
+pub fn encode(value: &impl Serialize) -> Bytes {
     serde_json::to_vec(value)
         .expect("the keys of all maps are text or numbers")
         .into()

@@ -17,8 +17,8 @@ use cluster::peer::server::{self, PeerServer};
 use cluster::{LocalState, Membership, PeerClient};
 use config::settings::{QueueBackend, Secret};
 use config::{Keyring, Settings};
-use gateway::{Access, Edge, InnerListener, Listeners};
-use monitor::{DoctorArgs, Monitor};
+use gateway::{Access, Edge, EdgeArgs, InnerListener, Listeners, Services};
+use monitor::{Doctor, DoctorArgs, Monitor};
 use providers::Launch;
 use providers_local::Callers;
 use store::Store;
@@ -240,8 +240,15 @@ impl Startup<'_> {
             (&self.store, &vault),
             (&control.queries, membership.members()),
         );
-        let monitor =
-            self.start_monitor(control, &membership, &events, certificates.clone(), vault);
+        let monitor = self.start_monitor(control, &membership, &events);
+        let doctor = self.start_doctor(
+            control,
+            &membership,
+            &events,
+            &monitor,
+            certificates.clone(),
+            vault,
+        );
         self.spawn(self.metrics.clone().run_upkeep());
         let store = &self.store;
         let tracker = &self.tracker;
@@ -269,19 +276,25 @@ impl Startup<'_> {
             Vec::new()
         });
         let backups = self.start_backups(control);
-        let edge = self
-            .edge(ports.clients, control, &events, access)
-            .with_monitor(monitor)
-            .with_alerts(alerts)
-            .with_machines(
-                self.agent
-                    .clone()
-                    .map(|agent| Arc::new(wire::ManagedMachines(agent)) as _),
-            )
-            .with_sqs(sqs)
-            .with_certificates(certificates)
-            .with_volumes(self.start_volumes(control, &membership, backups.clone()))
-            .with_backups(backups)
+        let services = Services {
+            monitor,
+            doctor,
+            alerts,
+            volumes: self.start_volumes(control, &membership, backups.clone()),
+            sqs,
+            backups,
+            machines: self.managed_machines().map(|machines| machines as _),
+        };
+        let args = EdgeArgs {
+            node: Arc::new(control.clone()),
+            emitter: Arc::clone(&events.emitter),
+            services: Some(services),
+            certificates: certificates::Certificates::new(certificates),
+            access,
+            render_metrics: self.metrics.render(),
+            propagate: self.metrics.request_context(),
+        };
+        let edge = Edge::new(ports.clients, self.settings, args)
             .with_inner(ports.inner, Arc::new(wire::Instances(callers)));
         let edge_shutdown = CancellationToken::new();
         let edge = edge.serve(edge_shutdown.clone(), &self.tracker);
@@ -648,13 +661,33 @@ impl Startup<'_> {
         control: &Control,
         membership: &Membership,
         events: &Events,
-        certificates: certificates::Service,
-        vault: Vault,
     ) -> Arc<Monitor> {
         let backend = self.settings.queue.backend_for(&self.settings.store);
         let shares_dead_letters = matches!(backend, QueueBackend::Etcd | QueueBackend::JetStream);
-        let emitter = Arc::clone(&events.emitter);
-        let doctor = DoctorArgs {
+        let monitor = Monitor::new(
+            control.clone(),
+            Arc::clone(&events.emitter),
+            shares_dead_letters,
+            self.identity.node_id().clone(),
+            membership.members(),
+        );
+        self.spawn(Arc::clone(&monitor).run_sampler());
+        monitor
+    }
+
+    fn start_doctor(
+        &self,
+        control: &Control,
+        membership: &Membership,
+        events: &Events,
+        monitor: &Arc<Monitor>,
+        certificates: certificates::Service,
+        vault: Vault,
+    ) -> Arc<Doctor> {
+        let doctor = Doctor::new(DoctorArgs {
+            control: control.clone(),
+            emitter: Arc::clone(&events.emitter),
+            monitor: Arc::clone(monitor),
             settings: Arc::clone(self.settings),
             node_id: self.identity.node_id().clone(),
             version: self.base.version.clone(),
@@ -662,39 +695,21 @@ impl Startup<'_> {
             store: Arc::clone(&self.store),
             vault,
             members: membership.members(),
-            machines: self
-                .agent
-                .clone()
-                .map(|agent| Arc::new(wire::ManagedMachines(agent)) as _),
+            machines: self.managed_machines().map(|machines| machines as _),
             firewall_failures: self.firewall_failures.subscribe(),
             user_namespaces: self.user_namespaces.get().cloned(),
             container_probe: self.container_probe.get().cloned(),
             certificates,
             is_drill: self.is_drill,
-        };
-        let monitor = Monitor::new(control.clone(), emitter, shares_dead_letters, doctor);
-        self.spawn(Arc::clone(&monitor).run_checks());
-        self.spawn(Arc::clone(&monitor).run_sampler());
-        self.spawn(Arc::clone(&monitor).run_container_probe());
-        monitor
+        });
+        self.spawn(Arc::clone(&doctor).run_checks());
+        self.spawn(Arc::clone(&doctor).run_container_probe());
+        doctor
     }
 
-    fn edge(
-        &self,
-        listeners: Listeners,
-        control: &Control,
-        events: &Events,
-        access: Access,
-    ) -> Edge {
-        Edge::new(
-            listeners,
-            self.settings,
-            control.clone(),
-            Arc::clone(&events.emitter),
-            access,
-            self.metrics.render(),
-            self.metrics.request_context(),
-        )
+    fn managed_machines(&self) -> Option<Arc<wire::ManagedMachines>> {
+        let agent = self.agent.clone()?;
+        Some(Arc::new(wire::ManagedMachines(agent)))
     }
 
     fn log_start(&self, addresses: gateway::Addresses, peer: SocketAddr, inner: SocketAddr) {

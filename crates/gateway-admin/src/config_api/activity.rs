@@ -66,7 +66,9 @@ pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     responses((status = 200, description = "The activity", body = Activity)),
 )]
 async fn show_cluster_activity(State(shared): State<Arc<GatewayState>>) -> Result<Response, Error> {
-    Ok(json(shared.monitor()?.activity(&Scope::Cluster).await))
+    Ok(json(
+        shared.services()?.monitor.activity(&Scope::Cluster).await,
+    ))
 }
 
 /// Show what the functions of a space are doing now.
@@ -84,7 +86,7 @@ async fn show_space_activity(
     Query(query): Query<FunctionQuery>,
 ) -> Result<Response, Error> {
     let scope = scope(space, query.function);
-    Ok(json(shared.monitor()?.activity(&scope).await))
+    Ok(json(shared.services()?.monitor.activity(&scope).await))
 }
 
 /// Show the calls of the cluster over time, up to 7 days.
@@ -102,7 +104,11 @@ async fn show_cluster_history(
 ) -> Result<Response, Error> {
     let range = query.range.unwrap_or_default();
     Ok(json(
-        shared.monitor()?.history(&Scope::Cluster, range).await,
+        shared
+            .services()?
+            .monitor
+            .history(&Scope::Cluster, range)
+            .await,
     ))
 }
 
@@ -122,7 +128,9 @@ async fn show_space_history(
 ) -> Result<Response, Error> {
     let scope = scope(space, query.function);
     let range = query.range.unwrap_or_default();
-    Ok(json(shared.monitor()?.history(&scope, range).await))
+    Ok(json(
+        shared.services()?.monitor.history(&scope, range).await,
+    ))
 }
 
 /// Stream the cluster's activity.
@@ -173,7 +181,7 @@ fn follow(
     range: Option<HistoryRange>,
 ) -> Result<Response, Error> {
     let share = shared.shares.live.enter(ShareOwner::of(caller))?;
-    let reports = Arc::clone(shared.monitor()?).follow(scope, range);
+    let reports = Arc::clone(&shared.services()?.monitor).follow(scope, range);
     let reports = reports.ok_or_else(|| Error::too_many_streams(monitor::STREAMS_MAX))?;
     // All streams share the bytes of a report.
     let pieces = reports

@@ -29,7 +29,12 @@ pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     responses((status = 200, description = "The targets, each with the result of its last request", body = AlertTargetList)),
 )]
 async fn list(State(shared): State<Arc<GatewayState>>) -> Result<JsonLine<AlertTargetList>, Error> {
-    let targets = shared.alerts()?.list().await.map_err(Failure::from)?;
+    let targets = shared
+        .services()?
+        .alerts
+        .list()
+        .await
+        .map_err(Failure::from)?;
     Ok(JsonLine(AlertTargetList { targets }))
 }
 
@@ -54,7 +59,12 @@ async fn add(
     let expected = r#"{"url", "name"?, "format"?: "json", "slack" or "heartbeat"}"#;
     let new: NewAlertTarget = read_json(&shared, request, expected).await?;
     shared.catalog().require_features([Feature::Alerts])?;
-    let target = shared.alerts()?.add(new).await.map_err(Failure::from)?;
+    let target = shared
+        .services()?
+        .alerts
+        .add(new)
+        .await
+        .map_err(Failure::from)?;
     note.detail("format", target.format);
     Ok((StatusCode::CREATED, JsonLine(target)))
 }
@@ -75,7 +85,7 @@ async fn remove(
     State(shared): State<Arc<GatewayState>>,
     PathParams(name): PathParams<AlertTargetName>,
 ) -> Result<Response, Error> {
-    let alerts = shared.alerts()?;
+    let alerts = &shared.services()?.alerts;
     alerts.remove(&name).await.map_err(Failure::from)?;
     Ok(no_content_response())
 }
@@ -97,6 +107,11 @@ async fn send_sample(
     State(shared): State<Arc<GatewayState>>,
     PathParams(name): PathParams<AlertTargetName>,
 ) -> Result<JsonLine<AlertTargetStatus>, Error> {
-    let target = shared.alerts()?.test(&name).await.map_err(Failure::from)?;
+    let target = shared
+        .services()?
+        .alerts
+        .test(&name)
+        .await
+        .map_err(Failure::from)?;
     Ok(JsonLine(target))
 }

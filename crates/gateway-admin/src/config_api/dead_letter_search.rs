@@ -165,7 +165,8 @@ async fn search(
     let selection = select(space, filter)?;
     Ok(JsonLine(
         shared
-            .monitor()?
+            .services()?
+            .monitor
             .search_dead_letters(&selection, limit)
             .await,
     ))
@@ -187,7 +188,10 @@ async fn change(
     }
     let selection = select(space, filter)?;
     note.detail("filter", &selection.filter);
-    let changing = shared.monitor()?.change_dead_letters(&selection, change);
+    let changing = shared
+        .services()?
+        .monitor
+        .change_dead_letters(&selection, change);
     let result = changing.await;
     note.detail("changed", result.changed);
     Ok(JsonLine(result))

@@ -146,8 +146,8 @@ pub(super) async fn volumes_on(
     shared: &GatewayState,
     node_name: &str,
 ) -> Result<Vec<String>, Error> {
-    match shared.volumes.get() {
-        Some(volumes) => Ok(volumes.names_on(node_name).await?),
+    match &shared.services {
+        Some(services) => Ok(services.volumes.names_on(node_name).await?),
         None => Ok(Vec::new()),
     }
 }

@@ -40,7 +40,10 @@ async fn list_event_steps(
     PathParams(space): PathParams<Space>,
     Query(query): Query<EventQuery>,
 ) -> Result<JsonLine<EventSteps>, Error> {
-    let steps = shared.monitor()?.event_steps(&space, query.id.as_deref());
+    let steps = shared
+        .services()?
+        .monitor
+        .event_steps(&space, query.id.as_deref());
     Ok(JsonLine(steps.await))
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use boxed_async::boxed_async;
-use gateway_core::{Error, GatewayState, PathParams};
+use gateway_core::{Error, GatewayState, PathParams, Services};
 use protocol::Space;
 use protocol::api::Findings;
 
@@ -27,7 +27,7 @@ pub(super) async fn list(
 /// Posts the findings to the cluster's alert targets, until the future is dropped.
 #[boxed_async]
 pub async fn send_alerts(shared: Arc<GatewayState>) {
-    if let Some(alerts) = shared.alerts.get() {
+    if let Some(Services { alerts, .. }) = &shared.services {
         alerts.run(&ClusterChecks(&shared)).await;
     }
 }
@@ -49,15 +49,12 @@ impl alerts::Checks for ClusterChecks<'_> {
 }
 
 async fn collect(shared: &GatewayState) -> Result<Findings, Error> {
-    let mut report = shared.monitor()?.findings().await;
+    let services = shared.services()?;
+    let mut report = services.doctor.findings().await;
     issuers::add_findings(shared, &mut report).await;
     trust_rules::add_findings(shared, &mut report).await;
-    if let Some(volumes) = shared.volumes.get() {
-        volumes.add_findings(&mut report).await;
-    }
-    if let Some(alerts) = shared.alerts.get() {
-        alerts.add_findings(&mut report);
-    }
+    services.volumes.add_findings(&mut report).await;
+    services.alerts.add_findings(&mut report);
     Ok(report)
 }
 
@@ -74,5 +71,7 @@ pub(super) async fn list_of_space(
     State(shared): State<Arc<GatewayState>>,
     PathParams(space): PathParams<Space>,
 ) -> Result<JsonLine<Findings>, Error> {
-    Ok(JsonLine(shared.monitor()?.space_findings(&space).await))
+    Ok(JsonLine(
+        shared.services()?.doctor.space_findings(&space).await,
+    ))
 }

@@ -65,7 +65,7 @@ pub(super) async fn ready(
 ) -> Result<JsonLine<Value>, Error> {
     match shared.node.readiness() {
         Readiness::Ready => {
-            let machines = shared.machines.get().filter(|_| query.etcd == Some(true));
+            let machines = shared.machines().filter(|_| query.etcd == Some(true));
             match machines.map_or(Ok(None), |machines| machines.check_member()) {
                 Ok(None) => Ok(JsonLine(json!({ "ready": true }))),
                 Ok(Some(warning)) => Ok(JsonLine(json!({ "ready": true, "warning": warning }))),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use gateway_core::{Error, GatewayState};
+use gateway_core::{Error, GatewayState, Services};
 use protocol::Failure;
 use protocol::api::{Errors, KeyRotation};
 
@@ -66,7 +66,7 @@ async fn affected(shared: &GatewayState) -> Result<KeyRotation, Error> {
         (affected.issued_certificates, affected.uploaded_certificates) =
             certificates.stored_names().await?;
     }
-    if let Some(alerts) = shared.alerts.get() {
+    if let Some(Services { alerts, .. }) = &shared.services {
         let targets = alerts.list().await.map_err(Failure::from)?;
         let names = targets.iter().map(|target| target.name.to_string());
         affected.alert_targets = names.collect();

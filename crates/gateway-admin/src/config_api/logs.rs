@@ -221,7 +221,9 @@ async fn list_calls(
     if let Some(id) = &filter.function {
         Box::pin(require_known(&shared, &filter.space, id)).await?;
     }
-    Ok(JsonLine(shared.monitor()?.list_calls(filter).await))
+    Ok(JsonLine(
+        shared.services()?.monitor.list_calls(filter).await,
+    ))
 }
 
 impl LogsQuery {
@@ -321,13 +323,13 @@ async fn has_kept_records(
         function: Some(id.clone()),
         ..Filter::new(space.clone(), 1)
     };
-    let monitor = shared.monitor()?;
+    let monitor = &shared.services()?.monitor;
     let has_lines = !monitor.search_lines(any()).await.records.is_empty();
     Ok(has_lines || !monitor.list_calls(any()).await.calls.is_empty())
 }
 
 async fn search(shared: &GatewayState, filter: Filter) -> Result<Response, Error> {
-    let found = shared.monitor()?.search_lines(filter).await;
+    let found = shared.services()?.monitor.search_lines(filter).await;
     let mut body = Vec::new();
     for line in &found.records {
         serde_json::to_writer(&mut body, line).expect("a line has only texts and numbers");

@@ -49,10 +49,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
 
 fn machines(shared: &GatewayState) -> Result<&Arc<dyn gateway_core::Machines>, Error> {
     let message = "this cluster was not created with `hearth cluster init`, so it does not manage machines or a CA";
-    shared
-        .machines
-        .get()
-        .ok_or_else(|| Error::not_found(message))
+    shared.machines().ok_or_else(|| Error::not_found(message))
 }
 
 /// List the machines, and their roles in etcd.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::response::Response;
+use backups::Backups;
 use gateway_core::{Error, GatewayState, routes};
 use http::StatusCode;
 use protocol::Feature;
@@ -27,7 +28,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     responses((status = 200, description = "The status", body = BackupReport)),
 )]
 async fn show(State(shared): State<Arc<GatewayState>>) -> Result<JsonLine<BackupReport>, Error> {
-    let status = match shared.backups.get() {
+    let status = match shared.backups() {
         Some(backups) => backups.status().await?,
         None => None,
     };
@@ -51,7 +52,7 @@ async fn show(State(shared): State<Arc<GatewayState>>) -> Result<JsonLine<Backup
 async fn request_backup(
     State(shared): State<Arc<GatewayState>>,
 ) -> Result<(StatusCode, JsonLine<BackupReport>), Error> {
-    let status = Some(shared.backups()?.request().await?);
+    let status = Some(require_backups(&shared)?.request().await?);
     Ok((StatusCode::ACCEPTED, JsonLine(BackupReport { status })))
 }
 
@@ -76,7 +77,7 @@ async fn schedule(
 ) -> Result<JsonLine<BackupReport>, Error> {
     let expected = r#"{"destination": "/DIRECTORY" or "s3://BUCKET/PREFIX", "everyMs": N, "keep": N, "keepDaily": N, "keepWeekly": N}"#;
     let wanted: BackupSchedule = read_json(&shared, request, expected).await?;
-    let backups = shared.backups()?;
+    let backups = require_backups(&shared)?;
     let catalog = shared.catalog();
     catalog.require_features([Feature::ScheduledBackups])?;
     if wanted.keep_daily.max(wanted.keep_weekly) > Some(0) {
@@ -100,11 +101,16 @@ async fn schedule(
 )]
 async fn unschedule(State(shared): State<Arc<GatewayState>>) -> Result<Response, Error> {
     let mut was_scheduled = false;
-    if let Some(backups) = shared.backups.get() {
+    if let Some(backups) = shared.backups() {
         was_scheduled = backups.unschedule().await?;
         tracing::info!("backups unscheduled");
     }
     Ok(removed(was_scheduled))
+}
+
+fn require_backups(shared: &GatewayState) -> Result<&Backups, Error> {
+    let message = "this node was started for a restore drill, and takes no backups";
+    shared.backups().ok_or_else(|| Error::invalid(message))
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use accounts::{Caller, Scope};
 use axum::Extension;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use gateway_core::{Error, GatewayState, PathParams, Query};
+use gateway_core::{Error, GatewayState, PathParams, Query, Services};
 use http::{HeaderValue, StatusCode, header};
 use protocol::api::{self, Actors, Cluster, Errors, Route, Spaces};
 use protocol::{FunctionId, Space};
@@ -57,7 +57,7 @@ pub(super) async fn spaces(
 pub(super) async fn metrics(State(shared): State<Arc<GatewayState>>) -> Response {
     let content_type = HeaderValue::from_static("text/plain; version=0.0.4");
     let mut text = (shared.render_metrics)();
-    if let Some(monitor) = shared.monitor.get() {
+    if let Some(Services { monitor, .. }) = &shared.services {
         text.push_str(&monitor.render_usage_metrics());
     }
     ([(header::CONTENT_TYPE, content_type)], text).into_response()

@@ -34,7 +34,13 @@ pub(super) struct SetQuery {
 pub(super) async fn show(
     State(shared): State<Arc<GatewayState>>,
 ) -> Result<JsonLine<VolumePassword>, Error> {
-    let password = shared.volumes()?.show_password().await?.expose().to_owned();
+    let password = shared
+        .services()?
+        .volumes
+        .show_password()
+        .await?
+        .expose()
+        .to_owned();
     Ok(JsonLine(VolumePassword { password }))
 }
 
@@ -64,7 +70,8 @@ pub(super) async fn set(
     let VolumePassword { password } = serde_json::from_slice(&body)
         .map_err(|_| Error::invalid(r#"the body cannot be read, expected {"password": TEXT}"#))?;
     shared
-        .volumes()?
+        .services()?
+        .volumes
         .set_password(&password, query.force == Some(true))
         .await?;
     Ok(StatusCode::NO_CONTENT)

@@ -59,7 +59,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     ),
 )]
 async fn list_all(State(shared): State<Arc<GatewayState>>) -> Result<JsonLine<VolumeList>, Error> {
-    let volumes = shared.volumes()?.list(None).await?;
+    let volumes = shared.services()?.volumes.list(None).await?;
     Ok(JsonLine(VolumeList { volumes }))
 }
 
@@ -78,7 +78,7 @@ async fn list(
     State(shared): State<Arc<GatewayState>>,
     PathParams(space): PathParams<Space>,
 ) -> Result<JsonLine<VolumeList>, Error> {
-    let volumes = shared.volumes()?.list(Some(&space)).await?;
+    let volumes = shared.services()?.volumes.list(Some(&space)).await?;
     Ok(JsonLine(VolumeList { volumes }))
 }
 
@@ -111,7 +111,11 @@ async fn delete(
     }
     let catalog = shared.catalog().on_behalf_of(&caller);
     catalog.volumes().authorize(&space, &name).await?;
-    shared.volumes()?.delete(&space, &name, force).await?;
+    shared
+        .services()?
+        .volumes
+        .delete(&space, &name, force)
+        .await?;
     Ok(no_content_response())
 }
 
@@ -135,7 +139,11 @@ async fn list_backups(
     Query(BackupsQuery { from }): Query<BackupsQuery>,
 ) -> Result<JsonLine<VolumeBackups>, Error> {
     authorize_source(&shared, &caller, from.as_deref())?;
-    let backups = shared.volumes()?.list_backups(space, name, from).await?;
+    let backups = shared
+        .services()?
+        .volumes
+        .list_backups(space, name, from)
+        .await?;
     Ok(JsonLine(VolumeBackups { backups }))
 }
 
@@ -161,7 +169,7 @@ async fn back_up(
         &shared,
         space.clone(),
         &note,
-        shared.volumes()?.begin_backup(space, name).await?,
+        shared.services()?.volumes.begin_backup(space, name).await?,
     ))
 }
 
@@ -204,7 +212,7 @@ async fn restore(
     }
     let catalog = shared.catalog().on_behalf_of(&caller);
     catalog.volumes().authorize(&space, &name).await?;
-    let volumes = shared.volumes()?;
+    let volumes = &shared.services()?.volumes;
     Ok(accepted(
         &shared,
         space.clone(),
@@ -246,7 +254,11 @@ async fn relocate(
         &shared,
         space.clone(),
         &note,
-        shared.volumes()?.begin_move(space, name, node).await?,
+        shared
+            .services()?
+            .volumes
+            .begin_move(space, name, node)
+            .await?,
     ))
 }
 
@@ -267,7 +279,9 @@ async fn read_operation(
     State(shared): State<Arc<GatewayState>>,
     PathParams((space, id)): PathParams<(Space, String)>,
 ) -> Result<JsonLine<VolumeOperation>, Error> {
-    Ok(JsonLine(shared.volumes()?.operation(space, id).await?))
+    Ok(JsonLine(
+        shared.services()?.volumes.operation(space, id).await?,
+    ))
 }
 
 fn accepted(

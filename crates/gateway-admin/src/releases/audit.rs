@@ -82,7 +82,7 @@ async fn try_record_end(shared: &GatewayState, id: &ReleaseId) -> Result<Progres
     };
     let space = id.space.as_str();
     let application = id.application.as_str();
-    let release = match shared.releases().get(space, application, id.number).await {
+    let release = match shared.releases.get(space, application, id.number).await {
         Err(catalog::Error::NotFound { .. }) => return Ok(Progress::Done),
         release => release?,
     };

@@ -182,7 +182,10 @@ impl Guard {
     pub(super) fn is_admin_token(&self, token: &[u8]) -> bool {
         let own = self.admin_token.as_ref();
         own.is_some_and(|own| token.ct_eq(own.expose().as_bytes()).into())
-            || (self.shared.machines.get()).is_some_and(|machines| machines.is_admin_token(token))
+            || self
+                .shared
+                .machines()
+                .is_some_and(|machines| machines.is_admin_token(token))
     }
 
     /// Identifies the caller by the credential of a request.

@@ -108,21 +108,21 @@ impl Sandbox {
             ),
             sign_in: None,
         };
-        let edge = Edge::new(
-            Listeners::bind(&settings)
-                .unwrap()
-                .with_files_max(files_max),
-            &settings,
-            node.clone(),
-            Arc::clone(&queues.emitter),
+        let listeners = Listeners::bind(&settings)
+            .unwrap()
+            .with_files_max(files_max);
+        let args = gateway::EdgeArgs {
+            node: Arc::new(node.clone()),
+            emitter: Arc::clone(&queues.emitter),
+            services: None,
+            certificates: certificates
+                .map(certificates::Certificates::new)
+                .unwrap_or_default(),
             access,
-            render,
+            render_metrics: render,
             propagate,
-        );
-        let edge = match certificates {
-            Some(service) => edge.with_certificates(service),
-            None => edge,
         };
+        let edge = Edge::new(listeners, &settings, args);
         let data_dir = tempfile::tempdir().unwrap();
         let inner = InnerListener::bind(0, &NodeId::random(), data_dir.path()).unwrap();
         let inner_address = inner.address();

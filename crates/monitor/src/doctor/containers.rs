@@ -12,7 +12,6 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
 use super::Doctor;
-use crate::Monitor;
 
 /// The pause after a probe that passed.
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -145,20 +144,20 @@ impl ProbeCache {
     }
 }
 
-impl Monitor {
+impl Doctor {
     /// Keeps the result of the container probe current, until the future is dropped.
     pub async fn run_container_probe(self: Arc<Self>) {
-        if let Some(probe) = &self.doctor.args.container_probe {
+        if let Some(probe) = &self.args.container_probe {
             let demand = || {
-                self.doctor
-                    .demand(self.control.view.readiness(), &self.control.registry.get())
+                self.demand(
+                    self.args.control.view.readiness(),
+                    &self.args.control.registry.get(),
+                )
             };
-            self.doctor.probed.refresh(&**probe, demand).await;
+            self.probed.refresh(&**probe, demand).await;
         }
     }
-}
 
-impl Doctor {
     /// Returns `None` if the check does not apply, or the first probe has not finished.
     pub(super) async fn probe_containers(
         &self,

@@ -27,8 +27,8 @@ use tokio::time::{Instant, timeout};
 use super::facts::{
     Backup, DeadPeer, Etcd, Facts, LivePeer, Reachability, WorkflowQuota, manages_etcd,
 };
-use super::{Doctor, PROBE_TIMEOUT, machine};
-use crate::query::{Query, encode};
+use super::{Doctor, PROBE_TIMEOUT, Query, machine};
+use crate::query::encode;
 
 /// The limit on each kind of probe: live peers, dead peers and seeds. In a cluster of up to nine nodes, each node
 /// probes all others.

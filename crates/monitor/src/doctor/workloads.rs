@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use super::facts::{NodeView, WorkloadFacts};
 use super::rules::{self, WORKLOADS};
-use crate::Monitor;
-use crate::query::{NodeResponses, Query};
+use super::{Doctor, Query};
+use crate::query::{NodeResponses, TIMEOUT, ask_nodes, encode};
 
 /// A node that has started more recently has not watched for long enough to time an outage.
 const UPTIME_MIN: Duration = Duration::from_secs(60);
@@ -32,7 +32,7 @@ pub(crate) struct WorkloadReport {
     functions: Vec<(FunctionKey, FunctionAvailability)>,
 }
 
-impl Monitor {
+impl Doctor {
     /// Lists the workloads of a space that are down or keep crashing. It probes nothing, so members may call it.
     pub async fn space_findings(&self, space: &Space) -> Findings {
         let mut report = Findings::default();
@@ -48,30 +48,31 @@ impl Monitor {
 
     /// Runs the check for all spaces; `None` in a recovery drill, which runs no functions.
     pub(super) async fn workload_findings(&self) -> Option<Arc<[Finding]>> {
-        if self.doctor.args.is_drill {
+        if self.args.is_drill {
             return None;
         }
+        let control = &self.args.control;
         let run = async {
             let own = async { self.workload_report() };
-            let reports = self.gather(Query::Workloads, own).await;
-            let mut down_nodes = self.control.queries.dead_nodes();
+            let reports = ask_nodes(control, encode(&Query::Workloads), TIMEOUT, own).await;
+            let mut down_nodes = control.queries.dead_nodes();
             down_nodes.extend(reports.missing.iter().map(|missing| missing.node.clone()));
-            let all = collect_facts(&self.control.registry.get(), &reports, &down_nodes);
+            let all = collect_facts(&control.registry.get(), &reports, &down_nodes);
             let mut findings = Vec::from_iter(all.iter().filter_map(rules::workload));
             findings.sort();
             Arc::from(findings)
         };
-        let tick = self.live.tick();
-        Some(self.doctor.workloads.get(tick, (), Box::pin(run)).await)
+        let tick = self.args.monitor.tick();
+        Some(self.workloads.get(tick, (), Box::pin(run)).await)
     }
 
     pub(crate) fn workload_report(&self) -> WorkloadReport {
-        let view = &self.control.view;
+        let view = &self.args.control.view;
         WorkloadReport {
             is_reliable: matches!(view.readiness(), Readiness::Ready | Readiness::Drained)
-                && self.doctor.started_at.elapsed() >= UPTIME_MIN
+                && self.started_at.elapsed() >= UPTIME_MIN
                 && view.store_staleness() <= STALENESS_MAX,
-            functions: self.control.availability.sample(),
+            functions: self.args.control.availability.sample(),
         }
     }
 }

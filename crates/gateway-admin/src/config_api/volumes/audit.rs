@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use gateway_core::GatewayState;
+use gateway_core::{GatewayState, Services};
 use protocol::{ErrorCode, Space};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -12,7 +12,8 @@ const FAILURES_MAX: usize = 300;
 
 /// Waits for an operation and completes its audit entry, which is named after the operation's ID.
 pub(super) async fn record_end(shared: Arc<GatewayState>, space: Space, id: String) {
-    let (Some(accounts), Some(volumes)) = (&shared.accounts, shared.volumes.get()) else {
+    let (Some(accounts), Some(Services { volumes, .. })) = (&shared.accounts, &shared.services)
+    else {
         return;
     };
     for _ in 0..FAILURES_MAX {

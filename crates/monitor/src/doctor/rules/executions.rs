@@ -9,7 +9,6 @@ use protocol::text::truncate_middle;
 use super::functions::LISTED_MAX;
 use super::{Outcome, Problem, format_time};
 use crate::doctor::facts::Facts;
-use crate::groups::age;
 
 /// Warns before usage reaches 80%, at which a space's requests can be rejected.
 const WARNING_PERCENT: u64 = 70;
@@ -61,7 +60,7 @@ fn stuck_group(facts: &Facts<'_>, backlog: &GroupBacklog) -> Option<Problem> {
     let id = &backlog.function_id;
     // The check of paused functions reports their backlog.
     let mut paused = facts.paused_functions.iter();
-    if age(backlog, facts.now_ms) < WAIT_MAX
+    if backlog.age(facts.now_ms) < WAIT_MAX
         || paused.any(|paused| paused.space == *space && paused.function_id == *id)
     {
         return None;

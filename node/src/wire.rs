@@ -22,8 +22,7 @@ use protocol::peer::PROTOCOL_VERSION;
 use providers::{AnswerLimits, Launch, Outputs};
 use providers_local::process::{self, Process};
 use providers_local::{Callers, Lambda, SecretDirs};
-use store::etcd::EtcdStore;
-use store::{EmbeddedStore, History, Store};
+use store::{EmbeddedStore, EtcdStore, History, Store};
 use support::error_chain;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -93,7 +92,7 @@ pub(crate) struct Backends<'a> {
     /// Receives whether the native runtime creates user namespaces, or why not.
     pub(crate) user_namespaces: &'a OnceLock<Result<(), String>>,
     /// Receives the probe of the runtime that the settings select.
-    pub(crate) container_probe: &'a OnceLock<Arc<dyn monitor::ContainerProbe>>,
+    pub(crate) container_probe: &'a OnceLock<Arc<dyn doctor::ContainerProbe>>,
     /// Calls AWS with the node's credentials.
     pub(crate) aws: AwsClient,
     /// Replaces the runtime that the settings select.

@@ -39,6 +39,7 @@ const GROUPS: &[&[&str]] = &[
     &["workflows", "volumes"],
     &["background"],
     &["monitor"],
+    &["doctor"],
     &["gateway-core"],
     &["gateway-admin", "gateway-ingress", "gateway-lambda"],
     &["gateway"],

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use alerts::Alerts;
 use background::sources::SqsApi;
 use backups::Backups;
-use monitor::{Doctor, Monitor};
+use doctor::Doctor;
+use monitor::Monitor;
 use volumes::Volumes;
 
 use crate::machines::Machines;

@@ -1,24 +1,18 @@
-//! Reports the cluster's activity, history, logs, calls and dead letters for the console, and runs the checks of
-//! `hearth doctor`.
+//! Reports the cluster's activity, history, logs, calls and dead letters for the console.
 //!
 //! Each node keeps its own data (`monitor.rs`). The node that receives a request queries its peers and merges the
-//! results (`query.rs`). `live.rs` streams reports, and `doctor.rs` runs the checks. HTTP and authorization are left to
-//! the gateway.
+//! results (`query.rs`). `live.rs` streams reports. HTTP and authorization are left to the gateway.
 //!
 //! # Invariants
 //!
 //! - Memory use is bounded, so monitoring cannot exhaust a busy node. Older data goes to the log store.
 //! - Readers of the same live data share one query, so more open consoles do not add load on peers (ADR 0048).
-//! - Without readers, a node only probes a fixed number of peers each minute, so its idle traffic does not grow with
-//!   the cluster. One node also asks the others about their workloads.
 //! - A response lists the nodes whose data is missing, so that partial results are not mistaken for complete ones.
-//! - `doctor/rules.rs` does no I/O, so every finding can be tested without a cluster.
 
 mod activity;
 pub mod api;
 mod cache;
 pub mod dead_letters;
-mod doctor;
 mod event_steps;
 mod export;
 mod groups;
@@ -32,9 +26,6 @@ pub mod query;
 mod usage;
 
 pub use cache::TickCache;
-pub use doctor::{
-    CHECKS, ContainerProbe, ContainerProblem, Doctor, DoctorArgs, MachineList, ProbeStep,
-};
 pub use export::call_duration_bounds;
 pub use live::STREAMS_MAX;
 pub use log_store::{Filter, FoundLine, StatusFilter};

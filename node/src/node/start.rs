@@ -17,8 +17,9 @@ use cluster::peer::server::{self, PeerServer};
 use cluster::{LocalState, Membership, PeerClient};
 use config::settings::{QueueBackend, Secret};
 use config::{Keyring, Settings};
+use doctor::{Doctor, DoctorArgs};
 use gateway::{Access, Edge, EdgeArgs, InnerListener, Listeners, Services};
-use monitor::{Doctor, DoctorArgs, Monitor};
+use monitor::Monitor;
 use providers::Launch;
 use providers_local::Callers;
 use store::Store;
@@ -80,7 +81,7 @@ struct Startup<'a> {
     store: Arc<dyn Store>,
     firewall_failures: watch::Sender<BTreeMap<String, String>>,
     user_namespaces: OnceLock<Result<(), String>>,
-    container_probe: OnceLock<Arc<dyn monitor::ContainerProbe>>,
+    container_probe: OnceLock<Arc<dyn doctor::ContainerProbe>>,
     stop: CancellationToken,
     tracker: TaskTracker,
 }

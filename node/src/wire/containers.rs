@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use boxed_async::boxed_async;
 use config::Settings;
 use config::settings::{ContainerRuntime, DockerSettings};
-use monitor::{ContainerProbe, ContainerProblem, ProbeStep};
+use doctor::{ContainerProbe, ContainerProblem, ProbeStep};
 use providers::Launch;
 #[cfg(feature = "docker")]
 use providers_local::docker::{self, Docker};

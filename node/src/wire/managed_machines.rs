@@ -62,7 +62,7 @@ impl gateway::Machines for ManagedMachines {
     }
 }
 
-impl monitor::MachineList for ManagedMachines {
+impl doctor::MachineList for ManagedMachines {
     fn peers(&self) -> Vec<(String, String)> {
         self.0.peers()
     }

@@ -170,7 +170,7 @@ pub const METERS: &[Meter] = &[
     gauge(
         "hearth_findings",
         &[
-            ("check", monitor::CHECKS),
+            ("check", doctor::CHECKS),
             ("severity", &["error", "warning"]),
         ],
         "problems found by this node's latest `hearth doctor` checks, which run every minute",

@@ -16,6 +16,7 @@ use catalog::Registry;
 use catalog::progress::{FailedRun, RUNS_PREFIX};
 use cluster::{Member, Members};
 use futures_util::future::{join, join_all};
+use monitor::query::encode;
 use protocol::{FunctionId, NodeId, ScheduleRecord, Space};
 use queue::backend::Backlog;
 use serde::{Deserialize, Serialize};
@@ -24,11 +25,11 @@ use support::clock::{self, local_ms, now_ms};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{Instant, timeout};
 
-use super::facts::{
+use crate::doctor::{Doctor, PROBE_TIMEOUT, Query};
+use crate::facts::{
     Backup, DeadPeer, Etcd, Facts, LivePeer, Reachability, WorkflowQuota, manages_etcd,
 };
-use super::{Doctor, PROBE_TIMEOUT, Query, machine};
-use crate::query::encode;
+use crate::machine;
 
 /// The limit on each kind of probe: live peers, dead peers and seeds. In a cluster of up to nine nodes, each node
 /// probes all others.
@@ -71,7 +72,7 @@ impl Doctor {
         listen.http.is_none() && listen.https.is_none()
     }
 
-    pub(super) async fn gather(
+    pub(crate) async fn gather(
         &self,
         control: &Control,
         emitter: &Emitter,

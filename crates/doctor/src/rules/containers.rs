@@ -3,8 +3,8 @@
 use protocol::api::Severity::{Error, Warning};
 
 use super::{Outcome, Problem};
-use crate::doctor::containers::{Demand, ProbeStep};
-use crate::doctor::facts::Facts;
+use crate::containers::{Demand, ProbeStep};
+use crate::facts::Facts;
 
 pub(super) fn probe(facts: &Facts<'_>) -> Outcome {
     let probed = facts.containers.as_ref()?;
@@ -37,8 +37,8 @@ mod tests {
     use config::Settings;
 
     use super::*;
-    use crate::doctor::containers::{ContainerProblem, Probed};
-    use crate::doctor::rules::tests::healthy;
+    use crate::containers::{ContainerProblem, Probed};
+    use crate::rules::tests::healthy;
 
     #[test]
     fn failed_probe_is_an_error_unless_it_may_be_intended() {

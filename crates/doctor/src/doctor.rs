@@ -13,6 +13,8 @@ use boxed_async::boxed_async;
 use bytes::Bytes;
 use cluster::Members;
 use config::Settings;
+use monitor::query::{NodeResponses, TIMEOUT, ask_nodes, encode};
+use monitor::{Monitor, TickCache};
 use parking_lot::Mutex;
 use protocol::NodeId;
 use protocol::api::{Finding, Findings, Severity};
@@ -21,28 +23,16 @@ use store::Store;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::query::{NodeResponses, TIMEOUT, ask_nodes, encode};
-use crate::{Monitor, TickCache};
-
-mod containers;
-mod facts;
-mod gather;
-mod log;
-mod machine;
-mod rules;
-mod workloads;
-
-pub use containers::{ContainerProbe, ContainerProblem, ProbeStep};
-use log::FindingLog;
-pub use rules::CHECKS;
-use rules::WORKLOADS;
+use crate::containers::{self, ContainerProbe};
+use crate::log::FindingLog;
+use crate::rules::{self, CHECKS, WORKLOADS};
 
 /// How often a node runs its checks for the metrics.
 const INTERVAL: Duration = Duration::from_secs(60);
 /// The time limit of a probe.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time limit for gathering facts, which runs at most two probes in sequence.
-const TIME_MAX: Duration = PROBE_TIMEOUT.saturating_mul(2);
+pub(crate) const TIME_MAX: Duration = PROBE_TIMEOUT.saturating_mul(2);
 
 /// Lists the cluster's machines, including those that gossip has forgotten.
 pub trait MachineList: std::fmt::Debug + Send + Sync {
@@ -84,19 +74,19 @@ pub struct DoctorArgs {
 /// Runs the checks.
 #[derive(Debug)]
 pub struct Doctor {
-    args: DoctorArgs,
+    pub(crate) args: DoctorArgs,
     /// When this node first saw each learner of etcd, by its ID.
-    learners: Mutex<BTreeMap<u64, Instant>>,
-    probed: containers::ProbeCache,
+    pub(crate) learners: Mutex<BTreeMap<u64, Instant>>,
+    pub(crate) probed: containers::ProbeCache,
     merged: TickCache<(), Findings>,
-    workloads: TickCache<(), Arc<[Finding]>>,
+    pub(crate) workloads: TickCache<(), Arc<[Finding]>>,
     log: Mutex<FindingLog>,
-    started_at: Instant,
+    pub(crate) started_at: Instant,
 }
 
 /// A JSON query for one node's part of the checks. A node rejects queries that its version does not support.
 #[derive(Debug, Serialize, Deserialize)]
-enum Query {
+pub(crate) enum Query {
     Findings,
     Probe,
     Workloads,
@@ -248,9 +238,9 @@ fn merge(parts: NodeResponses<Findings>) -> Findings {
 #[cfg(test)]
 mod tests {
     use metrics_exporter_prometheus::PrometheusBuilder;
+    use monitor::api::MissingNode;
 
     use super::*;
-    use crate::api::MissingNode;
 
     fn finding(check: &str, node: Option<&str>) -> Finding {
         Finding {

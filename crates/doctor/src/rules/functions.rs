@@ -3,7 +3,7 @@
 use protocol::api::Severity::Warning;
 
 use super::{Outcome, Problem, format_time};
-use crate::doctor::facts::Facts;
+use crate::facts::Facts;
 
 /// The maximum number of functions to report.
 pub(super) const LISTED_MAX: usize = 20;

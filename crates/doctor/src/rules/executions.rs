@@ -8,7 +8,7 @@ use protocol::text::truncate_middle;
 
 use super::functions::LISTED_MAX;
 use super::{Outcome, Problem, format_time};
-use crate::doctor::facts::Facts;
+use crate::facts::Facts;
 
 /// Warns before usage reaches 80%, at which a space's requests can be rejected.
 const WARNING_PERCENT: u64 = 70;

@@ -5,7 +5,7 @@ use config::settings::QueueBackend;
 use protocol::api::Severity::{Error, Warning};
 
 use super::{Outcome, Problem};
-use crate::doctor::facts::{Etcd, Facts};
+use crate::facts::{Etcd, Facts};
 
 /// The part of a limit at which the queue is reported as nearly full.
 const WARNING_SHARE: f64 = 0.8;

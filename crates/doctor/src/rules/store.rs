@@ -8,7 +8,7 @@ use protocol::api::Severity::{Error, Warning};
 use store::etcd::{MemberHealth, MemberStatus};
 
 use super::{Outcome, Problem, format_time, replace_machine};
-use crate::doctor::facts::{Backup, BackupStatus, Etcd, Facts, manages_etcd};
+use crate::facts::{Backup, BackupStatus, Etcd, Facts, manages_etcd};
 
 /// The quota of an etcd that the nodes run.
 const MANAGED_QUOTA: ByteSize = ByteSize::gib(8);

@@ -8,15 +8,15 @@ use actors::availability::FunctionAvailability;
 use actors::calls::FunctionKey;
 use actors::view::Readiness;
 use catalog::Registry;
+use monitor::query::{NodeResponses, TIMEOUT, ask_nodes, encode};
 use protocol::api::{Finding, Findings};
 use protocol::workload::Kind;
 use protocol::{Space, Workload};
 use serde::{Deserialize, Serialize};
 
-use super::facts::{NodeView, WorkloadFacts};
-use super::rules::{self, WORKLOADS};
-use super::{Doctor, Query};
-use crate::query::{NodeResponses, TIMEOUT, ask_nodes, encode};
+use crate::doctor::{Doctor, Query};
+use crate::facts::{NodeView, WorkloadFacts};
+use crate::rules::{self, WORKLOADS};
 
 /// A node that has started more recently has not watched for long enough to time an outage.
 const UPTIME_MIN: Duration = Duration::from_secs(60);
@@ -47,7 +47,7 @@ impl Doctor {
     }
 
     /// Runs the check for all spaces; `None` in a recovery drill, which runs no functions.
-    pub(super) async fn workload_findings(&self) -> Option<Arc<[Finding]>> {
+    pub(crate) async fn workload_findings(&self) -> Option<Arc<[Finding]>> {
         if self.args.is_drill {
             return None;
         }

@@ -3,7 +3,7 @@
 use protocol::api::Severity::{Error, Warning};
 
 use super::{Outcome, Problem};
-use crate::doctor::facts::{Facts, WorkflowQuota};
+use crate::facts::{Facts, WorkflowQuota};
 
 /// The maximum number of spaces to report.
 const LISTED_MAX: usize = 20;

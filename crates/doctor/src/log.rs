@@ -9,11 +9,11 @@ const LOGGED_CHECKS: [&str; 3] = ["disk", "memory", "queue"];
 
 /// The findings that were logged and still last, by check and subject.
 #[derive(Debug, Default)]
-pub(super) struct FindingLog(BTreeMap<(String, Option<String>), Severity>);
+pub(crate) struct FindingLog(BTreeMap<(String, Option<String>), Severity>);
 
 impl FindingLog {
     /// Logs the findings that are new, have changed their severity or are gone.
-    pub(super) fn update(&mut self, findings: &[Finding]) {
+    pub(crate) fn update(&mut self, findings: &[Finding]) {
         let mut earlier = std::mem::take(&mut self.0);
         for finding in findings {
             let check = finding.check.as_str();

@@ -11,11 +11,11 @@ use support::Disk;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::TIME_MAX;
-use super::facts::{Certificate, MachineMemory};
+use crate::doctor::TIME_MAX;
+use crate::facts::{Certificate, MachineMemory};
 
 /// Measures the disk of the data directory, and reads the certificates that the settings name.
-pub(super) async fn read(settings: Arc<Settings>) -> (Result<Disk, String>, Vec<Certificate>) {
+pub(crate) async fn read(settings: Arc<Settings>) -> (Result<Disk, String>, Vec<Certificate>) {
     let task = spawn_blocking(move || (disk(&settings.node.data_dir), certificates(&settings)));
     match timeout(TIME_MAX, task).await {
         Ok(Ok(facts)) => facts,
@@ -25,7 +25,7 @@ pub(super) async fn read(settings: Arc<Settings>) -> (Result<Disk, String>, Vec<
 }
 
 /// Measures the machine's memory. The kernel responds without touching a disk.
-pub(super) fn memory() -> Option<MachineMemory> {
+pub(crate) fn memory() -> Option<MachineMemory> {
     parse_memory(&std::fs::read_to_string("/proc/meminfo").ok()?)
 }
 

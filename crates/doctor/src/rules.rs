@@ -2,10 +2,10 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use monitor::api::MissingNode;
 use protocol::api::{Finding, Findings, Severity};
 
-use super::facts::{Facts, WorkloadFacts};
-use crate::api::MissingNode;
+use crate::facts::{Facts, WorkloadFacts};
 
 mod containers;
 mod domains;
@@ -22,7 +22,7 @@ mod workflows;
 mod workloads;
 
 /// The check that needs the facts of all nodes together. It comes last in [`CHECKS`], and [`workload`] is its rule.
-pub(super) const WORKLOADS: &str = "workloads";
+pub(crate) const WORKLOADS: &str = "workloads";
 
 /// The names of all checks.
 pub const CHECKS: &[&str] = &[
@@ -109,7 +109,7 @@ struct Problem {
     remedy: String,
 }
 
-pub(super) fn apply(facts: &Facts<'_>) -> Findings {
+pub(crate) fn apply(facts: &Facts<'_>) -> Findings {
     let mut report = Findings::default();
     for (&check, rule) in CHECKS.iter().zip(RULES) {
         let Some(problems) = rule(facts) else {
@@ -125,12 +125,12 @@ pub(super) fn apply(facts: &Facts<'_>) -> Findings {
 }
 
 /// Returns the finding for a function that is down or keeps crashing.
-pub(super) fn workload(facts: &WorkloadFacts<'_>) -> Option<Finding> {
+pub(crate) fn workload(facts: &WorkloadFacts<'_>) -> Option<Finding> {
     workloads::find(facts).map(|problem| problem.into_finding(WORKLOADS))
 }
 
 /// Returns the finding for a live node that did not report its checks.
-pub(super) fn unreported(missing: &MissingNode) -> Finding {
+pub(crate) fn unreported(missing: &MissingNode) -> Finding {
     let text = format!("the node was not checked: {}", missing.error);
     let remedy = "if `hearth cluster` shows that the node runs an older version, upgrade it; otherwise run `hearth doctor` on its machine";
     let problem = Problem::new(Severity::Warning, text, remedy);

@@ -1,19 +1,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use ::store::etcd::{MemberHealth, MemberStatus};
 use bytesize::ByteSize;
 use config::Settings;
 use config::settings::{AuthMode, SignUp};
 use protocol::certificate::{CertificateSource, CertificateState, CertificateStatus};
-use store::etcd::{MemberHealth, MemberStatus};
 use support::Disk;
 
 use super::*;
-use crate::doctor::containers::{Demand, Probed};
-use crate::doctor::facts::Reachability::{Open, Refused, Silent};
-use crate::doctor::facts::{
-    Backup, Certificate, DeadPeer, Etcd, LivePeer, MachineMemory, WorkflowQuota,
-};
+use crate::containers::{Demand, Probed};
+use crate::facts::Reachability::{Open, Refused, Silent};
+use crate::facts::{Backup, Certificate, DeadPeer, Etcd, LivePeer, MachineMemory, WorkflowQuota};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 const NOW_MS: u64 = 20_000 * DAY_MS;

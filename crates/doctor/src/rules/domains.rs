@@ -6,7 +6,7 @@ use protocol::certificate::{CertificateSource, CertificateState, CertificateStat
 use protocol::domain::pattern;
 
 use super::{Outcome, Problem, format_time};
-use crate::doctor::facts::Facts;
+use crate::facts::Facts;
 
 /// How long before expiry a certificate without automatic renewal is reported.
 const NOTICE_MS: u64 = 14 * 24 * 60 * 60 * 1000;

@@ -6,7 +6,7 @@ use protocol::api::Severity::{Error, Warning};
 use protocol::time::duration_ms;
 
 use super::{Outcome, Problem, format_time};
-use crate::doctor::facts::{Certificate, Facts};
+use crate::facts::{Certificate, Facts};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// A disk with less free space is considered full, regardless of the reserve.

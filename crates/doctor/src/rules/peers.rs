@@ -7,7 +7,7 @@ use std::time::Duration;
 use protocol::api::Severity::{Error, Warning};
 
 use super::{Outcome, Problem, replace_machine};
-use crate::doctor::facts::{Etcd, Facts, LivePeer, Reachability, manages_etcd};
+use crate::facts::{Etcd, Facts, LivePeer, Reachability, manages_etcd};
 
 /// Schedules may fire this much early or late.
 const CLOCK_WARNING_MS: u64 = 1_000;

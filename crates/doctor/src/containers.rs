@@ -11,7 +11,7 @@ use protocol::function::Provider;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
-use super::Doctor;
+use crate::doctor::Doctor;
 
 /// The pause after a probe that passed.
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -56,7 +56,7 @@ pub enum ProbeStep {
 
 /// What the cluster needs from a node's container runtime.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Demand {
+pub(crate) enum Demand {
     /// The cluster has no functions yet, and containers are the only kind that this node can run itself.
     Expected,
     Containers,
@@ -66,23 +66,23 @@ pub(super) enum Demand {
 
 /// The facts for the rule.
 #[derive(Debug)]
-pub(super) struct Probed {
-    pub(super) demand: Demand,
-    pub(super) outcome: Result<(), ContainerProblem>,
+pub(crate) struct Probed {
+    pub(crate) demand: Demand,
+    pub(crate) outcome: Result<(), ContainerProblem>,
     /// Whether another live node can run containers.
-    pub(super) has_peer_with_runtime: bool,
+    pub(crate) has_peer_with_runtime: bool,
 }
 
 /// The latest result of a node's probe.
 #[derive(Debug, Default)]
-pub(super) struct ProbeCache {
+pub(crate) struct ProbeCache {
     latest: watch::Sender<Option<Result<(), ContainerProblem>>>,
     first_wanted: Notify,
 }
 
 impl Demand {
     /// Returns `None` if nothing suggests that the node is meant to run containers.
-    pub(super) fn of(registry: &Registry, allows_processes: bool) -> Option<Self> {
+    pub(crate) fn of(registry: &Registry, allows_processes: bool) -> Option<Self> {
         let functions = || registry.iter().map(|registered| &registered.function);
         if functions().any(|function| function.has_private_name()) {
             Some(Self::PrivateNames)
@@ -96,7 +96,7 @@ impl Demand {
 
 impl ProbeCache {
     /// Returns the latest result. The first caller starts a probe, and waits briefly for it.
-    pub(super) async fn get(&self) -> Option<Result<(), ContainerProblem>> {
+    pub(crate) async fn get(&self) -> Option<Result<(), ContainerProblem>> {
         let mut latest = self.latest.subscribe();
         if latest.borrow().is_none() {
             self.first_wanted.notify_one();
@@ -106,7 +106,7 @@ impl ProbeCache {
     }
 
     /// Probes periodically while there is demand, until the future is dropped.
-    pub(super) async fn refresh(
+    pub(crate) async fn refresh(
         &self,
         probe: &dyn ContainerProbe,
         demand: impl Fn() -> Option<Demand>,
@@ -159,7 +159,7 @@ impl Doctor {
     }
 
     /// Returns `None` if the check does not apply, or the first probe has not finished.
-    pub(super) async fn probe_containers(
+    pub(crate) async fn probe_containers(
         &self,
         readiness: Readiness,
         registry: &Registry,

@@ -6,7 +6,7 @@ use actors::availability::{CRASH_WINDOW, Cause, CauseKind};
 use protocol::api::Severity::{self, Error, Warning};
 
 use super::Problem;
-use crate::doctor::facts::{NodeView, WorkloadFacts};
+use crate::facts::{NodeView, WorkloadFacts};
 
 /// How long instances may be missing. A crash, a failover or a restart of a node is repaired sooner.
 const GRACE: Duration = Duration::from_secs(30);

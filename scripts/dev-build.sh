@@ -13,7 +13,7 @@ partial_build=(--package workspace-hack --features workspace-hack/test-util)
 [ "${CLIPPY:-}" != 1 ] || partial_build+=("${with_clippy[@]}")
 
 # What `make test` runs: the unit tests of the core crates, and three modules of tests with real nodes.
-core_crates=(protocol config store http1 cluster actors catalog queue background workflows)
+core_crates=(protocol config store http1 cluster actors catalog releases queue background workflows)
 quick_tests="(kind(lib) & package(/^($(IFS='|' && echo "${core_crates[*]}"))\$/) & not test(/^system::/))
   | (binary_id(cluster-tests::cluster) & test(/^(routing|membership|node_loss)::/))"
 

@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
-use catalog::Releases;
-use catalog::applications::{
-    Candidate, Rejection, ReleaseMode, ReleaseRequest, ReleaseSource, Verifier,
-};
 use protocol::application::{Release, ReleaseId};
 use protocol::invocation::StartKind;
 use protocol::{Function, Space, Version};
+use releases::{
+    Candidate, Rejection, ReleaseMode, ReleaseRequest, ReleaseSource, Releases, Verifier,
+};
 
 use super::*;
 use crate::instances::standby::{StandbyReport, StandbyState};

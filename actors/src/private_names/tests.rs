@@ -1,11 +1,11 @@
-use catalog::applications::{
-    Candidate, Rejection, ReleaseMode, ReleaseRequest, ReleaseSource, Verifier,
-};
+use catalog::Capabilities;
 use catalog::testing::TestCatalog;
-use catalog::{Capabilities, Releases};
 use protocol::application::ReleaseId;
 use protocol::{Failure, Version};
 use providers::Error as ProviderError;
+use releases::{
+    Candidate, Rejection, ReleaseMode, ReleaseRequest, ReleaseSource, Releases, Verifier,
+};
 use serde_json::{Value, json};
 use store::MemoryStore;
 use tokio::time::sleep;

@@ -35,6 +35,7 @@ const GROUPS: &[&[&str]] = &[
         "machines",
     ],
     &["catalog"],
+    &["releases"],
     &["actors"],
     &["workflows", "volumes"],
     &["background"],

@@ -170,7 +170,7 @@ impl AccessRules {
     }
 
     /// Whether members may grant a capability.
-    pub(crate) fn is_member_capability(&self, name: &str) -> bool {
+    pub fn is_member_capability(&self, name: &str) -> bool {
         fn short(name: &str) -> &str {
             name.strip_prefix("CAP_").unwrap_or(name)
         }

@@ -39,9 +39,9 @@ pub struct Catalog {
     pub(crate) schedules: SchedulesSettings,
     pub(crate) quotas: Option<Quotas>,
     pub(crate) packages: Option<Packages>,
-    pub(crate) secrets: SecretsSettings,
+    pub secrets: SecretsSettings,
     pub(crate) versions: VersionsSettings,
-    pub(crate) vault: Vault,
+    pub vault: Vault,
     pub(crate) access: Arc<AccessRules>,
     /// Whether changes are made for an admin; see [`Catalog::on_behalf_of`].
     pub(crate) is_admin: bool,
@@ -107,6 +107,35 @@ impl Catalog {
         }
     }
 
+    /// Returns a catalog whose changes succeed only while the store has the key `lease`.
+    #[must_use]
+    pub fn with_lease(self, lease: &str) -> Self {
+        Self {
+            lease: Some(lease.into()),
+            ..self
+        }
+    }
+
+    /// The store. Writing to it bypasses the rules of records.
+    pub fn store(&self) -> &Arc<dyn Store> {
+        &self.store
+    }
+
+    /// This node's copy of the records.
+    pub fn registry(&self) -> &Reader<Registry> {
+        &self.registry
+    }
+
+    /// What members may store.
+    pub fn access(&self) -> &AccessRules {
+        &self.access
+    }
+
+    /// Whether the nodes run etcd themselves.
+    pub fn has_managed_etcd(&self) -> bool {
+        self.has_managed_etcd
+    }
+
     /// Encrypts and stores secrets, and finds the functions that use them.
     pub fn secrets(&self) -> Secrets<'_> {
         Secrets { catalog: self }
@@ -123,7 +152,7 @@ impl Catalog {
     }
 
     /// Limits the memory of the instances that are never evicted.
-    pub(crate) fn protected_memory(&self) -> ProtectedMemory<'_> {
+    pub fn protected_memory(&self) -> ProtectedMemory<'_> {
         ProtectedMemory { catalog: self }
     }
 

@@ -12,11 +12,11 @@ use crate::Error;
 /// One attempt to change the store.
 #[derive(Debug, Default)]
 pub struct Change {
-    pub(crate) transaction: Transaction,
+    pub transaction: Transaction,
     /// The errors for keys whose precondition fails. When the precondition of any other key fails, the change is retried.
-    pub(crate) refusals: Vec<(String, Error)>,
+    pub refusals: Vec<(String, Error)>,
     /// Whether more records must be deleted afterwards, because they did not fit into this transaction.
-    pub(crate) has_remaining_deletes: bool,
+    pub has_remaining_deletes: bool,
 }
 
 impl Change {
@@ -30,7 +30,7 @@ impl Change {
     }
 
     /// Requires that nobody has changed an entry since it was read.
-    pub(crate) fn require_unchanged(&mut self, key: String, entry: Option<&Entry>) {
+    pub fn require_unchanged(&mut self, key: String, entry: Option<&Entry>) {
         self.expect(key, unchanged(entry));
     }
 
@@ -38,7 +38,7 @@ impl Change {
         self.transaction.preconditions.push((key, precondition));
     }
 
-    pub(crate) fn put(&mut self, key: String, value: impl Into<Bytes>) {
+    pub fn put(&mut self, key: String, value: impl Into<Bytes>) {
         self.transaction.writes.push(Write::Put(key, value.into()));
     }
 
@@ -54,18 +54,18 @@ impl Change {
     }
 
     /// Overwrites `before` with a record, provided that the entry has not changed since it was read.
-    pub(crate) fn replace<R: Record>(&mut self, before: Option<&Entry>, record: &R) {
+    pub fn replace<R: Record>(&mut self, before: Option<&Entry>, record: &R) {
         self.require_unchanged(record.key(), before);
         self.rewrite::<R>(record.key(), before, protocol::stored::encode(record));
     }
 
-    pub(crate) fn delete(&mut self, key: String) {
+    pub fn delete(&mut self, key: String) {
         self.transaction.writes.push(Write::Delete(key));
     }
 
     /// Bumps the revisions of guards, so that concurrent changes that read them are retried. Skips guards that are
     /// already written.
-    pub(crate) fn touch(&mut self, guards: impl IntoIterator<Item = String>) {
+    pub fn touch(&mut self, guards: impl IntoIterator<Item = String>) {
         for guard in guards {
             if self
                 .transaction

@@ -6,7 +6,7 @@ use protocol::application::RecordChange;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-pub(crate) fn record_change(
+pub fn record_change(
     action: &str,
     kind: &str,
     name: &str,
@@ -21,7 +21,7 @@ pub(crate) fn record_change(
 }
 
 /// The paths of the fields in which two records differ, two levels deep.
-pub(crate) fn changed_fields<R: Serialize>(before: &R, after: &R) -> BTreeSet<String> {
+pub fn changed_fields<R: Serialize>(before: &R, after: &R) -> BTreeSet<String> {
     let before = json!(before);
     let after = json!(after);
     let mut fields = BTreeSet::new();

@@ -233,13 +233,13 @@ impl Error {
 }
 
 /// Builds the error for a rejected change to an application or a volume.
-pub(crate) fn refused(code: ErrorCode, message: impl Into<String>) -> Error {
+pub fn refused(code: ErrorCode, message: impl Into<String>) -> Error {
     let failure = Failure::new(code, Component::Gateway, Effect::Refused, message);
     Error::Application(failure)
 }
 
 /// Builds the error for a write whose required lease no longer exists.
-pub(crate) fn lost_lease() -> Error {
+pub fn lost_lease() -> Error {
     let why = "this node lost its claim on the application: the lease expired, or a rollback cancelled the release";
     refused(ErrorCode::Conflict, why)
 }

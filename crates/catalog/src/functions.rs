@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Precedes the field of a template in the error about an unknown secret.
-pub(crate) const IN_TEMPLATE: &str = "a reference in ";
+pub const IN_TEMPLATE: &str = "a reference in ";
 
 impl Guarded for Function {
     fn guards(&self) -> Vec<String> {

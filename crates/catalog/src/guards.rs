@@ -67,6 +67,6 @@ pub(crate) fn numbers(space: &str, function_id: &str) -> String {
     format!("{NUMBERS_PREFIX}{space}/{function_id}")
 }
 
-pub(crate) fn count<R: Record>(space: &str) -> String {
+pub fn count<R: Record>(space: &str) -> String {
     format!("counts/{space}/{}", R::PREFIX.trim_end_matches('/'))
 }

@@ -3,7 +3,7 @@
 //!
 //! - [`Catalog`] reads and writes records (`records.rs`) according to the [`Rules`] of their kind. [`Secrets`],
 //!   [`Images`], [`VolumeRecords`] and [`Layers`] add operations for those kinds.
-//! - [`Releases`] deploys applications. It uses the catalog, never the other way round.
+//! - [`staging`] lets the `releases` crate validate many changes together, and commit them atomically.
 //! - [`Registry`] is the immutable snapshot of the records that calls read.
 //!
 //! # Invariants
@@ -28,15 +28,16 @@
 //! changes.
 
 pub mod access;
-pub mod applications;
 pub mod attached;
 pub mod backup;
 mod catalog;
 pub mod drains;
+pub mod guards;
 pub mod persistent_map;
 pub mod quotas;
 pub mod registry;
 pub mod snapshot;
+pub mod staging;
 pub mod transfer;
 
 mod alias_targets;
@@ -55,7 +56,6 @@ mod event_types;
 mod features;
 mod function_urls;
 mod functions;
-mod guards;
 mod kinds;
 mod layers;
 mod pauses;
@@ -65,7 +65,6 @@ mod records;
 mod rules;
 mod schedules;
 mod secrets;
-mod staging;
 mod stored_images;
 mod subscriptions;
 mod versioned;
@@ -78,7 +77,6 @@ pub mod testing;
 mod tests;
 
 pub use aliases::AliasPrecondition;
-pub use applications::Releases;
 pub use backup::Backup;
 pub use capabilities::{Capabilities, NodeCapacity, VolumeNode};
 use catalog::CATCH_UP;

@@ -18,7 +18,7 @@ const UNPROTECTED_SHARE: u64 = 4;
 
 /// Checks changes against the memory of the nodes, and against the limit for members.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct ProtectedMemory<'a> {
+pub struct ProtectedMemory<'a> {
     pub(crate) catalog: &'a Catalog,
 }
 
@@ -42,7 +42,7 @@ struct Increase<'a> {
 impl ProtectedMemory<'_> {
     /// Checks a deploy whose volumes are staged in this catalog. Its claim on the application conflicts with any other
     /// increase in the space.
-    pub(crate) async fn check_release(
+    pub async fn check_release(
         self,
         application: &Application,
         live: &BTreeMap<FunctionId, ReleasedFunction>,

@@ -232,7 +232,7 @@ impl Catalog {
     }
 
     /// Reads a record from the store, without falling back to the registry.
-    pub(crate) async fn read<R: Record>(&self, space: &str, id: &str) -> Result<Option<R>, Error> {
+    pub async fn read<R: Record>(&self, space: &str, id: &str) -> Result<Option<R>, Error> {
         let entry = self.store.get(&R::key_of(space, id)).await?;
         let stored = entry.as_ref().map(Versioned::<R>::expect).transpose()?;
         let stored = stored.filter(|stored| stored.is(id));
@@ -240,11 +240,7 @@ impl Catalog {
     }
 
     /// Deletes a record if it exists.
-    pub(crate) async fn delete_if_present<R: Rules>(
-        &self,
-        space: &str,
-        id: &str,
-    ) -> Result<(), Error> {
+    pub async fn delete_if_present<R: Rules>(&self, space: &str, id: &str) -> Result<(), Error> {
         match self.delete::<R>(space, id, None).boxed().await {
             Err(Error::NotFound { .. }) => Ok(()),
             result => result,
@@ -252,10 +248,7 @@ impl Catalog {
     }
 
     /// Lists a space's records without falling back to the registry, for changes that depend on them.
-    pub(crate) async fn list_stored<R: Record>(
-        &self,
-        space: &str,
-    ) -> Result<Vec<Versioned<R>>, Error> {
+    pub async fn list_stored<R: Record>(&self, space: &str) -> Result<Vec<Versioned<R>>, Error> {
         let listing = self.store.list(&R::prefix_of(space)).await?;
         let records = listing.entries.iter().map(Versioned::expect);
         Ok(records.collect::<Result<_, _>>()?)
@@ -300,7 +293,7 @@ impl Catalog {
     }
 
     /// Commits a change. Returns `None` on a conflict, in which case the caller must retry.
-    pub(crate) async fn commit(&self, mut change: Change) -> Result<Option<Revision>, Error> {
+    pub async fn commit(&self, mut change: Change) -> Result<Option<Revision>, Error> {
         if let Some(lease) = &self.lease {
             change.require(lease.to_string(), lost_lease());
         }
@@ -352,7 +345,7 @@ impl Catalog {
 }
 
 /// Names a record in an error.
-pub(crate) fn describe<R: Record>(id: &str) -> String {
+pub fn describe<R: Record>(id: &str) -> String {
     format!("{} {id}", R::NOUN)
 }
 

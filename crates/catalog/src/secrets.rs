@@ -156,7 +156,7 @@ impl Secrets<'_> {
     ///
     /// # Errors
     /// Fails if the store does not confirm that the new secrets are absent, or if the space would exceed its quota.
-    pub(crate) async fn generate_missing<'n>(
+    pub async fn generate_missing<'n>(
         self,
         space: &Space,
         names: &[&'n SecretName],

@@ -11,13 +11,19 @@ use store::{Entry, Error, Listing, Precondition, Revision, Store, Transaction, W
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::Catalog;
+pub use crate::diff::{changed_fields, record_change};
+pub use crate::error::{lost_lease, refused};
+pub use crate::functions::IN_TEMPLATE;
+pub use crate::records::describe;
+pub use crate::versioned::parse;
+pub use crate::versions::{is_unchanged, keys_of};
 
 /// The revision of every staged entry.
 const STAGED: Revision = Revision(u64::MAX);
 
 /// A store that overlays staged writes on a base store, which it never writes to. Only one task may use it at a time.
 #[derive(Debug)]
-pub(crate) struct Staging {
+pub struct Staging {
     base: Arc<dyn Store>,
     state: Mutex<State>,
 }
@@ -42,7 +48,7 @@ struct StagedWrite {
 impl Catalog {
     /// Returns a catalog with the same rights that only stages its changes. Records must be complete, because it
     /// neither resolves images nor inherits fields from replaced records.
-    pub(crate) fn stage(&self) -> (Self, Arc<Staging>) {
+    pub fn stage(&self) -> (Self, Arc<Staging>) {
         let staging = Arc::new(Staging {
             base: Arc::clone(&self.store),
             state: Mutex::default(),
@@ -60,7 +66,7 @@ impl Catalog {
 
 impl Staging {
     /// Combines all staged changes into one transaction for the base.
-    pub(crate) fn transaction(&self) -> Transaction {
+    pub fn transaction(&self) -> Transaction {
         let state = self.state.lock();
         let writes = state.writes.iter().map(|(key, write)| match &write.value {
             Some(value) => Write::Put(key.clone(), value.clone()),

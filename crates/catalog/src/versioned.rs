@@ -70,7 +70,7 @@ impl<R: Record> Versioned<R> {
 }
 
 /// Reads JSON in the store; logs when it is unreadable.
-pub(crate) fn parse<T: DeserializeOwned>(entry: &Entry) -> Option<T> {
+pub fn parse<T: DeserializeOwned>(entry: &Entry) -> Option<T> {
     serde_json::from_slice(&entry.value)
         .inspect_err(|error| tracing::error!(key = %entry.key, %error, "a record in the store cannot be read"))
         .ok()

@@ -105,11 +105,7 @@ impl Catalog {
 
     /// Publishes a version for a release without changing the current record. Does not retry, so use it only on a
     /// staged catalog.
-    pub(crate) async fn publish_for(
-        &self,
-        release: u64,
-        function: &Function,
-    ) -> Result<Version, Error> {
+    pub async fn publish_for(&self, release: u64, function: &Function) -> Result<Version, Error> {
         let space = function.space.as_str();
         let id = function.function_id.as_str();
         let current = self.previous::<Function>(&function.key(), id, None).await?;
@@ -153,7 +149,7 @@ impl Catalog {
     }
 
     /// Reads the version with a number from the store, if there is one.
-    pub(crate) async fn stored_version(
+    pub async fn stored_version(
         &self,
         space: &str,
         id: &str,
@@ -272,7 +268,7 @@ impl Catalog {
 
     /// Whether any running workflow has this key prefix. There is no guard for this, so that workflow starts can share
     /// commits.
-    pub(crate) async fn has_workflows(&self, prefix: &str) -> Result<bool, Error> {
+    pub async fn has_workflows(&self, prefix: &str) -> Result<bool, Error> {
         Ok(!self.store.list_page(prefix, None, 1).await?.is_empty())
     }
 
@@ -368,7 +364,7 @@ impl Catalog {
     }
 
     /// Waits until this node's registry reflects the write at `revision`.
-    pub(crate) async fn wait_until_applied(
+    pub async fn wait_until_applied(
         &self,
         revision: Revision,
         is_known: impl Fn(&Registry) -> bool,
@@ -432,7 +428,7 @@ fn published(
 }
 
 /// Whether a version equals the function's current record.
-pub(crate) fn is_unchanged(published: &PublishedVersion, current: &Function) -> bool {
+pub fn is_unchanged(published: &PublishedVersion, current: &Function) -> bool {
     let comparable = |function: &Function| {
         let mut function = without_attached(function.clone());
         function.version = None;
@@ -447,7 +443,7 @@ pub(crate) fn is_unchanged(published: &PublishedVersion, current: &Function) -> 
 }
 
 /// The key prefix of a function's versions, or of its aliases.
-pub(crate) fn keys_of<R: Record>(space: &str, function_id: &str) -> String {
+pub fn keys_of<R: Record>(space: &str, function_id: &str) -> String {
     R::key_of(space, &format!("{function_id}/"))
 }
 

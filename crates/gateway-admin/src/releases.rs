@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use accounts::Caller;
 use boxed_async::boxed_async;
-use catalog::applications::{Deploy, ReleaseRequest};
 use futures_util::FutureExt;
 use gateway_core::{Error, GatewayState};
 use protocol::application::{ReleaseId, ReleasePlan};
 use protocol::{FunctionId, Space};
+use releases::{Deploy, ReleaseRequest};
 
 use self::audit::OpenReleases;
 pub use self::audit::audit_name;

@@ -8,9 +8,9 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ::releases::Releases;
 use axum::Router;
 use background::Emitter;
-use catalog::Releases;
 use config::Settings;
 use config::settings::{AuthMode, CertificateFiles};
 use gateway_admin::config_api::send_alerts;

@@ -42,7 +42,7 @@ struct StoredVolumes {
 impl VolumeRecords<'_> {
     /// Assigns volumes to the functions of a release in a staged catalog, and returns how their records change.
     /// `locate` adds a function to an error.
-    pub(crate) async fn claim_release(
+    pub async fn claim_release(
         self,
         release: &Release,
         locate: fn(&FunctionId, Error) -> Error,

@@ -6,7 +6,6 @@ use accounts::Caller;
 use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use catalog::applications::{ReleaseMode, ReleaseRequest, ReleaseSource};
 use futures_util::FutureExt;
 use gateway_core::{AuditNote, Error, GatewayState, PathParams, Query, routes, warnings};
 use http::StatusCode;
@@ -15,6 +14,7 @@ use protocol::application::{
     Application, ApplicationSpec, ApplicationView, ReleasePlan, ReleaseView,
 };
 use protocol::{ApplicationName, Space};
+use releases::{ReleaseMode, ReleaseRequest, ReleaseSource};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;

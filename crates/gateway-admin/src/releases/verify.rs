@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actors::invoker::Request;
-use catalog::applications::{Candidate, Rejection, Verifier};
 use futures_util::StreamExt;
 use gateway_core::GatewayState;
 use protocol::application::{Release, ReleaseId, VersionCheck};
 use protocol::event::AwsAccount;
 use protocol::invocation::{AnswerRule, Body, Call, Chain, Outcome, TraceContext};
 use protocol::{Component, Effect, ErrorCode, Failure, Function, InvocationId, Reply, Workload};
+use releases::{Candidate, Rejection, Verifier};
 use serde::Deserialize;
 use serde_json::Value;
 use support::Backoff;

@@ -4,6 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use catalog::registry::Registry;
+use catalog::staging::{describe, lost_lease};
+use catalog::{Change, Error, Rules};
 use futures_util::FutureExt;
 use protocol::application::{Application, LIVE_ALIAS, Release};
 use protocol::{
@@ -12,14 +15,10 @@ use protocol::{
 };
 use store::retry_on_conflict;
 
-use super::Releases;
-use super::lease::Lease;
-use super::plan::{Ownership, Planner, dropped_functions, ids_of, set_live};
-use super::verify::{Rejection, Verifier};
-use crate::error::lost_lease;
-use crate::records::describe;
-use crate::registry::Registry;
-use crate::{Change, Error, Rules};
+use crate::Releases;
+use crate::lease::Lease;
+use crate::plan::{Ownership, Planner, dropped_functions, ids_of, set_live};
+use crate::verify::{Rejection, Verifier};
 
 /// How long to keep functions after the switch removed their routes, because other nodes see the switch later.
 const REMOVAL_DELAY: Duration = Duration::from_secs(1);
@@ -29,15 +28,15 @@ const ERROR_CHARS_MAX: usize = 4000;
 /// A release that has claimed its application. If it is dropped, the release fails once its lease has expired.
 #[derive(Debug)]
 pub struct Deploy {
-    pub(super) lease: Lease,
-    pub(super) release: Release,
-    pub(super) replace: bool,
+    pub(crate) lease: Lease,
+    pub(crate) release: Release,
+    pub(crate) replace: bool,
     /// The versions that run the release commands.
-    pub(super) commands: BTreeMap<FunctionId, Version>,
+    pub(crate) commands: BTreeMap<FunctionId, Version>,
     /// The functions whose command or check has changed. They are checked even if their version stays.
-    pub(super) rechecked: BTreeSet<FunctionId>,
+    pub(crate) rechecked: BTreeSet<FunctionId>,
     /// The versions that were live before this release.
-    pub(super) in_service: BTreeMap<FunctionId, Version>,
+    pub(crate) in_service: BTreeMap<FunctionId, Version>,
 }
 
 impl Deploy {
@@ -84,7 +83,7 @@ impl Deploy {
 
     /// Publishes the new versions, or just the one of `only`, and records them in the application. Returns the updated
     /// release.
-    pub(super) async fn publish(
+    pub(crate) async fn publish(
         &self,
         release: &Release,
         only: Option<&FunctionId>,
@@ -139,7 +138,7 @@ impl Deploy {
         };
         retry_on_conflict!(describe::<Application>(self.lease.name.as_str()), {
             let owners = Ownership::read(catalog, place, self.replace).await?;
-            let entry = catalog.store.get(&release.key()).await?;
+            let entry = catalog.store().get(&release.key()).await?;
             let entry = entry.ok_or_else(lost_lease)?;
             let planner = Planner::new(catalog);
             planner.stage_switch(&owners, release).boxed().await?;
@@ -156,7 +155,7 @@ impl Deploy {
 impl Releases {
     /// Commits a change that spans several kinds of record, and waits until this node's registry reflects all of it.
     /// Returns `false` on a conflict.
-    pub(super) async fn commit_applied(&self, change: Change) -> Result<bool, Error> {
+    pub(crate) async fn commit_applied(&self, change: Change) -> Result<bool, Error> {
         let keys = change.transaction.writes.iter().map(|write| write.key());
         let kinds = keys.filter_map(|key| key.split_inclusive('/').next());
         let kinds: BTreeSet<String> = kinds.map(str::to_owned).collect();

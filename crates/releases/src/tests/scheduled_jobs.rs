@@ -3,7 +3,7 @@
 use protocol::application::Release;
 
 use super::*;
-use crate::applications::verify::drop_default_job_check;
+use crate::verify::drop_default_job_check;
 
 fn job(program: &str, check: &Value) -> Value {
     json!({"function": record(program), "schedules": [{"every": "1h"}], "check": check})
@@ -53,7 +53,7 @@ async fn rollback_invokes_a_job_only_if_its_deploy_asked_for_it() {
             let entry = &stored.entries[0];
             let mut release: Release = serde_json::from_slice(&entry.value).unwrap();
             release.functions.get_mut("job").unwrap().has_job_trial = false;
-            let mut change = crate::Change::default();
+            let mut change = catalog::Change::default();
             change.replace(Some(entry), &release);
             assert!(shop.releases.commit_applied(change).await.unwrap());
         }

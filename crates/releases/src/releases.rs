@@ -1,28 +1,4 @@
-//! Applications: sets of functions, domains, subscriptions and schedules that are released together. See docs/adr/0067.
-//!
-//! A release goes through these steps:
-//!
-//! 1. `begin.rs` validates it on staged records (`plan.rs`) and claims the application under a lease (`lease.rs`).
-//! 2. `verify.rs` runs its release commands and checks its new versions.
-//! 3. `deploy.rs` switches all records in one transaction.
-//! 4. `cleanup.rs` prunes old releases and drops the claim. Another node does this if the deploying node dies.
-//!
-//! Later, `retained.rs` deletes the removed functions that workflows still needed. See docs/adr/0076.
-
-mod begin;
-mod cleanup;
-mod cron_defaults;
-mod deploy;
-mod generated_secrets;
-mod lease;
-mod needs;
-mod plan;
-mod protection;
-mod retained;
-#[cfg(test)]
-mod tests;
-mod unmounted;
-mod verify;
+//! The [`Releases`] service, and its queries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,21 +9,17 @@ use protocol::FunctionId;
 use protocol::application::{Application, Release, ReleaseView};
 use store::claim::ClaimTimer;
 
-pub use self::begin::{ReleaseMode, ReleaseRequest, ReleaseSource};
-pub use self::deploy::Deploy;
-pub use self::verify::{Candidate, Rejection, Verifier};
-use crate::functions::IN_TEMPLATE;
-use crate::versions::keys_of;
-use crate::{Catalog, Error, Versioned};
+use catalog::staging::{IN_TEMPLATE, keys_of};
+use catalog::{Catalog, Error, Versioned};
 
 /// Deploys, rolls back and deletes applications. Cheap to clone.
 ///
 /// Create one per node and share it: a lease only expires after the same `Releases` has seen it unchanged for its lifetime.
 #[derive(Debug, Clone)]
 pub struct Releases {
-    catalog: Catalog,
+    pub(crate) catalog: Catalog,
     /// How long this node has seen each application lease unchanged, by key.
-    lease_timers: Arc<Mutex<BTreeMap<String, ClaimTimer>>>,
+    pub(crate) lease_timers: Arc<Mutex<BTreeMap<String, ClaimTimer>>>,
 }
 
 impl Releases {
@@ -65,7 +37,7 @@ impl Releases {
         self.with_catalog(self.catalog.on_behalf_of(caller))
     }
 
-    fn with_catalog(&self, catalog: Catalog) -> Self {
+    pub(crate) fn with_catalog(&self, catalog: Catalog) -> Self {
         Self {
             catalog,
             lease_timers: Arc::clone(&self.lease_timers),
@@ -115,10 +87,14 @@ impl Releases {
     }
 
     /// Reads the releases of an application, the newest first.
-    async fn stored_releases(&self, space: &str, name: &str) -> Result<Vec<Arc<Release>>, Error> {
+    pub(crate) async fn stored_releases(
+        &self,
+        space: &str,
+        name: &str,
+    ) -> Result<Vec<Arc<Release>>, Error> {
         let listing = self
             .catalog
-            .store
+            .store()
             .list(&keys_of::<Release>(space, name))
             .await?;
         let entries = listing.entries.iter().rev();
@@ -128,7 +104,7 @@ impl Releases {
 }
 
 /// Prefixes an error with the path of the field in the application spec that caused it.
-fn in_field(function: &FunctionId, field: &str, error: Error) -> Error {
+pub(crate) fn in_field(function: &FunctionId, field: &str, error: Error) -> Error {
     let below = match &error {
         Error::Store(_) | Error::Contended(_) => return error,
         Error::UnknownSecret { field, .. } if field.starts_with("provider.secrets") => {

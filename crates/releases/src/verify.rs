@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use catalog::{Error, Rules};
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use protocol::application::{Application, Release, ReleaseId, ReleasedFunction, VersionCheck};
@@ -9,9 +10,8 @@ use protocol::function::Contract;
 use protocol::workload::Kind;
 use protocol::{Function, FunctionId, Version, Workload};
 
-use super::Deploy;
-use super::needs::start_order;
-use crate::{Error, Rules};
+use crate::Deploy;
+use crate::needs::start_order;
 
 /// A version that must pass its check before the switch.
 #[derive(Debug, Clone)]
@@ -75,7 +75,7 @@ impl Rejection {
 
 impl Deploy {
     /// Returns the release with its versions, once all commands and checks have passed.
-    pub(super) async fn verify<V: Verifier>(&self, verifier: &V) -> Result<Release, Rejection> {
+    pub(crate) async fn verify<V: Verifier>(&self, verifier: &V) -> Result<Release, Rejection> {
         let mut release = Release {
             output: None,
             ..self.release.clone()
@@ -175,7 +175,7 @@ impl Deploy {
             .functions
             .iter()
             .any(|(user, function)| function.record.needs.contains(id) && self.is_changed(user));
-        let registry = self.lease.catalog().registry.get();
+        let registry = self.lease.catalog().registry().get();
         // A database that is down must not block a rollback.
         if is_awaited
             && !is_command
@@ -298,7 +298,7 @@ impl Deploy {
 }
 
 /// The functions that a release calls to check them. Workers are only started.
-pub(super) fn invoked_functions(
+pub(crate) fn invoked_functions(
     release: &Release,
     in_service: &BTreeMap<FunctionId, Version>,
     rechecked: &BTreeSet<FunctionId>,
@@ -312,7 +312,7 @@ pub(super) fn invoked_functions(
 }
 
 /// Removes the check that earlier versions stored for a scheduled job by default, so that a rollback does not run the job.
-pub(super) fn drop_default_job_check(function: &mut ReleasedFunction) {
+pub(crate) fn drop_default_job_check(function: &mut ReleasedFunction) {
     if !function.is_scheduled_job() || function.has_job_trial {
         return;
     }

@@ -363,7 +363,7 @@ async fn resize_of_a_shared_volume_replaces_the_instances_of_all_its_functions()
     let shop = Shop::with_images(Arc::default());
     let sized = |size_mb| deploy(json!({"a": sharer("a", size_mb), "b": sharer("b", size_mb)}));
     let keys = || {
-        let registry = shop.node.catalog.registry.get();
+        let registry = shop.node.catalog.registry().get();
         let space = Space::default_space();
         ["a", "b"].map(|id| {
             registry
@@ -392,7 +392,7 @@ async fn start_gets_five_minutes_until_one_has_succeeded() {
     db["function"]["limits"] = json!({"startTimeoutSeconds": 6});
     shop.apply(deploy(json!({"db": db}))).await;
     let seconds = || {
-        let registry = shop.node.catalog.registry.get();
+        let registry = shop.node.catalog.registry().get();
         let db = registry.in_service(&Space::default_space(), &"db".parse().unwrap());
         db.unwrap().start_timeout(Duration::from_secs(30)).as_secs()
     };

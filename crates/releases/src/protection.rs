@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use catalog::{Catalog, Error, Versioned};
 use protocol::application::{RecordChange, Release};
 use protocol::{Domain, DomainName, JwtRequirement, Record, Subscription};
 
-use super::plan::Trigger;
-use crate::{Catalog, Error, Versioned};
+use crate::plan::Trigger;
 
 /// Compares the stored records with those in `staged`, to which `release` has been applied.
-pub(super) async fn warnings(
+pub(crate) async fn warnings(
     stored: &Catalog,
     staged: &Catalog,
     release: &Release,
@@ -56,7 +56,7 @@ fn changed_names<R: Trigger>(changes: &[RecordChange]) -> BTreeSet<&str> {
 
 /// Skips damaged records, which may belong to another application and must not block this release.
 async fn list_domains(catalog: &Catalog, space: &str) -> Result<Vec<Arc<Domain>>, Error> {
-    let listing = catalog.store.list(&Domain::prefix_of(space)).await?;
+    let listing = catalog.store().list(&Domain::prefix_of(space)).await?;
     let domains = listing.entries.iter().filter_map(Versioned::<Domain>::read);
     Ok(domains.map(|stored| stored.record).collect())
 }

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use catalog::staging::{describe, lost_lease};
+use catalog::{Catalog, Change, Error, VersionError, Versioned};
 use futures_util::FutureExt;
 use protocol::application::{Application, ApplicationClaim, LIVE_ALIAS, Release};
 use protocol::{
@@ -11,14 +13,11 @@ use protocol::{
 use store::retry::ContentionError;
 use store::{Error as StoreError, retry_on_conflict};
 
-use super::Releases;
-use super::begin::require_unclaimed;
-use super::lease::{Lease, lease_key};
-use super::plan::{Ownership, Trigger, live_target};
-use super::retained::is_held;
-use crate::error::lost_lease;
-use crate::records::describe;
-use crate::{Catalog, Change, Error, VersionError, Versioned};
+use crate::Releases;
+use crate::begin::require_unclaimed;
+use crate::lease::{Lease, lease_key};
+use crate::plan::{Ownership, Trigger, live_target};
+use crate::retained::is_held;
 
 /// The number of successful releases to keep, along with their versions.
 const SERVED_KEPT: usize = 10;
@@ -27,7 +26,7 @@ const FAILED_KEPT: usize = 3;
 impl Releases {
     /// Lists the applications with a release or deletion in progress, according to this node's registry.
     pub fn claimed_applications(&self) -> Vec<(Space, ApplicationName)> {
-        let registry = self.catalog.registry.load();
+        let registry = self.catalog.registry().load();
         let all = registry.table::<Application>().iter();
         let claimed = all.filter(|stored| stored.record.claim.is_some());
         claimed
@@ -100,10 +99,13 @@ impl Releases {
         for stored in self.catalog.list_stored::<Application>(space).await? {
             let application = &stored.record;
             if let Some(key) = lease_key(application) {
-                self.catalog.store.delete(&key, None).await?;
+                self.catalog.store().delete(&key, None).await?;
             }
             self.delete_releases(application).await?;
-            self.catalog.store.delete(&application.key(), None).await?;
+            self.catalog
+                .store()
+                .delete(&application.key(), None)
+                .await?;
         }
         Ok(())
     }
@@ -183,11 +185,11 @@ impl Releases {
 
 impl Lease {
     /// Removes what the application no longer needs, and drops the claim.
-    pub(super) async fn end(&self) -> Result<(), Error> {
+    pub(crate) async fn end(&self) -> Result<(), Error> {
         let catalog = self.catalog();
         let name = self.name.as_str();
         let key = Application::key_of(self.space.as_str(), name);
-        let entry = catalog.store.get(&key).await?;
+        let entry = catalog.store().get(&key).await?;
         let entry = entry.ok_or_else(|| Error::not_found::<Application>(name))?;
         let mut application = Application::clone(&Versioned::<Application>::expect(&entry)?.record);
         self.hold(self.clean_up(&mut application).boxed()).await?;

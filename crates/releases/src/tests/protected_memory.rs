@@ -1,8 +1,9 @@
 //! The limits on the memory of instances that are never evicted, on one node with 1024 MiB.
 
+use catalog::NodeCapacity;
+use catalog::attached::AttachedSetting;
+
 use super::*;
-use crate::NodeCapacity;
-use crate::attached::AttachedSetting;
 
 /// Returns a shop, and its catalog with the rights of an admin and of a member.
 fn start() -> (Shop, Catalog, Catalog) {

@@ -7,7 +7,7 @@ use protocol::schedule::Overlap;
 const TIMEOUT_MS: u32 = 3_600_000;
 
 /// Fills in the defaults of a new function, and notes them in the plan. Returns whether they apply.
-pub(super) fn fill_new(function: &mut ReleasedFunction, plan: &mut ReleasePlan) -> bool {
+pub(crate) fn fill_new(function: &mut ReleasedFunction, plan: &mut ReleasePlan) -> bool {
     if !function.is_scheduled_job() || !is_command(function) {
         return false;
     }
@@ -23,7 +23,7 @@ pub(super) fn fill_new(function: &mut ReleasedFunction, plan: &mut ReleasePlan) 
 }
 
 /// Fills in the defaults of a function that had them in the live release. Returns whether they still apply.
-pub(super) fn fill_existing(function: &mut ReleasedFunction, plan: &mut ReleasePlan) -> bool {
+pub(crate) fn fill_existing(function: &mut ReleasedFunction, plan: &mut ReleasePlan) -> bool {
     if !is_command(function) {
         return false;
     }

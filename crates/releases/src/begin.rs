@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use catalog::staging::{describe, is_unchanged, record_change, refused};
+use catalog::{Change, Error, Rules};
 use futures_util::FutureExt;
 use protocol::application::{
     Application, ApplicationClaim, ApplicationSpec, RecordChange, Release, ReleasePlan,
@@ -17,18 +19,14 @@ use protocol::{
 use store::{Entry, retry_on_conflict};
 use support::clock::now_ms;
 
-use super::deploy::Deploy;
-use super::lease::Lease;
-use super::plan::{
+use crate::deploy::Deploy;
+use crate::lease::Lease;
+use crate::plan::{
     Ownership, Planner, dropped_functions, has_new_check, has_new_command, live_release,
 };
-use super::verify::{drop_default_job_check, invoked_functions};
-use super::{Releases, cron_defaults, generated_secrets, in_field, protection, unmounted};
-use crate::diff::record_change;
-use crate::error::refused;
-use crate::records::describe;
-use crate::versions::is_unchanged;
-use crate::{Change, Error, Rules};
+use crate::releases::in_field;
+use crate::verify::{drop_default_job_check, invoked_functions};
+use crate::{Releases, cron_defaults, generated_secrets, protection, unmounted};
 
 const APPLICATIONS_PER_SPACE_MAX: usize = 50;
 
@@ -352,7 +350,7 @@ impl Releases {
                 continue;
             }
             record.fill_server_defaults(previous, |name| {
-                self.catalog.access.is_member_capability(name)
+                self.catalog.access().is_member_capability(name)
             });
             if has_stop_timeout {
                 record.fill_stop_timeout(previous);
@@ -537,7 +535,7 @@ impl Releases {
         let mut warnings = unmounted::warnings(&self.catalog, &live, release).await?;
         let weakened = protection::warnings(&self.catalog, &planner.catalog, release);
         warnings.extend(weakened.boxed().await?);
-        warnings.extend(super::needs::port_warnings(release));
+        warnings.extend(crate::needs::port_warnings(release));
         warnings.extend(generated_secrets::warnings(&self.catalog, release, &generated).await?);
         Ok(PreparedRelease {
             change,
@@ -562,7 +560,7 @@ fn lifted_group_limits(
     lifted.map(|(id, _)| id.clone()).collect()
 }
 
-pub(super) fn require_unclaimed(application: &Application) -> Result<(), Error> {
+pub(crate) fn require_unclaimed(application: &Application) -> Result<(), Error> {
     let name = &application.name;
     let why = match application.claim.as_ref().map(|claim| claim.release) {
         None => return Ok(()),

@@ -4,6 +4,8 @@ use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use catalog::staging::{Staging, changed_fields, is_unchanged, record_change, refused};
+use catalog::{AliasPrecondition, Catalog, Change, Error, Rules, Versioned, guards};
 use futures_util::FutureExt;
 use protocol::application::{
     Application, ApplicationClaim, LIVE_ALIAS, RecordChange, Release, ReleasedFunction, live_alias,
@@ -15,12 +17,8 @@ use protocol::{
 };
 use store::{ETCD_OPERATIONS_MAX, Entry, Transaction};
 
-use super::{Releases, in_field};
-use crate::diff::{changed_fields, record_change};
-use crate::error::refused;
-use crate::staging::Staging;
-use crate::versions::is_unchanged;
-use crate::{AliasPrecondition, Catalog, Change, Error, Rules, Versioned, guards};
+use crate::Releases;
+use crate::releases::in_field;
 
 /// The maximum number of writes, and of preconditions, in one step of a release. The remainder of etcd's limit is
 /// reserved for the application's own records and the store's.
@@ -31,11 +29,11 @@ const OWN_STORE_OPERATIONS_MAX: usize = 2000;
 
 /// A snapshot of the applications in a space, used to decide which one owns a record.
 #[derive(Debug)]
-pub(super) struct Ownership {
-    pub(super) application: Application,
+pub(crate) struct Ownership {
+    pub(crate) application: Application,
     /// `None` for a new application.
-    pub(super) entry: Option<Entry>,
-    pub(super) others: Vec<Application>,
+    pub(crate) entry: Option<Entry>,
+    pub(crate) others: Vec<Application>,
     /// Whether the application may adopt records that have no owner.
     replace: bool,
     /// Changes whenever an application in the space acquires records.
@@ -43,7 +41,7 @@ pub(super) struct Ownership {
 }
 
 /// A kind of record that calls a function of an application.
-pub(super) trait Trigger: Rules {
+pub(crate) trait Trigger: Rules {
     /// The name of this kind in a [`RecordChange`].
     const KIND: &'static str;
 
@@ -134,7 +132,7 @@ impl Trigger for ScheduleRecord {
 }
 
 impl Ownership {
-    pub(super) async fn read(
+    pub(crate) async fn read(
         catalog: &Catalog,
         (space, name): (&Space, &ApplicationName),
         replace: bool,
@@ -145,10 +143,10 @@ impl Ownership {
             entry: None,
             others: Vec::new(),
             replace,
-            guard: catalog.store.get(&guard).await?,
+            guard: catalog.store().get(&guard).await?,
         };
         let prefix = Application::prefix_of(space.as_str());
-        for entry in catalog.store.list(&prefix).await?.entries {
+        for entry in catalog.store().list(&prefix).await?.entries {
             let found = Application::clone(&Versioned::<Application>::expect(&entry)?.record);
             if found.name == *name {
                 (owners.application, owners.entry) = (found, Some(entry));
@@ -161,7 +159,7 @@ impl Ownership {
 
     /// Adds the application's next state to `change`, which conflicts if any application has acquired records in the
     /// meantime.
-    pub(super) fn store(&self, next: &Application, change: &mut Change) {
+    pub(crate) fn store(&self, next: &Application, change: &mut Change) {
         let guard = guards::count::<Application>(next.space.as_str());
         change.require_unchanged(guard.clone(), self.guard.as_ref());
         change.touch([guard]);
@@ -189,26 +187,26 @@ impl Ownership {
 }
 
 /// Stages one step of a release in memory, without writing to the store.
-pub(super) struct Planner {
+pub(crate) struct Planner {
     /// A staged catalog, which sees the changes made so far.
-    pub(super) catalog: Catalog,
+    pub(crate) catalog: Catalog,
     staging: Arc<Staging>,
 }
 
 impl Planner {
     /// Starts a step on top of `base`, which may be the catalog of the previous step.
-    pub(super) fn new(base: &Catalog) -> Self {
+    pub(crate) fn new(base: &Catalog) -> Self {
         let (catalog, staging) = base.stage();
         Self { catalog, staging }
     }
 
-    pub(super) fn transaction(&self) -> Transaction {
+    pub(crate) fn transaction(&self) -> Transaction {
         self.staging.transaction()
     }
 
     /// Creates the function if it is missing, because its versions cannot run otherwise. Sets `wanted.version` to a
     /// matching stored version, if any. Returns how the function differs from `before`, its live state.
-    pub(super) async fn stage_function(
+    pub(crate) async fn stage_function(
         &self,
         owners: &Ownership,
         before: Option<&ReleasedFunction>,
@@ -271,7 +269,7 @@ impl Planner {
     }
 
     /// Assigns volumes to the functions of a release. The volumes remain even if the release fails.
-    pub(super) async fn stage_volumes(
+    pub(crate) async fn stage_volumes(
         &self,
         release: &Release,
     ) -> Result<Vec<RecordChange>, Error> {
@@ -282,7 +280,7 @@ impl Planner {
     }
 
     /// Publishes the missing versions of a release, restricted to the function `only` if that is set.
-    pub(super) async fn stage_versions(
+    pub(crate) async fn stage_versions(
         &self,
         release: &mut Release,
         only: Option<&FunctionId>,
@@ -301,7 +299,7 @@ impl Planner {
     }
 
     /// Stages the switch to a release, without deleting functions. Returns the changes to its triggers.
-    pub(super) async fn stage_switch(
+    pub(crate) async fn stage_switch(
         &self,
         owners: &Ownership,
         release: &Release,
@@ -411,7 +409,7 @@ impl Planner {
 }
 
 /// Reads the release that is in service.
-pub(super) async fn live_release(
+pub(crate) async fn live_release(
     catalog: &Catalog,
     application: &Application,
 ) -> Result<Option<Release>, Error> {
@@ -422,7 +420,7 @@ pub(super) async fn live_release(
     catalog.read(application.space.as_str(), &id).await
 }
 
-pub(super) fn has_new_command(
+pub(crate) fn has_new_command(
     before: Option<&ReleasedFunction>,
     wanted: &ReleasedFunction,
 ) -> bool {
@@ -430,25 +428,25 @@ pub(super) fn has_new_command(
 }
 
 /// A missing check does not count as a change, because clients omit it to skip it once.
-pub(super) fn has_new_check(before: Option<&ReleasedFunction>, wanted: &ReleasedFunction) -> bool {
+pub(crate) fn has_new_check(before: Option<&ReleasedFunction>, wanted: &ReleasedFunction) -> bool {
     wanted.check.is_some() && before.is_some_and(|before| before.check != wanted.check)
 }
 
 /// The ids of the records of a kind that a release names.
-pub(super) fn ids_of<R: Trigger>(release: &Release) -> BTreeSet<String> {
+pub(crate) fn ids_of<R: Trigger>(release: &Release) -> BTreeSet<String> {
     let records = release.functions.values().flat_map(R::wanted);
     records.map(|record| record.id().to_string()).collect()
 }
 
 /// The functions of an application that a release no longer names.
-pub(super) fn dropped_functions(application: &Application, release: &Release) -> Vec<FunctionId> {
+pub(crate) fn dropped_functions(application: &Application, release: &Release) -> Vec<FunctionId> {
     let ids = application.functions.keys();
     let dropped = ids.filter(|id| !release.functions.contains_key(id.as_str()));
     dropped.cloned().collect()
 }
 
 /// Points a function's `live` alias at a version.
-pub(super) async fn set_live(
+pub(crate) async fn set_live(
     catalog: &Catalog,
     space: &Space,
     id: &FunctionId,
@@ -470,7 +468,7 @@ pub(super) async fn set_live(
 }
 
 /// Reads the target of a function's `live` alias.
-pub(super) async fn live_target(
+pub(crate) async fn live_target(
     catalog: &Catalog,
     space: &str,
     id: &str,
@@ -482,9 +480,9 @@ pub(super) async fn live_target(
 
 impl Releases {
     /// Converts a staged transaction to a change, unless it exceeds the store's operation limit.
-    pub(super) fn check_size(&self, transaction: Transaction) -> Result<Change, Error> {
-        let is_own = self.catalog.store.etcd().is_none()
-            || (self.catalog.has_managed_etcd
+    pub(crate) fn check_size(&self, transaction: Transaction) -> Result<Change, Error> {
+        let is_own = self.catalog.store().etcd().is_none()
+            || (self.catalog.has_managed_etcd()
                 && self
                     .catalog
                     .require_features([Feature::LargeReleases])

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use catalog::Error;
 use protocol::application::Application;
 use protocol::workflow::{release_prefix, resumable_prefix, resumable_until};
 use protocol::{ApplicationName, Function, Space};
 use support::clock::now_ms;
 
-use super::Releases;
-use super::plan::Ownership;
-use crate::Error;
+use crate::Releases;
+use crate::plan::Ownership;
 
 /// The maximum number of versions that an application retains for workflows, which keeps its record within 1 MiB.
 /// Workflows from even older releases call the live release.
@@ -18,7 +18,7 @@ const HELD_VERSIONS_MAX: usize = 6000;
 impl Releases {
     /// Lists the applications that retain functions from old releases, according to this node's registry.
     pub fn applications_with_retained(&self) -> Vec<(Space, ApplicationName)> {
-        let registry = self.catalog.registry.load();
+        let registry = self.catalog.registry().load();
         let all = registry
             .table::<Application>()
             .iter()
@@ -68,7 +68,7 @@ impl Releases {
     }
 
     /// The releases that still have running workflows.
-    pub(super) async fn held_releases(
+    pub(crate) async fn held_releases(
         &self,
         application: &Application,
     ) -> Result<BTreeSet<u64>, Error> {
@@ -86,7 +86,7 @@ impl Releases {
 
     /// The releases to keep so that failed workflows can resume, within the part of the limit that `held` leaves
     /// unused.
-    pub(super) async fn resumable_releases(
+    pub(crate) async fn resumable_releases(
         &self,
         application: &Application,
         held: &BTreeSet<u64>,
@@ -105,7 +105,7 @@ impl Releases {
             let after = resumable_until(&release, now_ms());
             let first = self
                 .catalog
-                .store
+                .store()
                 .list_page(&prefix, Some(&after), 1)
                 .await?;
             if !first.is_empty() {
@@ -118,7 +118,7 @@ impl Releases {
 }
 
 /// Whether a workflow of one of these releases may still call a function.
-pub(super) fn is_held(application: &Application, held: &BTreeSet<u64>, id: &str) -> bool {
+pub(crate) fn is_held(application: &Application, held: &BTreeSet<u64>, id: &str) -> bool {
     held.iter()
         .any(|number| application.version_in(*number, id).is_some())
 }

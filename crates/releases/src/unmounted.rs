@@ -2,13 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use catalog::{Catalog, Error};
 use protocol::application::{Release, ReleasedFunction};
 use protocol::{Function, FunctionId, Volume, VolumeName};
 
-use crate::{Catalog, Error};
-
 /// Returns a warning for each volume that is no longer mounted at its path once `release` replaces the `live` functions.
-pub(super) async fn warnings(
+pub(crate) async fn warnings(
     catalog: &Catalog,
     live: &BTreeMap<FunctionId, ReleasedFunction>,
     release: &Release,

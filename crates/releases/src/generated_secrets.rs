@@ -1,18 +1,18 @@
 //! Stages the secrets that a deploy generates. They are stored with the release's claim, and belong to the space, so
 //! neither the release's failure nor the application's deletion removes them. See docs/adr/0097.
 
+use catalog::staging::refused;
+use catalog::{Catalog, Error};
 use protocol::application::Release;
 use protocol::{ErrorCode, SecretName, Volume};
 
-use super::{ReleaseMode, ReleaseRequest, ReleaseSource};
-use crate::error::refused;
-use crate::{Catalog, Error};
+use crate::{ReleaseMode, ReleaseRequest, ReleaseSource};
 
 /// The maximum number of generated secrets per application. Each needs a read from the store.
 const GENERATED_MAX: usize = 200;
 
 /// Stages the secrets that the request generates and the space lacks. Returns their names.
-pub(super) async fn stage<'a>(
+pub(crate) async fn stage<'a>(
     staged: &Catalog,
     request: &'a ReleaseRequest,
 ) -> Result<Vec<&'a SecretName>, Error> {
@@ -36,7 +36,7 @@ pub(super) async fn stage<'a>(
 }
 
 /// Warns about new secrets of functions with existing volumes, because a database keeps the password of its first start.
-pub(super) async fn warnings(
+pub(crate) async fn warnings(
     catalog: &Catalog,
     release: &Release,
     generated: &[&SecretName],

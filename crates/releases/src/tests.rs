@@ -1,17 +1,20 @@
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use accounts::Caller;
+use catalog::testing::TestCatalog;
+use catalog::{AliasPrecondition, Backup, Capabilities, Catalog, Error, Rules};
 use parking_lot::Mutex;
-use protocol::application::{ReleasePlan, ReleaseStatus};
+use protocol::application::{Application, Release, ReleasePlan, ReleaseStatus, ReleaseView};
 use protocol::{
-    Alias, Component, Domain, Effect, ErrorCode, Failure, Feature, Function, Record,
+    Alias, Component, Domain, Effect, ErrorCode, Failure, Feature, Function, FunctionId, Record,
     ScheduleRecord, Space, Subscription, Version,
 };
 use serde_json::{Value, json};
 use store::{MemoryStore, Store};
 
 use super::*;
-use crate::testing::TestCatalog;
-use crate::{AliasPrecondition, Backup, Capabilities, Rules};
 
 mod defaults;
 mod manual_guards;
@@ -73,7 +76,7 @@ impl Verifier for Runs {
 struct Images {
     is_closed: AtomicBool,
     lacks_user_namespaces: AtomicBool,
-    capacities: Vec<crate::NodeCapacity>,
+    capacities: Vec<catalog::NodeCapacity>,
 }
 
 #[boxed_async::boxed_async]
@@ -91,8 +94,8 @@ impl Capabilities for Images {
         self.resolve_image(image).await
     }
 
-    async fn volume_nodes(&self) -> Vec<crate::VolumeNode> {
-        vec![crate::VolumeNode {
+    async fn volume_nodes(&self) -> Vec<catalog::VolumeNode> {
+        vec![catalog::VolumeNode {
             id: "n1".parse().unwrap(),
             name: "n1".to_owned(),
             labels: [].into(),
@@ -101,7 +104,7 @@ impl Capabilities for Images {
         }]
     }
 
-    fn node_capacities(&self) -> Vec<crate::NodeCapacity> {
+    fn node_capacities(&self) -> Vec<catalog::NodeCapacity> {
         self.capacities.clone()
     }
 
@@ -493,8 +496,12 @@ async fn imported_application_is_deleted_with_its_own_records_only() {
     web["schedules"] = json!([{"every": "1h", "data": {"a": 1}}]);
     let request = deploy(json!({"web": web}));
     from.apply(request.clone()).await;
-    let backup =
-        |shop: &Shop| Backup::new(Arc::clone(&shop.store), crate::testing::vault(&shop.store));
+    let backup = |shop: &Shop| {
+        Backup::new(
+            Arc::clone(&shop.store),
+            catalog::testing::vault(&shop.store),
+        )
+    };
     let records = backup(&from).export().await.unwrap();
     backup(&shop).import(&records, "test", None).await.unwrap();
     assert_eq!(shop.begin(request.clone()).await.unwrap().0.changes, []);

@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use catalog::staging::{describe, lost_lease, parse};
+use catalog::{Catalog, Change, Error, Versioned};
 use parking_lot::Mutex;
 use protocol::application::Application;
 use protocol::stored::encode;
@@ -13,11 +15,7 @@ use store::claim::{self, ClaimTimer};
 use store::{Entry, Error as StoreError, Precondition, retry_on_conflict};
 use support::clock::now_ms;
 
-use super::Releases;
-use crate::error::lost_lease;
-use crate::records::describe;
-use crate::versioned::parse;
-use crate::{Catalog, Change, Error, Versioned};
+use crate::Releases;
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -31,19 +29,19 @@ struct StoredLease {
 
 /// A lease held by this node.
 #[derive(Debug)]
-pub(super) struct Lease {
+pub(crate) struct Lease {
     /// A handle whose writes succeed only while the lease exists.
-    pub(super) releases: Releases,
-    pub(super) space: Space,
-    pub(super) name: ApplicationName,
-    pub(super) key: String,
+    pub(crate) releases: Releases,
+    pub(crate) space: Space,
+    pub(crate) name: ApplicationName,
+    pub(crate) key: String,
     step: Mutex<Option<String>>,
 }
 
 impl Lease {
     /// Assigns a new lease to the application's claim, and adds the lease to `change`, which must also store the
     /// application.
-    pub(super) fn grant(
+    pub(crate) fn grant(
         releases: &Releases,
         application: &mut Application,
         change: &mut Change,
@@ -52,10 +50,7 @@ impl Lease {
         let key = key_of(application, &id);
         application.claim.get_or_insert_default().lease = id;
         let lease = Self {
-            releases: releases.with_catalog(Catalog {
-                lease: Some(key.as_str().into()),
-                ..releases.catalog.clone()
-            }),
+            releases: releases.with_catalog(releases.catalog.clone().with_lease(&key)),
             space: application.space.clone(),
             name: application.name.clone(),
             key,
@@ -65,12 +60,12 @@ impl Lease {
         lease
     }
 
-    pub(super) fn catalog(&self) -> &Catalog {
+    pub(crate) fn catalog(&self) -> &Catalog {
         &self.releases.catalog
     }
 
     /// Renews the lease while `work` runs. Cancels `work` if the lease is lost.
-    pub(super) async fn hold<T>(
+    pub(crate) async fn hold<T>(
         &self,
         work: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
@@ -81,20 +76,20 @@ impl Lease {
     }
 
     /// Publishes the current step, which clients display as progress.
-    pub(super) async fn set_step(&self, step: &str) -> Result<(), Error> {
+    pub(crate) async fn set_step(&self, step: &str) -> Result<(), Error> {
         *self.step.lock() = Some(step.to_owned());
         self.renew().await.then_some(()).ok_or_else(lost_lease)
     }
 
     /// Changes a record of the application.
-    pub(super) async fn edit<R: Record>(
+    pub(crate) async fn edit<R: Record>(
         &self,
         id: &str,
         edit: impl Fn(&mut R) + Send,
     ) -> Result<(), Error> {
         let key = R::key_of(self.space.as_str(), id);
         retry_on_conflict!(describe::<R>(id), {
-            let entry = self.catalog().store.get(&key).await?;
+            let entry = self.catalog().store().get(&key).await?;
             let entry = entry.ok_or_else(|| Error::not_found::<R>(id))?;
             let mut record = Arc::unwrap_or_clone(Versioned::<R>::expect(&entry)?.record);
             edit(&mut record);
@@ -110,7 +105,7 @@ impl Lease {
     async fn renew(&self) -> bool {
         let value = self.value().into();
         let present = Some(Precondition::Present);
-        let renewed = self.catalog().store.put(&self.key, value, present).await;
+        let renewed = self.catalog().store().put(&self.key, value, present).await;
         !matches!(renewed, Err(StoreError::Precondition { .. }))
     }
 
@@ -124,14 +119,14 @@ impl Lease {
 
 impl Releases {
     /// Takes over the claim of an application if its lease has expired.
-    pub(super) async fn take_expired(
+    pub(crate) async fn take_expired(
         &self,
         space: &str,
         name: &str,
     ) -> Result<Option<Lease>, Error> {
         let Some(entry) = self
             .catalog
-            .store
+            .store()
             .get(&Application::key_of(space, name))
             .await?
         else {
@@ -140,7 +135,7 @@ impl Releases {
         let Some(key) = lease_key(&Versioned::<Application>::expect(&entry)?.record) else {
             return Ok(None);
         };
-        let old = self.catalog.store.get(&key).await?;
+        let old = self.catalog.store().get(&key).await?;
         if self.is_valid_lease(old.as_ref()) {
             return Ok(None);
         }
@@ -150,7 +145,7 @@ impl Releases {
     }
 
     /// Takes over an application's claim as part of `change`. Returns `None` on a conflict.
-    pub(super) async fn take_claim(
+    pub(crate) async fn take_claim(
         &self,
         entry: &Entry,
         mut change: Change,
@@ -165,12 +160,12 @@ impl Releases {
     }
 
     /// Whether an application has a claim whose lease is valid.
-    pub(super) async fn is_leased(&self, application: &Application) -> Result<bool, Error> {
+    pub(crate) async fn is_leased(&self, application: &Application) -> Result<bool, Error> {
         Ok(self.is_valid_lease(self.lease_entry(application).await?.as_ref()))
     }
 
     /// The current step of the node that holds the application's claim.
-    pub(super) async fn step_of(&self, application: &Application) -> Result<Option<String>, Error> {
+    pub(crate) async fn step_of(&self, application: &Application) -> Result<Option<String>, Error> {
         let entry = self.lease_entry(application).await?;
         Ok(entry.and_then(|entry| parse::<StoredLease>(&entry)?.step))
     }
@@ -187,14 +182,14 @@ impl Releases {
 
     async fn lease_entry(&self, application: &Application) -> Result<Option<Entry>, Error> {
         match lease_key(application) {
-            Some(key) => Ok(self.catalog.store.get(&key).await?),
+            Some(key) => Ok(self.catalog.store().get(&key).await?),
             None => Ok(None),
         }
     }
 }
 
 /// The key of the lease of an application's claim.
-pub(super) fn lease_key(application: &Application) -> Option<String> {
+pub(crate) fn lease_key(application: &Application) -> Option<String> {
     Some(key_of(application, &application.claim.as_ref()?.lease))
 }
 

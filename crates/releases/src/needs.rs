@@ -1,16 +1,17 @@
 //! Private names in a release: validates `needs`, derives the start order, and warns of ports that bypass authentication.
 
+use catalog::Error;
+use catalog::staging::refused;
 use protocol::application::{Application, Release, ReleasedFunction};
 use protocol::function::{Contract, Provider};
 use protocol::{ErrorCode, Function, FunctionId};
 
-use super::{Releases, in_field};
-use crate::Error;
-use crate::error::refused;
+use crate::Releases;
+use crate::releases::in_field;
 
 impl Releases {
     /// Checks that `needs` lists only functions that a release can wait for, and has no cycle.
-    pub(super) async fn check_needs(
+    pub(crate) async fn check_needs(
         &self,
         application: &Application,
         release: &Release,
@@ -58,7 +59,7 @@ fn runs_during_release(function: &ReleasedFunction) -> bool {
 }
 
 /// Sorts the functions that others need so that dependencies come first.
-pub(super) fn start_order(release: &Release) -> Result<Vec<FunctionId>, Error> {
+pub(crate) fn start_order(release: &Release) -> Result<Vec<FunctionId>, Error> {
     let all = release
         .functions
         .values()
@@ -93,7 +94,7 @@ pub(super) fn start_order(release: &Release) -> Result<Vec<FunctionId>, Error> {
 }
 
 /// Returns a warning for each server whose `ports` expose what one of its domains protects.
-pub(super) fn port_warnings(release: &Release) -> impl Iterator<Item = String> {
+pub(crate) fn port_warnings(release: &Release) -> impl Iterator<Item = String> {
     release.functions.values().filter_map(port_warning)
 }
 

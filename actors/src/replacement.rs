@@ -57,7 +57,8 @@ pub struct Replacement {
 }
 
 /// A replacement has no ready instance.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("the new version of function {function_id} is not ready: {}", failure.message)]
 pub struct ReplacementError {
     pub function_id: FunctionId,
     pub failure: Failure,

@@ -110,7 +110,7 @@ async fn empty_space(shared: &GatewayState, space: &Space) -> Result<(), Deletio
     Box::pin(shared.emitter.executions().delete_delayed(space)).await?;
     let catalog = shared.catalog();
     let space = space.as_str();
-    shared.releases.forget_applications(space).await?;
+    shared.releases().forget_applications(space).await?;
     delete_all::<Subscription>(catalog, space).await?;
     delete_all::<ScheduleRecord>(catalog, space).await?;
     delete_all::<EventSourceMapping>(catalog, space).await?;

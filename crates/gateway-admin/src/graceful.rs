@@ -7,7 +7,6 @@ use axum::extract::Query;
 use catalog::registry::Registry;
 use gateway_core::{Error, GatewayState};
 use http::Uri;
-use protocol::application::Release;
 use protocol::version::Target;
 use protocol::{Alias, Failure, Version};
 use serde::Deserialize;
@@ -50,26 +49,9 @@ pub(crate) async fn start_requested(
         return Ok(vec![note.to_owned()]);
     }
     start(shared, replacements).await.map_err(|error| Failure {
-        message: format!("nothing was changed, because {}", describe(&error)),
+        message: format!("nothing was changed, because {error}"),
         ..error.failure
     })
-}
-
-pub(crate) fn describe(error: &ReplacementError) -> String {
-    format!(
-        "the new version of function {} is not ready: {}",
-        error.function_id, error.failure.message
-    )
-}
-
-/// The versions of a release take over from the records in service.
-pub(crate) fn of_release(registry: &Registry, release: &Release) -> Vec<Replacement> {
-    let replacements = release.versions().into_iter().filter_map(|(id, version)| {
-        let old = registry.in_service(&release.space, &id)?;
-        let new = registry.version(&release.space, &id, version)?;
-        Some(Replacement::new(Arc::clone(&new.function), old.key))
-    });
-    replacements.collect()
 }
 
 /// Each version whose share of an alias's calls grows takes over that share.

@@ -1,5 +1,5 @@
 //! HTTP handlers for the config API ([`config_api`]) and the users' API ([`users_api`]), and the background tasks that
-//! finish their work: [`releases`], [`deletion`] and [`join_tokens`]. This crate knows nothing about listeners or the
+//! finish their work: [`deletion`] and [`join_tokens`]. This crate knows nothing about listeners or the
 //! other APIs.
 //!
 //! # Invariants
@@ -9,14 +9,12 @@
 //! - Every route is described in the OpenAPI document (docs/adr/0035). `ignored_input.rs` relies on that description to
 //!   report input that a route would ignore.
 //! - Every body is read with a size limit and a timeout, so that a client cannot tie up the node.
-//! - Releases, user deletions and synchronous runs (docs/adr/0031) continue in a task, so that a client disconnect
+//! - User deletions and synchronous runs (docs/adr/0031) continue in a task, so that a client disconnect
 //!   cannot leave them half recorded. If the node dies, a sweep on another node cleans up.
 
 pub mod config_api;
 pub mod deletion;
 mod graceful;
-mod http_check;
 mod ignored_input;
 pub mod join_tokens;
-pub mod releases;
 pub mod users_api;

@@ -85,8 +85,8 @@ pub struct GatewayState {
     pub tasks: TaskTracker,
     /// Cancelled when the node stops accepting clients, to stop responses that would otherwise never finish.
     pub closing: CancellationToken,
-    /// Deploys, rolls back and deletes applications.
-    pub releases: Releases,
+    /// Deploys and rolls back applications.
+    pub release_runner: releases::Runner,
 }
 
 impl GatewayState {
@@ -111,6 +111,11 @@ impl GatewayState {
     /// Reads and changes records.
     pub fn catalog(&self) -> &Catalog {
         self.node.catalog()
+    }
+
+    /// Reads and deletes applications and their releases.
+    pub fn releases(&self) -> &Releases {
+        &self.release_runner.releases
     }
 
     /// The accounts of the cluster, unless the node has none.

@@ -8,17 +8,19 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::releases::Releases;
 use axum::Router;
 use background::Emitter;
 use config::Settings;
 use config::settings::{AuthMode, CertificateFiles};
 use gateway_admin::config_api::send_alerts;
-use gateway_admin::{deletion, join_tokens, releases};
+use gateway_admin::{deletion, join_tokens};
 use gateway_core::body::EdgeLimits;
 use gateway_core::meters::{EventMeters, InvocationMeters};
 use gateway_core::shares::Shares;
-use gateway_core::{GatewayState, Node, RenderMetrics, Services, TracePropagator, headers};
+use gateway_core::{
+    GatewayState, Node, ReleaseNode, RenderMetrics, Services, TracePropagator, headers,
+};
+use releases::Releases;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::Semaphore;
 use tokio::time::{self, Instant};
@@ -297,6 +299,18 @@ impl Edge {
             (functions_scheme, addresses.functions),
             (config_scheme, addresses.config),
         ];
+        let tasks = TaskTracker::new();
+        let closing = CancellationToken::new();
+        let release_runner = releases::Runner {
+            releases: Releases::new(node.catalog().clone()),
+            node: Arc::new(ReleaseNode {
+                node: Arc::clone(&node),
+                emitter: Arc::clone(&args.emitter),
+            }),
+            accounts: access.accounts.clone(),
+            tasks: tasks.clone(),
+            closing: closing.clone(),
+        };
         let shared = Arc::new(GatewayState {
             places: [
                 (functions_scheme, addresses.functions.port()),
@@ -307,8 +321,8 @@ impl Edge {
             https_port: addresses.https.map(|address| address.port()),
             reserved_hosts: reserved_hosts(settings),
             node_name: headers::text(node.name()),
-            releases: Releases::new(node.catalog().clone()),
             node,
+            release_runner,
             requires_token: settings.auth.mode != AuthMode::Off,
             accounts: access.accounts,
             verifier: access.verifier,
@@ -327,8 +341,8 @@ impl Edge {
             certificates: args.certificates,
             queued_age_max: settings.queue.max_age,
             start_timeout: settings.node.start_timeout,
-            tasks: TaskTracker::new(),
-            closing: CancellationToken::new(),
+            tasks,
+            closing,
         });
         certificates.domains.get_or_init(|| Arc::clone(&shared));
         let guard = Guard::new(&shared, &settings.auth, access.admin_token, page_addresses);
@@ -436,7 +450,7 @@ impl Edge {
         tracker.spawn(shutdown.clone().run_until_cancelled_owned(alerts));
         let sweep = join_tokens::sweep(Arc::clone(&self.shared));
         tracker.spawn(shutdown.clone().run_until_cancelled_owned(sweep));
-        let sweep = releases::sweep(Arc::clone(&self.shared));
+        let sweep = Box::pin(self.shared.release_runner.clone().sweep());
         tracker.spawn(shutdown.clone().run_until_cancelled_owned(sweep));
         let closing = self.shared.closing.clone();
         tracker.spawn(clients.tasks.track_future(async move {

@@ -1,31 +1,48 @@
 //! Applications: sets of functions, domains, subscriptions and schedules that are released together. See docs/adr/0067.
 //!
-//! A release goes through these steps:
+//! A release starts in [`Runner::start`], and goes through these steps:
 //!
 //! 1. `begin.rs` validates it on staged records (`plan.rs`) and claims the application under a lease (`lease.rs`).
-//! 2. `verify.rs` runs its release commands and checks its new versions.
+//! 2. `verify.rs` orders its release commands and the checks of its new versions, and `node_verifier.rs` runs them.
 //! 3. `deploy.rs` switches all records in one transaction.
-//! 4. `cleanup.rs` prunes old releases and drops the claim. Another node does this if the deploying node dies.
+//! 4. `cleanup.rs` prunes old releases and drops the claim, and `audit.rs` records the outcome.
 //!
 //! Later, `retained.rs` deletes the removed functions that workflows still needed. See docs/adr/0076.
+//!
+//! # Invariants
+//!
+//! - A release changes records through a staged `Catalog`, so it obeys the same rules and rights as any other change.
+//! - Every write after the claim requires the lease, so a slow node changes nothing once another has taken over.
+//! - A release continues in a task, so that a client disconnect cannot leave it half done. If the node dies,
+//!   [`Runner::sweep`] on another node cleans up.
+//! - Instances and queues are reached only through [`Node`], so this crate does not depend on the actors or on HTTP.
 
+mod audit;
 mod begin;
 mod cleanup;
 mod cron_defaults;
 mod deploy;
 mod generated_secrets;
+mod http_check;
 mod lease;
 mod needs;
+mod node;
+mod node_verifier;
 mod plan;
 mod protection;
 mod releases;
 mod retained;
+mod runner;
 #[cfg(test)]
 mod tests;
 mod unmounted;
 mod verify;
 
+pub use audit::audit_name;
 pub use begin::{ReleaseMode, ReleaseRequest, ReleaseSource};
 pub use deploy::Deploy;
+pub use http_check::HttpCheck;
+pub use node::{Invocation, Node};
 pub use releases::Releases;
+pub use runner::Runner;
 pub use verify::{Candidate, Rejection, Verifier};

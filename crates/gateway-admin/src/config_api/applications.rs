@@ -122,7 +122,7 @@ async fn delete(
     State(shared): State<Arc<GatewayState>>,
     PathParams((space, name)): PathParams<(Space, ApplicationName)>,
 ) -> Result<Response, Error> {
-    let deleted = shared.releases.delete_application(&space, &name);
+    let deleted = shared.releases().delete_application(&space, &name);
     deleted.boxed().await?;
     Ok(no_content_response())
 }
@@ -143,7 +143,7 @@ async fn list_releases(
     State(shared): State<Arc<GatewayState>>,
     PathParams((space, name)): PathParams<(String, String)>,
 ) -> Result<JsonLine<Releases>, Error> {
-    let releases = shared.releases.list(&space, &name).await?;
+    let releases = shared.releases().list(&space, &name).await?;
     Ok(JsonLine(Releases { releases }))
 }
 
@@ -163,7 +163,7 @@ async fn read_release(
     State(shared): State<Arc<GatewayState>>,
     PathParams((space, name, number)): PathParams<(String, String, u64)>,
 ) -> Result<JsonLine<ReleaseView>, Error> {
-    let release = shared.releases.get(&space, &name, number).await?;
+    let release = shared.releases().get(&space, &name, number).await?;
     Ok(JsonLine(release))
 }
 
@@ -273,7 +273,7 @@ async fn release(
         source,
         mode,
     };
-    crate::releases::start(shared, caller, request).await
+    Ok(shared.release_runner.start(caller, request).await?)
 }
 
 fn plan_response(plan: ReleasePlan) -> Response {

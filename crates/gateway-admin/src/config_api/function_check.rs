@@ -11,9 +11,9 @@ use protocol::id::InvalidId;
 use protocol::invocation::{AnswerRule, Call, TraceContext};
 use protocol::subscription::PATH_BYTES_MAX;
 use protocol::{ErrorCode, FunctionId, InvocationId, Space};
+use releases::HttpCheck;
 
 use super::{JsonLine, read_json};
-use crate::http_check::HttpCheck;
 
 /// Send a `GET` request to a function and report the response status.
 #[utoipa::path(

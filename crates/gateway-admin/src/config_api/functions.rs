@@ -136,8 +136,9 @@ pub(super) async fn replace(
     let mut of_backlog = None;
     // Count first, because the backlog starts to drain with the update.
     if earlier.is_some_and(|earlier| function.lifts_group_limit_of(&earlier.function)) {
-        let warning =
-            crate::releases::lifted_limit_warning(&shared, &function.space, &function.function_id);
+        let warning = shared
+            .release_runner
+            .lifted_limit_warning(&function.space, &function.function_id);
         of_backlog = Box::pin(warning).await;
     }
     let stored = catalog.update(function, expected).await?;

@@ -2,7 +2,6 @@
 
 use accounts::Caller;
 use accounts::audit::{Annotation, AuditLog, AuditOutcome, AuditedRequest, shortened};
-use gateway_admin::releases;
 use gateway_core::client::Client;
 use gateway_core::{AnswerBody, AuditNote, GatewayState, headers};
 use http::request::Parts;

@@ -17,10 +17,11 @@ use support::clock::now_ms;
 mod tests;
 
 /// A `GET` request that checks whether a function works.
-pub(crate) struct HttpCheck<'a> {
-    pub(crate) function: &'a Function,
+#[derive(Debug)]
+pub struct HttpCheck<'a> {
+    pub function: &'a Function,
     /// The host of the function's domain, if it has one.
-    pub(crate) host: Option<&'a str>,
+    pub host: Option<&'a str>,
 }
 
 enum Encoding {
@@ -32,12 +33,7 @@ enum Encoding {
 
 impl HttpCheck<'_> {
     /// Encodes `GET target` as the function's payload. Returns `None` if the function expects a plain HTTP request.
-    pub(crate) fn event(
-        &self,
-        target: &str,
-        id: &InvocationId,
-        account: &AwsAccount,
-    ) -> Option<Bytes> {
+    pub fn event(&self, target: &str, id: &InvocationId, account: &AwsAccount) -> Option<Bytes> {
         let encoding = self.encoding()?;
         let host = self.host.unwrap_or("localhost");
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
@@ -72,7 +68,7 @@ impl HttpCheck<'_> {
     }
 
     /// Returns the HTTP status of the reply. A function that receives an event reports it in the body.
-    pub(crate) fn status(&self, reply: &Reply) -> u16 {
+    pub fn status(&self, reply: &Reply) -> u16 {
         let response = match &reply.body {
             Body::Whole(body) if self.encoding().is_some() => {
                 serde_json::from_slice::<Value>(body).ok()

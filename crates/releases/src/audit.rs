@@ -1,10 +1,12 @@
 //! Records the outcome of releases in the audit log, even if their node has stopped.
 
+use std::error::Error;
 use std::time::Duration;
 
-use gateway_core::{Error, GatewayState};
 use protocol::application::{Application, ReleaseId, ReleaseStatus};
 use protocol::{ApplicationName, Space};
+
+use crate::Runner;
 
 /// Retries are needed because a release can finish before its audit entry exists, or before its cancellation is stored.
 const ATTEMPTS_MAX: usize = 5;
@@ -12,18 +14,14 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The releases that this node has seen in progress anywhere in the cluster.
 #[derive(Default)]
-pub(super) struct OpenReleases(Vec<ReleaseId>);
+pub(crate) struct OpenReleases(Vec<ReleaseId>);
 
 impl OpenReleases {
     /// Adds the release that has claimed an application.
-    pub(super) async fn add(
-        &mut self,
-        shared: &GatewayState,
-        space: &Space,
-        name: &ApplicationName,
-    ) {
-        let stored = shared
-            .catalog()
+    pub(crate) async fn add(&mut self, runner: &Runner, space: &Space, name: &ApplicationName) {
+        let stored = runner
+            .releases
+            .catalog
             .get::<Application>(space.as_str(), name.as_str());
         let number = stored
             .await
@@ -39,10 +37,10 @@ impl OpenReleases {
     }
 
     /// Records the outcome of finished releases and stops tracking them.
-    pub(super) async fn record_ended(&mut self, shared: &GatewayState) {
+    pub(crate) async fn record_ended(&mut self, runner: &Runner) {
         for id in std::mem::take(&mut self.0) {
             if matches!(
-                try_record_end(shared, &id).await,
+                try_record_end(runner, &id).await,
                 Ok(Progress::Running) | Err(_)
             ) {
                 self.0.push(id);
@@ -57,9 +55,9 @@ pub fn audit_name(application: &str, number: u64) -> String {
 }
 
 /// Records the end of a release that ran on this node.
-pub(super) async fn record_end(shared: &GatewayState, id: &ReleaseId) {
+pub(crate) async fn record_end(runner: &Runner, id: &ReleaseId) {
     for _ in 0..ATTEMPTS_MAX {
-        match try_record_end(shared, id).await {
+        match try_record_end(runner, id).await {
             Ok(Progress::Done) => return,
             Ok(Progress::Running | Progress::NoEntry) => tokio::time::sleep(RETRY_DELAY).await,
             Err(error) => {
@@ -76,13 +74,16 @@ enum Progress {
     Done,
 }
 
-async fn try_record_end(shared: &GatewayState, id: &ReleaseId) -> Result<Progress, Error> {
-    let Some(accounts) = &shared.accounts else {
+async fn try_record_end(
+    runner: &Runner,
+    id: &ReleaseId,
+) -> Result<Progress, Box<dyn Error + Send + Sync>> {
+    let Some(accounts) = &runner.accounts else {
         return Ok(Progress::Done);
     };
     let space = id.space.as_str();
     let application = id.application.as_str();
-    let release = match shared.releases.get(space, application, id.number).await {
+    let release = match runner.releases.get(space, application, id.number).await {
         Err(catalog::Error::NotFound { .. }) => return Ok(Progress::Done),
         release => release?,
     };

@@ -4,22 +4,19 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::invoker::Request;
 use futures_util::StreamExt;
-use gateway_core::GatewayState;
 use protocol::application::{Release, ReleaseId, VersionCheck};
 use protocol::event::AwsAccount;
-use protocol::invocation::{AnswerRule, Body, Call, Chain, Outcome, TraceContext};
-use protocol::{Component, Effect, ErrorCode, Failure, Function, InvocationId, Reply, Workload};
-use releases::{Candidate, Rejection, Verifier};
+use protocol::invocation::{AnswerRule, Body, Call, Outcome};
+use protocol::{Component, Effect, ErrorCode, Failure, Function, Reply, Workload};
 use serde::Deserialize;
-use serde_json::Value;
 use support::Backoff;
 use support::clock::now_ms;
 use tokio::time::Instant;
 
-use crate::graceful;
 use crate::http_check::HttpCheck;
+use crate::node::Invocation;
+use crate::{Candidate, Rejection, Runner, Verifier};
 
 /// How long to retry while the nodes lack capacity or the version reports that it is not ready.
 const WARM_UP: Duration = Duration::from_secs(60);
@@ -30,7 +27,7 @@ const OUTPUT_TIMEOUT: Duration = Duration::from_secs(5);
 const OUTPUT_BYTES_MAX: usize = 8 * 1024;
 
 /// Runs the code of a release on any node of the cluster.
-pub(super) struct NodeVerifier(pub(super) Arc<GatewayState>);
+pub(crate) struct NodeVerifier(pub(crate) Runner);
 
 /// A line of a function's output.
 #[derive(Deserialize)]
@@ -53,7 +50,10 @@ impl Verifier for NodeVerifier {
             answer: AnswerRule::Output,
             ..Call::default()
         };
-        let request = in_release(request(function, Some(call), None), release);
+        let request = Invocation {
+            call: Some(call),
+            ..Invocation::new(release, function)
+        };
         let until = Instant::now() + WARM_UP + self.stop_timeout_before(function);
         let reply = self.invoke(&request, until, true).await;
         let reply = reply.map_err(|failure| Rejection {
@@ -74,8 +74,7 @@ impl Verifier for NodeVerifier {
     async fn check(&self, candidate: &Candidate) -> Result<(), Rejection> {
         let function = &candidate.function;
         let since_ms = now_ms();
-        let request = check_request(candidate, self.0.emitter.aws_account());
-        let request = in_release(request, candidate.release.clone());
+        let request = check_request(candidate, self.0.node.aws_account());
         let Err(mut rejection) = self.probe(candidate, &request).await else {
             return Ok(());
         };
@@ -86,17 +85,13 @@ impl Verifier for NodeVerifier {
     }
 
     async fn start_replacements(&self, release: &Release) -> Result<Vec<String>, Rejection> {
-        let replacements = graceful::of_release(&self.0.node.registry(), release);
-        let started = graceful::start(&self.0, replacements).await;
-        started.map_err(|error| Rejection {
-            why: graceful::describe(&error),
-            output: None,
-        })
+        let started = self.0.node.start_replacements(release).await;
+        started.map_err(|why| Rejection { why, output: None })
     }
 }
 
 impl NodeVerifier {
-    async fn probe(&self, candidate: &Candidate, request: &Request) -> Result<(), Rejection> {
+    async fn probe(&self, candidate: &Candidate, request: &Invocation) -> Result<(), Rejection> {
         let function = &candidate.function;
         let until = Instant::now() + WARM_UP + self.stop_timeout_before(function);
         let mut first_answer = None::<Instant>;
@@ -133,7 +128,7 @@ impl NodeVerifier {
 
     /// How long the live instance may take to stop, if this version has to wait for that.
     fn stop_timeout_before(&self, function: &Function) -> Duration {
-        let registry = self.0.node.registry();
+        let registry = self.0.releases.catalog.registry().get();
         let records = registry
             .records_of(function)
             .filter(|_| Workload::of(function).stops_first());
@@ -147,7 +142,7 @@ impl NodeVerifier {
     /// is cancelled.
     async fn invoke(
         &self,
-        request: &Request,
+        request: &Invocation,
         until: Instant,
         is_detached: bool,
     ) -> Result<Reply, Failure> {
@@ -155,7 +150,7 @@ impl NodeVerifier {
         loop {
             let node = Arc::clone(&self.0.node);
             let request = request.clone();
-            let attempt = async move { node.invoke_for_release(request).await };
+            let attempt = async move { node.invoke(request).await };
             let outcome = if is_detached {
                 let ended = self.0.tasks.spawn(attempt).await;
                 ended.map_err(|error| {
@@ -170,8 +165,8 @@ impl NodeVerifier {
                 attempt.await
             };
             let failure = match outcome {
-                Ok(completed) => return Ok(completed.reply),
-                Err(failed) => failed.failure,
+                Ok(reply) => return Ok(reply),
+                Err(failure) => failure,
             };
             if !is_transient(&failure) || Instant::now() >= until || self.0.closing.is_cancelled() {
                 return Err(failure);
@@ -183,7 +178,7 @@ impl NodeVerifier {
     async fn lines(&self, function: &Function) -> Vec<Line> {
         let space = &function.space;
         let id = &function.function_id;
-        let mut chunks = self.0.node.output(space, id, false).await.lines;
+        let mut chunks = self.0.node.output(space, id).await;
         let mut lines = Vec::new();
         while let Some(Ok(chunk)) = chunks.next().await {
             let texts = chunk.split(|byte| *byte == b'\n');
@@ -214,27 +209,6 @@ fn is_transient(failure: &Failure) -> bool {
         )
 }
 
-fn request(function: &Function, call: Option<Call>, payload: Option<&Value>) -> Request {
-    Request {
-        id: InvocationId::random(),
-        space: function.space.clone(),
-        function_id: function.function_id.clone(),
-        version: function.version,
-        payload: payload.map(Value::to_string).unwrap_or_default().into(),
-        content_type: payload.map_or("", |_| "application/json").to_owned(),
-        call: call.map(Arc::new),
-        trace: TraceContext::default(),
-        begun: None,
-        is_from_release: false,
-    }
-}
-
-fn in_release(mut request: Request, release: ReleaseId) -> Request {
-    request.trace.chain = Some(Arc::new(Chain::of_release(release)));
-    request.is_from_release = true;
-    request
-}
-
 fn http_check(candidate: &Candidate) -> HttpCheck<'_> {
     HttpCheck {
         function: &candidate.function,
@@ -242,26 +216,21 @@ fn http_check(candidate: &Candidate) -> HttpCheck<'_> {
     }
 }
 
-fn check_request(candidate: &Candidate, account: &AwsAccount) -> Request {
+fn check_request(candidate: &Candidate, account: &AwsAccount) -> Invocation {
     let function = &candidate.function;
-    let target = match &candidate.check {
-        VersionCheck::Invoke(payload) => return request(function, None, Some(payload)),
-        VersionCheck::Health(target) | VersionCheck::Responds(target) => target,
-    };
-    let base = request(function, None, None);
-    if let Some(payload) = http_check(candidate).event(target, &base.id, account) {
-        return Request {
-            payload,
-            content_type: "application/json".to_owned(),
-            ..base
-        };
+    let mut request = Invocation::new(candidate.release.clone(), function);
+    match &candidate.check {
+        VersionCheck::Invoke(payload) => request.payload = Some(payload.to_string().into()),
+        VersionCheck::Health(target) | VersionCheck::Responds(target) => {
+            request.payload = http_check(candidate).event(target, &request.id, account);
+            if request.payload.is_none() {
+                // A webhook has a host of its own.
+                let host = candidate.host.as_deref().filter(|_| function.is_pooled());
+                request.call = Some(Call::check(target, host));
+            }
+        }
     }
-    // A webhook has a host of its own.
-    let host = candidate.host.as_deref().filter(|_| function.is_pooled());
-    Request {
-        call: Some(Arc::new(Call::check(target, host))),
-        ..base
-    }
+    request
 }
 
 /// Returns the log tail of the instances that handled `invocation`. If none logged anything for it, uses the instances

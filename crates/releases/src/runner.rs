@@ -1,0 +1,113 @@
+//! Runs application releases on this node, and cleans up the releases of nodes that have stopped.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use accounts::{Accounts, Caller};
+use catalog::Error;
+use futures_util::FutureExt;
+use protocol::application::{ReleaseId, ReleasePlan};
+use protocol::{FunctionId, Space};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::audit::{self, OpenReleases};
+use crate::node_verifier::NodeVerifier;
+use crate::{Deploy, Node, ReleaseRequest, Releases};
+
+const SWEEP_INTERVAL: Duration = Duration::from_secs(3);
+
+/// How long a change waits for the size of a backlog, which only words a warning.
+const COUNT_TIME_MAX: Duration = Duration::from_secs(2);
+
+/// The number of sweeps between checks of retained functions.
+const RETAINED_EVERY: u32 = 10;
+
+/// Runs releases on a node. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Runner {
+    pub releases: Releases,
+    pub node: Arc<dyn Node>,
+    /// Has the audit log, which records how each release ends.
+    pub accounts: Option<Accounts>,
+    /// Runs the releases. A node that shuts down waits for them.
+    pub tasks: TaskTracker,
+    /// Cancelled when the node shuts down, which stops the retries of checks.
+    pub closing: CancellationToken,
+}
+
+impl Runner {
+    /// Starts a release with the rights of `caller`. Until the application is claimed, dropping the future cancels the
+    /// release and leaves no work behind. After that, it continues in a task.
+    ///
+    /// # Errors
+    /// Fails like [`Releases::begin`].
+    pub async fn start(
+        &self,
+        caller: &Caller,
+        request: ReleaseRequest,
+    ) -> Result<ReleasePlan, Error> {
+        let releases = self.releases.on_behalf_of(caller);
+        let (mut plan, deploy) = releases.begin(&request).boxed().await?;
+        if let Some((deploy, release)) = deploy.zip(plan.release.as_ref()) {
+            let id = ReleaseId {
+                space: request.space.clone(),
+                application: request.name,
+                number: release.number,
+            };
+            let job = run(NodeVerifier(self.clone()), deploy, id);
+            self.tasks.spawn(job.boxed());
+        }
+        for id in &plan.lifted_group_limits {
+            let warning = self.lifted_limit_warning(&request.space, id).boxed();
+            plan.warnings.extend(warning.await);
+        }
+        Ok(plan)
+    }
+
+    /// The warning for a change that lifts a function's limit per group, unless its groups have no backlog.
+    pub async fn lifted_limit_warning(&self, space: &Space, id: &FunctionId) -> Option<String> {
+        let counting = self.node.group_backlog(space, id);
+        let waiting = match tokio::time::timeout(COUNT_TIME_MAX, counting).await {
+            Ok(Some(0)) => return None,
+            Ok(Some(count)) => count.to_string(),
+            Ok(None) | Err(_) => "could not be counted".to_owned(),
+        };
+        Some(format!(
+            "this change lifts delivery.concurrentPerGroup of function {id}, so the work that waits in its groups ({waiting}) will run concurrently and out of order"
+        ))
+    }
+
+    /// Cleans up releases and deletions whose lease has expired, and deletes retained functions that are no longer
+    /// needed. Runs until dropped, and only contacts the store if there is such work.
+    pub async fn sweep(self) {
+        let releases = &self.releases;
+        let mut open = OpenReleases::default();
+        for round in (0..RETAINED_EVERY).cycle() {
+            tokio::time::sleep(SWEEP_INTERVAL).await;
+            for (space, name) in releases.claimed_applications() {
+                open.add(&self, &space, &name).boxed().await;
+                let recovered = releases.recover_application(space.as_str(), name.as_str());
+                if let Err(error) = recovered.boxed().await {
+                    tracing::debug!(%space, application = %name, %error, "claim of application not checked or not ended, retrying");
+                }
+            }
+            open.record_ended(&self).boxed().await;
+            if round > 0 {
+                continue;
+            }
+            for (space, name) in releases.applications_with_retained() {
+                if let Err(error) = releases.delete_retained(&space, &name).boxed().await {
+                    tracing::debug!(%space, application = %name, %error, "function of an earlier release not deleted, retrying");
+                }
+            }
+        }
+    }
+}
+
+async fn run(verifier: NodeVerifier, deploy: Deploy, id: ReleaseId) {
+    if let Err(error) = deploy.run(&verifier).boxed().await {
+        tracing::warn!(space = %id.space, application = %id.application, %error, "end of release not stored; a sweep or a rollback ends it");
+    }
+    audit::record_end(&verifier.0, &id).boxed().await;
+}

@@ -306,9 +306,9 @@ fn is_monitored(registry: &Registry, registered: &RegisteredFunction) -> bool {
             let mut domains = registry.table::<Domain>().of_space(function.space.as_str());
             let has_domain =
                 domains.any(|domain| domain.record.function_id == function.function_id);
-            match Workload::with_domain(function, has_domain).kind {
-                WorkloadKind::Function { has_domain } => has_domain,
-                WorkloadKind::Server { .. } | WorkloadKind::Worker => true,
+            match Workload::of(function).kind {
+                WorkloadKind::Function => has_domain,
+                WorkloadKind::Server | WorkloadKind::Worker => true,
             }
         }
     }

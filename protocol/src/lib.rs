@@ -89,4 +89,4 @@ pub use subscription::{Subscription, SubscriptionId};
 pub use trust_rule::TrustRule;
 pub use version::{Alias, PublishedVersion, Qualifier, Version};
 pub use volume::Volume;
-pub use workload::Workload;
+pub use workload::{RoutedWorkload, Workload};

@@ -2,6 +2,8 @@
 //!
 //! A [`Workload`] is derived from a function record and is never stored. Matches have no wildcard, so that the compiler lists
 //! every policy that a new variant must decide.
+//!
+//! A record does not say whether a domain routes to it, so the policies that depend on that are on [`RoutedWorkload`].
 
 use crate::function::{Contract, Function};
 
@@ -16,19 +18,22 @@ pub struct Workload {
     pub placement: Placement,
 }
 
+/// A workload of which it is known whether a domain routes to it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RoutedWorkload {
+    /// Its `kind` takes the domain into account.
+    workload: Workload,
+    has_domain: bool,
+    has_private_name: bool,
+}
+
 /// What the instances of a workload do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// Code that handles invocations and is not a server. This includes all remote functions.
-    Function {
-        /// Whether a domain is known to route to it.
-        has_domain: bool,
-    },
-    /// An HTTP server with a domain, a private name, a health check or volumes.
-    Server {
-        /// Whether it has a private name, or a domain is known to route to it.
-        has_name: bool,
-    },
+    Function,
+    /// An HTTP server with a private name, a health check or volumes. For a [`RoutedWorkload`], a domain is enough.
+    Server,
     /// A program that always runs and takes no calls, such as a queue consumer or a database.
     Worker,
 }
@@ -52,26 +57,15 @@ pub enum Placement {
 }
 
 impl Workload {
-    /// Derives the workload from the record alone, as if it had no domain.
-    ///
-    /// Domains only affect `kind` and the policies that say they require [`Self::with_domain`].
+    /// Derives the workload from the record alone.
     pub fn of(function: &Function) -> Self {
-        Self::with_domain(function, false)
-    }
-
-    /// Derives the workload when the caller knows whether a domain routes to the function.
-    pub fn with_domain(function: &Function, has_domain: bool) -> Self {
         let has_volumes = function.has_volumes();
-        let serves_domain = has_domain && function.contract() == Some(Contract::Http);
-        let has_private_name = function.has_private_name();
         let kind = if function.worker {
             Kind::Worker
-        } else if serves_domain || has_private_name || has_volumes || function.has_health_check() {
-            Kind::Server {
-                has_name: has_domain || has_private_name,
-            }
+        } else if function.has_private_name() || has_volumes || function.has_health_check() {
+            Kind::Server
         } else {
-            Kind::Function { has_domain }
+            Kind::Function
         };
         let rollout = if has_volumes || function.is_single_worker() {
             Rollout::StopFirst
@@ -93,7 +87,7 @@ impl Workload {
     /// Whether clients can invoke it. Otherwise it finds its own work, so an instance without calls is not idle.
     pub fn takes_calls(self) -> bool {
         match self.kind {
-            Kind::Function { .. } | Kind::Server { .. } => true,
+            Kind::Function | Kind::Server => true,
             Kind::Worker => false,
         }
     }
@@ -117,7 +111,7 @@ impl Workload {
     /// Whether it is a worker that may only start while no node runs another instance of it.
     pub fn is_exclusive_worker(self) -> bool {
         match self.kind {
-            Kind::Function { .. } | Kind::Server { .. } => false,
+            Kind::Function | Kind::Server => false,
             Kind::Worker => self.stops_first(),
         }
     }
@@ -126,7 +120,7 @@ impl Workload {
     /// stopped, and are not started ahead of a release.
     pub fn is_resident(self) -> bool {
         match self.kind {
-            Kind::Function { .. } | Kind::Server { .. } => self.is_pinned(),
+            Kind::Function | Kind::Server => self.is_pinned(),
             Kind::Worker => true,
         }
     }
@@ -139,36 +133,52 @@ impl Workload {
             Placement::VolumeNode => true,
         }
     }
+}
+
+impl RoutedWorkload {
+    /// Derives the workload of a record, given whether a domain routes to it.
+    pub fn of(function: &Function, has_domain: bool) -> Self {
+        let mut workload = Workload::of(function);
+        let serves_domain = has_domain && function.contract() == Some(Contract::Http);
+        workload.kind = match workload.kind {
+            Kind::Function if serves_domain => Kind::Server,
+            kind @ (Kind::Function | Kind::Server | Kind::Worker) => kind,
+        };
+        Self {
+            workload,
+            has_domain,
+            has_private_name: function.has_private_name(),
+        }
+    }
+
+    /// What its instances do.
+    pub fn kind(self) -> Kind {
+        self.workload.kind
+    }
 
     /// Whether a release gives it the defaults of a long-running program. A health check alone is not enough.
-    ///
-    /// Requires [`Self::with_domain`].
     pub fn gets_server_defaults(self) -> bool {
-        match self.kind {
-            Kind::Function { .. } => false,
-            Kind::Server { has_name } => has_name || self.is_pinned(),
+        match self.kind() {
+            Kind::Function => false,
+            Kind::Server => self.has_domain || self.has_private_name || self.workload.is_pinned(),
             Kind::Worker => true,
         }
     }
 
     /// Whether a new secret value is tried on an extra instance before it is stored. An extra worker would take real work,
     /// and an extra server cannot mount volumes that are in use.
-    ///
-    /// Requires [`Self::with_domain`].
     pub fn needs_secret_trial(self) -> bool {
-        match self.kind {
-            Kind::Function { .. } | Kind::Worker => false,
-            Kind::Server { .. } => !self.stops_first(),
+        match self.kind() {
+            Kind::Function | Kind::Worker => false,
+            Kind::Server => !self.workload.stops_first(),
         }
     }
 
     /// Whether instances with an old secret value keep running until their replacements are ready.
-    ///
-    /// Requires [`Self::with_domain`].
     pub fn rotates_secrets_gradually(self) -> bool {
-        match self.kind {
-            Kind::Function { has_domain } => has_domain,
-            Kind::Server { .. } | Kind::Worker => !self.stops_first(),
+        match self.kind() {
+            Kind::Function => self.has_domain,
+            Kind::Server | Kind::Worker => !self.workload.stops_first(),
         }
     }
 }
@@ -185,7 +195,9 @@ mod tests {
         Function::parse("default", Some("f"), fields.to_string().as_bytes()).unwrap()
     }
 
-    fn policies(workload: Workload) -> String {
+    fn policies(function: &Function, has_domain: bool) -> String {
+        let workload = Workload::of(function);
+        let routed = RoutedWorkload::of(function, has_domain);
         let all = [
             ("calls", workload.takes_calls()),
             ("pinned", workload.is_pinned()),
@@ -193,9 +205,9 @@ mod tests {
             ("exclusive", workload.is_exclusive_worker()),
             ("resident", workload.is_resident()),
             ("protected", workload.is_protected(false)),
-            ("defaults", workload.gets_server_defaults()),
-            ("trial", workload.needs_secret_trial()),
-            ("gradual", workload.rotates_secrets_gradually()),
+            ("defaults", routed.gets_server_defaults()),
+            ("trial", routed.needs_secret_trial()),
+            ("gradual", routed.rotates_secrets_gradually()),
         ];
         let names = all
             .into_iter()
@@ -208,7 +220,7 @@ mod tests {
         let record = json!({"type": "container", "provider": {"image": "a", "ports": [80]}});
         let function = Function::parse("default", Some("f"), record.to_string().as_bytes());
         assert_eq!(
-            policies(Workload::of(&function.unwrap())),
+            policies(&function.unwrap(), false),
             "calls defaults trial gradual"
         );
     }
@@ -255,9 +267,12 @@ mod tests {
         ] {
             let case = format!("{contract} {fields}");
             let function = record(contract, fields);
-            assert_eq!(policies(Workload::of(&function)), without_domain, "{case}");
-            let routed = Workload::with_domain(&function, true);
-            assert_eq!(policies(routed), with_domain, "{case} with a domain");
+            assert_eq!(policies(&function, false), without_domain, "{case}");
+            assert_eq!(
+                policies(&function, true),
+                with_domain,
+                "{case} with a domain"
+            );
         }
     }
 }

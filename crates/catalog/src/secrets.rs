@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use protocol::{
-    Domain, Function, FunctionId, PublishedVersion, Record, SecretName, SecretRecord, Space,
-    Workload,
+    Domain, Function, FunctionId, PublishedVersion, Record, RoutedWorkload, SecretName,
+    SecretRecord, Space, Workload,
 };
 use rand::distr::{Alphanumeric, SampleString};
 use store::retry::ContentionError;
@@ -355,7 +355,7 @@ fn without_value(space: &Space, name: &SecretName) -> SecretRecord {
 fn needs_trial(function: &Function, registry: &Registry) -> bool {
     let mut domains = registry.table::<Domain>().of_space(function.space.as_str());
     let has_domain = domains.any(|domain| domain.record.function_id == function.function_id);
-    Workload::with_domain(function, has_domain).needs_secret_trial()
+    RoutedWorkload::of(function, has_domain).needs_secret_trial()
 }
 
 fn refuse_if_used(name: &str, users: &[String]) -> Result<(), Error> {

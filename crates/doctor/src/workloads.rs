@@ -109,8 +109,8 @@ fn collect_facts<'a>(
             name,
             noun: match workload.kind {
                 Kind::Worker => "worker",
-                Kind::Server { .. } => "server",
-                Kind::Function { .. } => "function",
+                Kind::Server => "server",
+                Kind::Function => "function",
             },
             application: application.map(|application| application.name.to_string()),
             is_in_release: application.is_some_and(|application| application.checking().is_some()),

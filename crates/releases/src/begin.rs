@@ -14,7 +14,7 @@ use protocol::stored::encode;
 use protocol::workflow::running_prefix;
 use protocol::workload::Kind;
 use protocol::{
-    ApplicationName, ErrorCode, Feature, Function, FunctionId, Space, Version, Workload,
+    ApplicationName, ErrorCode, Feature, Function, FunctionId, RoutedWorkload, Space, Version,
 };
 use store::{Entry, retry_on_conflict};
 use support::clock::now_ms;
@@ -344,7 +344,7 @@ impl Releases {
             }
             let record = &mut function.record;
             let is_program =
-                Workload::with_domain(record, !function.domains.is_empty()).gets_server_defaults();
+                RoutedWorkload::of(record, !function.domains.is_empty()).gets_server_defaults();
             record.fill_unstaged_defaults(previous, &self.catalog);
             if !is_program {
                 continue;
@@ -575,9 +575,9 @@ pub(crate) fn require_unclaimed(application: &Application) -> Result<(), Error> 
 /// Tells the author of a new server that it will not always run, unless the spec has chosen that.
 fn scale_to_zero_note(function: &ReleasedFunction) -> Option<String> {
     let record = &function.record;
-    let workload = Workload::with_domain(record, !function.domains.is_empty());
+    let workload = RoutedWorkload::of(record, !function.domains.is_empty());
     let own_min = record.scaling.as_ref().and_then(|scaling| scaling.min);
-    let is_server = matches!(workload.kind, Kind::Server { .. });
+    let is_server = workload.kind() == Kind::Server;
     (is_server && own_min.is_none() && record.scaling().min == 0).then(|| {
         format!(
             "{} scales to zero when it is idle, which also stops its timers and background jobs; set scaling.min = 1 to keep it running",

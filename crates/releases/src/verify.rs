@@ -342,7 +342,7 @@ fn needs_start_check(wanted: &ReleasedFunction) -> bool {
     let workload = Workload::of(&wanted.record);
     match workload.kind {
         Kind::Worker => true,
-        Kind::Function { .. } | Kind::Server { .. } => {
+        Kind::Function | Kind::Server => {
             let record = &wanted.record;
             (workload.stops_first()
                 || record.has_private_name()

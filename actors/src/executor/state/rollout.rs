@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use catalog::registry::Role;
-use protocol::Workload;
+use protocol::{RoutedWorkload, Workload};
 
 /// How long an instance still accepts calls after a release switches, from nodes that see the switch late and from older requests.
 const SWITCH_GRACE: Duration = Duration::from_secs(2);
@@ -105,8 +105,8 @@ pub(super) fn retirement_delay(workload: Workload) -> Duration {
     }
 }
 
-/// Whether instances with an old secret value run until their replacements are ready. Requires [`Workload::with_domain`].
-pub(super) fn keeps_old_secret(workload: Workload, role: Role) -> bool {
+/// Whether instances with an old secret value run until their replacements are ready.
+pub(super) fn keeps_old_secret(workload: RoutedWorkload, role: Role) -> bool {
     workload.rotates_secrets_gradually() && role != Role::Superseded
 }
 
@@ -119,7 +119,7 @@ mod tests {
     use crate::fixtures::function;
 
     /// The columns of the tables: function, server, worker, exclusive worker, server with a volume, database.
-    fn workloads() -> [Workload; 6] {
+    fn records() -> [protocol::Function; 6] {
         let volumes = json!({"data": {"path": "/data", "sizeMb": 64}});
         [
             json!({}),
@@ -129,7 +129,11 @@ mod tests {
             json!({"volumes": volumes}),
             json!({"worker": true, "volumes": volumes}),
         ]
-        .map(|fields| Workload::of(&function("f", &fields)))
+        .map(|fields| function("f", &fields))
+    }
+
+    fn workloads() -> [Workload; 6] {
+        records().map(|record| Workload::of(&record))
     }
 
     fn decisions(facts: &str) -> [Decision; 6] {
@@ -200,7 +204,9 @@ mod tests {
 
     #[test]
     fn only_overlapping_programs_in_service_keep_an_old_secret() {
-        let keeps = |role| workloads().map(|workload| keeps_old_secret(workload, role));
+        let keeps = |role| {
+            records().map(|record| keeps_old_secret(RoutedWorkload::of(&record, false), role))
+        };
         assert_eq!(keeps(Role::Live), [false, true, true, false, false, false]);
         assert_eq!(keeps(Role::Superseded), [false; 6]);
     }

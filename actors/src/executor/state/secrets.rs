@@ -1,7 +1,7 @@
 //! Finds the instances that may keep running while replacements with a new secret value start. See docs/adr/0077.
 
 use catalog::registry::{FunctionChanges, RegisteredFunction, Registry};
-use protocol::{Domain, InstanceKey, SecretName, Workload};
+use protocol::{Domain, InstanceKey, RoutedWorkload, SecretName};
 
 use super::rollout;
 
@@ -22,7 +22,7 @@ pub(super) fn predecessor(
     let function = &new.function;
     let mut domains = registry.table::<Domain>().of_space(function.space.as_str());
     let has_domain = domains.any(|domain| domain.record.function_id == function.function_id);
-    let workload = Workload::with_domain(function, has_domain);
+    let workload = RoutedWorkload::of(function, has_domain);
     rollout::keeps_old_secret(workload, registry.role(new)).then_some(old.key)
 }
 

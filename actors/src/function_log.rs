@@ -18,16 +18,29 @@ pub(crate) fn add_failed_start(
     }
 }
 
-/// Logs the failure if it is a timeout. `instance` is the local instance that ran the call, if any, and `is_kept` says
-/// whether it stays in service.
+/// A call that has failed on this node.
+pub(crate) struct FailedCall<'a> {
+    pub(crate) function: &'a Function,
+    pub(crate) invocation: &'a InvocationId,
+    /// The local instance that ran the call, if any.
+    pub(crate) instance: Option<&'a InstanceId>,
+    /// Whether that instance stays in service.
+    pub(crate) is_kept: bool,
+}
+
+/// Logs the failure if it is a timeout.
 pub(crate) fn add_timeout(
     outputs: &Outputs,
     registry: &Registry,
-    function: &Function,
-    (instance, invocation): (Option<&InstanceId>, &InvocationId),
+    call: FailedCall<'_>,
     failure: &Failure,
-    is_kept: bool,
 ) {
+    let FailedCall {
+        function,
+        invocation,
+        instance,
+        is_kept,
+    } = call;
     if failure.code != ErrorCode::DeadlineExceeded || !exists(registry, function) {
         return;
     }

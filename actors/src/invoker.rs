@@ -15,8 +15,8 @@ use futures_util::future::Either;
 use limits::{LimitExceeded, RateLimitStatus};
 use protocol::invocation::{Body, RequestStream, StartKind, TraceContext};
 use protocol::{
-    Component, Deadline, Effect, ErrorCode, Failure, Function, FunctionId, InstanceId, Invocation,
-    InvocationId, NodeId, Reply, Space, Version, Workload,
+    Component, Deadline, Effect, ErrorCode, Failure, FunctionId, Invocation, NodeId, Reply, Space,
+    Version, Workload,
 };
 use providers::Outputs;
 use tokio::time::Instant;
@@ -506,16 +506,10 @@ impl Invoker {
     }
 
     /// Adds a line to the function's output if the invocation failed by exceeding a time limit.
-    fn log_timeout(
-        &self,
-        function: &Function,
-        ran: (Option<&InstanceId>, &InvocationId),
-        failure: &Failure,
-        is_kept: bool,
-    ) {
+    fn log_timeout(&self, call: function_log::FailedCall<'_>, failure: &Failure) {
         let outputs = &self.parts.outputs;
         let registry = self.parts.registry.load();
-        function_log::add_timeout(outputs, &registry, function, ran, failure, is_kept);
+        function_log::add_timeout(outputs, &registry, call, failure);
     }
 
     fn completed(&self, reply: Reply, start: StartKind, attempt: &Attempt) -> CompletedInvocation {

@@ -21,6 +21,18 @@ use crate::outlier;
 use crate::router::PeerRoute;
 use crate::router::slots::{Counts, Slots};
 
+/// A call that was sent to a peer.
+struct Forwarded<'a> {
+    id: &'a NodeId,
+    /// The peer's name.
+    peer: &'a str,
+    /// Whether the peer was allowed to start an instance or queue the call.
+    may_start: bool,
+    registered: &'a RegisteredFunction,
+    /// The time until the peer replied, in microseconds.
+    took_us: u64,
+}
+
 impl Invoker {
     /// Forwards to a peer for a free slot. With `may_start`, the peer may also start an instance or queue the invocation.
     pub(super) async fn forward(
@@ -106,15 +118,14 @@ impl Invoker {
                 {
                     Box::pin(self.wait_for_change(registered)).await;
                 }
-                self.on_reply(
-                    &route.peer.name,
-                    (id, may_start),
-                    head,
-                    body,
-                    took_us,
+                let forwarded = Forwarded {
+                    id,
+                    peer: &route.peer.name,
+                    may_start,
                     registered,
-                    attempt,
-                )
+                    took_us,
+                };
+                forwarded.on_reply(head, body, attempt)
             }
             Err(error) => {
                 drop(in_flight);
@@ -179,21 +190,17 @@ impl Invoker {
             ));
         }
     }
+}
 
-    #[expect(
-        clippy::too_many_arguments,
-        reason = "the parts of one reply, used once"
-    )]
-    fn on_reply(
-        &self,
-        peer: &str,
-        (id, may_start): (&NodeId, bool),
-        head: ReplyHead,
-        body: Body,
-        took_us: u64,
-        registered: &RegisteredFunction,
-        attempt: &mut Attempt,
-    ) -> AttemptOutcome {
+impl Forwarded<'_> {
+    fn on_reply(self, head: ReplyHead, body: Body, attempt: &mut Attempt) -> AttemptOutcome {
+        let Self {
+            id,
+            peer,
+            may_start,
+            registered,
+            took_us,
+        } = self;
         let ReplyHead {
             outcome,
             phases,

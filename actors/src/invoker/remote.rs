@@ -5,6 +5,7 @@ use protocol::invocation::StartKind;
 use protocol::{Component, ErrorCode, Invocation};
 
 use super::{Attempt, AttemptOutcome, Invoker, micros, refusal};
+use crate::function_log::FailedCall;
 
 impl Invoker {
     pub(super) async fn call_remote(
@@ -51,7 +52,13 @@ impl Invoker {
             Err(error) => {
                 let outcome = attempt.on_remote_error(&error, &registered.function);
                 if let AttemptOutcome::Failed(failure) = &outcome {
-                    self.log_timeout(&registered.function, (None, &invocation.id), failure, true);
+                    let call = FailedCall {
+                        function: &registered.function,
+                        invocation: &invocation.id,
+                        instance: None,
+                        is_kept: true,
+                    };
+                    self.log_timeout(call, failure);
                 }
                 outcome
             }

@@ -16,6 +16,7 @@ use super::affinity::is_sticky;
 use super::request_stream::is_upload;
 use super::{Attempt, AttemptOutcome, Invoker, micros, refusal, transient_failure};
 use crate::function_log;
+use crate::function_log::FailedCall;
 use crate::instances::{Checkout, Kind, Pool, PoolKind, Runs, THAW_TIMEOUT, WaitError};
 
 impl Invoker {
@@ -143,8 +144,13 @@ impl Invoker {
                         let stream = stream.on_end(move |ended| {
                             let is_healthy = ended.err().is_none_or(|failure| {
                                 let is_kept = survives(&checkout, failure, is_visit);
-                                let ran = (Some(checkout.instance_id()), &id);
-                                invoker.log_timeout(&function, ran, failure, is_kept);
+                                let call = FailedCall {
+                                    function: &function,
+                                    invocation: &id,
+                                    instance: Some(checkout.instance_id()),
+                                    is_kept,
+                                };
+                                invoker.log_timeout(call, failure);
                                 is_kept
                             });
                             checkout.finish(is_healthy);
@@ -165,8 +171,13 @@ impl Invoker {
                     ProviderError::Failed { .. } | ProviderError::StillWorking
                 ) || survives(&checkout, &failure, is_visit);
                 checkout.finish(is_healthy);
-                let ran = (Some(&instance), &invocation.id);
-                self.log_timeout(&registered.function, ran, &failure, is_healthy);
+                let call = FailedCall {
+                    function: &registered.function,
+                    invocation: &invocation.id,
+                    instance: Some(&instance),
+                    is_kept: is_healthy,
+                };
+                self.log_timeout(call, &failure);
                 match error {
                     // The pool counts its slot as busy from now on.
                     ProviderError::StillWorking => AttemptOutcome::Retry(failure),

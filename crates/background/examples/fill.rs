@@ -135,7 +135,7 @@ async fn delay_jobs(len: u64) -> Result<(Vec<Write>, Vec<ExecutionId>)> {
             ..Options::default()
         };
         let request = request(REMINDER, format!("\"{number:0198}\""))?;
-        let (id, _) = Box::pin(submit(emitter.jobs(), (request, None), &options, age_max)).await?;
+        let (id, _) = Box::pin(submit(emitter.jobs(), request.into(), &options, age_max)).await?;
         if number.is_multiple_of(len / 100 + 1) {
             samples.push(id);
         }

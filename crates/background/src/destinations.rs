@@ -237,13 +237,16 @@ pub(crate) fn has_destination(
     version: Option<Version>,
     status: Status,
 ) -> bool {
-    let function = (&delivery.space, &delivery.function_id);
-    function_has_destination(emitter, function, qualifier, version, status)
+    let Delivery {
+        space, function_id, ..
+    } = delivery;
+    function_has_destination(emitter, space, function_id, qualifier, version, status)
 }
 
 fn function_has_destination(
     emitter: &Emitter,
-    (space, function_id): (&Space, &FunctionId),
+    space: &Space,
+    function_id: &FunctionId,
     qualifier: Option<&Qualifier>,
     version: Option<Version>,
     status: Status,

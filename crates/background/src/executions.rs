@@ -70,9 +70,9 @@ pub use list::Filter;
 pub use maintenance::Capacity;
 pub use notification::{CompletionNotifier, PendingNotification};
 pub use retry::retry;
-pub use run::{BeginOutcome, EndOutcome, Run};
+pub use run::{BeginOutcome, EndOutcome, Run, Success};
 pub(crate) use submit::QueuedInvocation;
-pub use submit::{Options, StartTime, check, submit};
+pub use submit::{Options, QualifiedRequest, StartTime, check, submit};
 pub use synchronous::SynchronousRunEnd;
 use timers::DelayTimers;
 

@@ -3,7 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use actors::invoker;
-use background::executions::{self, Options, StartTime};
+use background::executions::{self, Options, QualifiedRequest, StartTime};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use protocol::execution::{Status, check_group};
 use protocol::{ExecutionId, Qualifier, Space, api, destination};
@@ -218,13 +218,13 @@ fn check_synchronous(
 /// version or alias early, but the version that runs is chosen at delivery.
 pub(crate) async fn answer(
     shared: &GatewayState,
-    (request, qualifier): (invoker::Request, Option<Qualifier>),
+    call: QualifiedRequest,
     async_options: &AsyncOptions,
     fields: &HeaderMap,
 ) -> Response<AnswerBody> {
-    let id = request.id.clone();
-    let space = request.space.clone();
-    match submit(shared, (request, qualifier), async_options, fields).await {
+    let id = call.request.id.clone();
+    let space = call.request.space.clone();
+    match submit(shared, call, async_options, fields).await {
         Ok((execution, status)) => accepted(&space, execution, status, async_options.is_preferred),
         Err(error) => error.answer(ErrorFormat::Functions, &id, shared.node.name()),
     }
@@ -246,14 +246,14 @@ pub(crate) fn check(
 /// Fails if the invocation is rejected.
 pub async fn submit(
     shared: &GatewayState,
-    (mut request, qualifier): (invoker::Request, Option<Qualifier>),
+    mut call: QualifiedRequest,
     async_options: &AsyncOptions,
     fields: &HeaderMap,
 ) -> Result<(ExecutionId, Option<Status>), Error> {
-    let span = open_span(shared, &mut request, fields);
+    let span = open_span(shared, &mut call.request, fields);
     let jobs = shared.emitter.jobs();
     let age_max = shared.queued_age_max;
-    let submitted = executions::submit(jobs, (request, qualifier), &async_options.options, age_max);
+    let submitted = executions::submit(jobs, call, &async_options.options, age_max);
     Ok(submitted.instrument(span).await?)
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use accounts::{Caller, Scope};
 use actors::invoker::{self, CompletedInvocation, FailedInvocation};
+use background::executions::QualifiedRequest;
 use base64::Engine;
 use bytes::Bytes;
 use http::request::Parts;
@@ -76,7 +77,10 @@ pub async fn answer(
             Ok((parsed, None)) => parsed,
             // Boxed, to keep the future of a synchronous call small.
             Ok((parsed, Some(async_options))) => {
-                let request = (parsed.request, parsed.qualifier);
+                let request = QualifiedRequest {
+                    request: parsed.request,
+                    qualifier: parsed.qualifier,
+                };
                 let response =
                     Box::pin(executions::answer(shared, request, &async_options, fields)).await;
                 return warnings::attach(response, ignored);

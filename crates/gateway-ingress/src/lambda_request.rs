@@ -33,7 +33,8 @@ pub(crate) fn encode(
     format: Format,
     arrival: &BufferedRequest,
     shared: &GatewayState,
-    (subscription, event): (&Subscription, &Event),
+    subscription: &Subscription,
+    event: &Event,
     authorization: Option<&Value>,
 ) -> EncodedEvent {
     let request = if subscription.is_http() {

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use accounts::Scope;
-use actors::invoker::Request;
 use axum::Json;
 use axum::body::{Body, Bytes};
 use axum::response::Response;
+use background::executions::QualifiedRequest;
 use gateway_core::{AwsKind, Error, GatewayState, PathParams, Query, headers, routes};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use protocol::ExecutionId;
 use protocol::version::LATEST;
-use protocol::{ExecutionId, Qualifier};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use utoipa::IntoParams;
@@ -109,10 +109,11 @@ impl DurableOperation {
 /// Starts an execution for `Invoke`, and waits for it to finish unless the call is asynchronous.
 pub(crate) async fn invoke(
     context: &Context,
-    (request, qualifier): (Request, Option<Qualifier>),
+    call: QualifiedRequest,
     fields: &HeaderMap,
     waits: bool,
 ) -> Result<Response, Error> {
+    let QualifiedRequest { request, qualifier } = call;
     let name = fields
         .get(EXECUTION_NAME)
         .map(|name| String::from_utf8_lossy(name.as_bytes()).into_owned());

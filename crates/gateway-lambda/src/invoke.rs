@@ -6,6 +6,7 @@ use accounts::Scope;
 use actors::invoker::{self, CompletedInvocation, FailedInvocation};
 use axum::body::{Body, Bytes};
 use axum::response::Response;
+use background::executions::QualifiedRequest;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use gateway_core::executions::{self, AsyncOptions};
@@ -130,13 +131,20 @@ pub(crate) async fn invoke(
             if !waits {
                 check_event_size(&request.payload, shared.lambda.event_payload_max.as_u64())?;
             }
-            let call = (request, named.qualifier.clone());
+            let call = QualifiedRequest {
+                request,
+                qualifier: named.qualifier.clone(),
+            };
             Box::pin(durable::invoke(&context, call, &fields, waits)).await
         }
         Kind::Event => {
             check_event_size(&request.payload, shared.lambda.event_payload_max.as_u64())?;
             let now = AsyncOptions::default();
-            let submitted = executions::submit(shared, (request, named.qualifier), &now, &fields);
+            let call = QualifiedRequest {
+                request,
+                qualifier: named.qualifier,
+            };
+            let submitted = executions::submit(shared, call, &now, &fields);
             let (execution, _) = Box::pin(submitted).await?;
             let mut response = empty(StatusCode::ACCEPTED);
             let id = execution.invocation_id();

@@ -72,8 +72,15 @@ pub struct Webhook {
     client: Client,
     settings: HttpSettings,
     limits: AnswerLimits,
-    authorize: Option<(Arc<dyn Authorize>, RetryPolicy)>,
+    authorize: Option<CloudAccess>,
     endpoints: Endpoints<WebhookRoute>,
+}
+
+/// How calls to another cloud are authorized and retried.
+#[derive(Debug, Clone)]
+struct CloudAccess {
+    authorize: Arc<dyn Authorize>,
+    retry_policy: RetryPolicy,
 }
 
 /// How to call one function's endpoint.
@@ -153,7 +160,10 @@ impl Webhook {
         settings: &CloudSettings,
     ) -> Self {
         Self {
-            authorize: Some((authorize, RetryPolicy::new(settings))),
+            authorize: Some(CloudAccess {
+                authorize,
+                retry_policy: RetryPolicy::new(settings),
+            }),
             ..self
         }
     }
@@ -191,9 +201,14 @@ impl Webhook {
         &self,
         function: &Function,
         invocation: &Invocation,
-        (endpoint, bounds): (&Endpoint<WebhookRoute>, RequestTimeouts),
-        (authorize, retry_policy): &(Arc<dyn Authorize>, RetryPolicy),
+        endpoint: &Endpoint<WebhookRoute>,
+        bounds: RequestTimeouts,
+        cloud: &CloudAccess,
     ) -> Result<(Reply, Option<Box<Rest>>), Error> {
+        let CloudAccess {
+            authorize,
+            retry_policy,
+        } = cloud;
         authorize.check(&invocation.payload)?;
         let mut attempts = retry_policy.begin(function.type_name(), bounds.until);
         loop {
@@ -214,7 +229,7 @@ impl Webhook {
         bounds: RequestTimeouts,
     ) -> Result<(Reply, Option<Box<Rest>>), Error> {
         let credential = match &self.authorize {
-            Some((authorize, _)) => authorize.credential(function).await?,
+            Some(CloudAccess { authorize, .. }) => authorize.credential(function).await?,
             None => None,
         };
         // Only webhooks have headers in their record, and only other clouds have a credential.
@@ -262,7 +277,7 @@ impl Webhook {
                 error => error,
             })?;
         }
-        if let Some((authorize, _)) = &self.authorize
+        if let Some(CloudAccess { authorize, .. }) = &self.authorize
             && let Some(refusal) = authorize.refusal(function, &answer)
         {
             return Err(refusal);
@@ -344,7 +359,7 @@ impl Webhook {
             Some(authorization) => {
                 within(
                     bounds,
-                    self.call_with_retries(function, invocation, (endpoint, bounds), authorization),
+                    self.call_with_retries(function, invocation, endpoint, bounds, authorization),
                 )
                 .await
             }
@@ -388,7 +403,7 @@ impl Remote for Webhook {
 
     fn forget(&self, space: &Space, function_id: &FunctionId) {
         self.endpoints.forget(space, function_id);
-        if let Some((authorize, _)) = &self.authorize {
+        if let Some(CloudAccess { authorize, .. }) = &self.authorize {
             authorize.forget(space, function_id);
         }
     }

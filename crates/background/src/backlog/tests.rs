@@ -127,7 +127,7 @@ impl Cluster {
             group: group.map(str::to_owned),
             ..Options::default()
         };
-        let submitting = executions::submit(self.nodes[0].jobs(), (request, None), &options, HOUR);
+        let submitting = executions::submit(self.nodes[0].jobs(), request.into(), &options, HOUR);
         Box::pin(submitting).await.unwrap().0
     }
 

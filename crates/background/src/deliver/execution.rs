@@ -17,7 +17,7 @@ use crate::destinations::Payloads;
 use crate::emit::Emitter;
 use crate::executions::{
     BeginOutcome, EndOutcome, Error, Executions, PendingNotification, QueuedInvocation, Run,
-    concurrent_change, conversion,
+    Success, concurrent_change, conversion,
 };
 use crate::node::{admit, check_reserved, failed_before_call, loaded};
 use crate::{content, destinations, loops};
@@ -219,7 +219,13 @@ async fn succeed(
     let qualifier = submitted.qualifier.as_ref();
     let has_destination =
         destinations::has_destination(emitter, delivery, qualifier, None, Status::Succeeded);
-    let recorded = executions.succeed(run, &node_name, (start, phases), &result, has_destination);
+    let success = Success {
+        node: &node_name,
+        start,
+        phases,
+        result: &result,
+    };
+    let recorded = executions.succeed(run, success, has_destination);
     // The function has run, so the attempt counts.
     let (outcome, notification) = recorded
         .await

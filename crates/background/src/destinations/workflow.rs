@@ -19,9 +19,16 @@ const JSON: &str = "application/json";
 pub(crate) fn is_wanted(emitter: &Emitter, head: &Head) -> bool {
     let start = head.notify();
     let status = head.status.of_execution();
-    let function = (&head.space, &head.function_id);
+    let qualifier = start.qualifier.as_ref();
     start.callback.is_some()
-        || function_has_destination(emitter, function, start.qualifier.as_ref(), None, status)
+        || function_has_destination(
+            emitter,
+            &head.space,
+            &head.function_id,
+            qualifier,
+            None,
+            status,
+        )
 }
 
 /// Queues the notifications of a finished workflow. A resumed workflow finishes again, and uses new IDs each time.

@@ -98,7 +98,7 @@ fn leading_members<'a>(
         let Ok(function) = function(jobs, request) else {
             break;
         };
-        let Ok(new) = new_execution(jobs, &function, (request, qualifier), options, age_max) else {
+        let Ok(new) = new_execution(jobs, &function, request, qualifier, options, age_max) else {
             break;
         };
         bytes += request.payload.len();

@@ -7,7 +7,7 @@ use protocol::execution::Status;
 use protocol::invocation::TraceContext;
 use protocol::{ExecutionId, Feature, Space};
 
-use super::{Error, JobContext, Options, not_found, submit};
+use super::{Error, JobContext, Options, QualifiedRequest, not_found, submit};
 
 /// Resubmits a failed or expired execution with the same payload, function, qualifier, callback and group. This is
 /// idempotent: another call returns the same new execution. See [`submit()`] for `age_max` and the result.
@@ -67,7 +67,11 @@ pub async fn retry(
         group: failed.group,
         ..Options::default()
     };
-    let (new, status) = submit(jobs, (request, submitted.qualifier), &options, age_max).await?;
+    let call = QualifiedRequest {
+        request,
+        qualifier: submitted.qualifier,
+    };
+    let (new, status) = submit(jobs, call, &options, age_max).await?;
     let linked = executions.change(space, id, Duration::ZERO, |record| {
         record.execution.retried_as = Some(new);
         Some(Vec::new())

@@ -113,6 +113,16 @@ impl Drop for Run {
     }
 }
 
+/// An attempt that has succeeded.
+#[derive(Debug, Clone, Copy)]
+pub struct Success<'a> {
+    /// The name of the node that ran it.
+    pub node: &'a str,
+    pub start: StartKind,
+    pub phases: Phases,
+    pub result: &'a api::ExecutionResult,
+}
+
 impl Executions {
     /// Checks that an execution may start on this node: it is unfinished, the fencing token is current, and an attempt
     /// remains.
@@ -219,11 +229,15 @@ impl Executions {
     pub async fn succeed(
         &self,
         run: &Run,
-        node: &str,
-        (start, phases): (StartKind, Phases),
-        result: &api::ExecutionResult,
+        success: Success<'_>,
         has_destination: bool,
     ) -> Result<(EndOutcome, Option<PendingNotification>), Error> {
+        let Success {
+            node,
+            start,
+            phases,
+            result,
+        } = success;
         let result = serde_json::to_vec(result).expect("a result can be serialized");
         let result = Bytes::from(result);
         let retry_for = self.settings.record_timeout;

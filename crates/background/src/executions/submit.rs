@@ -106,6 +106,22 @@ pub fn check(jobs: &JobContext, request: &invoker::Request, start: StartTime) ->
     Ok(())
 }
 
+/// A request, and the version or alias that its caller named.
+#[derive(Debug)]
+pub struct QualifiedRequest {
+    pub request: invoker::Request,
+    pub qualifier: Option<Qualifier>,
+}
+
+impl From<invoker::Request> for QualifiedRequest {
+    fn from(request: invoker::Request) -> Self {
+        Self {
+            request,
+            qualifier: None,
+        }
+    }
+}
+
 /// Records and queues an execution, or finds the existing one for its idempotency key. Returns its ID and status. The
 /// status is `None` if the record has expired.
 ///
@@ -116,16 +132,18 @@ pub fn check(jobs: &JobContext, request: &invoker::Request, start: StartTime) ->
 /// Fails if the request is invalid, a limit is reached, or the store or queue is unavailable.
 pub async fn submit(
     jobs: &JobContext,
-    (request, qualifier): (invoker::Request, Option<Qualifier>),
+    call: QualifiedRequest,
     options: &Options,
     age_max: Duration,
 ) -> Result<(ExecutionId, Option<Status>), Error> {
+    let QualifiedRequest { request, qualifier } = call;
     let function = function(jobs, &request)?;
     let executions = jobs.executions();
     let new = new_execution(
         jobs,
         &function,
-        (&request, qualifier.as_ref()),
+        &request,
+        qualifier.as_ref(),
         options,
         age_max,
     )?;
@@ -193,7 +211,8 @@ pub async fn submit(
 pub(super) fn new_execution<'a>(
     jobs: &JobContext,
     function: &Function,
-    (request, qualifier): (&'a invoker::Request, Option<&'a Qualifier>),
+    request: &'a invoker::Request,
+    qualifier: Option<&'a Qualifier>,
     options: &'a Options,
     age_max: Duration,
 ) -> Result<NewExecution<'a>, Error> {

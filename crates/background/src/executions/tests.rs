@@ -106,9 +106,14 @@ impl Cluster {
 
     async fn succeed(&self, node: usize, run: &Run) -> bool {
         let name = format!("n{node}");
-        let start_and_phases = (StartKind::Warm, Phases::default());
         let result = result(&name);
-        let ended = self.nodes[node].succeed(run, &name, start_and_phases, &result, false);
+        let success = Success {
+            node: &name,
+            start: StartKind::Warm,
+            phases: Phases::default(),
+            result: &result,
+        };
+        let ended = self.nodes[node].succeed(run, success, false);
         ended.await.unwrap().0 == EndOutcome::Recorded
     }
 

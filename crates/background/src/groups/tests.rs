@@ -122,7 +122,7 @@ async fn send_with(
         group: Some(group.to_owned()),
         ..Options::default()
     };
-    let submitted = Box::pin(submit(node.jobs(), (request, None), &options, DAY));
+    let submitted = Box::pin(submit(node.jobs(), request.into(), &options, DAY));
     Ok(submitted.await?.0)
 }
 

@@ -144,7 +144,7 @@ async fn execution_beyond_the_limit_fails_unless_it_is_delayed() {
         };
         let age_max = Duration::from_secs(60);
         let submitted =
-            executions::submit(queues.emitter.jobs(), (request, None), &options, age_max);
+            executions::submit(queues.emitter.jobs(), request.into(), &options, age_max);
         let (id, _) = submitted.await.unwrap();
         assert_eq!(calls(&node, &queues).await, expected, "{start_at:?}");
         let stored = queues

@@ -166,7 +166,7 @@ impl Shop {
         let age_max = Duration::from_secs(60);
         let submitted = Box::pin(submit(
             self.emitter.jobs(),
-            (request, None),
+            request.into(),
             &options,
             age_max,
         ));

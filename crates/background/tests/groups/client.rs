@@ -211,7 +211,7 @@ impl<'a> Client<'a> {
         let submit = async || {
             let submitted = executions::submit(
                 self.emitter.jobs(),
-                (self.request(item), None),
+                self.request(item).into(),
                 &options,
                 AGE_MAX,
             );

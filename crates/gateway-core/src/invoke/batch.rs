@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use actors::invoker;
+use background::executions::QualifiedRequest;
 use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderMap, Response, StatusCode, header};
@@ -174,7 +175,10 @@ async fn submit(
     let admitted = &batch.items[..batch.items.len() - rate.refused.len()];
     let submit_item = move |index: usize| {
         let (request, async_options) = &batch.calls[index];
-        let call = (request.clone(), batch.qualifier.clone());
+        let call = QualifiedRequest {
+            request: request.clone(),
+            qualifier: batch.qualifier.clone(),
+        };
         executions::submit(shared, call, async_options, fields)
     };
     let submit_together = move |indexes: Vec<usize>| {

@@ -56,7 +56,7 @@ pub(super) async fn run(
         (EventFormat::Raw, _) if is_request => arrival.as_sent(shared, function)?,
         (_, Some(proxy)) => {
             let authorization = admitted.authorization();
-            lambda_request::encode(proxy, arrival, shared, (subscription, event), authorization)
+            lambda_request::encode(proxy, arrival, shared, subscription, event, authorization)
         }
         _ => arrival.encode(shared, event, function, subscription.is_typed())?,
     };

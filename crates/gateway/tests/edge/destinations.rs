@@ -349,8 +349,13 @@ async fn result_not_sent_by_lost_node_is_sent_later() {
         value: to_raw_value("done").unwrap(),
         encoding: None,
     };
-    let how = (StartKind::Warm, Phases::default());
-    let ended = executions.succeed(&run, "n2", how, &result, false);
+    let success = background::executions::Success {
+        node: "n2",
+        start: StartKind::Warm,
+        phases: Phases::default(),
+        result: &result,
+    };
+    let ended = executions.succeed(&run, success, false);
     ended.await.unwrap();
     sandbox.settled().await;
     let [(_, _, data)] = &sandbox.posted()[..] else {

@@ -87,7 +87,7 @@ async fn send(
         begun: None,
         is_from_release: false,
     };
-    let submitted = Box::pin(submit(node.jobs(), (request, None), &options, WEEK));
+    let submitted = Box::pin(submit(node.jobs(), request.into(), &options, WEEK));
     Ok(submitted.await?.0)
 }
 

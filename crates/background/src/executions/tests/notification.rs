@@ -33,9 +33,14 @@ async fn ended_execution_needs_notification_until_marked_notified() {
     let id = claim.id;
     first.mark_queued(claim).await.unwrap();
     let run = cluster.begin(0, id, 1).await.unwrap();
-    let how = (StartKind::Warm, Phases::default());
     let answered = result("n0");
-    let ended = first.succeed(&run, "n0", how, &answered, false);
+    let success = Success {
+        node: "n0",
+        start: StartKind::Warm,
+        phases: Phases::default(),
+        result: &answered,
+    };
+    let ended = first.succeed(&run, success, false);
     let (outcome, notification) = ended.await.unwrap();
     assert_eq!(outcome, EndOutcome::Recorded);
     assert!(notification.is_some(), "it has a callback");

@@ -127,7 +127,7 @@ impl Peer {
     }
 
     async fn submit(&self, request: Request, options: &Options) -> Result<ExecutionId, Error> {
-        let submitted = submit(self.emitter.jobs(), (request, None), options, DAY);
+        let submitted = submit(self.emitter.jobs(), request.into(), options, DAY);
         Ok(Box::pin(submitted).await?.0)
     }
 

@@ -18,6 +18,18 @@
 //! - **Paused functions:** `pause.rs` tells the delivery loop which deliveries to hold. The loop asks before it checks
 //!   a delivery's age, and again once the delivery has a slot.
 //!
+//! # The six ways to accept a job
+//! `executions/submit.rs` chooses one. Each saves a measured cost, so they are not merged. Do not add a seventh.
+//!
+//! | Way | When | Writes before the response | File |
+//! |---|---|---|---|
+//! | One transaction | The queue is in the store's etcd. | The record and the delivery together | `executions/atomic_enqueue.rs` |
+//! | Journal, then record | The queue and the store are on one node's disk. | The delivery, and then the record | `executions/atomic_enqueue.rs` |
+//! | Claim and confirmation | The queue is elsewhere, or an idempotency key conflicted. | The record, the delivery, and the record again | `executions/accept.rs` |
+//! | Timer | The job is delayed. | The record, the parked delivery and a timer together | `executions/delayed.rs` |
+//! | Group | The job has a group, and its function a limit per group. | The record, the parked delivery, the member and a timer together | `executions/grouped.rs` |
+//! | Serial group | That limit is 1. | The same, but with the group's next step instead of a timer | `groups/serial.rs` |
+//!
 //! # Invariants
 //! - An execution is updated only at the revision that was read. Any node may run or cancel it, and it must finish
 //!   exactly once (ADR 0023).

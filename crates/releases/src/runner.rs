@@ -8,6 +8,8 @@ use catalog::Error;
 use futures_util::FutureExt;
 use protocol::application::{ReleaseId, ReleasePlan};
 use protocol::{FunctionId, Space};
+use support::failure_log::{FailureLog, FailureSummary};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -83,13 +85,18 @@ impl Runner {
     pub async fn sweep(self) {
         let releases = &self.releases;
         let mut open = OpenReleases::default();
+        let mut failed_recoveries = FailureLog::default();
+        let mut failed_deletions = FailureLog::default();
         for round in (0..RETAINED_EVERY).cycle() {
             tokio::time::sleep(SWEEP_INTERVAL).await;
             for (space, name) in releases.claimed_applications() {
                 open.add(&self, &space, &name).boxed().await;
                 let recovered = releases.recover_application(space.as_str(), name.as_str());
-                if let Err(error) = recovered.boxed().await {
-                    tracing::debug!(%space, application = %name, %error, "claim of application not checked or not ended, retrying");
+                if let Err(error) = recovered.boxed().await
+                    && let Some(FailureSummary { times, .. }) =
+                        failed_recoveries.record(Instant::now())
+                {
+                    tracing::warn!(%space, application = %name, %error, times, "claim of application not checked or not ended, retrying");
                 }
             }
             open.record_ended(&self).boxed().await;
@@ -97,8 +104,11 @@ impl Runner {
                 continue;
             }
             for (space, name) in releases.applications_with_retained() {
-                if let Err(error) = releases.delete_retained(&space, &name).boxed().await {
-                    tracing::debug!(%space, application = %name, %error, "function of an earlier release not deleted, retrying");
+                if let Err(error) = releases.delete_retained(&space, &name).boxed().await
+                    && let Some(FailureSummary { times, .. }) =
+                        failed_deletions.record(Instant::now())
+                {
+                    tracing::warn!(%space, application = %name, %error, times, "function of an earlier release not deleted, retrying");
                 }
             }
         }

@@ -5,7 +5,7 @@
 
 use std::fs;
 
-use cli::test_util::{ComposeOutput, convert_compose};
+use manifest::compose;
 
 use crate::scratch::{list_files, with_directory};
 use crate::target::{Target, expand, text_seeds};
@@ -106,4 +106,37 @@ fn convert(input: &[u8]) -> ComposeOutput {
         assert_eq!(list_files(dir).len(), file_count, "a file was written");
         output
     })
+}
+
+/// What `hearth init --compose` would write and print.
+#[derive(Debug)]
+struct ComposeOutput {
+    /// The manifest, or `None` if the project is rejected.
+    manifest: Option<String>,
+    /// The other new files, and all messages.
+    other_texts: Vec<String>,
+}
+
+/// Converts the Compose project in an absolute directory, with an empty shell environment.
+fn convert_compose(dir: &std::path::Path) -> ComposeOutput {
+    let input = compose::Input {
+        dir: dir.to_owned(),
+        ..compose::Input::default()
+    };
+    match compose::convert(&input) {
+        Ok(conversion) => ComposeOutput {
+            manifest: Some(conversion.manifest),
+            other_texts: conversion
+                .new_files
+                .into_values()
+                .chain(conversion.secret_commands)
+                .chain(conversion.notes)
+                .chain(conversion.problems)
+                .collect(),
+        },
+        Err(failure) => ComposeOutput {
+            manifest: None,
+            other_texts: vec![failure.to_string()],
+        },
+    }
 }

@@ -66,7 +66,11 @@ const NEVER: &[(&str, &str)] = &[
 
 /// The allowed dependencies of our crates outside that order.
 const BESIDE: &[(&str, &[&str])] = &[
-    ("cli", &["protocol", "scaling", "support", "http-client"]),
+    ("manifest", &["protocol", "support"]),
+    (
+        "cli",
+        &["protocol", "scaling", "support", "http-client", "manifest"],
+    ),
     (
         "contracts",
         &["protocol", "support", "config", "http1", "providers"],
@@ -115,7 +119,7 @@ const BESIDE: &[(&str, &[&str])] = &[
             "container-images",
             "blob-store",
             "cluster",
-            "cli",
+            "manifest",
         ],
     ),
 ];

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use clap::{Args, Subcommand};
+use manifest::Project;
 use protocol::api::{Finding, Findings, Severity};
 use protocol::application::{ApplicationView, ReleaseStatus, ReleaseView};
 use protocol::{AliasName, ApplicationName, DomainName, FunctionId, Space};
@@ -15,8 +16,8 @@ use crate::console::Console;
 use crate::doctor::describe_finding;
 use crate::failure::Failure;
 use crate::function::function_id;
-use crate::manifest::Project;
 use crate::options::Options;
+use crate::project_space;
 use crate::table::table;
 
 pub(crate) mod release;
@@ -324,9 +325,9 @@ fn select_from_manifest(
     console: &mut Console<'_>,
 ) -> Result<(Options, ApplicationName), Failure> {
     let hint = "specify an application with `hearth releases APP` or `hearth rollback --app APP`, or an alias with `hearth rollback FUNCTION ALIAS`";
-    match Project::read(dir, environment, console) {
+    match Project::read(dir, environment) {
         Ok(Project::Application(application)) => {
-            let options = application.select_space(options)?;
+            let options = project_space::of_application(&application, options)?;
             options.warnings.print(console);
             Ok((options, application.name.clone()))
         }

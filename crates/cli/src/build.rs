@@ -6,14 +6,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use manifest::{Manifest, Origin, Project};
 use protocol::FunctionId;
 use tokio::time::Instant;
 
 use self::layer::Layer;
 use crate::console::Console;
-use crate::engine::{Engine, Origin};
+use crate::engine::Engine;
 use crate::failure::Failure;
-use crate::manifest::{Manifest, Project};
 use crate::options::{self, Options};
 
 pub(crate) mod context;
@@ -84,7 +84,7 @@ pub(crate) async fn run(
     args: &BuildArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let manifest = match Project::read(&args.source.dir, None, console)? {
+    let manifest = match Project::read(&args.source.dir, None)? {
         Project::Function(manifest) => manifest,
         Project::Application(application) => {
             for function in &application.functions {

@@ -20,9 +20,7 @@ use crate::certificate::{self, CertificateCommand};
 use crate::cluster::{self, ClusterArgs};
 use crate::console::{Console, Escaped, with_process_streams};
 use crate::context::{self, ContextCommand, Refresh};
-use crate::credentials;
 use crate::dead_letter::{self, DeadLetterCommand};
-use crate::doctor;
 use crate::domain::{self, DomainCommand};
 use crate::emit::{self, EmitArgs};
 use crate::event_type::{self, EventTypeCommand};
@@ -34,15 +32,12 @@ use crate::function::{self, FunctionArgs, FunctionCommand};
 use crate::image::{self, ImageCommand};
 use crate::init::{self, InitArgs};
 use crate::key::{self, KeyCommand};
-use crate::local;
 use crate::login::{self, LoginArgs};
-use crate::manifest::schema;
 use crate::migrate::{self, MigrateCommand};
 use crate::new::{self, NewArgs};
 use crate::open_console::{self, ConsoleArgs};
 use crate::options::Options;
 use crate::output::{OutputFormat, YamlWriter};
-use crate::project_space;
 use crate::ready::{self, ReadyArgs};
 use crate::run::{ExecArgs, RunArgs};
 use crate::schedule::{self, ScheduleCommand};
@@ -55,6 +50,7 @@ use crate::up::{self, UpArgs};
 use crate::user::{self, UserCommand};
 use crate::version::{self, VersionCommand};
 use crate::volume::{self, VolumeCommand};
+use crate::{credentials, doctor, local, project_space, schema};
 
 /// The subcommands for operators.
 #[derive(Debug, Clone, Subcommand)]
@@ -408,7 +404,7 @@ async fn perform_as_user(
         }
         outcome => outcome?,
     };
-    options = project_space::select(options, command, std::path::Path::new("."), console)?;
+    options = project_space::select(options, command, std::path::Path::new("."))?;
     options.warnings.print(console);
     let outcome = Box::pin(perform(&options, command, console)).await;
     if outcome

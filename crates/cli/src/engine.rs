@@ -6,10 +6,11 @@
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use manifest::{Build, Origin, SecretSource};
 use serde_json::Value;
 use tokio::process::Command;
 
@@ -26,39 +27,6 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(Debug)]
 pub(crate) struct Engine {
     program: OsString,
-}
-
-/// What an image is made from.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Origin {
-    /// A prebuilt image, in a registry or the local engine.
-    Ready(String),
-    /// A Dockerfile.
-    Built(Build),
-}
-
-/// The inputs of a build.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Build {
-    /// The build context.
-    pub(crate) dir: PathBuf,
-    /// The path of the Dockerfile, relative to `dir`.
-    pub(crate) dockerfile: String,
-    /// Values for the Dockerfile's `ARG`s.
-    pub(crate) args: BTreeMap<String, String>,
-    /// The stage to build.
-    pub(crate) target: Option<String>,
-    /// The secrets by their IDs.
-    pub(crate) secrets: BTreeMap<String, SecretSource>,
-}
-
-/// Where the engine's program reads a build secret. Hearth never reads the value.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum SecretSource {
-    /// An environment variable.
-    Variable(String),
-    /// A file.
-    File(PathBuf),
 }
 
 impl Engine {
@@ -170,7 +138,7 @@ impl Engine {
         let mut command = self.build_command(context);
         command
             .args(["--tag", image])
-            .args(Build::default().options(platform))
+            .args(build_options(&Build::default(), platform))
             .arg(".");
         program::run(command, limit).await
     }
@@ -197,7 +165,7 @@ impl Engine {
         let mut command = self.build_command(&build.dir);
         command
             .args(["--file", &build.dockerfile, "--tag", &latest])
-            .args(build.options(platform))
+            .args(build_options(build, platform))
             .arg("--iidfile")
             .arg(id_file.path())
             .arg(".");
@@ -284,31 +252,6 @@ impl Engine {
     }
 }
 
-impl Build {
-    /// Returns the optional arguments for `build`.
-    fn options(&self, platform: Option<&str>) -> Vec<String> {
-        let mut options = Vec::new();
-        let mut add = |name: &str, value: String| options.extend([name.to_owned(), value]);
-        if let Some(platform) = platform {
-            add("--platform", platform.to_owned());
-        }
-        if let Some(target) = &self.target {
-            add("--target", target.clone());
-        }
-        for (name, value) in &self.args {
-            add("--build-arg", format!("{name}={value}"));
-        }
-        for (id, source) in &self.secrets {
-            let secret = match source {
-                SecretSource::Variable(name) => format!("id={id},env={name}"),
-                SecretSource::File(path) => format!("id={id},src={}", path.display()),
-            };
-            add("--secret", secret);
-        }
-        options
-    }
-}
-
 fn temporary_file_failure(error: io::Error) -> Failure {
     Failure::new(
         Exit::Failed,
@@ -337,6 +280,29 @@ fn without_engine(message: String) -> Failure {
     Failure::new(Exit::Unreachable, message)
         .hint("to run the function without a container, use `hearth up --process`")
         .hint("select another engine with --engine PROGRAM, or another Docker daemon with DOCKER_HOST")
+}
+
+/// Returns the optional arguments for `build`.
+fn build_options(build: &Build, platform: Option<&str>) -> Vec<String> {
+    let mut options = Vec::new();
+    let mut add = |name: &str, value: String| options.extend([name.to_owned(), value]);
+    if let Some(platform) = platform {
+        add("--platform", platform.to_owned());
+    }
+    if let Some(target) = &build.target {
+        add("--target", target.clone());
+    }
+    for (name, value) in &build.args {
+        add("--build-arg", format!("{name}={value}"));
+    }
+    for (id, source) in &build.secrets {
+        let secret = match source {
+            SecretSource::Variable(name) => format!("id={id},env={name}"),
+            SecretSource::File(path) => format!("id={id},src={}", path.display()),
+        };
+        add("--secret", secret);
+    }
+    options
 }
 
 #[cfg(test)]

@@ -97,6 +97,15 @@ impl fmt::Display for Failure {
     }
 }
 
+impl From<manifest::Error> for Failure {
+    fn from(error: manifest::Error) -> Self {
+        Self {
+            hints: error.hints,
+            ..Self::usage(error.message)
+        }
+    }
+}
+
 impl From<io::Error> for Failure {
     /// Converts errors from writing our own output. Input and network errors are converted where they occur.
     fn from(error: io::Error) -> Self {

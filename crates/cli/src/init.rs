@@ -6,16 +6,15 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use manifest::{FILE, build_context, compose, name_of};
 
 use crate::build::context;
-use crate::compose;
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
-use crate::manifest::{FILE, image_part};
 use crate::options::Options;
 
-/// Names are also used as DNS labels.
-const NAME_LEN_MAX: usize = 63;
+#[cfg(test)]
+mod compose_tests;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -258,7 +257,7 @@ fn from_dockerfiles(
 fn exclude_env_files(contexts: &[PathBuf], console: &mut Console<'_>) -> Result<(), Failure> {
     let mut has_env_file = false;
     for dir in contexts {
-        let files = context::find_env_files(dir);
+        let files = build_context::find_env_files(dir);
         context::exclude(dir, "Dockerfile", &files, "passwords and keys", console)?;
         has_env_file |= !files.is_empty();
     }
@@ -304,13 +303,6 @@ fn subdirectories(dir: &Path) -> io::Result<Vec<String>> {
     }
     names.sort();
     Ok(names)
-}
-
-/// Converts a name to one that is valid for an application and in a domain.
-pub(crate) fn name_of(directory: &str) -> String {
-    let mut name = image_part(directory);
-    name.truncate(NAME_LEN_MAX);
-    name.trim_end_matches('-').to_owned()
 }
 
 fn function_table(id: &str, dir: &str, host: &str, dockerfile: &str) -> String {
@@ -375,8 +367,9 @@ fn create(path: &Path, text: &str) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
+    use manifest::Project;
+
     use super::*;
-    use crate::manifest::Project;
     use crate::testing::run_line;
 
     #[test]
@@ -419,7 +412,8 @@ mod tests {
         let outcome = init();
         assert!(outcome.err.contains("hearth secret import"), "{outcome:?}");
         assert!(rules().starts_with("mine\n"));
-        let is_ignored = |dir: &Path, name| context::is_ignored(dir, "Dockerfile", Path::new(name));
+        let is_ignored =
+            |dir: &Path, name| build_context::is_ignored(dir, "Dockerfile", Path::new(name));
         for (name, _, expected) in files {
             assert_eq!(is_ignored(&dir, name), expected, "{name}");
         }
@@ -436,7 +430,7 @@ mod tests {
         fs::write(dir.join("Dockerfile"), "FROM a\nEXPOSE 8000").unwrap();
         fs::write(dir.join("Mail worker/Dockerfile"), "FROM a").unwrap();
         assert_eq!(init().code, 0);
-        assert!(context::is_ignored(
+        assert!(build_context::is_ignored(
             &dir,
             "Dockerfile",
             Path::new(".hearth/secret")

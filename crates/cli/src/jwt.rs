@@ -1,11 +1,10 @@
-//! The flags and the manifest field that make a route or domain require a JWT.
+//! The flags that make a route or domain require a JWT.
 
 use std::collections::BTreeMap;
 
 use clap::Args;
 use protocol::JwtRequirement;
 use protocol::jwt::TokenLocation;
-use serde::de::{Deserialize, Deserializer, Error};
 use serde_json::{Value, json};
 
 use crate::options::pair;
@@ -93,24 +92,6 @@ impl JwtArgs {
                 .or_insert(value);
         }
         claims
-    }
-}
-
-/// Deserializes a manifest's `jwt` field. An environment can set it to `false` to drop the requirement.
-pub(crate) fn table_or_false<'de, D: Deserializer<'de>>(
-    deserializer: D,
-) -> Result<Option<JwtRequirement>, D::Error> {
-    match Value::deserialize(deserializer)? {
-        Value::Bool(false) => Ok(None),
-        Value::Object(table) if table.get("from").is_some_and(Value::is_string) => Err(
-            D::Error::custom("from is a string, expected a table such as { cookie = \"session\" }"),
-        ),
-        table @ Value::Object(_) => {
-            serde_path_to_error::deserialize(table).map_err(D::Error::custom)
-        }
-        other => Err(D::Error::custom(format!(
-            "got {other}, expected a table with issuer and audience, or false"
-        ))),
     }
 }
 

@@ -1,6 +1,6 @@
 //! The client commands of the `hearth` binary, with one module per command.
 //!
-//! `command` dispatches them, `api` is the HTTP client, and `manifest` reads `hearth.toml`.
+//! `command` dispatches them, and `api` is the HTTP client. The `manifest` crate reads `hearth.toml`.
 //!
 //! # Invariants
 //!
@@ -12,7 +12,6 @@
 //! - All output goes through `Console`. `command::execute` escapes messages, and results on a terminal, because they
 //!   can contain text from untrusted functions. Only `hearth run` writes raw bytes.
 //! - Scripts depend on `--json` output and on [`EXIT_CODES`], so both are stable. Other output may change.
-//! - An error about `hearth.toml` starts with the field's path, because `manifest::document` uses it to find the line.
 
 mod admin;
 mod alert;
@@ -29,7 +28,6 @@ mod certificate;
 mod cluster;
 mod command;
 mod command_groups;
-mod compose;
 mod console;
 mod context;
 mod credentials;
@@ -50,7 +48,6 @@ mod jwt;
 mod key;
 mod local;
 mod login;
-mod manifest;
 mod migrate;
 mod new;
 mod open_console;
@@ -65,6 +62,7 @@ mod records;
 mod replaced;
 mod run;
 mod schedule;
+mod schema;
 mod scope;
 mod secret;
 mod shell;
@@ -75,8 +73,6 @@ mod subscription;
 mod suggestions;
 mod table;
 mod template;
-#[cfg(feature = "test-util")]
-pub mod test_util;
 #[cfg(test)]
 mod testing;
 mod trust;

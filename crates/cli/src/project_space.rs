@@ -6,6 +6,7 @@
 
 use std::path::Path;
 
+use manifest::{self, Application, Project};
 use protocol::Space;
 
 use crate::admin::AdminCommand;
@@ -13,7 +14,6 @@ use crate::alias::AliasCommand;
 use crate::app::AppCommand;
 use crate::certificate::CertificateCommand;
 use crate::command::Command;
-use crate::console::Console;
 use crate::dead_letter::DeadLetterCommand;
 use crate::domain::DomainCommand;
 use crate::event_type::EventTypeCommand;
@@ -21,7 +21,6 @@ use crate::execution::ExecutionCommand;
 use crate::failure::Failure;
 use crate::function::FunctionCommand;
 use crate::image::ImageCommand;
-use crate::manifest::{self, Project};
 use crate::options::Options;
 use crate::schedule::ScheduleCommand;
 use crate::secret::SecretCommand;
@@ -38,44 +37,41 @@ const INVALID_FILE_HINT: &str =
 ///
 /// # Errors
 /// When a destructive command would use another space than the manifest names, or the manifest is needed and invalid.
-pub(crate) fn select(
-    options: Options,
-    command: &Command,
-    dir: &Path,
-    console: &mut Console<'_>,
-) -> Result<Options, Failure> {
+pub(crate) fn select(options: Options, command: &Command, dir: &Path) -> Result<Options, Failure> {
     if options.chosen_space().is_some() || !uses_default_space(command) {
         return Ok(options);
     }
     if !dir.join(manifest::FILE).is_file() {
-        if let Some((file, named)) = parent_space(dir, console) {
+        if let Some((file, named)) = parent_space(dir) {
             warn_if_different(&options, command, &file, &named);
         }
         return Ok(options);
     }
     if let Command::Rollback(args) = command
         && let Some(name) = args.positional_application()
-        && let Ok(Project::Application(application)) = Project::read(dir, None, console)
+        && let Ok(Project::Application(application)) = Project::read(dir, None)
         && application.name.as_str() == name
     {
-        return application.select_space(&options);
+        return of_application(&application, &options);
     }
     let is_destructive = is_destructive(command);
     if options.selected_space.is_none() && follows_manifest(command) {
-        return match Project::read(dir, None, console) {
-            Ok(Project::Application(application)) => application.select_space(&options),
+        return match Project::read(dir, None) {
+            Ok(Project::Application(application)) => of_application(&application, &options),
             Err(failure)
                 if is_destructive || matches!(command, Command::Run(_) | Command::Exec(_)) =>
             {
-                Err(failure.hint(INVALID_FILE_HINT))
+                Err(Failure::from(failure).hint(INVALID_FILE_HINT))
             }
             // Commands that only read must work while the file is being edited.
             _ => Ok(options),
         };
     }
-    let named = match manifest::named_space(dir, console) {
+    let named = match manifest::named_space(dir) {
         Ok(Some(named)) => named,
-        Err(failure) if is_destructive => return Err(failure.hint(INVALID_FILE_HINT)),
+        Err(failure) if is_destructive => {
+            return Err(Failure::from(failure).hint(INVALID_FILE_HINT));
+        }
         _ => return Ok(options),
     };
     if !is_destructive {
@@ -97,12 +93,62 @@ pub(crate) fn select(
     )))
 }
 
+/// Returns the options with the application's space selected.
+///
+/// # Errors
+/// Fails if `--space` contradicts the manifest, or the environment would overwrite the base application.
+pub(crate) fn of_application(
+    application: &Application,
+    options: &Options,
+) -> Result<Options, Failure> {
+    let space = application.space.as_ref().unwrap_or(&options.space);
+    if let Some(named) = options.explicit_space().filter(|named| *named != space) {
+        let message = format!("space is \"{space}\", but --space is {named}");
+        return Err(Failure::from(application.error(&message)).hint("leave out --space"));
+    }
+    if let Some((name, base_space)) = &application.base
+        && *name == application.name
+        && (*base_space == application.space
+            || *space == base_space.clone().unwrap_or_else(|| usual_space(options)))
+    {
+        let message = format!(
+            "space is \"{space}\", as without --environment, so this would overwrite the application {name} there; expected another space"
+        );
+        let hint = "give the environment its own `space`; the top-level `space` applies when you omit --environment";
+        return Err(Failure::from(application.error(&message)).hint(hint));
+    }
+    if application.base.is_none()
+        && let Some(chosen) = options.chosen_space().filter(|chosen| *chosen != space)
+    {
+        options.warnings.add(&format!(
+            "HEARTH_SPACE={chosen} is ignored, because hearth.toml names space {space}"
+        ));
+    }
+    Ok(Options {
+        space: space.clone(),
+        ..options.clone()
+    })
+}
+
+/// Returns the space that the command would use without `--space`.
+fn usual_space(options: &Options) -> Space {
+    if options.explicit_space().is_none() {
+        return options.space.clone();
+    }
+    let of_context = options.context.as_ref();
+    let of_context = of_context.and_then(|context| context.record.space.clone());
+    let of_login = || options.login.as_ref()?.space.clone();
+    of_context
+        .or_else(of_login)
+        .unwrap_or_else(Space::default_space)
+}
+
 /// The path of the nearest manifest above `dir`, and the space that it names.
-fn parent_space(dir: &Path, console: &mut Console<'_>) -> Option<(String, String)> {
+fn parent_space(dir: &Path) -> Option<(String, String)> {
     let dir = dir.canonicalize().ok()?;
     let mut parents = dir.ancestors().skip(1);
     let parent = parents.find(|parent| parent.join(manifest::FILE).is_file())?;
-    let named = manifest::named_space(parent, console).ok()??;
+    let named = manifest::named_space(parent).ok()??;
     Some((parent.join(manifest::FILE).display().to_string(), named))
 }
 

@@ -248,4 +248,51 @@ mod tests {
             assert!(last.contains("\nEXPOSE 8080\n"), "{language:?}");
         }
     }
+
+    fn parse(text: &str) -> manifest::Manifest {
+        let dir = std::path::Path::new("/home/ada");
+        match manifest::Project::parse(dir, "hearth.toml".to_owned(), text, None).unwrap() {
+            manifest::Project::Function(manifest) => *manifest,
+            manifest::Project::Application(_) => panic!("{text} is an application"),
+        }
+    }
+
+    #[test]
+    fn template_manifests_run_as_image_or_process() {
+        for language in Language::value_variants() {
+            let files = language.files();
+            let file = files
+                .iter()
+                .find(|file| file.path == "hearth.toml")
+                .unwrap();
+            let manifest = parse(&file.render(&"hello".parse().unwrap()));
+            let process = manifest.process().unwrap();
+            let env = &process.env;
+            assert_eq!(
+                env["HOST"], "127.0.0.1",
+                "{language:?}: not for other machines"
+            );
+            // Python and Node.js install their dependencies.
+            assert!(!process.build.is_empty(), "{language:?}");
+            assert_eq!(manifest.image_name().unwrap(), "hearth/hello");
+            assert_eq!(
+                manifest.version_check(),
+                Some(protocol::application::VersionCheck::Invoke("Ada".into()))
+            );
+        }
+    }
+
+    #[test]
+    fn workflow_templates_are_durable() {
+        for language in [Language::Python, Language::Node] {
+            let files = language.workflow_files().unwrap();
+            let file = files
+                .iter()
+                .find(|file| file.path == "hearth.toml")
+                .unwrap();
+            let manifest = parse(&file.render(&"hello".parse().unwrap()));
+            assert!(manifest.is_durable(), "{language:?}");
+            assert!(!manifest.process().unwrap().build.is_empty());
+        }
+    }
 }

@@ -14,6 +14,7 @@ use crate::console::Console;
 use crate::options::Options;
 
 pub(crate) mod node;
+pub(crate) mod shop;
 
 /// The command line of the binary, without the subcommands that run a node.
 #[derive(Debug, Parser)]

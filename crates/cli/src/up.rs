@@ -4,6 +4,7 @@
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
+use manifest::{Artifact, Manifest, Project, is_ours};
 use protocol::{ErrorCode, Feature, Function, FunctionId, Space};
 use reqwest::StatusCode;
 use reqwest::header::{ETAG, HeaderMap, HeaderValue};
@@ -21,13 +22,13 @@ use crate::failure::{Exit, Failure};
 use crate::function::{has_volumes, invoke};
 use crate::image::progress::Progress;
 use crate::image::send;
-use crate::manifest::{Artifact, Manifest, Project, is_ours};
 use crate::options::Options;
 use crate::replaced::FieldChanges;
 use crate::{placement, program};
 
 mod application;
 mod candidate;
+mod explain;
 mod output;
 mod pin;
 mod secrets;
@@ -114,7 +115,7 @@ pub(crate) async fn run(
     args: &UpArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let mut project = Project::read(&args.source.dir, args.environment.as_deref(), console)?;
+    let mut project = Project::read(&args.source.dir, args.environment.as_deref())?;
     let functions = project.functions_mut();
     if functions.iter().any(Manifest::has_health) {
         let features = capabilities::read(options).await?.features;

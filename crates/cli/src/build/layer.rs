@@ -1,6 +1,5 @@
 //! Prepares the build context of the image layer that holds a function's `files`. See docs/adr/0097.
 
-use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::fs::{self, Permissions};
 use std::io;
@@ -8,6 +7,7 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 use ignore::WalkBuilder;
+use manifest::Files;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 use support::data_dir::is_data_dir;
@@ -21,9 +21,6 @@ const ENTRIES_MAX: usize = 20_000;
 
 /// Entries of a directory that usually hold credentials. They are copied only if `files` names them.
 const PRIVATE_NAMES: [&str; 2] = [".env", ".git"];
-
-/// Local files and directories, by their paths in the image.
-pub(crate) type Files = BTreeMap<String, PathBuf>;
 
 /// A temporary build context, whose Dockerfile adds files to an image.
 #[derive(Debug)]

@@ -1,6 +1,7 @@
 use super::*;
+use crate::console::Console;
 use crate::scope::tests::{commands_with_space, line};
-use crate::testing::parse;
+use crate::testing::{parse, shop};
 
 const BLOG: &str = "app = 'blog'\nspace = 'blog'\n[functions.web]\n";
 
@@ -25,7 +26,7 @@ fn select_in(dir: &Path, line: &str, adjust: fn(&mut Options)) -> Result<String,
         is_terminal: false,
         is_watched: false,
     };
-    let options = select(parsed.options, &parsed.command, dir, &mut console)?;
+    let options = select(parsed.options, &parsed.command, dir)?;
     options.warnings.print(&mut console);
     let shown = format!("{} {}", options.space, String::from_utf8_lossy(&err));
     Ok(shown.trim_end().to_owned())
@@ -176,4 +177,32 @@ fn broken_manifest_refuses_commands_that_change_or_run_something() {
             assert!(failure.to_string().contains("--space"), "{failure}");
         }
     }
+}
+
+#[test]
+fn environment_cannot_overwrite_the_base() {
+    let space = |text: &str, line: &str, usual: &str| {
+        let mut options = crate::testing::parse(line).unwrap().options;
+        options.space = usual.parse().unwrap();
+        let application = shop::application(text, Some("staging"));
+        match of_application(&application, &options) {
+            Ok(options) => options.space.to_string(),
+            Err(failure) => failure.message,
+        }
+    };
+    assert_eq!(space(shop::SHOP, "up", "default"), "staging");
+    assert_eq!(
+        space(shop::SHOP, "up --space staging", "staging"),
+        "staging"
+    );
+    assert!(space(shop::SHOP, "up --space other", "other").contains("but --space is other"));
+    // The context selects the space of the environment.
+    assert!(space(shop::SHOP, "up", "staging").contains("would overwrite"));
+    let pinned = format!("space = 'live'\n{}", shop::SHOP);
+    assert_eq!(space(&pinned, "up", "staging"), "staging");
+    let without = shop::SHOP.replace("space = \"staging\"", "");
+    assert!(space(&without, "up", "default").contains("would overwrite"));
+    assert!(space(&without, "up --space live", "live").contains("would overwrite"));
+    let renamed = shop::SHOP.replace("space = \"staging\"", "app = 'preview'");
+    assert_eq!(space(&renamed, "up", "default"), "default");
 }

@@ -5,21 +5,21 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use manifest::{Application, Artifact, Manifest};
 use protocol::application::{ApplicationSpec, RecordChange, ReleasePlan};
 use protocol::{DomainName, FunctionId, Space};
 use serde_json::Value;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 
-use super::{UpArgs, compile, secrets, send_image};
+use super::{UpArgs, compile, explain, secrets, send_image};
 use crate::api::{Api, ApiPath, is_loopback, paths};
 use crate::app::release;
 use crate::build::{self, Images};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
-use crate::manifest::{self, Application, Artifact, Manifest};
 use crate::options::Options;
-use crate::{capabilities, placement, sources};
+use crate::{capabilities, placement, project_space, sources};
 
 /// Validates everything except that the images exist, and stores nothing.
 const DRY_RUN: &str = "dryRun=true&unbuilt=true";
@@ -57,7 +57,7 @@ pub(super) async fn run(
         )
         .hint("set `payload` in the table of a function"));
     }
-    let options = &application.select_space(options)?;
+    let options = &project_space::of_application(application, options)?;
     application.check_buildable(args.process)?;
     for function in &application.functions {
         let of_check = function.ignored_check_field().into_iter();
@@ -184,7 +184,7 @@ impl Deploy<'_> {
 
     /// Adds the line of the manifest and hints to an error of the API.
     async fn explain(&self, failure: Failure) -> Failure {
-        let failure = hint_at_space(self.application.locate(failure));
+        let failure = hint_at_space(explain::locate(self.application, failure));
         secrets::hint_at_all(self.options, self.application, self.args.process, failure).await
     }
 

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use manifest::MADE_BY;
 use protocol::FunctionId;
 use reqwest::StatusCode;
 use reqwest::header::HeaderValue;
@@ -16,7 +17,6 @@ use crate::bulk::ctrl_c;
 use crate::console::Console;
 use crate::execution;
 use crate::failure::{Exit, Failure};
-use crate::manifest::MADE_BY;
 use crate::options::Options;
 
 /// Appended to a function's ID to form its candidate's ID.

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use manifest::{Application, Manifest, RequiredSecret};
 use protocol::Space;
 
 use crate::api::{Api, paths};
-use crate::failure::Failure;
-use crate::manifest::{Application, Manifest};
+use crate::failure::{Exit, Failure};
 use crate::options::Options;
 
 /// Checks that the space has the secrets of a single function.
@@ -17,13 +17,16 @@ pub(super) async fn check(
 ) -> Result<(), Failure> {
     let wanted = manifest.required_secrets(&options.space, is_process)?;
     let missing = find_missing(options, wanted).await?;
-    let Some((_, first)) = missing.first() else {
+    let Some(first) = missing.first() else {
         return Ok(());
     };
-    let names = missing.iter().map(|(name, _)| name.as_str()).collect();
-    Err(first
-        .clone()
-        .hint(describe_commands(&options.space, &names)))
+    let names = missing.iter().map(|secret| secret.name.as_str()).collect();
+    let mut failure = Failure::from(first.error.clone());
+    if !first.is_in_template {
+        // Scripts get the same exit code as when the API rejects the record.
+        failure.exit = Exit::Failed;
+    }
+    Err(failure.hint(describe_commands(&options.space, &names)))
 }
 
 /// If the API reports a missing secret, suggests the command that sets it.
@@ -54,24 +57,24 @@ pub(super) async fn hint_at_all(
         .iter()
         .flat_map(|function| function.required_secrets(&options.space, is_process))
         .flatten()
-        .filter(|(name, _)| !is_generated(name))
+        .filter(|secret| !is_generated(&secret.name))
         .collect();
     // If the secrets cannot be listed, the API's error is still the one to show.
     let missing = find_missing(options, wanted).await.unwrap_or_default();
-    let others = missing.iter().map(|(name, _)| name.as_str());
+    let others = missing.iter().map(|secret| secret.name.as_str());
     let hint = describe_commands(&options.space, &others.chain([reported]).collect());
     failure.hint(hint)
 }
 
 async fn find_missing(
     options: &Options,
-    mut wanted: Vec<(String, Failure)>,
-) -> Result<Vec<(String, Failure)>, Failure> {
+    mut wanted: Vec<RequiredSecret>,
+) -> Result<Vec<RequiredSecret>, Failure> {
     if !wanted.is_empty() {
         let call = paths::secrets(&options.space).get();
         let response = Api::config(options)?.request(call).await?;
         let known = response.list("secrets")?;
-        wanted.retain(|(name, _)| known.iter().all(|secret| secret["name"] != *name));
+        wanted.retain(|wanted| known.iter().all(|secret| secret["name"] != wanted.name));
     }
     Ok(wanted)
 }

@@ -1,0 +1,348 @@
+//! Converts a Compose project to the manifest of an application (ADR 0101).
+//!
+//! `load` merges the files, and `service` reads each service. `secrets`, `storage`, `hosts` and `network` each convert
+//! one aspect of all services, and `function` writes the result.
+//!
+//! # Invariants
+//!
+//! - The value of a secret reaches neither the manifest nor a message.
+//! - Each key of a service is converted, or is named in a note or a problem.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+pub(crate) use self::credentials::env_file_has_secret;
+use self::function::{Context, Domain, FunctionWriter};
+use self::load::{Loader, parent};
+use self::network::Endpoint;
+use self::report::Report;
+use self::secrets::Secrets;
+use self::service::Service;
+use self::storage::{Mounts, Storage};
+use self::table::{Table, key, quoted};
+use self::variables::Variables;
+use self::yaml::{Node, relative};
+use crate::Error;
+use crate::build_context::find_env_files;
+use crate::manifest::{FILE, Project, name_of};
+
+mod credentials;
+mod function;
+mod hosts;
+mod images;
+mod load;
+mod network;
+mod report;
+mod secrets;
+mod service;
+mod storage;
+mod table;
+#[cfg(test)]
+mod tests;
+mod variables;
+mod yaml;
+
+/// The default names, in Compose's order of preference.
+const FILE_NAMES: [&str; 4] = [
+    "compose.yaml",
+    "compose.yml",
+    "docker-compose.yml",
+    "docker-compose.yaml",
+];
+
+const HEADER: &str = "\
+# The application for `hearth dev` and `hearth up`. `hearth schema` prints all fields.
+# Compose needs no limits, so check limits.memoryMb and each volume's sizeMb. Volumes start empty.
+";
+
+/// What to convert. All paths are absolute.
+#[derive(Debug, Default)]
+pub struct Input {
+    /// The directory of the manifest.
+    pub dir: PathBuf,
+    /// The Compose files. If there are none, they are found as Compose finds them.
+    pub files: Vec<PathBuf>,
+    pub env_files: Vec<PathBuf>,
+    pub profiles: Vec<String>,
+    /// The variables of the user's shell.
+    pub shell: BTreeMap<String, String>,
+}
+
+#[derive(Debug)]
+pub struct Conversion {
+    pub app: String,
+    pub functions: Vec<String>,
+    pub manifest: String,
+    /// Further files that the manifest refers to, with their content.
+    pub new_files: BTreeMap<PathBuf, String>,
+    /// Each build's context and Dockerfile, with the relative paths that it must not copy.
+    pub builds: Vec<(PathBuf, String, Vec<PathBuf>)>,
+    /// The shell commands that set the secrets.
+    pub secret_commands: Vec<String>,
+    /// Harmless differences from Compose.
+    pub notes: Vec<String>,
+    /// What the application needs and the manifest lacks.
+    pub problems: Vec<String>,
+}
+
+/// Returns the Compose file of a directory.
+pub fn find(dir: &Path) -> Option<PathBuf> {
+    FILE_NAMES
+        .iter()
+        .map(|name| dir.join(name))
+        .find(|file| file.is_file())
+}
+
+/// Converts a project, without writing anything.
+///
+/// # Errors
+/// When a file is missing or invalid.
+pub fn convert(input: &Input) -> Result<Conversion, Error> {
+    let dir = &input.dir;
+    let mut loader = Loader::new(dir, &input.shell);
+    let base = input
+        .files
+        .first()
+        .map_or_else(|| dir.clone(), |file| parent(file));
+    loader.add_variables(&base, &input.env_files, None)?;
+    let files = select_files(input, &loader.variables)?;
+    let project = loader.load(&files, &parent(&files[0]))?;
+    let mut services = read_services(input, &project, &mut loader)?;
+    let Loader {
+        variables,
+        mut report,
+        env_files,
+        ..
+    } = loader;
+    let mut secrets = Secrets::extract(&mut services, variables.references.clone(), &mut report);
+    let mut storage = Storage {
+        dir,
+        project: &project,
+        variables: &variables,
+        secrets: &mut secrets,
+        report: &mut report,
+        names: BTreeMap::new(),
+        private_paths: env_files,
+        new_files: BTreeMap::new(),
+    };
+    let mounts = storage.convert_all(&services)?;
+    let Storage {
+        mut private_paths,
+        new_files,
+        ..
+    } = storage;
+    hosts::replace_aliases(&mut services, &mounts, &mut report)?;
+    let endpoints = network::connect(&project, &services, &mounts, &mut report)?;
+
+    let name = variables.get("COMPOSE_PROJECT_NAME");
+    let name = name
+        .as_deref()
+        .or(project.text_at("name")?)
+        .filter(|name| !name.is_empty());
+    let app = name.map_or_else(
+        || name_of(&dir.file_name().unwrap_or_default().to_string_lossy()),
+        name_of,
+    );
+    let mut mounted = BTreeSet::new();
+    let volumes = mounts.iter().flat_map(|mounts| mounts.volumes.keys());
+    let mut context = Context {
+        dir,
+        project: &project,
+        services: &services,
+        variables: &variables,
+        secrets: &mut secrets,
+        report: &mut report,
+        shared_volumes: volumes.filter(|name| !mounted.insert(*name)).collect(),
+    };
+    let functions = write_functions(&mut context, &app, &mounts, &endpoints)?;
+    let sources: Vec<_> = files.iter().map(|file| relative(dir, file)).collect();
+    let manifest = write_root(&app, &sources, &secrets) + &functions;
+    Project::parse(dir, FILE.to_owned(), &manifest, None).map_err(|failure| {
+        let message = format!(
+            "{} does not convert to a valid manifest: {}",
+            sources[0], failure.message
+        );
+        Error::new(message)
+    })?;
+
+    // A Compose file with a password must stay out of images too.
+    private_paths.extend(
+        files
+            .iter()
+            .filter(|file| secrets.are_written_in(&relative(dir, file)))
+            .cloned(),
+    );
+    Ok(Conversion {
+        app,
+        functions: services
+            .iter()
+            .map(|service| service.name.clone())
+            .collect(),
+        manifest,
+        new_files,
+        builds: private_paths_of_builds(&services, &private_paths),
+        secret_commands: secrets.commands(dir),
+        notes: notes(&report, &sources, &endpoints),
+        problems: report.problems(""),
+    })
+}
+
+fn select_files(input: &Input, variables: &Variables) -> Result<Vec<PathBuf>, Error> {
+    let dir = &input.dir;
+    if !input.files.is_empty() {
+        return Ok(input.files.clone());
+    }
+    if let Some(listed) = variables
+        .get("COMPOSE_FILE")
+        .filter(|listed| !listed.is_empty())
+    {
+        return Ok(listed.split(':').map(|name| dir.join(name)).collect());
+    }
+    let file = find(dir).ok_or_else(|| {
+        Error::new(format!(
+            "{} has no Compose file, expected one of {}",
+            dir.display(),
+            FILE_NAMES.join(", ")
+        ))
+        .hint("name another file with --compose FILE")
+    })?;
+    let overrides = ["override.yaml", "override.yml"].map(|ending| file.with_extension(ending));
+    Ok([file]
+        .into_iter()
+        .chain(overrides.into_iter().find(|file| file.is_file()))
+        .collect())
+}
+
+fn read_services(
+    input: &Input,
+    project: &Node,
+    loader: &mut Loader<'_>,
+) -> Result<Vec<Service>, Error> {
+    let mut profiles = input.profiles.clone();
+    if let Some(listed) = loader
+        .variables
+        .get("COMPOSE_PROFILES")
+        .filter(|_| profiles.is_empty())
+    {
+        profiles.extend(listed.split(',').map(|name| name.trim().to_owned()));
+    }
+    let services = service::read_all(project, &profiles, loader)?;
+    if services.is_empty() {
+        return Err(project
+            .at
+            .error("no service is defined or enabled, expected `services` with at least one"));
+    }
+    for (key, node) in project.entries()? {
+        if !credentials::has_word(
+            "version name services volumes networks secrets configs include",
+            key,
+        ) {
+            loader
+                .report
+                .note(&node.at, format!("the top-level key {key} is left out"));
+        }
+    }
+    Ok(services)
+}
+
+fn write_root(app: &str, sources: &[String], secrets: &Secrets) -> String {
+    let mut table = Table::default();
+    table.comment(&format!("Converted from {}.", sources.join(" and ")));
+    table.set("app", quoted(app));
+    let mut generated = Table::default();
+    for (index, name) in secrets.generated().enumerate() {
+        if index == 0 {
+            generated.comment("The first deploy gives each of these 32 random letters and digits, unless you set it before.");
+        }
+        generated.set(&format!("{}.generate", key("secrets", name)), true);
+    }
+    format!("{}\n", format!("{HEADER}{table}\n{generated}").trim_end())
+}
+
+fn write_functions(
+    context: &mut Context<'_>,
+    app: &str,
+    mounts: &[Mounts],
+    endpoints: &[Endpoint],
+) -> Result<String, Error> {
+    let is_enabled = endpoints
+        .iter()
+        .filter(|endpoint| endpoint.is_server)
+        .count()
+        == 1;
+    let mut text = String::new();
+    for ((service, mounts), endpoint) in context.services.iter().zip(mounts).zip(endpoints) {
+        let name = &service.name;
+        let host = if is_enabled {
+            format!("{app}.localhost")
+        } else {
+            format!("{}.{app}.localhost", name_of(name))
+        };
+        let writer = FunctionWriter {
+            context,
+            service,
+            mounts,
+            endpoint,
+            domain: endpoint.is_server.then_some(Domain { host, is_enabled }),
+            table: Table::default(),
+        };
+        let table = writer.write()?;
+        let mut problems = Table::default();
+        for problem in context.report.problems(&format!("services.{name}.")) {
+            problems.comment(&format!("NOT CONVERTED: {problem}"));
+        }
+        text += &format!("\n[{}]\n{problems}{table}", key("functions", name));
+    }
+    Ok(text)
+}
+
+fn private_paths_of_builds(
+    services: &[Service],
+    private_paths: &[PathBuf],
+) -> Vec<(PathBuf, String, Vec<PathBuf>)> {
+    let builds = services.iter().filter_map(|service| service.build.as_ref());
+    let builds = builds.filter(|build| build.context.is_dir()).map(|build| {
+        let paths = private_paths.iter().filter(|path| path.exists());
+        let paths = paths.filter_map(|path| path.strip_prefix(&build.context).ok());
+        // A build that names a path would fail without it.
+        let copied: Vec<_> = build
+            .all("COPY")
+            .chain(build.all("ADD"))
+            .flat_map(str::split_whitespace)
+            .collect();
+        let is_copied = |path: &Path| {
+            copied
+                .iter()
+                .any(|source| Path::new(source.trim_start_matches("./")).starts_with(path))
+        };
+        let paths = paths.filter(|path| !(build.context.join(path).is_dir() && is_copied(path)));
+        let mut paths: BTreeSet<_> = paths.map(Path::to_owned).collect();
+        paths.extend(find_env_files(&build.context));
+        (
+            build.context.clone(),
+            build.dockerfile.clone(),
+            paths.into_iter().collect(),
+        )
+    });
+    builds.collect()
+}
+
+fn notes(report: &Report, sources: &[String], endpoints: &[Endpoint]) -> Vec<String> {
+    let mut notes = report.notes();
+    if let Some(name) = sources
+        .iter()
+        .skip(1)
+        .find(|name| name.contains(".override."))
+    {
+        notes.push(format!(
+            "{name} is included; if it is only for development, convert with --compose {}",
+            sources[0]
+        ));
+    }
+    match endpoints.iter().filter(|endpoint| endpoint.is_server).count() {
+        0 => notes.push("no function is public; to publish a web server, replace its `worker = true` by `domains = [\"NAME\"]`".to_owned()),
+        1 => {}
+        _ => notes.push("several services publish ports, so their domains are commented out; uncomment the public ones".to_owned()),
+    }
+    notes
+}

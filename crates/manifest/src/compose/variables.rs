@@ -1,0 +1,508 @@
+//! Interpolation, and `.env` files in Compose's dialect, which allows references, repeated names and names without a value.
+//!
+//! A variable that is secret or unset is not replaced by its value, but by a *placeholder*: the index of a
+//! [`Reference`] between two NUL characters. No input contains NUL, so commands and URLs can be taken apart as plain
+//! strings, and `secrets` decides later what each placeholder becomes.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::rc::Rc;
+
+use super::credentials::{is_secret, is_secret_name};
+use super::report::Report;
+use super::yaml::{Location, Source};
+use crate::Error;
+
+pub(super) const MARK: char = '\0';
+
+/// The most text that all substitutions together may produce, because variables can double each other.
+const EXPANDED_BYTES_MAX: usize = 1 << 20;
+const NESTING_MAX: usize = 16;
+
+#[derive(Debug, Clone)]
+pub(super) struct Variable {
+    /// The value, which may contain placeholders.
+    pub(super) value: String,
+    pub(super) origin: Origin,
+}
+
+/// Where the user finds a value.
+#[derive(Debug, Clone)]
+pub(super) enum Origin {
+    Shell,
+    /// A line of a Compose or `.env` file.
+    Line(Location),
+    /// A line of a `.env` file that `hearth secret import` reads in the same way.
+    ImportableLine(Location),
+    /// The default in a reference such as `${NAME:-DEFAULT}`.
+    Default(Location),
+    /// A whole file.
+    File(PathBuf),
+}
+
+/// One use of a variable that is secret or unset.
+#[derive(Debug, Clone)]
+pub(super) struct Reference {
+    pub(super) name: String,
+    /// The value without placeholders, or `None` if the variable is unset.
+    pub(super) value: Option<String>,
+    pub(super) origin: Origin,
+    /// Whether Compose would reject the file without a value.
+    pub(super) is_required: bool,
+    /// Whether the variable is present but empty, as in a copied `.env.example`. It then counts as unset.
+    pub(super) is_blank: bool,
+}
+
+/// A part of an interpolated text.
+pub(super) enum Piece<'a> {
+    Literal(&'a str),
+    Placeholder(usize),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Variables {
+    pub(super) values: BTreeMap<String, Variable>,
+    pub(super) references: Vec<Reference>,
+    expanded_bytes: usize,
+}
+
+pub(super) fn placeholder(index: usize) -> String {
+    format!("{MARK}{index}{MARK}")
+}
+
+pub(super) fn pieces(text: &str) -> impl Iterator<Item = Piece<'_>> {
+    let parts = text.split(MARK).enumerate();
+    parts
+        .filter(|(_, part)| !part.is_empty())
+        .map(|(position, part)| match part.parse() {
+            Ok(index) if position % 2 == 1 => Piece::Placeholder(index),
+            _ => Piece::Literal(part),
+        })
+}
+
+/// The indexes of the text's placeholders.
+pub(super) fn placeholders(text: &str) -> impl Iterator<Item = usize> {
+    pieces(text).filter_map(|piece| match piece {
+        Piece::Literal(_) => None,
+        Piece::Placeholder(index) => Some(index),
+    })
+}
+
+/// Replaces placeholders by their values, as Compose would.
+pub(super) fn reveal(text: &str, references: &[Reference]) -> String {
+    pieces(text)
+        .map(|piece| match piece {
+            Piece::Literal(text) => text,
+            Piece::Placeholder(index) => references[index].value.as_deref().unwrap_or_default(),
+        })
+        .collect()
+}
+
+impl Variables {
+    pub(super) fn new(shell: &BTreeMap<String, String>) -> Self {
+        let values = shell.iter().map(|(name, value)| {
+            let variable = Variable {
+                value: value.clone(),
+                origin: Origin::Shell,
+            };
+            (name.clone(), variable)
+        });
+        Self {
+            values: values.collect(),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<String> {
+        Some(reveal(&self.values.get(name)?.value, &self.references))
+    }
+
+    /// Substitutes the variables in a value that may contain secrets.
+    ///
+    /// # Errors
+    /// When a reference is malformed, or the result is too large.
+    pub(super) fn interpolate(&mut self, text: &str, at: &Location) -> Result<String, Error> {
+        self.expand(text, at, 0)
+    }
+
+    /// Returns the value of a variable that a service lists by name only.
+    pub(super) fn inherit(&mut self, name: &str, at: &Location) -> String {
+        self.refer(name, self.values.get(name).cloned(), false, at)
+    }
+
+    /// Replaces the placeholders in a value that cannot refer to a secret, such as a port or a path.
+    ///
+    /// # Errors
+    /// When a required variable is unset.
+    pub(super) fn resolve(
+        &self,
+        text: &str,
+        at: &Location,
+        report: &mut Report,
+    ) -> Result<String, Error> {
+        let used = placeholders(text).map(|index| &self.references[index]);
+        for Reference {
+            name, is_required, ..
+        } in used.filter(|used| used.value.is_none())
+        {
+            if *is_required {
+                return Err(at
+                    .error(format!("the required variable {name} is not set"))
+                    .hint(
+                        "set it in .env or in your shell, or name another file with --env-file",
+                    ));
+            }
+            report.unset(name);
+        }
+        Ok(reveal(text, &self.references))
+    }
+
+    /// Parses a `.env` file. Its values can refer to the project's variables and to earlier lines.
+    ///
+    /// # Errors
+    /// When a line is malformed. The message never quotes it.
+    pub(super) fn parse_env_file(
+        &mut self,
+        file: &EnvFile,
+    ) -> Result<BTreeMap<String, Variable>, Error> {
+        let outer = self.values.clone();
+        let mut parsed = BTreeMap::new();
+        let text = file.text.replace("\r\n", "\n");
+        let mut lines = (1..).zip(text.lines());
+        while let Some((number, line)) = lines.next() {
+            let at = Location::new(&file.source, number);
+            let entry = line.trim_start();
+            if entry.is_empty() || entry.starts_with('#') {
+                continue;
+            }
+            let entry = entry.strip_prefix("export ").unwrap_or(entry);
+            let (name, written) = match entry.split_once(['=', ':']) {
+                Some((name, written)) => (name.trim(), Some(written)),
+                None => (entry.trim(), None),
+            };
+            let is_allowed = |c: char| c.is_alphanumeric() || "_.-[]".contains(c);
+            if name.is_empty() || !name.chars().all(is_allowed) || line.contains(MARK) {
+                return Err(at.error("the line is not valid, expected NAME=VALUE"));
+            }
+            let Some(written) = written else {
+                let inherited = self.values.get(name).cloned();
+                parsed.extend(inherited.map(|variable| (name.to_owned(), variable)));
+                continue;
+            };
+            let value = if file.is_raw {
+                written.to_owned()
+            } else {
+                let template = unquote(written, &mut lines.by_ref().map(|(_, line)| line));
+                let unclosed = || at.error(format!("the value of {name} has no closing quote"));
+                self.interpolate(&template.ok_or_else(unclosed)?, &at)?
+            };
+            let is_importable = file.is_plain_utf8
+                && !parsed.contains_key(name)
+                && line
+                    .strip_prefix(name)
+                    .and_then(|rest| rest.strip_prefix('='))
+                    == Some(written)
+                && written.trim_matches(['"', '\'']) == value
+                && (written == value || !file.is_raw);
+            let origin = if is_importable {
+                Origin::ImportableLine(at)
+            } else {
+                Origin::Line(at)
+            };
+            let variable = Variable { value, origin };
+            if !outer.contains_key(name) {
+                self.values.insert(name.to_owned(), variable.clone());
+            }
+            parsed.insert(name.to_owned(), variable);
+        }
+        self.values = outer;
+        Ok(parsed)
+    }
+
+    fn expand(&mut self, mut text: &str, at: &Location, depth: usize) -> Result<String, Error> {
+        if depth > NESTING_MAX {
+            return Err(at.error(format!("variables are nested more than {NESTING_MAX} deep")));
+        }
+        let mut result = String::new();
+        while let Some((before, after)) = text.split_once('$') {
+            result.push_str(before);
+            let (expression, rest) = match after.strip_prefix('{') {
+                Some(inner) => split_at_closing_brace(inner).ok_or_else(|| {
+                    at.error("${ has no closing brace; write $$ for a dollar sign")
+                })?,
+                None if name_len(after) > 0 => after.split_at(name_len(after)),
+                None => {
+                    result.push('$');
+                    text = after.strip_prefix('$').unwrap_or(after);
+                    continue;
+                }
+            };
+            result += &self.substitute(expression, at, depth)?;
+            text = rest;
+        }
+        Ok(result + text)
+    }
+
+    /// Evaluates what stands between `${` and `}`.
+    fn substitute(
+        &mut self,
+        expression: &str,
+        at: &Location,
+        depth: usize,
+    ) -> Result<String, Error> {
+        let (name, modifier) = expression.split_at(name_len(expression));
+        let mut variable = self.values.get(name).cloned();
+        self.expanded_bytes += variable.as_ref().map_or(0, |variable| {
+            reveal(&variable.value, &self.references)
+                .len()
+                .max(variable.value.len())
+        });
+        if self.expanded_bytes > EXPANDED_BYTES_MAX {
+            let mib = EXPANDED_BYTES_MAX >> 20;
+            return Err(at.error(format!("the variables expand to more than {mib} MiB")));
+        }
+        if modifier.starts_with(':') {
+            variable.take_if(|variable| variable.value.is_empty());
+        }
+        let operation = modifier.strip_prefix(':').unwrap_or(modifier);
+        let is_required = operation.starts_with('?');
+        if name.is_empty() || !(modifier.is_empty() || operation.starts_with(['-', '+', '?'])) {
+            return Err(at.error(
+                "the reference is not valid, expected ${NAME} or ${NAME:-DEFAULT}; write $$ for a dollar sign",
+            ));
+        }
+        if let Some(replacement) = operation.strip_prefix('+') {
+            return variable.map_or(Ok(String::new()), |_| {
+                self.expand(replacement, at, depth + 1)
+            });
+        }
+        if let (None, Some(default)) = (&variable, operation.strip_prefix('-')) {
+            if default.is_empty() {
+                return Ok(String::new());
+            }
+            variable = Some(Variable {
+                value: self.expand(default, at, depth + 1)?,
+                origin: Origin::Default(at.clone()),
+            });
+        }
+        Ok(self.refer(name, variable, is_required, at))
+    }
+
+    /// Returns the value, or a placeholder if it is secret or missing.
+    fn refer(
+        &mut self,
+        name: &str,
+        variable: Option<Variable>,
+        is_required: bool,
+        at: &Location,
+    ) -> String {
+        let is_blank = is_secret_name(name)
+            && variable
+                .as_ref()
+                .is_some_and(|variable| variable.value.is_empty());
+        let (value, origin) = match variable.filter(|_| !is_blank) {
+            Some(Variable { value, .. }) if value.contains(MARK) || !is_secret(name, &value) => {
+                return value;
+            }
+            Some(Variable { value, origin }) => (Some(value), origin),
+            None => (None, Origin::Line(at.clone())),
+        };
+        self.references.push(Reference {
+            name: name.to_owned(),
+            value,
+            origin,
+            is_required,
+            is_blank,
+        });
+        placeholder(self.references.len() - 1)
+    }
+}
+
+/// The content of a `.env` file.
+pub(super) struct EnvFile {
+    pub(super) source: Rc<Source>,
+    pub(super) text: String,
+    /// Whether the file has neither a byte order mark nor another encoding, so that `grep` finds its lines.
+    pub(super) is_plain_utf8: bool,
+    /// Whether quotes and dollar signs have no meaning.
+    pub(super) is_raw: bool,
+}
+
+fn name_len(text: &str) -> usize {
+    if text.starts_with(|c: char| c.is_ascii_digit()) {
+        return 0;
+    }
+    text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_')
+        .unwrap_or(text.len())
+}
+
+fn split_at_closing_brace(text: &str) -> Option<(&str, &str)> {
+    let mut open = 0_usize;
+    for (index, character) in text.char_indices() {
+        match character {
+            '{' => open += 1,
+            '}' if open == 0 => return Some((&text[..index], &text[index + 1..])),
+            '}' => open -= 1,
+            _ => {}
+        }
+    }
+    None
+}
+
+/// Converts a value of a `.env` file to text for interpolation. A quoted value can continue in the next lines. Returns
+/// `None` if a quote is not closed.
+fn unquote<'a>(written: &'a str, lines: &mut impl Iterator<Item = &'a str>) -> Option<String> {
+    let mut characters = written.trim_start().chars();
+    let Some(quote) = characters.next().filter(|first| "\"'".contains(*first)) else {
+        let value = written.split_once(" #").map_or(written, |(value, _)| value);
+        return Some(value.trim().to_owned());
+    };
+    let mut value = String::new();
+    loop {
+        match characters.next() {
+            None => {
+                characters = lines.next().filter(|line| !line.contains(MARK))?.chars();
+                value.push('\n');
+            }
+            Some(character) if character == quote => return Some(value),
+            Some('$') if quote == '\'' => value.push_str("$$"),
+            Some('\\') => {
+                let escaped = match characters.clone().next() {
+                    Some('\'') if quote == '\'' => "'",
+                    _ if quote == '\'' => "",
+                    Some('n') => "\n",
+                    Some('r') => "\r",
+                    Some('t') => "\t",
+                    Some('"') => "\"",
+                    Some('\\') => "\\",
+                    Some('$') => "$$",
+                    _ => "",
+                };
+                if escaped.is_empty() {
+                    value.push('\\');
+                } else {
+                    value.push_str(escaped);
+                    characters.next();
+                }
+            }
+            Some(character) => value.push(character),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn source() -> Rc<Source> {
+        Rc::new(Source {
+            shown: ".env".to_owned(),
+            base: PathBuf::new(),
+        })
+    }
+
+    fn variables() -> Variables {
+        let shell = [("A", "a"), ("EMPTY", ""), ("PASSWORD", "hunter2")];
+        Variables::new(
+            &shell
+                .map(|(name, value)| (name.into(), value.into()))
+                .into(),
+        )
+    }
+
+    fn interpolated(text: &str) -> Result<String, Error> {
+        let mut variables = variables();
+        let text = variables.interpolate(text, &Location::new(&source(), 1))?;
+        assert!(!text.contains("hunter2"), "{text}");
+        Ok(reveal(&text, &variables.references))
+    }
+
+    fn env_value(text: &str) -> Result<Option<String>, Error> {
+        let mut variables = variables();
+        let file = EnvFile {
+            source: source(),
+            text: text.to_owned(),
+            is_plain_utf8: true,
+            is_raw: false,
+        };
+        let parsed = variables.parse_env_file(&file)?;
+        Ok(parsed
+            .get("X")
+            .map(|x| reveal(&x.value, &variables.references)))
+    }
+
+    #[test]
+    fn references_follow_the_specification() {
+        for (text, expected) in [
+            ("$A/${A}b $UNSET.", "a/ab ."),
+            ("${EMPTY:-d} ${EMPTY-d} ${UNSET-d}", "d  d"),
+            ("${A:+r} ${EMPTY:+r} ${EMPTY+r} ${UNSET+r}", "r  r "),
+            ("${UNSET:-}${UNSET:-::1}", "::1"),
+            ("${UNSET:-${EMPTY:-$A}}", "a"),
+            (r#"${UNSET:-{"a":1}}"#, r#"{"a":1}"#),
+            ("$${A:+--flag \"$$A\"}", "${A:+--flag \"$A\"}"),
+            ("cost$ $1 $(id) $", "cost$ $1 $(id) $"),
+            ("u:${PASSWORD:?set it}@db", "u:hunter2@db"),
+        ] {
+            assert_eq!(interpolated(text).unwrap(), expected, "{text}");
+        }
+        for text in ["${A", "${}", "${A:}", "${A/b/c}", &"${B:-".repeat(9999)] {
+            assert!(
+                interpolated(text)
+                    .unwrap_err()
+                    .message
+                    .starts_with(".env:1: ")
+            );
+        }
+    }
+
+    #[test]
+    fn env_files_are_read_as_compose_reads_them() {
+        for (text, expected) in [
+            ("# about\r\n export X = b c # why\r\n", Some("b c")),
+            ("X=1\nX=p#w", Some("p#w")),
+            ("B=b\nX=$A${B}", Some("ab")),
+            (r"X='$A \n it\'s'", Some(r"$A \n it's")),
+            (r#"X="\$A $A\n\"" # why"#, Some("$A a\n\"")),
+            ("X=\"1\r\n2\"", Some("1\n2")),
+            ("X: 1", Some("1")),
+            ("X", None),
+        ] {
+            assert_eq!(env_value(text).unwrap().as_deref(), expected, "{text}");
+        }
+        for text in ["\nX='hunter3", "\nhunter3 hunter3"] {
+            let message = env_value(text).unwrap_err().message;
+            assert!(message.starts_with(".env:2: ") && !message.contains("hunter3"));
+        }
+    }
+
+    #[test]
+    fn variables_that_double_each_other_are_rejected() {
+        let text = format!("X=12345678\n{}", "X=$X$X\n".repeat(64));
+        assert!(
+            env_value(&text)
+                .unwrap_err()
+                .message
+                .contains("expand to more than")
+        );
+    }
+
+    proptest! {
+        #[test]
+        fn escaped_text_stays_unchanged(text in "[Aä$:{}?+-]{0,30}") {
+            prop_assert_eq!(interpolated(&text.replace('$', "$$")).unwrap(), text);
+        }
+
+        #[test]
+        fn any_text_is_read_or_rejected_with_its_line(text in "([AXä=$:{}?+'\"\\\\# \n-]|PASSWORD){0,30}") {
+            for result in [interpolated(&text).map(Some), env_value(&text)] {
+                match result {
+                    Ok(value) => prop_assert!(!value.unwrap_or_default().contains(MARK)),
+                    Err(failure) => prop_assert!(failure.message.starts_with(".env:")),
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! `volumes` and `needs` in a manifest.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+
+use super::{Artifact, Manifest};
+use crate::Error;
+
+/// A table below `volumes`.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(
+    rename_all = "camelCase",
+    deny_unknown_fields,
+    expecting = "a table with path and sizeMb"
+)]
+pub(super) struct Volume {
+    pub(super) path: String,
+    size_mb: u32,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    shared: bool,
+}
+
+impl Manifest {
+    /// Returns a warning if none of the function's volumes covers this `VOLUME` of its image.
+    pub fn warning_for_image_volume(&self, path: &str) -> Option<String> {
+        // Engines resolve a relative `VOLUME` against the root directory.
+        let path = Path::new("/").join(path);
+        if self
+            .file
+            .volumes
+            .values()
+            .any(|volume| path.starts_with(&volume.path))
+        {
+            return None;
+        }
+        let id = &self.id;
+        let path = path.display();
+        let condition = if self.application.is_some() {
+            ""
+        } else {
+            " of an application"
+        };
+        Some(format!(
+            "warning: the image of {id} has VOLUME {path}, but no volume keeps it: what is written there is lost when the instance stops\n\
+             hint: to keep it, add this to [functions.{id}]{condition}: volumes.NAME = {{ path = \"{path}\", sizeMb = 1024 }}"
+        ))
+    }
+
+    /// Describes the settings that have no effect without a container, if any.
+    pub fn process_limitations(&self) -> Option<String> {
+        let id = &self.id;
+        let file = &self.file;
+        let volumes = file.volumes.iter();
+        let mut lacking: Vec<_> = volumes
+            .map(|(name, volume)| format!("has no volume {name} at {}", volume.path))
+            .collect();
+        if (file.worker && file.port.is_some()) || !file.ports.is_empty() {
+            lacking.push(format!("is not reachable as {id}.internal"));
+        }
+        for needed in &file.needs {
+            lacking.push(format!("neither waits for nor reaches {needed}.internal"));
+        }
+        (!lacking.is_empty())
+            .then(|| format!("as a local command, {id} {}", lacking.join(", and ")))
+    }
+
+    pub(super) fn add_volume_fields(&self, record: &mut Map<String, Value>, runs: Artifact<'_>) {
+        let volumes = &self.file.volumes;
+        let needs = &self.file.needs;
+        if matches!(runs, Artifact::Image(_)) {
+            record.extend((!volumes.is_empty()).then(|| ("volumes".to_owned(), json!(volumes))));
+            record.extend((!needs.is_empty()).then(|| ("needs".to_owned(), json!(needs))));
+        } else if !volumes.is_empty() {
+            // The program expects exclusive access to its files, even without a real volume.
+            record.entry("scaling").or_insert(Value::Null)["max"] = json!(1);
+        }
+    }
+}
+
+/// Rejects a volume name that two functions use, unless both share the volume and agree on its size.
+pub(super) fn check_names(functions: &[Manifest]) -> Result<(), Error> {
+    let mut users = BTreeMap::new();
+    for function in functions {
+        for (name, own) in &function.file.volumes {
+            let Some((other, theirs)) = users.insert(name, (&function.id, own)) else {
+                continue;
+            };
+            if !own.shared || !theirs.shared {
+                let message = format!(
+                    "volumes.{name} is also a volume of function {other}, expected a unique name"
+                );
+                let hint = "to share the volume, set `shared = true` in both functions; otherwise rename the one that has no data yet";
+                return Err(function.error(&message).hint(hint));
+            }
+            if own.size_mb != theirs.size_mb {
+                return Err(function.error(&format!(
+                    "volumes.{name}.sizeMb is {}, expected {} as in function {other}, which shares the volume",
+                    own.size_mb, theirs.size_mb
+                )));
+            }
+        }
+    }
+    Ok(())
+}

@@ -13,6 +13,7 @@ use crate::event_type::EventTypeRecord;
 use crate::execution::{self, Execution, ExecutionId};
 use crate::function::Function;
 use crate::id::{FunctionId, SecretName, Space};
+use crate::reason::{FieldPath, Reason};
 use crate::schedule::ScheduleRecord;
 use crate::subscription::Subscription;
 use crate::version::{Alias, PublishedVersion, Target};
@@ -96,6 +97,16 @@ pub struct InvokeError {
     pub node: String,
     /// The invocation's id.
     pub invocation: String,
+    /// The cause, where the code is too general to act on.
+    #[serde(
+        default,
+        deserialize_with = "Reason::if_known",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub reason: Option<Reason>,
+    /// The path of the field that the error is about.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub field: Option<FieldPath>,
 }
 
 /// The response to `GET /v1/spaces/{space}/functions`.

@@ -9,6 +9,7 @@ use utoipa::ToSchema;
 use crate::domain::{BasicAuth, DomainName};
 use crate::id::{ApplicationName, FunctionId, SecretName, Space};
 use crate::jwt::JwtRequirement;
+use crate::reason::FieldPath;
 use crate::version::Version;
 
 mod parse;
@@ -153,6 +154,9 @@ pub struct ReleaseView {
     /// Why the release failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+    /// The path of the field that `error` is about, such as `functions.web.check`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error_field: Option<FieldPath>,
     /// The last output of the release command or the version that failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<String>,

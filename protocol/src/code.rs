@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::reason::{FieldPath, Reason, legacy};
+
 /// What went wrong, as clients and metrics see it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -171,6 +173,16 @@ pub struct Failure {
     pub effect: Effect,
     /// What was tried and with which value; lower case, no full stop, no internals.
     pub message: String,
+    /// The cause, where the code is too general to act on.
+    #[serde(
+        default,
+        deserialize_with = "Reason::if_known",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub reason: Option<Reason>,
+    /// The field that the error is about. It is boxed because the result of every call has space for a failure.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub field: Option<Box<FieldPath>>,
     /// The node on which the error occurred, if not the responding node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
@@ -213,12 +225,38 @@ impl Failure {
             component,
             effect,
             message: message.into(),
+            reason: None,
+            field: None,
             node: None,
             retry_after_ms: None,
             answered: None,
             is_last: false,
             is_shared_crash: false,
         }
+    }
+
+    /// Sets the reason.
+    #[must_use]
+    pub fn with_reason(mut self, reason: impl Into<Option<Reason>>) -> Self {
+        self.reason = reason.into();
+        self
+    }
+
+    /// Sets the field that the error is about.
+    #[must_use]
+    pub fn with_field(mut self, path: impl Into<String>) -> Self {
+        self.field = Some(Box::new(path.into().into()));
+        self
+    }
+
+    /// Whether the failure has this reason, even if it comes from a node that sends none.
+    pub fn has_reason(&self, reason: Reason) -> bool {
+        legacy::has_reason(self.reason, &self.message, reason)
+    }
+
+    /// The field that the failure is about, even if it comes from a node that sends none.
+    pub fn field(&self) -> Option<&str> {
+        legacy::field(self.field.as_deref(), &self.message)
     }
 
     /// Sets the node on which the error occurred, unless it is already set.

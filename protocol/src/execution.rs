@@ -11,6 +11,7 @@ use crate::code::Failure;
 use crate::destination::QueuedNotification;
 use crate::id::{FunctionId, InvocationId, Space};
 use crate::invocation::{Phases, StartKind};
+use crate::reason::Reason;
 use crate::time::unix_ms;
 use crate::version::{Qualifier, Version};
 use crate::workflow::Workflow;
@@ -138,6 +139,13 @@ pub struct Trouble {
     pub component: String,
     /// What went wrong.
     pub message: String,
+    /// The cause, where the code is too general to act on.
+    #[serde(
+        default,
+        deserialize_with = "Reason::if_known",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub reason: Option<Reason>,
     /// The status with which the function reported its failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<u16>,
@@ -207,6 +215,7 @@ impl From<&Failure> for Trouble {
             code: failure.code.to_string(),
             component: failure.component.to_string(),
             message: failure.message.clone(),
+            reason: failure.reason,
             status: answered.map(|answered| answered.status),
             answer: answered.map_or_else(String::new, |answered| answered.said.clone()),
         }

@@ -2,6 +2,12 @@
 
 use crate::function::{Function, Provider};
 
+/// Begins the message of a failed start. The CLI omits a line of output that only repeats this message.
+pub const START_FAILED: &str = "the instance did not start: ";
+
+/// Introduces the output that a message quotes. The CLI omits the quote if it has printed that output.
+pub const QUOTED_OUTPUT: &str = "; the end of its output: ";
+
 const HOST_PORTS: &str = "; if it connects to a service on the node's machine, the firewall refuses that unless the node's setting docker.host_ports lists the port";
 
 const REJECTED_LOGIN: &str = "; another service rejected the program's login: check the user and the password, and note that a database keeps the password of its first start";

@@ -7,7 +7,8 @@ use std::fmt::Display;
 use serde_json::json;
 
 use crate::execution::Trouble;
-use crate::{Component, ErrorCode};
+use crate::reason::legacy;
+use crate::{Component, ErrorCode, Reason};
 
 const EXIT_ERROR: &str = "Runtime.ExitError";
 
@@ -24,7 +25,7 @@ pub fn to_object(error: &Trouble, id: impl Display) -> Option<String> {
         if error.answer.starts_with('{') {
             return Some(error.answer.clone());
         }
-        classify_start(&error.answer)
+        classify_start(error.reason, &error.answer)
     } else if is_lost && !has_answer && error.component == Component::Function.to_string() {
         classify_exit(&error.message)?
     } else {
@@ -34,11 +35,11 @@ pub fn to_object(error: &Trouble, id: impl Display) -> Option<String> {
     Some(json!({"errorType": error_type, "errorMessage": message}).to_string())
 }
 
-fn classify_start(cause: &str) -> (&'static str, String) {
+fn classify_start(reason: Option<Reason>, cause: &str) -> (&'static str, String) {
     classify_exit(cause).unwrap_or_else(|| {
-        let error_type = if cause.contains(" in time") {
+        let error_type = if legacy::has_reason(reason, cause, Reason::InitTimeout) {
             "Sandbox.Timedout"
-        } else if cause.starts_with("its extension") {
+        } else if legacy::has_reason(reason, cause, Reason::ExtensionInitFailed) {
             "Extension.InitError"
         } else {
             "Runtime.Unknown"
@@ -125,6 +126,14 @@ mod tests {
             (start("it did not ask in time"), "Sandbox.Timedout"),
             (start("its extension a failed: b"), "Extension.InitError"),
             (start("a exited (Extension.Crash)"), "Extension.Crash"),
+            (
+                start("slow").with_reason(Reason::InitTimeout),
+                "Sandbox.Timedout",
+            ),
+            (
+                start("no").with_reason(Reason::ExtensionInitFailed),
+                "Extension.InitError",
+            ),
             (died("ended with exit code 3"), EXIT_ERROR),
             (died("over limits.memoryMb of 9 MiB"), "Runtime.OutOfMemory"),
             (lost("ended with exit code 137"), EXIT_ERROR),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use catalog::registry::RegisteredFunction;
-use protocol::{Component, ErrorCode, Failure};
+use protocol::{Component, ErrorCode, Failure, Reason};
 use tokio::time::timeout_at;
 
 use super::request_stream::takes_streams;
@@ -228,7 +228,10 @@ pub(super) fn shed(why: ShedReason, registered: &RegisteredFunction) -> Failure 
             let message = format!(
                 "no reachable node that runs this type of function has the labels in the placement of function {id} in space {space} ({labels}): see node.labels"
             );
-            refusal(ErrorCode::EngineUnavailable, Component::Provider, message).retry_after_ms(1000)
+            let is_process = matches!(Kind::of(function), Kind::Process);
+            refusal(ErrorCode::EngineUnavailable, Component::Provider, message)
+                .with_reason(is_process.then_some(Reason::ProcessesDisabled))
+                .retry_after_ms(1000)
         }
         ShedReason::NoSite => {
             let message = match Kind::of(function) {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use catalog::registry::RegisteredFunction;
-use protocol::{Component, ErrorCode, Failure, InstanceKey, NodeId};
+use protocol::{Component, ErrorCode, Failure, InstanceKey, NodeId, Reason};
 use tokio::time::{Instant, sleep_until};
 
 use super::{Attempt, AttemptOutcome, Invoker, refusal};
@@ -20,6 +20,7 @@ const START_BEGINS_WITHIN: Duration = Duration::from_secs(1);
 /// A burst needs several rounds, because all waiting calls leave together and overflow the queue of the node with instances.
 const RETURNS_MAX: u8 = 8;
 
+/// Nodes that know no reasons compare this text, so keep it until they cannot be neighbours.
 const RETURNED: &str =
     "the node's first instance is still starting, and another node has a free slot";
 
@@ -49,7 +50,7 @@ impl Returns {
     /// Whether to treat the `function_busy` of a peer without instances as a return. Its queue may be full instead, and
     /// repeating that would add to the overload.
     pub(super) fn accepts(&self, failure: &Failure) -> bool {
-        !self.has_returned() || failure.message == RETURNED
+        !self.has_returned() || failure.has_reason(Reason::InstanceStarting)
     }
 }
 
@@ -127,7 +128,8 @@ impl Attempt {
             self.local_failures = self.local_failures.saturating_sub(1);
         }
         self.is_forwarded = false;
-        let failure = refusal(ErrorCode::FunctionBusy, Component::Function, RETURNED);
+        let failure = refusal(ErrorCode::FunctionBusy, Component::Function, RETURNED)
+            .with_reason(Reason::InstanceStarting);
 
         AttemptOutcome::Retry(failure.retry_after_ms(100))
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use protocol::time::duration_ms;
-use protocol::{Component, Effect, ErrorCode, Failure};
+use protocol::{Component, Effect, ErrorCode, Failure, Reason};
 
 /// Why a credential is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -254,6 +254,7 @@ impl From<&Error> for Failure {
         let failure = Self::new(error.code(), component, error.effect(), error.to_string());
         match error {
             Error::Throttled { retry_after } => failure.retry_after_ms(duration_ms(*retry_after)),
+            Error::PasswordsOff => failure.with_reason(Reason::PasswordsDisabled),
             _ => failure,
         }
     }

@@ -11,7 +11,7 @@ use boxed_async::boxed_async;
 use catalog::quotas::QuotaPermit;
 use catalog::{Quotas, Registry};
 use protocol::invocation::{Body, Outcome};
-use protocol::{Component, Effect, ErrorCode, Failure, Feature, Function, Phases, Reply};
+use protocol::{Component, Effect, ErrorCode, Failure, Feature, Function, Phases, Reason, Reply};
 use queue::LeasedDelivery;
 use serde::Deserialize;
 use tokio::time::Instant;
@@ -19,9 +19,6 @@ use tokio::time::Instant;
 /// How long a job waits for a limit before it returns to the front of the queue, where its age and function are checked
 /// again.
 const LIMIT_WAIT: Duration = Duration::from_secs(2);
-
-/// The message of the failure of [`check_reserved`].
-pub(crate) const ZERO_RESERVED: &str = "the function's reserved concurrency is 0";
 
 /// What background work needs from a node. Implemented by [`actors::Control`], and by fakes in tests.
 #[boxed_async]
@@ -223,7 +220,10 @@ pub(crate) fn check_reserved(function: &Function) -> Result<(), Failure> {
     if function.has_zero_reserved() {
         let code = ErrorCode::Forbidden;
         let queue = Component::Queue;
-        return Err(Failure::new(code, queue, Effect::Refused, ZERO_RESERVED));
+        let message = "the function's reserved concurrency is 0";
+        return Err(
+            Failure::new(code, queue, Effect::Refused, message).with_reason(Reason::LimitIsZero)
+        );
     }
     Ok(())
 }

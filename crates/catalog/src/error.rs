@@ -1,12 +1,13 @@
 //! Errors from reading and changing records.
 
+use protocol::application::{self, Application};
 use protocol::path::PathConflict;
-use protocol::{Component, Effect, ErrorCode, Failure, Function, Record, Space};
+use protocol::{Component, Effect, ErrorCode, Failure, FieldPath, Function, Reason, Record, Space};
 use store::Error as StoreError;
 use store::retry::ContentionError;
 
-use crate::VersionError;
 use crate::access::Privilege;
+use crate::{DomainError, VersionError};
 
 /// An error from reading or changing a record. Nothing was stored, unless a `Store` error says otherwise. Each `noun`
 /// is a [`Record::NOUN`].
@@ -121,7 +122,7 @@ pub enum Error {
     Version(#[from] VersionError),
     /// A domain was rejected.
     #[error(transparent)]
-    Domain(#[from] crate::DomainError),
+    Domain(#[from] DomainError),
     /// A zip archive is missing or too large.
     #[error(transparent)]
     Package(#[from] blob_store::Error),
@@ -230,12 +231,59 @@ impl Error {
             Self::Store(error) => error.code(),
         }
     }
+
+    /// The error's reason, if it has one.
+    pub fn reason(&self) -> Option<Reason> {
+        match self {
+            Self::Exists { .. } => Some(Reason::RecordExists),
+            Self::NotFound { noun, .. } if *noun == Application::NOUN => {
+                Some(Reason::ApplicationNotFound)
+            }
+            Self::NotFound { .. } => Some(Reason::RecordNotFound),
+            Self::UnknownSecret { .. } => Some(Reason::SecretNotSet),
+            Self::Domain(DomainError::Taken(_)) => Some(Reason::HostTaken),
+            Self::Domain(DomainError::NotAllowed { .. }) => Some(Reason::HostNotAllowed),
+            Self::ProcessesOff => Some(Reason::ProcessesDisabled),
+            Self::Image(failure) if failure.code == ErrorCode::ImageNotFound => {
+                Some(Reason::ImageUnavailable)
+            }
+            Self::Image(failure) | Self::Application(failure) => failure.reason,
+            Self::Field { cause, .. } => cause.reason(),
+            _ => None,
+        }
+    }
+
+    /// The path of the field that the error is about, if it is known.
+    pub fn field(&self) -> Option<&str> {
+        match self {
+            Self::Field { field, .. } => Some(field),
+            Self::Image(_) => Some("provider.image"),
+            Self::Application(failure) => failure.field.as_deref().map(FieldPath::as_str),
+            _ => None,
+        }
+    }
+}
+
+impl From<application::Invalid> for Error {
+    fn from(invalid: application::Invalid) -> Self {
+        Self::Application(
+            refusal(ErrorCode::InvalidRequest, invalid.message).with_field(invalid.field),
+        )
+    }
 }
 
 /// Builds the error for a rejected change to an application or a volume.
 pub fn refused(code: ErrorCode, message: impl Into<String>) -> Error {
-    let failure = Failure::new(code, Component::Gateway, Effect::Refused, message);
-    Error::Application(failure)
+    Error::Application(refusal(code, message))
+}
+
+/// Like [`refused`], for a conflict that may have a reason.
+pub fn conflict(reason: Option<Reason>, message: String) -> Error {
+    Error::Application(refusal(ErrorCode::Conflict, message).with_reason(reason))
+}
+
+fn refusal(code: ErrorCode, message: impl Into<String>) -> Failure {
+    Failure::new(code, Component::Gateway, Effect::Refused, message)
 }
 
 /// Builds the error for a write whose required lease no longer exists.

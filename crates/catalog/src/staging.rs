@@ -12,7 +12,7 @@ use tokio::sync::{Semaphore, mpsc};
 
 use crate::Catalog;
 pub use crate::diff::{changed_fields, record_change};
-pub use crate::error::{lost_lease, refused};
+pub use crate::error::{conflict, lost_lease, refused};
 pub use crate::functions::IN_TEMPLATE;
 pub use crate::records::describe;
 pub use crate::versioned::parse;

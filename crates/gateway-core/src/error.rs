@@ -6,7 +6,7 @@ use actors::invoker::FailedInvocation;
 use axum::response::IntoResponse;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use limits::{LimitExceeded, RateLimitStatus};
-use protocol::{Component, Effect, ErrorCode, Failure, Function};
+use protocol::{Component, Effect, ErrorCode, Failure, Function, Reason};
 use store::retry::ContentionError;
 
 use crate::headers;
@@ -62,8 +62,8 @@ pub enum ErrorFormat {
 enum BodyFormat {
     /// The format of the API that was called.
     Api,
-    /// Plain text, as from Event Gateway's router.
-    Plain(&'static str),
+    /// The plain text of Event Gateway's router, for an unknown path or method.
+    Plain,
     /// `{"ready":false,"why"}`.
     NotReady,
     /// `{"error"}` and a newline, for routes without a space.
@@ -100,6 +100,11 @@ impl Error {
             status,
             Failure::new(code, Component::Gateway, Effect::Refused, message),
         )
+    }
+
+    fn with_reason(mut self, reason: Reason) -> Self {
+        self.failure.reason = Some(reason);
+        self
     }
 
     /// The request is invalid.
@@ -194,6 +199,7 @@ impl Error {
     /// A plain HTTP request reached a TLS listener.
     pub fn plain_http() -> Self {
         Self::invalid("this listener speaks HTTPS: begin the URL with https://")
+            .with_reason(Reason::TlsRequired)
     }
 
     /// The functions API has no such path.
@@ -229,7 +235,7 @@ impl Error {
     pub fn plain_not_found() -> Self {
         let error = Self::refused(StatusCode::NOT_FOUND, ErrorCode::NotFound, "no such path");
         Self {
-            body_format: BodyFormat::Plain("404 page not found\n"),
+            body_format: BodyFormat::Plain,
             ..error
         }
     }
@@ -269,7 +275,7 @@ impl Error {
             "no such method",
         );
         Self {
-            body_format: BodyFormat::Plain("Method Not Allowed\n"),
+            body_format: BodyFormat::Plain,
             ..error
         }
     }

@@ -6,8 +6,8 @@ use actors::invoker::FailedInvocation;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 use limits::RateLimitStatus;
-use protocol::Phases;
 use protocol::invocation::StartKind;
+use protocol::{Failure, Phases};
 
 /// The request ID, which also appears in the invocation's logs and traces.
 pub const INVOCATION: HeaderName = HeaderName::from_static("x-hearth-invocation");
@@ -25,6 +25,10 @@ pub const UNCHANGED: HeaderName = HeaderName::from_static("x-hearth-unchanged");
 pub const WARNING: HeaderName = HeaderName::from_static("x-hearth-warning");
 /// `<code>;<component>`, on errors.
 pub const ERROR: HeaderName = HeaderName::from_static("x-hearth-error");
+/// The reason of an error, if it has one.
+const REASON: HeaderName = HeaderName::from_static("x-hearth-reason");
+/// The path of the field that an error is about, if it is known.
+const FIELD: HeaderName = HeaderName::from_static("x-hearth-field");
 /// The listener that rejected a request with a 4xx status, so that a client can detect a wrong port.
 pub const API: HeaderName = HeaderName::from_static("x-hearth-api");
 /// The outcome of an invocation whose output is the response body: `ok`, `failed` or `timeout`.
@@ -48,7 +52,7 @@ const RATE_REMAINING: HeaderName = HeaderName::from_static("ratelimit-remaining"
 const RATE_RESET: HeaderName = HeaderName::from_static("ratelimit-reset");
 
 /// All headers that web pages of other origins may read.
-pub const EXPOSED: &str = "x-hearth-invocation, x-hearth-node, x-hearth-start, x-hearth-version, x-hearth-route, x-hearth-error, x-hearth-outcome, x-hearth-exit-code, x-hearth-output-cut, x-hearth-missing-nodes, x-hearth-truncated, x-hearth-dropped, x-hearth-warning, server-timing, etag, location, preference-applied, retry-after, ratelimit-limit, ratelimit-remaining, ratelimit-reset";
+pub const EXPOSED: &str = "x-hearth-invocation, x-hearth-node, x-hearth-start, x-hearth-version, x-hearth-route, x-hearth-error, x-hearth-reason, x-hearth-field, x-hearth-outcome, x-hearth-exit-code, x-hearth-output-cut, x-hearth-missing-nodes, x-hearth-truncated, x-hearth-dropped, x-hearth-warning, server-timing, etag, location, preference-applied, retry-after, ratelimit-limit, ratelimit-remaining, ratelimit-reset";
 
 /// Security headers for API responses. Browsers may display the body, but not run, frame or cache it.
 pub const OF_DOCUMENTS: [(HeaderName, HeaderValue); 4] = [
@@ -164,6 +168,20 @@ fn push_millis(text: &mut Vec<u8>, micros: u64) {
 /// Whether a request is a browser's preflight.
 pub fn is_preflight(method: &Method, fields: &HeaderMap) -> bool {
     method == Method::OPTIONS && fields.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD)
+}
+
+/// Adds the code, component, reason and field of an error.
+pub fn describe_error(headers: &mut HeaderMap, failure: &Failure) {
+    headers.insert(
+        ERROR,
+        text(&format!("{};{}", failure.code, failure.component)),
+    );
+    if let Some(reason) = failure.reason {
+        headers.insert(REASON, text(&reason.to_string()));
+    }
+    if let Some(field) = &failure.field {
+        headers.insert(FIELD, text(field.as_str()));
+    }
 }
 
 /// Adds the route, timing and rate limit headers of a failed call.

@@ -16,7 +16,9 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use protocol::function::Contract;
 use protocol::invocation::{AnswerRule, Call, Chain, TraceContext};
 use protocol::version::LATEST;
-use protocol::{Component, Effect, ErrorCode, Failure, Function, Qualifier, Reply, Version};
+use protocol::{
+    Component, Effect, ErrorCode, Failure, Function, Qualifier, Reason, Reply, Version,
+};
 use serde::de::IgnoredAny;
 use serde_json::json;
 use tokio::time::Instant;
@@ -434,8 +436,7 @@ fn failure(
     }
     let node = failure.node.as_deref().unwrap_or(shared.node.name());
     fields.insert(headers::NODE, headers::text(node));
-    let error = format!("{};{}", failure.code, failure.component);
-    fields.insert(headers::ERROR, headers::text(&error));
+    headers::describe_error(&mut fields, &failure);
     let error = of_runtime.unwrap_or_else(|| match error_type(&failure) {
         ANSWER_TOO_LARGE => answer_too_large(shared).to_string(),
         kind => json!({"errorMessage": failure.message, "errorType": kind}).to_string(),
@@ -464,8 +465,7 @@ pub(crate) fn error_type(failure: &Failure) -> &'static str {
     match failure.code {
         ErrorCode::DeadlineExceeded => "Sandbox.Timedout",
         ErrorCode::PayloadTooLarge => ANSWER_TOO_LARGE,
-        // `MalformedAnswer` covers every unusable response, so only the message identifies an oversized one.
-        ErrorCode::MalformedAnswer if failure.message.contains("answer is larger than") => {
+        ErrorCode::MalformedAnswer if failure.has_reason(Reason::ResponseTooLarge) => {
             ANSWER_TOO_LARGE
         }
         ErrorCode::MalformedAnswer => "Function.MalformedAnswer",

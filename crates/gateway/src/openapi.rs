@@ -169,7 +169,7 @@ impl ErrorFormat {
 #[openapi(
     info(
         title = "Hearth",
-        description = "Hearth is a self-hosted platform for functions, web apps and background jobs. Each node serves three APIs: functions (port 3000), events (4000) and config (4001). Each response names its invocation in `x-hearth-invocation` and its node in `x-hearth-node`; an error names its code and the component that failed in `x-hearth-error`.",
+        description = "Hearth is a self-hosted platform for functions, web apps and background jobs. Each node serves three APIs: functions (port 3000), events (4000) and config (4001). Each response names its invocation in `x-hearth-invocation` and its node in `x-hearth-node`; an error names its code and the component that failed in `x-hearth-error`, and may name a reason in `x-hearth-reason` and a field in `x-hearth-field`.",
         license(name = "Apache-2.0", identifier = "Apache-2.0"),
         contact(),
     ),

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use protocol::{Component, Effect, ErrorCode, Failure, FunctionId, Space};
+use protocol::{Component, Effect, ErrorCode, Failure, FunctionId, Reason, Space};
 
 use crate::bucket::Rate;
 use crate::rate::RateLimitStatus;
@@ -125,7 +125,18 @@ impl From<&LimitExceeded> for Failure {
         let limited = ErrorCode::RateLimited;
         let gateway = Component::Gateway;
         let retry_after = exceeded.retry_after.as_millis();
+        let owner = match exceeded.subject {
+            Subject::Caller(_) => "user",
+            Subject::Function(..) => "function",
+            Subject::Space(_) => "space",
+        };
+        let is_zero = matches!(
+            exceeded.what,
+            LimitKind::Concurrent(0) | LimitKind::Queued(0)
+        );
         Self::new(limited, gateway, Effect::Refused, exceeded.to_string())
+            .with_reason(is_zero.then_some(Reason::LimitIsZero))
+            .with_field(format!("{owner}.limits.{}", exceeded.what.kind()))
             .retry_after_ms(u64::try_from(retry_after).unwrap_or(u64::MAX))
     }
 }

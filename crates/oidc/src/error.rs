@@ -1,6 +1,6 @@
 //! Token and sign-in errors.
 
-use protocol::{Component, Effect, ErrorCode, Failure};
+use protocol::{Component, Effect, ErrorCode, Failure, Reason};
 
 /// Why a token or a sign-in is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -23,6 +23,7 @@ impl Error {
     );
     pub(crate) const ISSUER: Self = Self::Token("is from another issuer");
     pub(crate) const UNKNOWN_KEY: Self = Self::Token("is not signed with a key of its issuer");
+    pub(crate) const EXPIRED: Self = Self::Token("has expired");
     /// The token is meant for another service.
     pub const AUDIENCE: Self = Self::Token("is for another audience");
 
@@ -37,11 +38,17 @@ impl Error {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
+        let reason = match error {
+            Error::EXPIRED => Some(Reason::TokenExpired),
+            Error::AUDIENCE => Some(Reason::WrongAudience),
+            _ => None,
+        };
         Self::new(
             error.code(),
             Component::Gateway,
             Effect::Refused,
             error.to_string(),
         )
+        .with_reason(reason)
     }
 }

@@ -150,7 +150,7 @@ impl VerifiedToken {
         } else if !has_audience {
             Err(Error::AUDIENCE)
         } else if now_ms >= self.expires_at_ms {
-            Err(Error::Token("has expired"))
+            Err(Error::EXPIRED)
         } else if now_ms + CLOCK_SKEW_MS < self.not_before_ms {
             Err(Error::Token("is not valid yet"))
         } else {

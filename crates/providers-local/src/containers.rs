@@ -26,6 +26,7 @@ use std::time::Duration;
 use blob_store::Packages;
 use config::settings::{ContainersSettings, DockerSettings};
 use protocol::function::{ContainerProvider, Contract, Provider, SECRETS_VARIABLE};
+use protocol::hint::QUOTED_OUTPUT;
 use protocol::{Function, Generation, NodeId, Phases};
 use providers::{PrivateNames, Secrets};
 use tokio::sync::watch;
@@ -234,7 +235,7 @@ pub(crate) fn start_failed(function: &Function, why: &str, tail: &str) -> Error 
     let output = if tail.is_empty() {
         String::new()
     } else {
-        format!("; the end of its output: {tail}")
+        format!("{QUOTED_OUTPUT}{tail}")
     };
     let mut hints = String::new();
     let sandbox = function.sandbox();

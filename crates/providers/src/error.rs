@@ -1,6 +1,7 @@
 //! Why a provider could not start an instance or finish an invocation.
 
-use protocol::{Component, Effect, ErrorCode, Failure, FailureResponse};
+use protocol::hint::START_FAILED;
+use protocol::{Component, Effect, ErrorCode, Failure, FailureResponse, Reason};
 
 /// Why a provider could not start an instance or finish an invocation.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -35,13 +36,13 @@ pub enum Error {
         why: String,
     },
     /// The instance did not start: something that it needs is missing or was refused.
-    #[error("the instance did not start: {why}")]
+    #[error("{}{why}", START_FAILED)]
     StartFailed {
         /// What happened.
         why: String,
     },
     /// Like [`Error::StartFailed`], of an instance whose output may say why.
-    #[error("the instance did not start: {why}")]
+    #[error("{}{why}", START_FAILED)]
     NotReady {
         /// The cause, followed by the tail of the instance's output.
         why: String,
@@ -49,7 +50,7 @@ pub enum Error {
         cause: String,
     },
     /// Like [`Error::NotReady`], of a Lambda function whose own code or configuration is the reason.
-    #[error("the instance did not start: {why}")]
+    #[error("{}{why}", START_FAILED)]
     InitFailed {
         /// The cause, followed by the tail of the instance's output.
         why: String,
@@ -57,6 +58,8 @@ pub enum Error {
         cause: String,
         /// AWS's error object in JSON, if there is one.
         object: Option<String>,
+        /// What the Lambda API reports if there is no object.
+        reason: Option<Reason>,
     },
     /// The disk of a volume cannot be created, read, mounted or deleted; nothing ran. It concerns no other function.
     #[error("{why}")]
@@ -157,8 +160,7 @@ pub enum Error {
         /// What was found.
         why: String,
     },
-    /// The response exceeds `limits.answer_max`, or `limits.stream_max` if it is streamed. The Lambda API matches on
-    /// the words "answer is larger than".
+    /// The response exceeds `limits.answer_max`, or `limits.stream_max` if it is streamed.
     #[error("the function's answer is larger than {bytes_max} bytes")]
     AnswerTooLarge {
         /// The limit.
@@ -296,7 +298,13 @@ impl From<&Error> for Failure {
                 answered: Some(Box::new(answered.clone())),
                 ..failure
             },
-            Error::InitFailed { cause, object, .. } => Self {
+            Error::InitFailed {
+                cause,
+                object,
+                reason,
+                ..
+            } => Self {
+                reason: *reason,
                 answered: Some(Box::new(FailureResponse {
                     // Use the same status as for a handler error.
                     status: 500,
@@ -305,6 +313,10 @@ impl From<&Error> for Failure {
                 })),
                 ..failure
             },
+            Error::ImageNotFound { .. } | Error::ImageUnavailable { .. } => {
+                failure.with_reason(Reason::ImageUnavailable)
+            }
+            Error::AnswerTooLarge { .. } => failure.with_reason(Reason::ResponseTooLarge),
             _ => failure,
         }
     }

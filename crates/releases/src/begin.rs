@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use catalog::staging::{describe, is_unchanged, record_change, refused};
+use catalog::staging::{conflict, describe, is_unchanged, record_change, refused};
 use catalog::{Change, Error, Rules};
 use futures_util::FutureExt;
 use protocol::application::{
@@ -14,7 +14,8 @@ use protocol::stored::encode;
 use protocol::workflow::running_prefix;
 use protocol::workload::Kind;
 use protocol::{
-    ApplicationName, ErrorCode, Feature, Function, FunctionId, RoutedWorkload, Space, Version,
+    ApplicationName, ErrorCode, Feature, Function, FunctionId, Reason, RoutedWorkload, Space,
+    Version,
 };
 use store::{Entry, retry_on_conflict};
 use support::clock::now_ms;
@@ -265,7 +266,7 @@ impl Releases {
         plan: &mut ReleasePlan,
     ) -> Result<Release, Error> {
         let invalid = |why: String| refused(ErrorCode::InvalidRequest, why);
-        let mut functions = spec.records(&request.space).map_err(|why| invalid(why.0))?;
+        let mut functions = spec.records(&request.space)?;
         let bytes = encode(&functions).len();
         if bytes > RELEASE_BYTES_MAX {
             return Err(invalid(format!(
@@ -301,6 +302,7 @@ impl Releases {
             changes: Vec::new(),
             has_served: false,
             error: None,
+            error_field: None,
             output: None,
         })
     }
@@ -562,14 +564,17 @@ fn lifted_group_limits(
 
 pub(crate) fn require_unclaimed(application: &Application) -> Result<(), Error> {
     let name = &application.name;
-    let why = match application.claim.as_ref().map(|claim| claim.release) {
-        None => return Ok(()),
-        Some(None) => format!("application {name} is being deleted"),
-        Some(Some(number)) => {
-            format!("release {number} of application {name} is under way: wait until it has ended")
-        }
-    };
-    Err(refused(ErrorCode::Conflict, why))
+    match application.claim.as_ref().map(|claim| claim.release) {
+        None => Ok(()),
+        Some(None) => Err(refused(
+            ErrorCode::Conflict,
+            format!("application {name} is being deleted"),
+        )),
+        Some(Some(number)) => Err(conflict(
+            Some(Reason::ReleaseInProgress),
+            format!("release {number} of application {name} is under way: wait until it has ended"),
+        )),
+    }
 }
 
 /// Tells the author of a new server that it will not always run, unless the spec has chosen that.

@@ -65,6 +65,7 @@ impl Deploy {
         let reject = |release: &mut Release| {
             if !release.has_served {
                 release.error = Some(why.clone());
+                release.error_field.clone_from(&rejection.field);
                 release.output.clone_from(&rejection.output);
             }
         };

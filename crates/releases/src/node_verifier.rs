@@ -58,6 +58,7 @@ impl Verifier for NodeVerifier {
         let reply = self.invoke(&request, until, true).await;
         let reply = reply.map_err(|failure| Rejection {
             why: format!("the command did not finish: {failure}"),
+            field: None,
             output: None,
         })?;
         let why = match reply.ended.as_deref() {
@@ -66,6 +67,7 @@ impl Verifier for NodeVerifier {
         };
         let rejection = Rejection {
             why: format!("the command failed: {}", why.unwrap_or("no reason")),
+            field: None,
             output: body_text(&reply),
         };
         Err(with_hint(rejection, function))
@@ -86,7 +88,11 @@ impl Verifier for NodeVerifier {
 
     async fn start_replacements(&self, release: &Release) -> Result<Vec<String>, Rejection> {
         let started = self.0.node.start_replacements(release).await;
-        started.map_err(|why| Rejection { why, output: None })
+        started.map_err(|why| Rejection {
+            why,
+            field: None,
+            output: None,
+        })
     }
 }
 
@@ -100,6 +106,7 @@ impl NodeVerifier {
             let reply = self.invoke(request, until, false).await;
             let reply = reply.map_err(|failure| Rejection {
                 why: format!("the new version failed: {failure}"),
+                field: None,
                 output: None,
             })?;
             let status = http_check(candidate).status(&reply);
@@ -118,6 +125,7 @@ impl NodeVerifier {
             if waited >= patience || self.0.closing.is_cancelled() {
                 return Err(Rejection {
                     why: format!("GET {path} answered {status}, expected {expected}"),
+                    field: None,
                     output: body_text(&reply),
                 });
             }
@@ -290,6 +298,7 @@ mod tests {
             let function: Function = serde_json::from_value(record).unwrap();
             let rejection = Rejection {
                 why: "the command failed".to_owned(),
+                field: None,
                 output: Some(output.to_owned()),
             };
             let why = with_hint(with_hint(rejection, &function), &function).why;

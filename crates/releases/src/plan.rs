@@ -4,7 +4,7 @@ use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use catalog::staging::{Staging, changed_fields, is_unchanged, record_change, refused};
+use catalog::staging::{Staging, changed_fields, conflict, is_unchanged, record_change, refused};
 use catalog::{AliasPrecondition, Catalog, Change, Error, Rules, Versioned, guards};
 use futures_util::FutureExt;
 use protocol::application::{
@@ -13,7 +13,7 @@ use protocol::application::{
 use protocol::version::Target;
 use protocol::{
     Alias, ApplicationName, Domain, ErrorCode, Feature, Function, FunctionId, PublishedVersion,
-    Record, ScheduleRecord, Space, Subscription, Version,
+    Reason, Record, ScheduleRecord, Space, Subscription, Version,
 };
 use store::{ETCD_OPERATIONS_MAX, Entry, Transaction};
 
@@ -175,14 +175,19 @@ impl Ownership {
     ) -> Result<bool, Error> {
         let noun = R::NOUN;
         let is_own = is_owner(&self.application);
-        let why = match self.others.iter().find(|other| is_owner(other)) {
+        let owner = self.others.iter().find(|other| is_owner(other));
+        let why = match owner {
             Some(other) => format!("{noun} \"{label}\" belongs to application {}.", other.name),
             None if exists && !is_own && !self.replace => format!(
                 "{noun} \"{label}\" exists and belongs to no application: take it over with `replace` (hearth up --replace)."
             ),
             None => return Ok(is_own),
         };
-        Err(refused(ErrorCode::Conflict, why))
+        let is_function_taken = owner.is_some() && noun == Function::NOUN;
+        Err(conflict(
+            is_function_taken.then_some(Reason::FunctionTaken),
+            why,
+        ))
     }
 }
 

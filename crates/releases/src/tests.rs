@@ -1,4 +1,3 @@
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -46,6 +45,7 @@ impl Runs {
         }
         Err(Rejection {
             why: "it broke".to_owned(),
+            field: None,
             output: Some("traceback".to_owned()),
         })
     }

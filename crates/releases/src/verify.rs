@@ -8,7 +8,7 @@ use futures_util::future::try_join_all;
 use protocol::application::{Application, Release, ReleaseId, ReleasedFunction, VersionCheck};
 use protocol::function::Contract;
 use protocol::workload::Kind;
-use protocol::{Function, FunctionId, Version, Workload};
+use protocol::{FieldPath, Function, FunctionId, Version, Workload};
 
 use crate::Deploy;
 use crate::needs::start_order;
@@ -33,6 +33,8 @@ pub struct Candidate {
 pub struct Rejection {
     /// What went wrong.
     pub why: String,
+    /// The field of the spec that the failure is about.
+    pub field: Option<FieldPath>,
     /// The last output of the command or the version.
     pub output: Option<String>,
 }
@@ -61,6 +63,7 @@ impl From<Error> for Rejection {
     fn from(error: Error) -> Self {
         Self {
             why: error.to_string(),
+            field: error.field().map(|field| field.to_owned().into()),
             output: None,
         }
     }
@@ -68,8 +71,12 @@ impl From<Error> for Rejection {
 
 impl Rejection {
     fn in_field(self, function: &FunctionId, field: &str) -> Self {
-        let why = format!("functions.{function}.{field}: {}", self.why);
-        Self { why, ..self }
+        let field = format!("functions.{function}.{field}");
+        Self {
+            why: format!("{field}: {}", self.why),
+            field: Some(field.into()),
+            ..self
+        }
     }
 }
 

@@ -50,6 +50,7 @@ impl Head {
             code: code.to_string(),
             component: Component::Function.to_string(),
             message: error.to_string(),
+            reason: None,
             status: None,
             answer: String::new(),
         });

@@ -22,8 +22,13 @@ const COMMAND_TIMEOUT_MS: u32 = 600_000;
 
 /// Why a spec is invalid. The message begins with the field's path.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct Invalid(pub String);
+#[error("{message}")]
+pub struct Invalid {
+    /// The path of the invalid field.
+    pub field: String,
+    /// What is wrong.
+    pub message: String,
+}
 
 /// A field of a [`FunctionSpec`], and what is wrong with it.
 type FieldError = (&'static str, String);
@@ -46,20 +51,27 @@ impl ApplicationSpec {
         space: &Space,
     ) -> Result<BTreeMap<FunctionId, ReleasedFunction>, Invalid> {
         if self.functions.is_empty() {
-            let why = "functions is empty, expected at least one function";
-            return Err(Invalid(why.to_owned()));
+            return Err(Invalid {
+                field: "functions".to_owned(),
+                message: "functions is empty, expected at least one function".to_owned(),
+            });
         }
         let commit = self.commit.as_deref().unwrap_or_default();
         if commit.len() > COMMIT_LEN_MAX || commit.contains(char::is_control) {
-            return Err(Invalid(format!(
-                "commit is {commit:?}, expected at most {COMMIT_LEN_MAX} bytes without control characters"
-            )));
+            return Err(Invalid {
+                field: "commit".to_owned(),
+                message: format!(
+                    "commit is {commit:?}, expected at most {COMMIT_LEN_MAX} bytes without control characters"
+                ),
+            });
         }
         let mut functions = BTreeMap::new();
         let mut keys = BTreeSet::new();
         for (id, spec) in &self.functions {
-            let invalid =
-                |(field, why): FieldError| Invalid(format!("functions.{id}.{field}: {why}"));
+            let invalid = |(field, why): FieldError| Invalid {
+                field: format!("functions.{id}.{field}"),
+                message: format!("functions.{id}.{field}: {why}"),
+            };
             let function = spec.records(space, id).map_err(invalid)?;
             require_unique("domains", &function.domains, &mut keys).map_err(invalid)?;
             require_unique("subscriptions", &function.subscriptions, &mut keys).map_err(invalid)?;
@@ -234,7 +246,11 @@ mod tests {
             (json!({"subscriptions": [{}]}), "subscriptions"),
             (json!({"schedules": [{"cron": "never"}]}), "schedules"),
         ] {
-            let Invalid(why) = web(fields).unwrap_err();
+            let Invalid {
+                field: path,
+                message: why,
+            } = web(fields).unwrap_err();
+            assert_eq!(path, format!("functions.web.{field}"));
             let expected = format!("functions.web.{field}: ");
             assert!(why.starts_with(&expected), "{why}");
         }

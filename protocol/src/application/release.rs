@@ -10,6 +10,7 @@ use crate::domain::restriction::serialize_stored;
 use crate::feature::Feature;
 use crate::function::Function;
 use crate::id::{ApplicationName, FunctionId, Space};
+use crate::reason::FieldPath;
 use crate::record::Record;
 use crate::schedule::ScheduleRecord;
 use crate::subscription::Subscription;
@@ -132,6 +133,9 @@ pub struct Release {
     /// Why the release failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+    /// The field of the spec that `error` is about.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error_field: Option<FieldPath>,
     /// The last output of the command or version that failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<String>,
@@ -326,6 +330,7 @@ impl Release {
             changes: self.changes.clone(),
             step: None,
             error: (status == ReleaseStatus::Failed).then(error),
+            error_field: self.error_field.clone(),
             output: self.output.clone(),
         }
     }

@@ -10,15 +10,15 @@ use protocol::destination::{Content, Message, MessageAttribute};
 use protocol::event::{AwsAccount, rfc3339};
 use protocol::execution::{Status, Trouble};
 use protocol::function::{EventFormat, Provider};
+use protocol::reason::legacy;
 use protocol::version::LATEST;
-use protocol::{ErrorCode, Function, Qualifier, Reply, Version, lambda_error};
+use protocol::{ErrorCode, Function, Qualifier, Reason, Reply, Version, lambda_error};
 use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use super::CompletionEvent;
 use crate::content;
-use crate::node::ZERO_RESERVED;
 
 /// The largest message of SQS, less 2 KiB for attributes.
 pub(super) const QUEUE_BYTES_MAX: usize = 1022 * 1024;
@@ -193,10 +193,14 @@ impl CompletionEvent<'_> {
     }
 
     fn condition(&self) -> &'static str {
+        let is_zero_reserved = |error: &Trouble| {
+            error.code == ErrorCode::Forbidden.as_str()
+                && legacy::has_reason(error.reason, &error.message, Reason::LimitIsZero)
+        };
         match (self.data.status, &self.data.error) {
             (Status::Succeeded, _) => "Success",
             (Status::Expired, _) => "EventAgeExceeded",
-            (_, Some(error)) if error.message == ZERO_RESERVED => "ZeroReservedConcurrency",
+            (_, Some(error)) if is_zero_reserved(error) => "ZeroReservedConcurrency",
             _ => "RetriesExhausted",
         }
     }

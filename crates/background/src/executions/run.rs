@@ -430,6 +430,7 @@ impl Record {
                 code: ErrorCode::Interrupted.to_string(),
                 component: protocol::Component::Queue.to_string(),
                 message: "the node that ran it was lost, or lost its lease".to_owned(),
+                reason: None,
                 status: None,
                 answer: String::new(),
             });

@@ -389,6 +389,7 @@ impl Executions {
             code: code.to_string(),
             component: component.to_string(),
             message: message.to_owned(),
+            reason: None,
             status: None,
             answer: String::new(),
         });

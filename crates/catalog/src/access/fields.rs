@@ -103,7 +103,7 @@ const DECISIONS: &[(&str, Decision, &str)] = &[
     ("release::Application", Harmless, "releases retained"),
     ("release::ApplicationClaim", Harmless, "lease release adopting leftovers starts_workers started"),
     ("release::Release", Harmless, "space application number author commit created_at_ms restores previous functions changes"),
-    ("release::Release", Harmless, "has_served error output cron_functions"),
+    ("release::Release", Harmless, "has_served error error_field output cron_functions"),
     ("release::ReleasedFunction", PROCESS, "command"),
     ("release::ReleasedFunction", Harmless, "record version check has_job_trial domains subscriptions schedules"),
     ("sandbox::SandboxSpec", CAPABILITIES, "capabilities"),

@@ -185,6 +185,7 @@ impl ApiResponse {
             component,
             node,
             invocation,
+            ..
         }) = serde_json::from_slice(&self.body)
         {
             return Some(format!(

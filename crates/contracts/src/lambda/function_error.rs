@@ -143,6 +143,7 @@ pub fn invalid_entrypoint(message: &str) -> Error {
         cause: why.clone(),
         why,
         object: Some(json!({"errorType": error_type, "errorMessage": message}).to_string()),
+        reason: None,
     }
 }
 

@@ -34,7 +34,7 @@ impl Shared {
     /// Records that an extension has ended. Unless the instance shuts down, it fails.
     pub(super) fn end_extension(&self, name: &str, why: &str) {
         if !self.extensions.is_shutting_down() {
-            // The first failure wins. `protocol::lambda_error` matches on the prefix "its extension".
+            // The first failure wins.
             let _ = self
                 .extension_failure
                 .set(format!("its extension {name} {why}"));

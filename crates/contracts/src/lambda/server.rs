@@ -3,9 +3,10 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use protocol::Function;
+use protocol::{Function, Reason};
 use providers::output::{InstanceLog, RunningInvocations};
 use providers::{AnswerLimits, Error};
 use tokio::net::TcpListener;
@@ -26,6 +27,7 @@ pub struct Server {
     address: SocketAddr,
     listener: Option<TcpListener>,
     closes: DropGuard,
+    has_timed_out: AtomicBool,
 }
 
 /// How long to read the last requests of an instance that has exited.
@@ -66,6 +68,7 @@ impl Server {
             listener: Some(listener),
             closes: shared.closed.clone().drop_guard(),
             shared: Arc::new(shared),
+            has_timed_out: AtomicBool::new(false),
         })
     }
 
@@ -100,8 +103,9 @@ impl Server {
         super::ExtensionProcess::new(&self.shared, name).map_err(|error| error.to_string())
     }
 
-    /// Names the extension or runtime that timed out. `protocol::lambda_error` matches on the words "in time".
-    pub fn describe_init_timeout(&self) -> String {
+    /// Records that the initialisation timed out. Returns a message that names the extension or the runtime.
+    pub fn record_init_timeout(&self) -> String {
+        self.has_timed_out.store(true, Ordering::Relaxed);
         match self.shared.extensions.working() {
             Some(name) => {
                 format!("its extension {name} did not register and ask for an event in time")
@@ -160,6 +164,12 @@ impl Server {
     pub fn classify_failed_start(&self, error: Error) -> Error {
         match error {
             Error::NotReady { why, cause } => Error::InitFailed {
+                reason: if self.has_timed_out.load(Ordering::Relaxed) {
+                    Some(Reason::InitTimeout)
+                } else {
+                    let is_of_extension = self.shared.extension_failure.get() == Some(&cause);
+                    is_of_extension.then_some(Reason::ExtensionInitFailed)
+                },
                 why,
                 cause,
                 object: self.shared.init_error.get().cloned(),

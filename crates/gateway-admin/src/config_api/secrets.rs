@@ -16,7 +16,7 @@ use http::StatusCode;
 use protocol::api::{self, Errors};
 use protocol::event::rfc3339;
 use protocol::one_off::{OneOff, json_line};
-use protocol::{ErrorCode, Failure, Function, FunctionId, SecretName, SecretRecord, Space};
+use protocol::{ErrorCode, Failure, Function, FunctionId, Reason, SecretName, SecretRecord, Space};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use utoipa::{IntoParams, ToSchema};
@@ -215,7 +215,7 @@ fn rejection(id: &FunctionId, mut failure: Failure) -> Failure {
         "no secret was changed, since function {id} {verdict} with the new value: {}",
         failure.message
     );
-    failure
+    failure.with_reason(Reason::SecretCheckFailed)
 }
 
 fn used_by<'a>(

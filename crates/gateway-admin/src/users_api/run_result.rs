@@ -128,6 +128,7 @@ impl RunResult {
             code: code.to_string(),
             component: Component::Function.to_string(),
             message: self.ended.why.clone().unwrap_or_default(),
+            reason: None,
             status: None,
             answer: String::new(),
         });

@@ -2,7 +2,7 @@
 
 use accounts::Scope;
 use http::StatusCode;
-use protocol::{ErrorCode, Failure, Space};
+use protocol::{ErrorCode, Failure, Reason, Space};
 
 use super::Error;
 
@@ -86,6 +86,7 @@ impl Error {
             scope.as_str()
         );
         Self::refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message)
+            .with_reason(Reason::SpaceAccessDenied)
     }
 
     /// The call is for members of the space, and the caller is a viewer.
@@ -93,6 +94,7 @@ impl Error {
         let message =
             format!("access denied in space {space}: the caller is a viewer, expected a member");
         Self::refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message)
+            .with_reason(Reason::SpaceAccessDenied)
     }
 
     /// The request has no token of a running instance.

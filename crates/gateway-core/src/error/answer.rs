@@ -15,10 +15,9 @@ impl Error {
         invocation: &InvocationId,
         node_name: &str,
     ) -> Response<AnswerBody> {
-        let code = self.failure.code;
         let node = self.failure.node.as_deref().unwrap_or(node_name);
         let content_type = match self.body_format {
-            BodyFormat::Plain(_) => HeaderValue::from_static("text/plain; charset=utf-8"),
+            BodyFormat::Plain => HeaderValue::from_static("text/plain; charset=utf-8"),
             BodyFormat::Api | BodyFormat::NotReady | BodyFormat::Spaceless | BodyFormat::Aws(_) => {
                 headers::JSON
             }
@@ -31,10 +30,7 @@ impl Error {
         }
         fields.insert(header::CONTENT_TYPE, content_type);
         fields.insert(headers::NODE, headers::text(node));
-        fields.insert(
-            headers::ERROR,
-            headers::text(&format!("{code};{}", self.failure.component)),
-        );
+        headers::describe_error(fields, &self.failure);
         if self.status == StatusCode::UNAUTHORIZED {
             fields
                 .entry(header::WWW_AUTHENTICATE)
@@ -61,10 +57,18 @@ impl Error {
         }
     }
 
-    fn body(&self, shape: ErrorFormat, invocation: &InvocationId, node: &str) -> Vec<u8> {
+    pub(super) fn body(
+        &self,
+        shape: ErrorFormat,
+        invocation: &InvocationId,
+        node: &str,
+    ) -> Vec<u8> {
         let encoded = match (self.body_format, shape) {
             (_, ErrorFormat::Aws) => serde_json::to_vec(&self.aws_body()),
-            (BodyFormat::Plain(text), _) => return text.into(),
+            (BodyFormat::Plain, _) if self.status == StatusCode::NOT_FOUND => {
+                return "404 page not found\n".into();
+            }
+            (BodyFormat::Plain, _) => return "Method Not Allowed\n".into(),
             (BodyFormat::NotReady, _) => serde_json::to_vec(
                 &serde_json::json!({ "ready": false, "why": self.failure.message }),
             ),
@@ -78,6 +82,8 @@ impl Error {
                     component: self.failure.component.to_string(),
                     node: node.to_owned(),
                     invocation: invocation.to_string(),
+                    reason: self.failure.reason,
+                    field: self.failure.field.as_deref().cloned(),
                 })
             }
             (BodyFormat::Api | BodyFormat::Aws(_), ErrorFormat::EventGateway) => {

@@ -224,9 +224,9 @@ impl Error {
 
     /// The `Reason` for too many requests, by AWS's model.
     fn throttle_reason(&self) -> Option<&'static str> {
-        let message = &self.failure.message;
-        let is_function_limit = message.starts_with("function ");
-        let is_rate_limit = message.contains("(limits.rate)");
+        let limit = self.failure.field().unwrap_or_default();
+        let is_function_limit = limit.starts_with("function.");
+        let is_rate_limit = limit.ends_with(".rate");
         match self.failure.code {
             ErrorCode::FunctionBusy => Some("ReservedFunctionConcurrentInvocationLimitExceeded"),
             ErrorCode::RateLimited => Some(match (is_function_limit, is_rate_limit) {
@@ -323,34 +323,42 @@ mod tests {
 
     #[test]
     fn throttling_error_names_exceeded_limit() {
-        let reason = |message: &str| {
-            let failure = Failure::new(
-                ErrorCode::RateLimited,
-                Component::Gateway,
-                Effect::Refused,
-                message,
-            );
-            Error::from(failure).throttle_reason().unwrap()
-        };
-        let function = limits::Subject::Function("default".parse().unwrap(), "f".parse().unwrap());
-        let message = |subject: limits::Subject, what| {
-            limits::LimitExceeded {
+        let function =
+            || limits::Subject::Function("default".parse().unwrap(), "f".parse().unwrap());
+        let caller = || limits::Subject::Caller("ada".to_owned());
+        let at_once = limits::LimitKind::Concurrent(3);
+        let rate = limits::LimitKind::Rate(limits::Rate {
+            per_second: std::num::NonZeroU32::MIN,
+            burst: std::num::NonZeroU32::MIN,
+        });
+        for (subject, what, expected) in [
+            (
+                function(),
+                at_once,
+                "ReservedFunctionConcurrentInvocationLimitExceeded",
+            ),
+            (function(), rate, "FunctionInvocationRateLimitExceeded"),
+            (caller(), at_once, "ConcurrentInvocationLimitExceeded"),
+            (caller(), rate, "CallerRateLimitExceeded"),
+        ] {
+            let exceeded = limits::LimitExceeded {
                 subject,
                 what,
                 rate_limit_status: None,
                 retry_after: std::time::Duration::ZERO,
+            };
+            let failure = Failure::from(&exceeded);
+            let of_earlier_node = Failure {
+                field: None,
+                ..failure.clone()
+            };
+            let reworded = Failure {
+                message: "reworded".to_owned(),
+                ..failure
+            };
+            for failure in [of_earlier_node, reworded] {
+                assert_eq!(Error::from(failure).throttle_reason(), Some(expected));
             }
-            .to_string()
-        };
-        let at_once = limits::LimitKind::Concurrent(3);
-        assert_eq!(
-            reason(&message(function, at_once)),
-            "ReservedFunctionConcurrentInvocationLimitExceeded"
-        );
-        let caller = limits::Subject::Caller("ada".to_owned());
-        assert_eq!(
-            reason(&message(caller, at_once)),
-            "ConcurrentInvocationLimitExceeded"
-        );
+        }
     }
 }

@@ -15,6 +15,7 @@ impl Error {
             ErrorCode::InvalidRequest | ErrorCode::PayloadTooLarge
         ) {
             self.failure.message = format!("items[{index}]: {}", self.failure.message);
+            self.failure = self.failure.with_field(format!("items[{index}]"));
         }
         self
     }

@@ -116,6 +116,17 @@ impl From<blob_store::Error> for Error {
 
 impl From<catalog::Error> for Error {
     fn from(error: catalog::Error) -> Self {
+        let reason = error.reason();
+        let field = error.field().map(|field| Box::new(field.to_owned().into()));
+        let mut error = Self::of_catalog(error);
+        error.failure.reason = reason;
+        error.failure.field = field;
+        error
+    }
+}
+
+impl Error {
+    fn of_catalog(error: catalog::Error) -> Self {
         let code = error.code();
         let message = error.to_string();
         let status = match error {
@@ -172,7 +183,7 @@ impl From<catalog::Error> for Error {
             }
             catalog::Error::Application(failure) => return failure.into(),
             catalog::Error::Field { cause, .. } => {
-                let mut error = Self::from(*cause);
+                let mut error = Self::of_catalog(*cause);
                 error.failure.message = message;
                 return error;
             }

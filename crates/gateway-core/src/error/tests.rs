@@ -122,3 +122,46 @@ fn retry_after_is_whole_seconds_and_never_zero() {
         Some(5)
     );
 }
+
+#[test]
+fn reason_and_field_are_in_all_headers_but_only_in_our_own_body() {
+    let failure = Failure::new(
+        ErrorCode::Conflict,
+        Component::Gateway,
+        Effect::Refused,
+        "why",
+    );
+    let plain = Error::from(failure.clone());
+    let error = Error::from(
+        failure
+            .with_reason(Reason::HostTaken)
+            .with_field("domains[0].\r\né"),
+    );
+    let id = "i".parse().unwrap();
+    for format in [
+        ErrorFormat::Functions,
+        ErrorFormat::EventGateway,
+        ErrorFormat::Aws,
+    ] {
+        let response = error.answer(format, &id, "n1");
+        let plain_response = plain.answer(format, &id, "n1");
+        for (name, value) in [
+            ("x-hearth-reason", "host_taken"),
+            ("x-hearth-field", "domains[0]"),
+        ] {
+            assert_eq!(response.headers()[name], value);
+            assert!(!plain_response.headers().contains_key(name));
+            assert!(!error.answer_visitor(&id).headers().contains_key(name));
+            assert!(headers::EXPOSED.split(", ").any(|exposed| exposed == name));
+        }
+        let body = |error: &Error| -> serde_json::Value {
+            serde_json::from_slice(&error.body(format, &id, "n1")).unwrap()
+        };
+        let mut expected = body(&plain);
+        if format == ErrorFormat::Functions {
+            expected["reason"] = "host_taken".into();
+            expected["field"] = "domains[0]".into();
+        }
+        assert_eq!(body(&error), expected);
+    }
+}

@@ -165,7 +165,7 @@ async fn wait_until_ready(
     let why = match ready.await {
         Ok(Ok(())) => return Ok(()),
         Ok(Err(why)) => why,
-        Err(_) => server.describe_init_timeout(),
+        Err(_) => server.record_init_timeout(),
     };
     Err(start_failed(function, &why, &logs::tail(docker, id).await))
 }

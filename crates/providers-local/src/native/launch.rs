@@ -126,7 +126,7 @@ async fn wait_for_runtime(
         biased;
         ready = api.ready() => ready,
         why = instance.wait_for_exit() => Err(why),
-        () = tokio::time::sleep_until(until) => Err(api.describe_init_timeout()),
+        () = tokio::time::sleep_until(until) => Err(api.record_init_timeout()),
     };
     if let Err(why) = ready {
         let error = start_failed(function, &why, &instance.output_tail());

@@ -51,7 +51,7 @@ pub(super) async fn start(process: &Process, spec: &LaunchSpec) -> Result<Launch
         Ok(Ok(Err(why))) => return Err(failed(starting.kill_with_error(why).await)),
         Ok(Err(end)) => return Err(failed(starting.into_start_error(&end).await)),
         Err(_) => {
-            let why = server.describe_init_timeout();
+            let why = server.record_init_timeout();
             return Err(failed(starting.kill_with_error(why).await));
         }
     }

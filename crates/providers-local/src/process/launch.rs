@@ -17,6 +17,7 @@ use contracts::{HttpInstance, InstanceExit};
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 use protocol::function::{Provider, SECRETS_VARIABLE};
+use protocol::hint::QUOTED_OUTPUT;
 use protocol::{InstanceId, Phases, Workload};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
@@ -237,7 +238,7 @@ impl StartingInstance {
         let why = if tail.is_empty() {
             cause.clone()
         } else {
-            format!("{cause}; the end of its output: {tail}")
+            format!("{cause}{QUOTED_OUTPUT}{tail}")
         };
         Error::NotReady { why, cause }
     }

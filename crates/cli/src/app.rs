@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use manifest::Project;
 use protocol::api::{Finding, Findings, Severity};
 use protocol::application::{ApplicationView, ReleaseStatus, ReleaseView};
-use protocol::{AliasName, ApplicationName, DomainName, FunctionId, Space};
+use protocol::{AliasName, ApplicationName, DomainName, FunctionId, Reason, Space};
 use serde_json::{Value, json};
 
 use crate::alias::{self, AliasArgs};
@@ -274,7 +274,7 @@ pub(crate) async fn roll_back(
     let query = if args.dry_run { "dryRun=true" } else { "" };
     let plan = release::begin(&options, call.query(query).raw_json(body)).await;
     let plan = plan.map_err(|mut failure| {
-        if args.function.is_some() && failure.message.starts_with("Application \"") {
+        if args.function.is_some() && failure.has_reason(Reason::ApplicationNotFound) {
             failure = failure.hint(format!(
                 "for a function, use `hearth rollback {name} ALIAS`"
             ));
@@ -341,10 +341,9 @@ fn select_from_manifest(
 
 /// Adds the space to the API's message about an application that does not exist.
 fn mention_space(space: &Space, mut failure: Failure) -> Failure {
-    if failure.message.starts_with("Application \"")
-        && let Some(subject) = failure.message.strip_suffix(" not found.")
-    {
-        failure.message = format!("{subject} not found in space {space}.");
+    if failure.has_reason(Reason::ApplicationNotFound) {
+        let message = failure.message.trim_end_matches('.');
+        failure.message = format!("{message} in space {space}.");
     }
     failure
 }

@@ -4,6 +4,8 @@ use std::fmt;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
+use protocol::reason::{FieldPath, Reason, legacy};
+
 /// The exit codes, for the help.
 pub const EXIT_CODES: &str = "\
 Exit codes:
@@ -26,6 +28,10 @@ pub(crate) struct Failure {
     pub(crate) body: Option<String>,
     /// Whether the credential itself was rejected (401), rather than lacking a permission.
     pub(crate) is_unauthenticated: bool,
+    /// The reason that the API sent. Test it with [`Failure::has_reason`].
+    pub(crate) reason: Option<Reason>,
+    /// The field that the API sent. Read it with [`Failure::field`].
+    pub(crate) field: Option<FieldPath>,
 }
 
 /// The kinds of failure that scripts can distinguish.
@@ -71,12 +77,24 @@ impl Failure {
             hints: Vec::new(),
             body: None,
             is_unauthenticated: false,
+            reason: None,
+            field: None,
         }
     }
 
     /// Creates a failure for invalid usage or input.
     pub(crate) fn usage(message: impl Into<String>) -> Self {
         Self::new(Exit::Usage, message)
+    }
+
+    /// Whether the API's error has this reason, even if the node sends none.
+    pub(crate) fn has_reason(&self, reason: Reason) -> bool {
+        legacy::has_reason(self.reason, &self.message, reason)
+    }
+
+    /// The field that the API's error is about, even if the node sends none.
+    pub(crate) fn field(&self) -> Option<&str> {
+        legacy::field(self.field.as_ref(), &self.message)
     }
 
     /// Adds a hint on what the user can try.

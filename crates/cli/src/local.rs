@@ -4,6 +4,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use protocol::Reason;
 use protocol::api::NodeAddresses;
 
 use crate::api::{Api, Certificates, Trust, paths};
@@ -15,8 +16,6 @@ pub const SERVICE_DATA_DIR: &str = "/var/lib/hearth";
 
 /// A node on loopback responds within this time.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Part of a node's response to plain HTTP on a TLS port.
-const WANTS_TLS: &str = "this listener speaks HTTPS";
 
 /// The outcome of reading the settings of the node on this machine.
 #[derive(Debug, Clone, Default)]
@@ -66,7 +65,7 @@ impl LocalSettings {
     /// Adds a hint if the command used plain HTTP only because it could not read the node's settings.
     pub(crate) fn explain(&self, failure: Failure) -> Failure {
         match self {
-            Self::Unreadable(file) if failure.message.contains(WANTS_TLS) => failure.hint(format!(
+            Self::Unreadable(file) if failure.has_reason(Reason::TlsRequired) => failure.hint(format!(
                 "permission denied for the node's settings in {}: run the command with sudo, or use a context (`hearth context add`)",
                 file.display()
             )),

@@ -1,7 +1,7 @@
 //! `hearth login` and `hearth logout`.
 
 use clap::Args;
-use protocol::Space;
+use protocol::{Reason, Space};
 use reqwest::StatusCode;
 use serde_json::json;
 
@@ -67,7 +67,7 @@ async fn with_password(options: &Options, email: &str, password: &str) -> Result
         .await?
         .accept()
         .map_err(|mut failure| {
-            if failure.message.contains("auth.passwords") {
+            if failure.has_reason(Reason::PasswordsDisabled) {
                 return Failure::new(failure.exit, failure.message)
                     .hint("run `hearth login` without an email");
             }

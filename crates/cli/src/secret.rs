@@ -7,8 +7,8 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
-use protocol::SecretName;
 use protocol::id::InvalidId;
+use protocol::{Reason, SecretName};
 use reqwest::StatusCode;
 use serde_json::{Value, json};
 
@@ -110,7 +110,7 @@ impl CheckArgs {
         let call = call.force(self.force).timeout(SET_TIMEOUT);
         let response = Api::config(options)?.call(call).await?;
         let response = response.accept().map_err(|failure| {
-            if failure.message.contains("no secret was changed") {
+            if failure.has_reason(Reason::SecretCheckFailed) {
                 return failure
                     .hint("run `hearth logs FUNCTION` to see why the check failed, or skip it with --force");
             }

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use manifest::{Artifact, Manifest, Project, is_ours};
-use protocol::{ErrorCode, Feature, Function, FunctionId, Space};
+use protocol::{ErrorCode, Feature, Function, FunctionId, Reason, Space};
 use reqwest::StatusCode;
 use reqwest::header::{ETAG, HeaderMap, HeaderValue};
 use serde_json::Value;
@@ -200,8 +200,7 @@ pub(crate) async fn run(
         is_process: args.process,
     };
     let outcome = Box::pin(deploy(options, deployment, console)).await;
-    let lacks_image =
-        matches!(&outcome, Err(failure) if failure.message.contains("provider.image: "));
+    let lacks_image = matches!(&outcome, Err(failure) if failure.field() == Some("provider.image"));
     if let Some(image) = unsent
         && lacks_image
         && send_image(options, args, &image, console).await?
@@ -444,15 +443,17 @@ async fn register(
         return Ok(revision(&response.headers));
     }
     let failure = response.failure();
-    let says = |text: &str| failure.message.contains(text);
-    // These messages can quote the function's output.
+    let is_changed = response.status == StatusCode::PRECONDITION_FAILED
+        || failure.has_reason(Reason::RecordExists)
+        || failure.has_reason(Reason::RecordNotFound);
+    // The message of a failed start can quote the function's output, which could be mistaken for an earlier node's reason.
     Err(if response.code() == ErrorCode::StartFailed.as_str() {
         failure
-    } else if says("--allow-process") {
+    } else if failure.has_reason(Reason::ProcessesDisabled) {
         failure.hint("use a node on this machine that allows local commands: `hearth dev`, or `hearth node --allow-process`")
-    } else if says("image") && (says("not found") || says("cannot be fetched now")) {
+    } else if failure.has_reason(Reason::ImageUnavailable) {
         failure.hint("only this machine's engine has the image; push it to a registry that the nodes use with --push REGISTRY/NAME")
-    } else if says("already registered") || says("changed meanwhile") || says("not found") {
+    } else if is_changed {
         failure.hint("somebody else changed the function during the build; check it with `hearth function get`, and run this command again")
     } else {
         secrets::hint_at_reported(options, failure)

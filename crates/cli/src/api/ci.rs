@@ -8,7 +8,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures_util::future::BoxFuture;
 use http_client::UrlSource;
-use protocol::Space;
+use protocol::{Reason, Space};
 use reqwest::header::HeaderValue;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -173,12 +173,12 @@ impl CiJob {
                     failure.exit,
                     format!("the job's OIDC token was rejected: {}", failure.message),
                 );
-                if failure.message.contains("has expired") {
+                if failure.has_reason(Reason::TokenExpired) {
                     return refusal.hint(EXPIRED_HINT);
                 }
                 refusal
                     .hints
-                    .extend(failure.message.contains("audience").then_some(hint));
+                    .extend(failure.has_reason(Reason::WrongAudience).then_some(hint));
                 refusal.hint(RULES_HINT)
             })?;
         response.json()

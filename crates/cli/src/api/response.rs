@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use protocol::ErrorCode;
 use protocol::api::{Errors, InvokeError};
+use protocol::{ErrorCode, Reason};
 use reqwest::StatusCode;
 use reqwest::header::HeaderMap;
 use serde::Deserialize;
@@ -137,13 +137,17 @@ impl ApiResponse {
         if serde_json::from_slice::<serde::de::IgnoredAny>(&self.body).is_ok() {
             failure.body = Some(self.text());
         }
+        failure.reason = self.header("x-hearth-reason").and_then(Reason::from_name);
+        failure.field = self
+            .header("x-hearth-field")
+            .map(|path| path.to_owned().into());
         failure.is_unauthenticated = self.status == StatusCode::UNAUTHORIZED;
         if failure.is_unauthenticated && !self.has_token {
             failure = failure.hint(LOG_IN_HINT);
             failure.hints.extend(super::ci::set_up_hint());
         }
         if let Some(seconds) = self.header("retry-after")
-            && !self.needs_intervention(&failure.message)
+            && !self.needs_intervention(&failure)
         {
             failure = failure.hint(format!("try again after {seconds} s"));
         }
@@ -152,11 +156,10 @@ impl ApiResponse {
 
     /// Whether the error persists until someone fixes it. `Retry-After` is no indication: every 429 and 503 includes
     /// it.
-    fn needs_intervention(&self, message: &str) -> bool {
+    fn needs_intervention(&self, failure: &Failure) -> bool {
         let code = self.code();
-        // Only the message distinguishes a limit of zero from a limit that is reached for now.
         let is_disabled =
-            code == ErrorCode::RateLimited.as_str() && message.contains(" may have 0 ");
+            code == ErrorCode::RateLimited.as_str() && failure.has_reason(Reason::LimitIsZero);
         is_disabled
             || code == ErrorCode::StartFailed.as_str()
             || code == ErrorCode::EngineUnavailable.as_str()

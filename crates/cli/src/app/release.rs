@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use protocol::application::{RecordChange, ReleasePlan, ReleaseStatus, ReleaseView};
+use protocol::hint::{QUOTED_OUTPUT, START_FAILED};
+use protocol::reason::legacy;
 use protocol::{ApplicationName, FunctionId};
 use reqwest::StatusCode;
 use tokio::time::{Instant, sleep};
@@ -179,8 +181,7 @@ async fn follow(
 
 /// Prints the last output of the release command or of the failed step.
 fn print_output(release: &ReleaseView, console: &mut Console<'_>) {
-    let error = release.error.as_deref().unwrap_or_default();
-    let lines = output_lines(release.output.as_deref().unwrap_or_default(), error);
+    let lines = output_lines(release);
     if !lines.is_empty() {
         // If the stream is broken, the exit code still reports the result.
         let _ = writeln!(console.err, "last output:\n  {}", lines.join("\n  "));
@@ -188,12 +189,13 @@ fn print_output(release: &ReleaseView, console: &mut Console<'_>) {
 }
 
 /// The lines to print, without the node's notice that repeats the error.
-fn output_lines<'a>(output: &'a str, error: &str) -> Vec<&'a str> {
+fn output_lines(release: &ReleaseView) -> Vec<&str> {
+    let error = release.error.as_deref().unwrap_or_default();
+    let output = release.output.as_deref().unwrap_or_default();
     let mut lines: Vec<&str> = output.trim_end().lines().collect();
-    lines.retain(|line| {
-        !(line.starts_with("the instance did not start: ") && error.contains(*line))
-    });
-    if error.contains(".check: ") && lines.len() > CHECK_LINES_MAX {
+    lines.retain(|line| !(line.starts_with(START_FAILED) && error.contains(*line)));
+    let field = legacy::field(release.error_field.as_ref(), error);
+    if field.is_some_and(|field| field.ends_with(".check")) && lines.len() > CHECK_LINES_MAX {
         lines = lines.split_off(lines.len() - CHECK_LINES_MAX);
         lines.insert(0, "(run `hearth logs FUNCTION` to see earlier lines)");
     }
@@ -201,11 +203,12 @@ fn output_lines<'a>(output: &'a str, error: &str) -> Vec<&'a str> {
 }
 
 /// Strips the output quoted in an error if all of it has already been printed.
-fn without_printed_output<'a>(error: &'a str, output: &str) -> &'a str {
-    let Some((cause, quoted)) = error.split_once("; the end of its output: ") else {
+fn without_printed_output(release: &ReleaseView) -> &str {
+    let error = release.error.as_deref().unwrap_or("unknown error");
+    let Some((cause, quoted)) = error.split_once(QUOTED_OUTPUT) else {
         return error;
     };
-    let printed = output_lines(output, error).join("\n");
+    let printed = output_lines(release).join("\n");
     if quoted.lines().all(|line| printed.contains(line.trim())) {
         cause
     } else {
@@ -215,8 +218,7 @@ fn without_printed_output<'a>(error: &'a str, output: &str) -> &'a str {
 
 fn failure_of(name: &ApplicationName, release: &ReleaseView) -> Failure {
     let number = release.number;
-    let why = release.error.as_deref().unwrap_or("unknown error");
-    let why = without_printed_output(why, release.output.as_deref().unwrap_or_default());
+    let why = without_printed_output(release);
     // The API nests the record in `function`; hearth.toml does not.
     let why = why.replacen(".function.worker: ", ".worker: ", 1);
     let message = format!("release {number} of {name} failed, and nothing was switched: {why}");
@@ -225,21 +227,38 @@ fn failure_of(name: &ApplicationName, release: &ReleaseView) -> Failure {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+
+    fn failed(error: &str, field: Option<&str>, output: &str) -> ReleaseView {
+        let release = json!({
+            "number": 1, "status": "failed", "author": "ada", "createdAtMs": 0,
+            "error": error, "errorField": field, "output": output,
+        });
+        serde_json::from_value(release).unwrap()
+    }
 
     #[test]
     fn quoted_output_stays_unless_it_is_printed() {
         let error = "exit code 2; the end of its output: a\nb";
-        assert_eq!(without_printed_output(error, "a\n\nb"), "exit code 2");
-        assert_eq!(without_printed_output(error, "a"), error);
-        assert_eq!(without_printed_output(error, ""), error);
+        for (output, expected) in [("a\n\nb", "exit code 2"), ("a", error), ("", error)] {
+            assert_eq!(
+                without_printed_output(&failed(error, None, output)),
+                expected
+            );
+        }
     }
 
     #[test]
     fn only_the_output_of_a_check_is_shortened() {
         let output = "line\n".repeat(120);
-        let count = |error: &str| output_lines(&output, error).len();
-        assert_eq!(count("functions.web.check: 400"), CHECK_LINES_MAX + 1);
-        assert_eq!(count("functions.web.release: exit code 1"), 120);
+        let count = |error, field| output_lines(&failed(error, field, &output)).len();
+        assert_eq!(
+            count("400", Some("functions.web.check")),
+            CHECK_LINES_MAX + 1
+        );
+        assert_eq!(count("functions.web.check: 400", None), CHECK_LINES_MAX + 1);
+        assert_eq!(count("functions.web.release: exit code 1", None), 120);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use protocol::Space;
+use protocol::{Reason, Space};
 
 use super::Command;
 use crate::admin::AdminCommand;
@@ -63,9 +63,12 @@ pub(super) fn hint_at_spaces(options: &Options, mut failure: Failure) -> Failure
     {
         failure.hints.extend(job.space_hint());
     }
-    let about = format!("in space {}", options.space);
+    // The hints do not help if hearth.toml selected another space.
+    let is_denied = failure.exit == Exit::Unauthorised
+        && failure.has_reason(Reason::SpaceAccessDenied)
+        && failure.message.contains(options.space.as_str());
     match &options.login {
-        Some(login) if failure.exit == Exit::Unauthorised && failure.message.contains(&about) => {
+        Some(login) if is_denied => {
             failure
                 .hint(format!(
                     "`hearth space list` shows the spaces that {} may read; select one with --space or HEARTH_SPACE",

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::BytesMut;
 use clap::Args;
 use protocol::time::{duration_ms, unix_ms};
-use protocol::{ApplicationName, FunctionId, InvocationId};
+use protocol::{ApplicationName, FunctionId, InvocationId, Reason};
 use reqwest::Response;
 use serde::Deserialize;
 use url::form_urlencoded;
@@ -181,7 +181,7 @@ pub(crate) async fn print_invocations(
 
 /// Adds hints about applications and removed functions to a "function not found" error.
 fn explain_missing(failure: Failure, follows: bool) -> Failure {
-    if !failure.message.starts_with("Function ") || !failure.message.ends_with(" not found.") {
+    if !failure.has_reason(Reason::RecordNotFound) {
         return failure;
     }
     let failure = failure.hint(

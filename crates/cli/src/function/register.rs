@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{ArgGroup, Args, ValueEnum};
 use protocol::function::SecretHeader;
 use protocol::id::InvalidId;
-use protocol::{Destination, Function, FunctionId, SecretUse};
+use protocol::{Destination, Function, FunctionId, Reason, SecretUse};
 use reqwest::StatusCode;
 
 use super::record;
@@ -327,11 +327,11 @@ pub(super) async fn run(
     if !response.status.is_success() {
         let failure = response.failure();
         return Err(match response.status {
-            StatusCode::NOT_FOUND if args.update && is_about(&failure, &record.id, "not found") => {
+            StatusCode::NOT_FOUND if args.update && failure.has_reason(Reason::RecordNotFound) => {
                 failure.hint("to register a new function, leave out --update")
             }
             StatusCode::BAD_REQUEST | StatusCode::CONFLICT
-                if is_about(&failure, &record.id, "already registered") =>
+                if failure.has_reason(Reason::RecordExists) =>
             {
                 failure.hint("to replace its record, add --update")
             }
@@ -403,13 +403,6 @@ fn warn_of_ignored_options(options: &Options, args: &RegisterArgs) {
             "--timeout only limits this command; set the function's time limit with --timeout-ms",
         );
     }
-}
-
-/// Whether the API's message is about the function itself, and not about its image or another field.
-fn is_about(failure: &Failure, id: &FunctionId, what: &str) -> bool {
-    failure
-        .message
-        .starts_with(&format!("Function \"{id}\" {what}"))
 }
 
 /// Splits a command into words, with the quoting rules of a POSIX shell.

@@ -1,7 +1,7 @@
 //! `hearth schedule create`.
 
 use clap::Args;
-use protocol::{AliasName, FunctionId, ScheduleId, ScheduleRecord};
+use protocol::{AliasName, FunctionId, Reason, ScheduleId, ScheduleRecord};
 use reqwest::StatusCode;
 use serde_json::{Map, Value};
 
@@ -112,16 +112,11 @@ pub(super) async fn run(
     let response = Api::config(options)?.call(call).await?;
     if !response.status.is_success() {
         let failure = response.failure();
-        let is_about = |what: &str| {
-            failure
-                .message
-                .starts_with(&format!("Schedule \"{id}\" {what}"))
-        };
         return Err(match response.status {
-            StatusCode::NOT_FOUND if args.update && is_about("not found") => {
+            StatusCode::NOT_FOUND if args.update && failure.has_reason(Reason::RecordNotFound) => {
                 failure.hint("to create a new schedule, leave out --update")
             }
-            StatusCode::CONFLICT if is_about("already exists") => {
+            StatusCode::CONFLICT if failure.has_reason(Reason::RecordExists) => {
                 failure.hint("to replace its record, add --update")
             }
             _ => failure,

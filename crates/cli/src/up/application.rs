@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use manifest::{Application, Artifact, Manifest};
 use protocol::application::{ApplicationSpec, RecordChange, ReleasePlan};
-use protocol::{DomainName, FunctionId, Space};
+use protocol::{DomainName, FunctionId, Reason, Space};
 use serde_json::Value;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep};
@@ -167,7 +167,7 @@ impl Deploy<'_> {
                 .query(query);
             let posted = release::begin(self.options, call.json(spec)).await;
             let is_blocked =
-                matches!(&posted, Err(failure) if failure.message.contains(" is under way"));
+                matches!(&posted, Err(failure) if failure.has_reason(Reason::ReleaseInProgress));
             if !is_blocked || !self.args.wait || began.elapsed() >= OTHER_RELEASE_WAIT_MAX {
                 return posted;
             }
@@ -255,8 +255,10 @@ impl Deploy<'_> {
                 Ok(plan) => return Ok(plan),
                 Err(failure) => failure,
             };
-            let subject = self.application.subject(&failure.message);
-            let lacking = subject.filter(|(_, rest)| rest.contains("provider.image"));
+            let subject = failure
+                .field()
+                .and_then(|field| self.application.subject(field));
+            let lacking = subject.filter(|(_, rest)| *rest == ".function.provider.image");
             let Some(image) = lacking.and_then(|(function, _)| unsent.remove(function.id())) else {
                 return Err(failure);
             };
@@ -372,8 +374,7 @@ fn add_local_names(domains: &mut Vec<DomainName>, is_wanted: impl Fn(&DomainName
 
 /// Suggests how two applications can each have a function such as `db`.
 fn hint_at_space(failure: Failure) -> Failure {
-    let message = &failure.message;
-    if message.contains("Function \"") && message.contains("belongs to application") {
+    if failure.has_reason(Reason::FunctionTaken) {
         return failure.hint(
             "functions and private names are unique within a space; give this application its own `space` in hearth.toml, or rename the function",
         );

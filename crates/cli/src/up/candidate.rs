@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use manifest::MADE_BY;
-use protocol::FunctionId;
+use protocol::{FunctionId, Reason};
 use reqwest::StatusCode;
 use reqwest::header::HeaderValue;
 use serde_json::{Value, json};
@@ -132,7 +132,7 @@ impl Candidate<'_> {
     async fn register(&self, record: &[u8]) -> Result<HeaderValue, Failure> {
         let register = || register(self.options, &self.id, None, record.to_vec(), false);
         match register().await {
-            Err(failure) if failure.message.contains("already registered") => {}
+            Err(failure) if failure.has_reason(Reason::RecordExists) => {}
             registered => return registered.map_err(|failure| self.renamed(failure)),
         }
         // A deletion also removes the old output, which an update would keep.

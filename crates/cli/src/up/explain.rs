@@ -1,33 +1,36 @@
 //! Explains the API's errors about an application in terms of its manifest.
 
 use manifest::Application;
+use protocol::Reason;
 
 use crate::failure::Failure;
 
 /// Adds the file and line to an API error about a function, and translates its field name to the manifest's.
 pub(super) fn locate(application: &Application, mut failure: Failure) -> Failure {
     // The other space is probably production, which must keep its domains.
-    if application.base.is_some() && failure.message.contains("belongs to another space") {
+    if application.base.is_some() && failure.has_reason(Reason::HostTaken) {
         let advice = ", which must remove its domains first";
         failure.message = failure.message.replace(advice, "");
         failure = failure.hint(
             "give the environment a domain of its own, in its table: functions.ID.domains = [\"staging.example.com\"]",
         );
     }
-    if let Some(hint) = local_domain_hint(&failure.message) {
-        failure = failure.hint(hint);
+    if failure.has_reason(Reason::HostNotAllowed) {
+        failure.hints.extend(local_domain_hint(&failure.message));
     }
-    failure.message = application.locate(&failure.message);
+    if let Some(field) = failure.field() {
+        failure.message = application.locate(field, &failure.message);
+    }
     let similar = application.similar_id_hints(&failure.message);
     failure.hints.splice(..0, similar);
     failure
 }
 
-/// Returns a hint for a rejected `.localhost` domain, which `hearth init` generates. The API error lists the allowed
-/// patterns, then the host.
+/// Returns a hint for a rejected `.localhost` domain, which `hearth init` generates. The API error suggests a
+/// command, whose `--domains` lists the allowed patterns and then the host.
 fn local_domain_hint(message: &str) -> Option<String> {
-    let (_, advice) = message.split_once(".localhost is not allowed for space ")?;
-    let (_, patterns) = advice.split_once("--domains '")?;
+    let (_, argument) = message.split_once("--domains '")?;
+    let patterns = argument.split('\'').next()?.strip_suffix(".localhost")?;
     let hint = "a .localhost name works only on your own machine; for a cluster, set `domains` to";
     Some(match patterns.rsplit_once(',') {
         Some((allowed, _)) => format!("{hint} a name that the space may use: {allowed}"),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use manifest::{Application, Manifest, RequiredSecret};
-use protocol::Space;
+use protocol::{Reason, Space};
 
 use crate::api::{Api, paths};
 use crate::failure::{Exit, Failure};
@@ -31,10 +31,10 @@ pub(super) async fn check(
 
 /// If the API reports a missing secret, suggests the command that sets it.
 pub(super) fn hint_at_reported(options: &Options, failure: Failure) -> Failure {
-    let Some(name) = reported_name(&failure) else {
+    if !failure.has_reason(Reason::SecretNotSet) {
         return failure;
-    };
-    let hint = describe_commands(&options.space, &BTreeSet::from([name]));
+    }
+    let hint = describe_commands(&options.space, &BTreeSet::from([quoted_name(&failure)]));
     failure.hint(hint)
 }
 
@@ -45,9 +45,9 @@ pub(super) async fn hint_at_all(
     is_process: bool,
     failure: Failure,
 ) -> Failure {
-    let Some(reported) = reported_name(&failure) else {
+    if !failure.has_reason(Reason::SecretNotSet) {
         return failure;
-    };
+    }
     let is_generated = |name: &str| {
         let mut declared = application.secrets.iter();
         declared.any(|(known, secret)| secret.generate && known.as_str() == name)
@@ -61,9 +61,11 @@ pub(super) async fn hint_at_all(
         .collect();
     // If the secrets cannot be listed, the API's error is still the one to show.
     let missing = find_missing(options, wanted).await.unwrap_or_default();
-    let others = missing.iter().map(|secret| secret.name.as_str());
-    let hint = describe_commands(&options.space, &others.chain([reported]).collect());
-    failure.hint(hint)
+    if missing.is_empty() {
+        return hint_at_reported(options, failure);
+    }
+    let names = missing.iter().map(|secret| secret.name.as_str()).collect();
+    failure.hint(describe_commands(&options.space, &names))
 }
 
 async fn find_missing(
@@ -79,11 +81,9 @@ async fn find_missing(
     Ok(wanted)
 }
 
-fn reported_name(failure: &Failure) -> Option<&str> {
-    let (before, _) = failure
-        .message
-        .split_once("\", expected a secret that is set")?;
-    before.rsplit_once('"').map(|(_, name)| name)
+/// The last name that the message quotes, or else a placeholder.
+fn quoted_name(failure: &Failure) -> &str {
+    failure.message.rsplit('"').nth(1).unwrap_or("NAME")
 }
 
 fn describe_commands(space: &Space, names: &BTreeSet<&str>) -> String {

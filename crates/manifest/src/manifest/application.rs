@@ -171,14 +171,19 @@ impl Application {
         Ok(())
     }
 
-    /// Adds the file and line to a message of the API about a function, and translates its field name to the manifest's.
-    pub fn locate(&self, message: &str) -> String {
-        let Some((function, rest)) = self.subject(message) else {
+    /// Adds the file and line to a message of the API about a field of the spec, and translates the field's name to the
+    /// manifest's.
+    pub fn locate(&self, field: &str, message: &str) -> String {
+        let Some((function, below)) = self.subject(field) else {
             return message.to_owned();
         };
-        let rest = function.translate_field(rest);
+        let text = match message.strip_prefix(field) {
+            Some(text) => format!("{below}{text}"),
+            None => format!("{below}: {message}"),
+        };
+        let text = function.translate_field(&text);
         self.locator
-            .locate(&format!("functions.{}{rest}", function.id))
+            .locate(&format!("functions.{}{text}", function.id))
     }
 
     /// Suggests another ID if a located message is about a function that only the selected environment has.
@@ -191,12 +196,12 @@ impl Application {
         self.locator.error(message)
     }
 
-    /// The function that a message of the API is about, and the text after `functions.ID`.
-    pub fn subject<'a>(&self, message: &'a str) -> Option<(&Manifest, &'a str)> {
-        let message = message.strip_prefix("functions.")?;
+    /// The function that a field of the spec belongs to, and the path after `functions.ID`.
+    pub fn subject<'a>(&self, field: &'a str) -> Option<(&Manifest, &'a str)> {
+        let field = field.strip_prefix("functions.")?;
         let found = self.functions.iter().filter_map(|function| {
-            let rest = message.strip_prefix(function.id.as_str())?;
-            rest.starts_with(['.', ':']).then_some((function, rest))
+            let rest = field.strip_prefix(function.id.as_str())?;
+            (rest.is_empty() || rest.starts_with('.')).then_some((function, rest))
         });
         // Prefer the longest ID, because `web` is also a prefix of `web.api`.
         found.min_by_key(|(_, rest)| rest.len())

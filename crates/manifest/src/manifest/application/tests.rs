@@ -159,7 +159,8 @@ fn errors_of_the_api_get_line_and_field_of_the_file() {
         ("a release is being checked", "a release is being checked"),
     ];
     for (message, expected) in cases {
-        let located = application.locate(message);
+        let field = message.split(':').next().unwrap();
+        let located = application.locate(field, message);
         assert!(located.starts_with(expected), "{located}");
     }
 }

@@ -73,6 +73,8 @@ mod subscription;
 mod suggestions;
 mod table;
 mod template;
+#[cfg(feature = "test-util")]
+pub mod test_client;
 #[cfg(test)]
 mod testing;
 mod trust;

@@ -9,6 +9,7 @@
 
 mod application;
 mod cluster;
+mod commands;
 mod link;
 mod load;
 mod program;

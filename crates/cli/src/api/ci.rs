@@ -90,6 +90,14 @@ impl CiJob {
         }))
     }
 
+    #[cfg(feature = "test-util")]
+    pub(crate) fn with_token(token: String) -> Arc<Self> {
+        Arc::new(Self {
+            source: Source::Variable(token),
+            last: Mutex::default(),
+        })
+    }
+
     /// Returns the `Authorization` header. The future is boxed because the exchange recursively sends a request.
     pub(super) fn authorization<'a>(
         &'a self,

@@ -44,10 +44,11 @@ pub(super) async fn log_in(options: &Options, command: &Command) -> Result<Optio
         token_file = options.local.token_file();
     }
     let is_anonymous = uses_login(command) && login.is_none() && token_file.is_none();
+    let find_ci_job = || options.ci_job.clone().or_else(api::CiJob::from_environment);
     let start_session = |login| Arc::new(credentials::Session::new(options, login));
     Ok(Options {
         session: login.clone().map(start_session),
-        ci_job: is_anonymous.then(api::CiJob::from_environment).flatten(),
+        ci_job: is_anonymous.then(find_ci_job).flatten(),
         space: space.unwrap_or_else(Space::default_space),
         token_file,
         login,

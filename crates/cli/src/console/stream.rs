@@ -46,7 +46,7 @@ impl Stream for io::Stdout {
 
 impl Stream for io::Stderr {}
 
-#[cfg(test)]
+#[cfg(any(test, feature = "test-util"))]
 impl Stream for Vec<u8> {}
 
 #[cfg(test)]

@@ -155,6 +155,11 @@ impl Cluster {
         self.machines[node].settings.node.drain_timeout = timeout;
     }
 
+    /// The settings for the next start of a node.
+    pub(super) fn settings_mut(&mut self, node: usize) -> &mut Settings {
+        &mut self.machines[node].settings
+    }
+
     pub(super) fn set_store_down(&self, is_down: bool) {
         for machine in &self.machines {
             machine.store.is_down.store(is_down, Ordering::SeqCst);

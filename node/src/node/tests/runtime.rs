@@ -30,6 +30,9 @@ pub(super) const BROKEN_BUILD: &str = "broken";
 /// A function with this variable runs the [`program`], and takes this many milliseconds to start.
 pub(super) const START_MS: &str = "START_MS";
 
+/// No engine or registry has an image whose name contains this.
+pub(super) const MISSING_IMAGE: &str = "missing";
+
 const START_TIME: Duration = Duration::from_millis(300);
 const STOP_TIME: Duration = Duration::from_millis(300);
 /// Longer than any pause within a rollout, such as the backoff of a single worker that found another replica.
@@ -429,11 +432,17 @@ impl Launch for FakeRuntime {
         true
     }
 
-    async fn resolve_present(&self, _: &str) -> Result<Option<String>, Error> {
-        Ok(Some(image_digest()))
+    async fn resolve_present(&self, image: &str) -> Result<Option<String>, Error> {
+        Ok(self.resolve_remote(image).await.ok())
     }
 
-    async fn resolve_remote(&self, _: &str) -> Result<String, Error> {
+    async fn resolve_remote(&self, image: &str) -> Result<String, Error> {
+        if image.contains(MISSING_IMAGE) {
+            return Err(Error::ImageNotFound {
+                image: image.to_owned(),
+                why: "no registry has it".to_owned(),
+            });
+        }
         Ok(image_digest())
     }
 }

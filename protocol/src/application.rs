@@ -85,6 +85,9 @@ pub struct FunctionSpec {
     /// How a new version is checked before it receives traffic. If absent, it is not checked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check: Option<VersionCheck>,
+    /// Whether a rollback repeats an `invoke` check with the payload `null`. Otherwise it only starts an instance.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub trial: bool,
     /// A command that runs once before the release goes live, with the new version's code, variables and secrets.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub release: Vec<String>,
@@ -100,6 +103,8 @@ pub enum VersionCheck {
     Responds(String),
     /// An invocation with this payload must succeed.
     Invoke(Value),
+    /// An instance must start, and is not called. A `stdio` function passes, because its start would run it.
+    Starts,
 }
 
 /// An application as the API shows it.

@@ -130,11 +130,13 @@ pub enum Feature {
     GroupBacklog,
     /// A node starts the instances of a change before the change is stored.
     Standby,
+    /// A release checks a version by starting an instance without calling it.
+    StartCheck,
 }
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 63] = [
+    pub const ALL: [Self; 64] = [
         Self::DiskLimit,
         Self::StoredImages,
         Self::LoopLimit,
@@ -198,6 +200,7 @@ impl Feature {
         Self::TrustTriggers,
         Self::GroupBacklog,
         Self::Standby,
+        Self::StartCheck,
     ];
 
     /// The name used in gossip and messages. A released name must never change.
@@ -266,6 +269,7 @@ impl Feature {
             Self::TrustTriggers => "trust.triggers",
             Self::GroupBacklog => "groups.backlog",
             Self::Standby => "instances.standby",
+            Self::StartCheck => "applications.startCheck",
         }
     }
 

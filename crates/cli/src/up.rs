@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use manifest::{Artifact, Manifest, Project, is_ours};
+use protocol::application::VersionCheck;
 use protocol::{ErrorCode, Feature, Function, FunctionId, Reason, Space};
 use reqwest::StatusCode;
 use reqwest::header::{ETAG, HeaderMap, HeaderValue};
@@ -117,16 +118,34 @@ pub(crate) async fn run(
 ) -> Result<(), Failure> {
     let mut project = Project::read(&args.source.dir, args.environment.as_deref())?;
     let functions = project.functions_mut();
-    if functions.iter().any(Manifest::has_health) {
+    let needs_start_checks = |function: &Manifest| {
+        !args.no_invoke
+            && function.is_in_application()
+            && (function.version_check() == Some(VersionCheck::Starts) || function.has_null_trial())
+    };
+    let mut has_start_checks = false;
+    if functions
+        .iter()
+        .any(|function| function.has_health() || needs_start_checks(function))
+    {
         let features = capabilities::read(options).await?.features;
+        let has = |feature: Feature| features.iter().any(|name| name == feature.name());
+        has_start_checks = has(Feature::StartCheck);
         for function in functions {
-            function.has_health_field = features.iter().any(|name| name == Feature::Health.name());
+            function.has_health_field = has(Feature::Health);
         }
     }
     let manifest = match project {
         Project::Function(manifest) => manifest,
         Project::Application(read) => {
-            return Box::pin(application::run(options, args, &read, console)).await;
+            return Box::pin(application::run(
+                options,
+                args,
+                &read,
+                has_start_checks,
+                console,
+            ))
+            .await;
         }
     };
     if args.dry_run {
@@ -138,7 +157,7 @@ pub(crate) async fn run(
     let mut trial = match &args.payload {
         Some(text) => Some(Trial::Invoke(invoke::json(text, "the payload")?)),
         None if args.no_invoke => None,
-        None => manifest.version_check().map(Trial::from),
+        None => manifest.version_check().and_then(Trial::of),
     };
     // If the node does not respond or denies access, the command should fail before the build.
     let before = existing(options, &manifest, args.replace).await?;

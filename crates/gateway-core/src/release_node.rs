@@ -51,6 +51,13 @@ impl releases::Node for ReleaseNode {
             begun: None,
             is_from_release: true,
         };
+        if request
+            .call
+            .as_ref()
+            .is_some_and(|call| call.one_off.is_some())
+        {
+            return self.node.run_one_off(request).await;
+        }
         match self.node.invoke_for_release(request).await {
             Ok(completed) => Ok(completed.reply),
             Err(failed) => Err(failed.failure),

@@ -375,6 +375,10 @@ impl Manifest {
         &self.id
     }
 
+    pub fn is_in_application(&self) -> bool {
+        self.application.is_some()
+    }
+
     /// Whether each call of the function starts a workflow.
     pub fn is_durable(&self) -> bool {
         self.file.is_durable()
@@ -394,8 +398,8 @@ impl Manifest {
             Some(VersionCheck::Health(path) | VersionCheck::Responds(path)) if file.payload.is_some() => {
                 format!("payload is ignored, because the function is checked with GET {path}")
             }
-            None if file.trial == Some(true) => "trial is ignored, because testing a workflow requires a `payload`".to_owned(),
-            None if file.trial.is_none() && file.health_path().is_some() => {
+            Some(VersionCheck::Starts) if file.trial == Some(true) => "trial is ignored, because testing a workflow requires a `payload`".to_owned(),
+            Some(VersionCheck::Starts) if file.health_path().is_some() => {
                 "health is ignored, because the check would run this scheduled job; `trial = true` allows that".to_owned()
             }
             _ => return None,
@@ -407,16 +411,23 @@ impl Manifest {
     pub fn version_check(&self) -> Option<VersionCheck> {
         let file = &self.file;
         let is_raw = file.event_format.as_deref() == Some("raw") && file.is_http();
-        if file.trial == Some(false) || (file.is_scheduled_job() && self.has_default_trial()) {
+        // Only a release can start a version without calling it.
+        let starts = self.application.as_ref().map(|_| VersionCheck::Starts);
+        let is_call_wanted = file.payload.is_some() || file.trial == Some(true);
+        if file.trial == Some(false) {
             None
+        } else if file.is_scheduled_job() && self.has_default_trial() {
+            starts
         } else if let Some(path) = file.health_path() {
             Some(VersionCheck::Health(path.clone()))
         } else if file.is_durable() && self.application.is_some() {
             // A release waits for the execution to finish, and only the author knows a payload that will not wait for
             // days.
-            file.payload.clone().map(VersionCheck::Invoke)
+            file.payload.clone().map(VersionCheck::Invoke).or(starts)
         } else if !file.domains.is_empty() || (is_raw && file.payload.is_none()) {
             Some(VersionCheck::Responds("/".to_owned()))
+        } else if starts.is_some() && !is_call_wanted && !file.worker {
+            starts
         } else {
             Some(VersionCheck::Invoke(
                 file.payload.clone().unwrap_or_default(),

@@ -26,7 +26,7 @@ use crate::plan::{
     Ownership, Planner, dropped_functions, has_new_check, has_new_command, live_release,
 };
 use crate::releases::in_field;
-use crate::verify::{drop_default_job_check, invoked_functions};
+use crate::verify::{invoked_functions, replace_default_job_check, skip_start_checks};
 use crate::{Releases, cron_defaults, generated_secrets, protection, unmounted};
 
 const APPLICATIONS_PER_SPACE_MAX: usize = 50;
@@ -413,7 +413,7 @@ impl Releases {
             ..Release::clone(found)
         };
         for (id, function) in &mut release.functions {
-            drop_default_job_check(function);
+            replace_default_job_check(function);
             // A deleted version is republished, so check that the space may still use its image. If the function was
             // recreated, the number may now belong to a different version.
             let version = function.version.map_or(0, Version::number);
@@ -449,6 +449,10 @@ impl Releases {
         owners: &Ownership,
         release: &mut Release,
     ) -> Result<PreparedRelease, Error> {
+        let mut warnings = match self.catalog.require_features([Feature::StartCheck]) {
+            Ok(()) => Vec::new(),
+            Err(_) => skip_start_checks(release),
+        };
         let planner = Planner::new(&self.catalog);
         let mut claim = ApplicationClaim {
             release: Some(release.number),
@@ -534,7 +538,7 @@ impl Releases {
             changes.push(record_change("delete", "function", id.as_str(), Vec::new()));
         }
         release.changes = changes;
-        let mut warnings = unmounted::warnings(&self.catalog, &live, release).await?;
+        warnings.extend(unmounted::warnings(&self.catalog, &live, release).await?);
         let weakened = protection::warnings(&self.catalog, &planner.catalog, release);
         warnings.extend(weakened.boxed().await?);
         warnings.extend(crate::needs::port_warnings(release));

@@ -8,6 +8,7 @@ use protocol::{ErrorCode, Function, FunctionId};
 
 use crate::Releases;
 use crate::releases::in_field;
+use crate::verify::has_calling_check;
 
 impl Releases {
     /// Checks that `needs` lists only functions that a release can wait for, and has no cycle.
@@ -54,7 +55,8 @@ impl Releases {
 
 /// Whether the function has a release command or a trial run, which finishes before its dependents start.
 fn runs_during_release(function: &ReleasedFunction) -> bool {
-    let has_trial = function.record.contract() == Some(Contract::Stdio) && function.check.is_some();
+    let has_trial =
+        function.record.contract() == Some(Contract::Stdio) && has_calling_check(function);
     has_trial || !function.command.is_empty()
 }
 

@@ -16,7 +16,7 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
     /// The account that events in AWS's formats name.
     fn aws_account(&self) -> &AwsAccount;
 
-    /// Runs a release command or a check once, on any node.
+    /// Runs a release command or a check once, on any node. A call with `one_off` gets an instance of its own.
     async fn invoke(&self, invocation: Invocation) -> Result<Reply, Failure>;
 
     /// The recent output of a function's instances, one JSON object a line.

@@ -8,10 +8,12 @@ use futures_util::StreamExt;
 use protocol::application::{Release, ReleaseId, VersionCheck};
 use protocol::event::AwsAccount;
 use protocol::invocation::{AnswerRule, Body, Call, Outcome};
+use protocol::one_off::OneOff;
 use protocol::{Component, Effect, ErrorCode, Failure, Function, Reply, Workload};
 use serde::Deserialize;
 use support::Backoff;
 use support::clock::now_ms;
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::http_check::HttpCheck;
@@ -25,9 +27,14 @@ const WRONG_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSES: Backoff = Backoff::capped(Duration::from_millis(100), Duration::from_secs(1));
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(5);
 const OUTPUT_BYTES_MAX: usize = 8 * 1024;
+/// The checks that start an extra instance at once. A node runs only a few such instances for each space.
+const STARTS_MAX: usize = 3;
 
 /// Runs the code of a release on any node of the cluster.
-pub(crate) struct NodeVerifier(pub(crate) Runner);
+pub(crate) struct NodeVerifier {
+    pub(crate) runner: Runner,
+    starts: Semaphore,
+}
 
 /// A line of a function's output.
 #[derive(Deserialize)]
@@ -76,7 +83,7 @@ impl Verifier for NodeVerifier {
     async fn check(&self, candidate: &Candidate) -> Result<(), Rejection> {
         let function = &candidate.function;
         let since_ms = now_ms();
-        let request = check_request(candidate, self.0.node.aws_account());
+        let request = check_request(candidate, self.runner.node.aws_account());
         let Err(mut rejection) = self.probe(candidate, &request).await else {
             return Ok(());
         };
@@ -87,7 +94,7 @@ impl Verifier for NodeVerifier {
     }
 
     async fn start_replacements(&self, release: &Release) -> Result<Vec<String>, Rejection> {
-        let started = self.0.node.start_replacements(release).await;
+        let started = self.runner.node.start_replacements(release).await;
         started.map_err(|why| Rejection {
             why,
             field: None,
@@ -97,9 +104,23 @@ impl Verifier for NodeVerifier {
 }
 
 impl NodeVerifier {
+    pub(crate) fn new(runner: Runner) -> Self {
+        Self {
+            runner,
+            starts: Semaphore::new(STARTS_MAX),
+        }
+    }
+
     async fn probe(&self, candidate: &Candidate, request: &Invocation) -> Result<(), Rejection> {
         let function = &candidate.function;
-        let until = Instant::now() + WARM_UP + self.stop_timeout_before(function);
+        let mut patience = WARM_UP + self.stop_timeout_before(function);
+        let mut _permit = None;
+        if candidate.check == VersionCheck::Starts {
+            _permit = self.starts.acquire().await.ok();
+            // A node may have memory for only one of these instances at a time.
+            patience += function.start_timeout(WARM_UP);
+        }
+        let until = Instant::now() + patience;
         let mut first_answer = None::<Instant>;
         let mut pauses = PAUSES;
         loop {
@@ -122,7 +143,7 @@ impl NodeVerifier {
                 _ => WRONG_STATUS_TIMEOUT,
             };
             let waited = first_answer.get_or_insert_with(Instant::now).elapsed();
-            if waited >= patience || self.0.closing.is_cancelled() {
+            if waited >= patience || self.runner.closing.is_cancelled() {
                 return Err(Rejection {
                     why: format!("GET {path} answered {status}, expected {expected}"),
                     field: None,
@@ -136,7 +157,7 @@ impl NodeVerifier {
 
     /// How long the live instance may take to stop, if this version has to wait for that.
     fn stop_timeout_before(&self, function: &Function) -> Duration {
-        let registry = self.0.releases.catalog.registry().get();
+        let registry = self.runner.releases.catalog.registry().get();
         let records = registry
             .records_of(function)
             .filter(|_| Workload::of(function).stops_first());
@@ -156,11 +177,11 @@ impl NodeVerifier {
     ) -> Result<Reply, Failure> {
         let mut pauses = PAUSES;
         loop {
-            let node = Arc::clone(&self.0.node);
+            let node = Arc::clone(&self.runner.node);
             let request = request.clone();
             let attempt = async move { node.invoke(request).await };
             let outcome = if is_detached {
-                let ended = self.0.tasks.spawn(attempt).await;
+                let ended = self.runner.tasks.spawn(attempt).await;
                 ended.map_err(|error| {
                     Failure::new(
                         ErrorCode::Internal,
@@ -176,7 +197,10 @@ impl NodeVerifier {
                 Ok(reply) => return Ok(reply),
                 Err(failure) => failure,
             };
-            if !is_transient(&failure) || Instant::now() >= until || self.0.closing.is_cancelled() {
+            if !is_transient(&failure)
+                || Instant::now() >= until
+                || self.runner.closing.is_cancelled()
+            {
                 return Err(failure);
             }
             tokio::time::sleep(pauses.next_pause()).await;
@@ -186,7 +210,7 @@ impl NodeVerifier {
     async fn lines(&self, function: &Function) -> Vec<Line> {
         let space = &function.space;
         let id = &function.function_id;
-        let mut chunks = self.0.node.output(space, id).await;
+        let mut chunks = self.runner.node.output(space, id).await;
         let mut lines = Vec::new();
         while let Some(Ok(chunk)) = chunks.next().await {
             let texts = chunk.split(|byte| *byte == b'\n');
@@ -229,6 +253,14 @@ fn check_request(candidate: &Candidate, account: &AwsAccount) -> Invocation {
     let mut request = Invocation::new(candidate.release.clone(), function);
     match &candidate.check {
         VersionCheck::Invoke(payload) => request.payload = Some(payload.to_string().into()),
+        // The check of new secrets starts an instance without calling it. Here none are new.
+        VersionCheck::Starts => {
+            request.payload = Some("[]".into());
+            request.call = Some(Call {
+                one_off: Some(Box::new(OneOff::CheckSecrets)),
+                ..Call::default()
+            });
+        }
         VersionCheck::Health(target) | VersionCheck::Responds(target) => {
             request.payload = http_check(candidate).event(target, &request.id, account);
             if request.payload.is_none() {

@@ -57,7 +57,7 @@ impl Runner {
                 application: request.name,
                 number: release.number,
             };
-            let job = run(NodeVerifier(self.clone()), deploy, id);
+            let job = run(NodeVerifier::new(self.clone()), deploy, id);
             self.tasks.spawn(job.boxed());
         }
         for id in &plan.lifted_group_limits {
@@ -119,5 +119,5 @@ async fn run(verifier: NodeVerifier, deploy: Deploy, id: ReleaseId) {
     if let Err(error) = deploy.run(&verifier).boxed().await {
         tracing::warn!(space = %id.space, application = %id.application, %error, "end of release not stored; a sweep or a rollback ends it");
     }
-    audit::record_end(&verifier.0, &id).boxed().await;
+    audit::record_end(&verifier.runner, &id).boxed().await;
 }

@@ -67,7 +67,10 @@ impl Verifier for Runs {
     }
 
     async fn check(&self, candidate: &Candidate) -> Result<(), Rejection> {
-        self.run("check", &candidate.function)
+        match candidate.check {
+            protocol::application::VersionCheck::Starts => self.run("start", &candidate.function),
+            _ => self.run("check", &candidate.function),
+        }
     }
 }
 
@@ -76,6 +79,7 @@ impl Verifier for Runs {
 struct Images {
     is_closed: AtomicBool,
     lacks_user_namespaces: AtomicBool,
+    lacks_start_checks: bool,
     capacities: Vec<catalog::NodeCapacity>,
 }
 
@@ -111,6 +115,7 @@ impl Capabilities for Images {
     fn nodes_without(&self, feature: Feature) -> Vec<String> {
         let lacks =
             feature == Feature::UserNamespace && self.lacks_user_namespaces.load(Ordering::SeqCst);
+        let lacks = lacks || (feature == Feature::StartCheck && self.lacks_start_checks);
         Vec::from_iter(lacks.then(|| "old".to_owned()))
     }
 

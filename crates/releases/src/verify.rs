@@ -279,12 +279,14 @@ impl Deploy {
             .first()
             .map(|domain| domain.name.host().to_owned());
         match &wanted.check {
+            None | Some(VersionCheck::Starts) if needs_start_check(wanted) => Some(candidate),
+            None => None,
+            Some(VersionCheck::Starts) if !can_start_idle(record) => None,
             Some(check) => Some(Candidate {
                 check: check.clone(),
                 accepts_any_status: false,
                 ..candidate
             }),
-            None => needs_start_check(wanted).then_some(candidate),
         }
     }
 
@@ -312,23 +314,55 @@ pub(crate) fn invoked_functions(
 ) -> Vec<FunctionId> {
     let invoked = release.functions.iter().filter(|(_, wanted)| {
         Workload::of(&wanted.record).takes_calls()
-            && (wanted.check.is_some() || needs_start_check(wanted))
+            && (has_calling_check(wanted) || needs_start_check(wanted))
             && is_changed(wanted, in_service, rechecked)
     });
     invoked.map(|(id, _)| id.clone()).collect()
 }
 
-/// Removes the check that earlier versions stored for a scheduled job by default, so that a rollback does not run the job.
-pub(crate) fn drop_default_job_check(function: &mut ReleasedFunction) {
-    if !function.is_scheduled_job() || function.has_job_trial {
-        return;
-    }
-    function.check.take_if(|check| match check {
-        VersionCheck::Invoke(payload) => payload.is_null(),
-        VersionCheck::Responds(_) => true,
+/// Whether a function's own check calls it.
+pub(crate) fn has_calling_check(function: &ReleasedFunction) -> bool {
+    !matches!(function.check, None | Some(VersionCheck::Starts))
+}
+
+/// Replaces the check that earlier versions stored for a job by default, so that a rollback does not run the job.
+pub(crate) fn replace_default_job_check(function: &mut ReleasedFunction) {
+    let runs_job = match &function.check {
+        Some(VersionCheck::Invoke(payload)) => payload.is_null(),
+        Some(VersionCheck::Responds(_)) => function.is_scheduled_job(),
         // A function without a health endpoint gets the request as an ordinary invocation.
-        VersionCheck::Health(_) => function.record.health.is_none(),
-    });
+        Some(VersionCheck::Health(_)) => {
+            function.is_scheduled_job() && function.record.health.is_none()
+        }
+        Some(VersionCheck::Starts) | None => false,
+    };
+    if runs_job && !function.has_job_trial && Workload::of(&function.record).takes_calls() {
+        function.check = Some(VersionCheck::Starts);
+    }
+}
+
+/// Removes the checks that only start an instance, for a cluster whose older nodes could not read them. Returns a warning
+/// for each function that goes unchecked.
+pub(crate) fn skip_start_checks(release: &mut Release) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (id, function) in &mut release.functions {
+        if function
+            .check
+            .take_if(|check| *check == VersionCheck::Starts)
+            .is_some()
+            && can_start_idle(&function.record)
+        {
+            warnings.push(format!("function {id} is not checked, because some nodes are too old to start it without calling it"));
+        }
+    }
+    warnings
+}
+
+/// Whether an extra instance can start without doing any work. A `stdio` program runs as soon as it starts.
+fn can_start_idle(function: &Function) -> bool {
+    function.is_pooled()
+        && function.contract() != Some(Contract::Stdio)
+        && !Workload::of(function).is_resident()
 }
 
 /// Whether the wanted version of a function is not in service, or its command or its check has changed.

@@ -153,7 +153,8 @@ impl FunctionSpec {
             let schedule = schedule.map_err(|why| ("schedules", why.to_string()))?;
             function.schedules.push(schedule);
         }
-        function.has_job_trial = function.is_scheduled_job() && function.check.is_some();
+        function.has_job_trial =
+            self.trial || (function.is_scheduled_job() && function.check.is_some());
         Ok(function)
     }
 }

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use manifest::{Application, Artifact, Manifest};
-use protocol::application::{ApplicationSpec, RecordChange, ReleasePlan};
+use protocol::application::{ApplicationSpec, RecordChange, ReleasePlan, VersionCheck};
 use protocol::{DomainName, FunctionId, Reason, Space};
 use serde_json::Value;
 use tokio::process::Command;
@@ -38,6 +38,8 @@ struct Deploy<'a> {
     options: &'a Options,
     args: &'a UpArgs,
     application: &'a Application,
+    /// Whether all nodes can check a version without calling it.
+    has_start_checks: bool,
     commit: Option<String>,
 }
 
@@ -49,6 +51,7 @@ pub(super) async fn run(
     options: &Options,
     args: &UpArgs,
     application: &Application,
+    has_start_checks: bool,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     if args.payload.is_some() {
@@ -75,6 +78,7 @@ pub(super) async fn run(
         options,
         args,
         application,
+        has_start_checks,
         commit: commit(&application.dir).await,
     };
     if args.process {
@@ -138,6 +142,15 @@ impl Deploy<'_> {
             let mut spec = function.spec(&self.options.space, runs)?;
             if self.args.no_invoke {
                 spec.check = None;
+            }
+            spec.trial &= self.has_start_checks && spec.check.is_some();
+            if !self.has_start_checks
+                && spec
+                    .check
+                    .take_if(|check| *check == VersionCheck::Starts)
+                    .is_some()
+            {
+                self.options.warnings.add(&format!("function {} is not checked, because some nodes are too old to start it without calling it", function.id()));
             }
             if self.args.localhost {
                 add_local_names(&mut spec.domains, |_| true);

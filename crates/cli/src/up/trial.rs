@@ -44,20 +44,21 @@ pub(super) struct Invocation {
     progress: Option<Progress>,
 }
 
-impl From<VersionCheck> for Trial {
-    fn from(check: VersionCheck) -> Self {
+impl Trial {
+    /// The trial for a check; `None` for one that only a release can run.
+    pub(super) fn of(check: VersionCheck) -> Option<Self> {
         let (path, status_below) = match check {
             VersionCheck::Health(path) => (path, 300),
             VersionCheck::Responds(path) => (path, 500),
             VersionCheck::Invoke(payload) => {
-                return Self::Invoke(to_raw_value(&payload).expect("a JSON value has a JSON form"));
+                return Some(Self::Invoke(
+                    to_raw_value(&payload).expect("a JSON value has a JSON form"),
+                ));
             }
+            VersionCheck::Starts => return None,
         };
-        Self::Get { path, status_below }
+        Some(Self::Get { path, status_below })
     }
-}
-
-impl Trial {
     /// Sends the request, and retries while the node does not know the function yet.
     pub(super) async fn run(
         &self,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use protocol::application::{FunctionSpec, SecretSpec};
+use protocol::application::{FunctionSpec, SecretSpec, VersionCheck};
 use protocol::{ApplicationName, FunctionId, ScheduleRecord, SecretName, Space, Subscription};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -145,6 +145,7 @@ impl Application {
             function.check_schedules()?;
             functions.push(function);
         }
+        run_needed_commands(&mut functions);
         volumes::check_names(&functions)?;
         let application = Self {
             dir: dir.to_owned(),
@@ -208,6 +209,23 @@ impl Application {
     }
 }
 
+/// A `stdio` function that others need runs during a deploy, as its check unless it has a release command.
+fn run_needed_commands(functions: &mut [Manifest]) {
+    let needed: Vec<FunctionId> = functions
+        .iter()
+        .flat_map(|function| function.file.needs.clone())
+        .collect();
+    for Manifest { id, file, .. } in functions {
+        if needed.contains(id)
+            && file.contract.as_deref() == Some("stdio")
+            && file.release.is_empty()
+            && !file.is_scheduled_job()
+        {
+            file.trial.get_or_insert(true);
+        }
+    }
+}
+
 impl SimilarIds {
     fn find(base: &Application, changes: &Map<String, Value>) -> Self {
         let known: Vec<&str> = base
@@ -266,8 +284,14 @@ impl Manifest {
             subscriptions: self.subscriptions()?,
             schedules: file.schedules.clone(),
             check: self.version_check(),
+            trial: self.has_null_trial(),
             release,
         })
+    }
+
+    /// Whether the file asks for a check that calls the function with `null`.
+    pub fn has_null_trial(&self) -> bool {
+        !self.file.worker && self.version_check() == Some(VersionCheck::Invoke(Value::Null))
     }
 
     /// Checks that the directory has what a build needs.

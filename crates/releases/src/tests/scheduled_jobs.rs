@@ -3,7 +3,6 @@
 use protocol::application::Release;
 
 use super::*;
-use crate::verify::drop_default_job_check;
 
 fn job(program: &str, check: &Value) -> Value {
     json!({"function": record(program), "schedules": [{"every": "1h"}], "check": check})
@@ -38,7 +37,7 @@ async fn dry_run_lists_only_changed_functions_with_a_check() {
 #[tokio::test(start_paused = true)]
 async fn rollback_invokes_a_job_only_if_its_deploy_asked_for_it() {
     let invoked = json!([["job"], ["check one"]]);
-    let skipped = json!([[], []]);
+    let skipped = json!([[], ["start one"]]);
     for (check, is_from_earlier_version, expected) in [
         (json!({"invoke": null}), false, &invoked),
         (json!({"invoke": null}), true, &skipped),
@@ -62,19 +61,71 @@ async fn rollback_invokes_a_job_only_if_its_deploy_asked_for_it() {
     }
 }
 
-#[test]
-fn function_with_another_trigger_keeps_its_stored_check() {
-    let mut web = job("one", &json!({"invoke": null}));
-    web["subscriptions"] = json!([{"event": "order.placed"}]);
-    let spec: protocol::application::ApplicationSpec =
-        serde_json::from_value(json!({"functions": {"web": web}})).unwrap();
-    let (_, mut web) = spec
-        .records(&Space::default_space())
+#[tokio::test(start_paused = true)]
+async fn rollback_calls_an_event_handler_with_null_only_after_a_trial() {
+    for (trial, expected) in [
+        (false, json!([[], ["start one"]])),
+        (true, json!([["mail"], ["check one"]])),
+    ] {
+        let shop = Shop::start();
+        for program in ["one", "two"] {
+            let mail = json!({"function": record(program), "subscriptions": [{"event": "order.placed"}], "check": {"invoke": null}, "trial": trial});
+            shop.apply(deploy(json!({"mail": mail}))).await;
+        }
+        let rollback = request(ReleaseSource::Rollback(None));
+        assert_eq!(plan_and_apply(&shop, rollback).await, expected, "{trial}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn job_is_started_without_a_call_and_a_failed_start_fails_the_release() {
+    let shop = Shop::start();
+    let functions = |program: &str| deploy(json!({"job": job(program, &json!("starts"))}));
+    assert_eq!(
+        plan_and_apply(&shop, functions("one")).await,
+        json!([[], ["start one"]])
+    );
+    assert_eq!(
+        shop.apply(functions("broken")).await.status,
+        ReleaseStatus::Failed
+    );
+    assert_eq!(shop.live("job"), "one");
+}
+
+#[tokio::test(start_paused = true)]
+async fn stdio_job_is_not_started() {
+    let shop = Shop::start();
+    let mut job = job("one", &json!("starts"));
+    job["function"]["provider"]["contract"] = json!("stdio");
+    assert_eq!(
+        plan_and_apply(&shop, deploy(json!({"job": job}))).await,
+        json!([[], []])
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn start_check_is_skipped_with_a_warning_beside_an_older_node() {
+    let shop = Shop::with_images(Arc::new(Images {
+        lacks_start_checks: true,
+        ..Images::default()
+    }));
+    let mut job = container("app");
+    job["check"] = json!("starts");
+    let (plan, release) = shop.begin(deploy(json!({"job": job}))).await.unwrap();
+    assert!(
+        plan.warnings[0].starts_with("function job is not checked"),
+        "{plan:?}"
+    );
+    release.unwrap().run(&shop.runs).await.unwrap();
+    assert_eq!(*shop.runs.0.lock(), [""; 0]);
+    let stored = shop
+        .store
+        .list("releases/")
+        .await
         .unwrap()
-        .pop_first()
-        .unwrap();
-    drop_default_job_check(&mut web);
-    assert!(web.check.is_some());
+        .entries
+        .remove(0);
+    assert!(!String::from_utf8_lossy(&stored.value).contains("starts"));
 }
 
 #[tokio::test(start_paused = true)]

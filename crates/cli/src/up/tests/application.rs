@@ -190,7 +190,11 @@ fn all_missing_secrets_are_named_at_once() {
     ));
     let missing = r#"{"errors":[{"message":"functions.web.function.provider.secrets[0].name is \"db\", expected a secret that is set in the space"}]}"#;
     let known = r#"{"secrets":[{"name":"known"}]}"#;
-    let server = Server::new(&[("400 Bad Request", &[], missing), ("200 OK", &[], known)]);
+    let server = Server::new(&[
+        NO_CAPABILITIES,
+        ("400 Bad Request", &[], missing),
+        ("200 OK", &[], known),
+    ]);
     let outcome = work.run(&server, "up", "--process");
     let hint = "hint: 3 secrets are missing; set them with:\n  hearth secret set db --space default\n  \
                 hearth secret set key --space default\n  hearth secret set password --space default\n";

@@ -71,7 +71,10 @@ fn fields_decide_about_check_and_defaults() {
     let responds = || Some(VersionCheck::Responds("/".to_owned()));
     let invoke = |payload: Value| Some(VersionCheck::Invoke(payload));
     for (fields, expected) in [
-        ("", invoke(Value::Null)),
+        ("", Some(VersionCheck::Starts)),
+        ("events = ['paid']", Some(VersionCheck::Starts)),
+        ("trial = true", invoke(Value::Null)),
+        ("payload = 7", invoke(json!(7))),
         ("eventFormat = 'raw'", responds()),
         ("eventFormat = 'raw'\npayload = 7", invoke(json!(7))),
         ("domains = ['a.example']\npayload = 7", responds()),
@@ -81,14 +84,17 @@ fn fields_decide_about_check_and_defaults() {
         assert_eq!(of(fields).check, expected, "{fields}");
     }
     for (fields, expected) in [
-        ("", None),
-        ("eventFormat = 'raw'", None),
-        ("contract = 'stdio'\nhealth = '/h'", None),
+        ("", Some(VersionCheck::Starts)),
+        ("eventFormat = 'raw'", Some(VersionCheck::Starts)),
+        (
+            "contract = 'stdio'\nhealth = '/h'",
+            Some(VersionCheck::Starts),
+        ),
         ("health = '/h'", Some(VersionCheck::Health("/h".to_owned()))),
         ("trial = true", invoke(Value::Null)),
         ("payload = 7", invoke(json!(7))),
         ("payload = 7\ntrial = false", None),
-        ("events = ['a.b']", invoke(Value::Null)),
+        ("events = ['a.b']", Some(VersionCheck::Starts)),
         ("domains = ['a.example']", responds()),
     ] {
         let job = format!("schedules = [{{ every = '1h' }}]\n{fields}");
@@ -172,15 +178,18 @@ fn example_is_valid() {
 }
 
 #[test]
-fn release_checks_a_durable_function_only_with_a_payload() {
-    let has_check = |lines: &str| {
+fn release_runs_a_durable_function_only_with_a_payload() {
+    let check = |lines: &str| {
         let text = format!("app = 'shop'\n[functions.pay]\ndurable = true\n{lines}");
         let application = parse(&text, None).unwrap();
-        application.functions[0].version_check().is_some()
+        application.functions[0].version_check()
     };
-    assert!(!has_check(""));
-    assert!(!has_check("domains = ['pay.example.com']"));
-    assert!(has_check("payload = {}"));
+    assert_eq!(check(""), Some(VersionCheck::Starts));
+    assert_eq!(
+        check("domains = ['pay.example.com']"),
+        Some(VersionCheck::Starts)
+    );
+    assert_eq!(check("payload = {}"), Some(VersionCheck::Invoke(json!({}))));
 }
 
 #[test]

@@ -19,6 +19,8 @@ pub struct Request {
     pub function_id: FunctionId,
     /// The version to run; `None` for the function's own record, which can still be changed.
     pub version: Option<Version>,
+    /// Whether the caller named `$LATEST`. Otherwise, a workflow of an application without a `version` runs its live release.
+    pub is_latest_named: bool,
     /// The whole payload.
     pub payload: Bytes,
     /// The payload's media type.

@@ -150,6 +150,7 @@ fn resolve_version(
     let space = &request.space;
     let id = &request.function_id;
     request.version = qualified::resolve(&shared.node.registry(), space, id, qualifier, fields)?;
+    request.is_latest_named = request.version.is_none();
     if let Some(chain) = request
         .trace
         .chain
@@ -277,6 +278,7 @@ fn build_request(
         trace: TraceContext::default(),
         begun: None,
         is_from_release: false,
+        is_latest_named: false,
     };
     Ok(ParsedInvokeRequest { request, qualifier })
 }

@@ -27,6 +27,8 @@ pub(crate) struct FunctionCall<'a> {
     pub(crate) function_id: &'a FunctionId,
     /// The version to run, if one was named.
     pub(crate) version: Option<Version>,
+    /// Whether the client named `$LATEST`.
+    pub(crate) is_latest_named: bool,
     /// When the client's request began, if an authorizer was called for it.
     pub(crate) begun: Option<Instant>,
 }
@@ -141,6 +143,7 @@ impl FunctionCall<'_> {
             },
             begun: self.begun,
             is_from_release: false,
+            is_latest_named: self.is_latest_named,
         };
         let span = spans::open_span(self.shared, &mut request, self.fields);
         let invoking = match http {

@@ -79,6 +79,7 @@ async fn run(
         space,
         function_id: &function_id,
         version,
+        is_latest_named: qualifier == Some(Qualifier::Latest),
         begun: None,
     };
     plugin_result.map_err(|failure| call.refused(failure))?;

@@ -158,6 +158,7 @@ impl ProxyRequest<'_> {
             trace: TraceContext::default(),
             begun: target.begun,
             is_from_release: false,
+            is_latest_named: false,
         };
         let span = spans::open_span(shared, &mut request, fields);
         let http_summary = HttpRequest {

@@ -163,7 +163,7 @@ fn request(
             |_| None,
             rand::random(),
         )?,
-        None => None,
+        None => loaded(emitter.node())?.live_version(space, function_id),
     };
     Ok(Request {
         // The same id for each attempt, so that a function can recognize a repeated one.
@@ -177,6 +177,7 @@ fn request(
         trace: submitted.trace.clone(),
         begun: None,
         is_from_release: false,
+        is_latest_named: submitted.qualifier == Some(Qualifier::Latest),
     })
 }
 

@@ -57,6 +57,7 @@ pub async fn retry(
         trace: TraceContext::default(),
         begun: None,
         is_from_release: false,
+        is_latest_named: false,
     };
     let options = Options {
         // The key deduplicates concurrent retries. It cannot collide with a client's key, because headers cannot

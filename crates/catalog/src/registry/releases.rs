@@ -55,14 +55,14 @@ impl Registry {
         self.at(space, id, version.or_else(same))
     }
 
+    /// The version in the live release; `None` for a function outside any application.
+    pub fn live_version(&self, space: &Space, id: &FunctionId) -> Option<Version> {
+        self.application_of(space, id)?.functions.get(id).copied()
+    }
+
     /// The record in service: the version of the live release, or the current record of a function without one.
     pub fn in_service(&self, space: &Space, id: &FunctionId) -> Option<&Arc<RegisteredFunction>> {
-        let application = self.application_of(space, id);
-        self.at(
-            space,
-            id,
-            application.and_then(|application| application.functions.get(id).copied()),
-        )
+        self.at(space, id, self.live_version(space, id))
     }
 
     /// The record that currently owns the function's volumes and private name: the version that a release in progress

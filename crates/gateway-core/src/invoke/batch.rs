@@ -123,6 +123,7 @@ fn check(
             trace: trace.clone(),
             begun: None,
             is_from_release: false,
+            is_latest_named: false,
         };
         if let Some(qualifier) = &qualifier {
             resolve_version(shared, &mut request, qualifier, fields)?;

@@ -82,6 +82,7 @@ async fn run(
         space,
         function_id,
         version: callee.version,
+        is_latest_named: false,
         begun: callee.admitted.begun,
     };
     invoking.outcome.map_err(|failure| call.refused(failure))?;

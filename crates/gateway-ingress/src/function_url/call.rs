@@ -64,6 +64,7 @@ pub(super) async fn run(
         space,
         function_id,
         version,
+        is_latest_named: false,
         begun: None,
     };
     invoking.outcome.map_err(|failure| call.refused(failure))?;

@@ -194,6 +194,7 @@ impl AuthorizerCall<'_> {
             space,
             function_id: authorizer,
             version: None,
+            is_latest_named: false,
             begun: None,
         };
         let encoded = self.encoded().map_err(|error| error.to_string())?;

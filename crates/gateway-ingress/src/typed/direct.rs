@@ -71,6 +71,7 @@ impl TypedRequest<'_> {
             space: &route.space,
             function_id: &route.function_id,
             version: callee.version,
+            is_latest_named: false,
             begun: None,
         };
         let http = arrival.http_summary(format != ResponseFormat::Http);

@@ -41,6 +41,7 @@ pub(super) async fn run(
         space,
         function_id,
         version,
+        is_latest_named: false,
         begun: admitted.begun,
     };
     invoking.outcome.map_err(|failure| call.refused(failure))?;

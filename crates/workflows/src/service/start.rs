@@ -104,8 +104,15 @@ impl Workflows {
         start: StartOptions,
     ) -> Result<NewExecution, Error> {
         let registry = self.registry()?;
+        let is_qualified = request.is_latest_named || start.notify.qualifier.is_some();
+        let live = || {
+            registry
+                .live_version(&request.space, &request.function_id)
+                .filter(|_| !is_qualified)
+        };
         let qualifier = request
             .version
+            .or_else(live)
             .map_or(Qualifier::Latest, Qualifier::Version);
         let (target, function) =
             resolve(&registry, &request.space, &request.function_id, &qualifier)?;

@@ -74,9 +74,13 @@ pub struct UpArgs {
     #[command(flatten)]
     how: ImageOptions,
 
-    /// Run functions as local processes instead of containers, using `process` in hearth.toml
+    /// Run functions as local processes instead of containers, using `process.command` or else `command` in hearth.toml
     #[arg(long, conflicts_with = "push")]
     process: bool,
+
+    /// With `--process`, never run a container's `command`; `hearth dev` passes this if it chose `--process` by itself
+    #[arg(long, requires = "process", hide = true)]
+    only_process_commands: bool,
 
     /// JSON payload to test a single function with [default: the payload in hearth.toml]
     #[arg(long, value_name = "JSON", allow_hyphen_values = true)]
@@ -118,6 +122,11 @@ pub(crate) async fn run(
 ) -> Result<(), Failure> {
     let mut project = Project::read(&args.source.dir, args.environment.as_deref())?;
     let functions = project.functions_mut();
+    if args.process && !args.only_process_commands {
+        functions
+            .iter_mut()
+            .for_each(Manifest::fall_back_to_command);
+    }
     let needs_start_checks = |function: &Manifest| {
         !args.no_invoke
             && function.is_in_application()

@@ -24,6 +24,7 @@ use self::volumes::Volume;
 use crate::Error;
 
 mod application;
+mod defaults;
 mod document;
 mod files;
 mod image;
@@ -161,13 +162,14 @@ struct File {
 }
 
 /// How to run the function without a container.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, expecting = "a table")]
 pub struct Process {
     /// The command that builds the program; empty if there is nothing to build.
     #[serde(default)]
     pub build: Vec<String>,
-    /// Program and arguments, relative to the directory.
+    /// Program and arguments, relative to the directory; empty if the file names none.
+    #[serde(default)]
     pub command: Vec<Text>,
     #[serde(default)]
     pub env: BTreeMap<String, Text>,
@@ -329,7 +331,11 @@ impl Manifest {
         self.check_image()?;
         self.check_scaling()?;
         self.record(&space, Artifact::Image(&self.image_name()?))?;
-        if file.process.is_some() {
+        if file
+            .process
+            .as_ref()
+            .is_some_and(|process| !process.command.is_empty())
+        {
             self.record(&space, Artifact::Process("checked"))?;
         }
         if file.release.first().is_some_and(String::is_empty) {
@@ -440,15 +446,45 @@ impl Manifest {
     /// # Errors
     /// When the file has no `process` table.
     pub fn process(&self) -> Result<&Process, Error> {
-        self.file.process.as_ref().ok_or_else(|| {
+        let process = self
+            .file
+            .process
+            .as_ref()
+            .filter(|process| !process.command.is_empty());
+        process.ok_or_else(|| {
             let mut failure = self
                 .error("process is missing, expected process.command, a program and its arguments");
             if let Some(lacking) = self.process_limitations() {
                 failure =
                     failure.hint(format!("this function needs a container engine; {lacking}"));
             }
-            failure.hint("for example: [process] command = [\"python3\", \"main.py\"]")
+            if self.container_command().is_some() {
+                return failure.hint("to run `command` on this machine instead, pass --process");
+            }
+            failure.hint(match self.application {
+                Some(_) => "for example: process.command = [\"python3\", \"main.py\"]",
+                None => "for example: [process] command = [\"python3\", \"main.py\"]",
+            })
         })
+    }
+
+    /// Uses the container's `command` as the local command, if the file names no other.
+    pub fn fall_back_to_command(&mut self) {
+        let Some(command) = self.container_command().cloned() else {
+            return;
+        };
+        let process = self.file.process.get_or_insert_default();
+        if process.command.is_empty() {
+            process.command = command;
+        }
+    }
+
+    /// The container's `command`, unless it only makes sense for a prebuilt image or as the arguments of an entry point.
+    fn container_command(&self) -> Option<&Vec<Text>> {
+        let file = &self.file;
+        file.command
+            .as_ref()
+            .filter(|_| file.entrypoint.is_none() && !self.has_ready_image())
     }
 
     /// The record to register.
@@ -592,8 +628,9 @@ pub fn outside_function_dirs(dir: &Path) -> Vec<PathBuf> {
     };
     let functions = values.get("functions").and_then(Value::as_object);
     let functions = functions.into_iter().flat_map(Map::values);
-    let dirs =
-        functions.filter_map(|function| dir.join(function["dir"].as_str()?).canonicalize().ok());
+    let dirs = functions
+        .chain(values.get("defaults"))
+        .filter_map(|function| dir.join(function["dir"].as_str()?).canonicalize().ok());
     let mut outside: Vec<_> = dirs.filter(|own| !own.starts_with(&dir)).collect();
     outside.sort();
     outside.dedup();

@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 use protocol::application::{FunctionSpec, SecretSpec, VersionCheck};
 use protocol::{ApplicationName, FunctionId, ScheduleRecord, SecretName, Space, Subscription};
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::{Map, Value, json};
 
 use super::document::{Locator, merge, unknown_field};
-use super::{Artifact, File, Manifest, volumes};
+use super::{Artifact, File, Manifest, defaults, volumes};
 use crate::Error;
 
 #[cfg(test)]
@@ -50,6 +51,9 @@ pub struct Application {
 pub(super) struct Root {
     app: ApplicationName,
     space: Option<Space>,
+    /// Only listed here, so that a misspelling gets a suggestion. It is merged into the functions before.
+    #[serde(default, rename = "defaults")]
+    _defaults: IgnoredAny,
     #[serde(default)]
     secrets: BTreeMap<SecretName, SecretSpec>,
     functions: BTreeMap<FunctionId, File>,
@@ -116,9 +120,10 @@ impl Application {
 
     fn read(
         dir: &Path,
-        locator: Locator,
-        values: Map<String, Value>,
+        mut locator: Locator,
+        mut values: Map<String, Value>,
     ) -> Result<(Self, Environments), Error> {
+        defaults::apply(&mut values, &mut locator)?;
         let root: Root = locator.read(values)?;
         if root.functions.is_empty() {
             return Err(locator.error("functions is empty, expected at least one function"));

@@ -79,6 +79,17 @@ impl Locator {
         }
     }
 
+    /// Gives the fields below `to` that have no line the lines of the same fields below `from`.
+    pub(super) fn inherit_lines(&mut self, from: &str, to: &str) {
+        let inherited = self
+            .lines
+            .iter()
+            .filter_map(|(path, line)| Some((format!("{to}{}", path.strip_prefix(from)?), *line)));
+        for (path, line) in Vec::from_iter(inherited) {
+            self.lines.entry(path).or_insert(line);
+        }
+    }
+
     /// Deserializes the values of the whole file.
     ///
     /// # Errors

@@ -223,11 +223,7 @@ fn invalid_manifest_values_are_named_with_their_location() {
         &["image.tag: unknown field, expected one of name, "],
     );
     check(
-        "process = { build = [\"make\"] }",
-        &["missing field `command`"],
-    );
-    check(
-        "process = { command = [] }",
+        "process = { command = [''] }",
         &["process.command is empty, expected a program"],
     );
     check(
@@ -277,5 +273,33 @@ fn file_of_a_windows_editor_has_the_same_values() {
     for bytes in [text.as_bytes(), utf16.as_slice()] {
         std::fs::write(&file, bytes).unwrap();
         assert_eq!(read_values(&file).unwrap()["script"], "one\ntwo");
+    }
+}
+
+#[test]
+fn local_command_falls_back_only_to_a_command_that_stands_alone() {
+    for (lines, expected) in [
+        ("command = ['app']", Some("app")),
+        ("command = ['app']\nprocess.build = ['make']", Some("app")),
+        (
+            "command = ['app']\nprocess.command = ['local']",
+            Some("local"),
+        ),
+        ("command = ['app']\nentrypoint = ['init']", None),
+        ("command = ['app']\nimage.from = 'postgres:17'", None),
+        ("", None),
+    ] {
+        let mut manifest = parse(&format!("{SHORT}{lines}")).unwrap();
+        assert_eq!(
+            manifest.process().is_ok(),
+            expected == Some("local"),
+            "{lines}"
+        );
+        manifest.fall_back_to_command();
+        let command = manifest
+            .process()
+            .ok()
+            .map(|process| json!(process.command));
+        assert_eq!(command, expected.map(|program| json!([program])), "{lines}");
     }
 }

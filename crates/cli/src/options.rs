@@ -144,6 +144,10 @@ pub struct Options {
     )]
     pub selected_space: Option<Space>,
 
+    /// Use the space of this environment from hearth.toml
+    #[arg(long, global = true, help_heading = HEADING, value_name = "NAME")]
+    pub(crate) environment: Option<String>,
+
     /// Request timeout, such as `500ms`, `30s` or `5m` [default: 60s; `invoke` waits until the node responds]
     #[arg(long, global = true,
         help_heading = HEADING, value_name = "DURATION", value_parser = duration)]

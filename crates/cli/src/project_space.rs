@@ -1,12 +1,12 @@
-//! Applies the `space` in `./hearth.toml` to commands that have neither `--space` nor `HEARTH_SPACE`.
+//! Applies the `space` in `hearth.toml` to commands.
 //!
-//! Some commands default to that space. The others keep their own default, so they could affect another application's
-//! record of the same name. They print a warning, or fail if they are destructive. A manifest in a parent directory
-//! only causes a warning.
+//! With `edition = 2`, it is the default of every command in the project. In the first edition, only some commands default
+//! to it. The others keep their own default, so they could affect another application's record of the same name. They
+//! print a warning, or fail if they are destructive, and a manifest in a parent directory only causes a warning.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use manifest::{self, Application, Project};
+use manifest::{self, Application, Edition, NamedSpace, Project};
 use protocol::Space;
 
 use crate::admin::AdminCommand;
@@ -38,14 +38,34 @@ const INVALID_FILE_HINT: &str =
 /// # Errors
 /// When a destructive command would use another space than the manifest names, or the manifest is needed and invalid.
 pub(crate) fn select(options: Options, command: &Command, dir: &Path) -> Result<Options, Failure> {
-    if options.chosen_space().is_some() || !uses_default_space(command) {
+    if let Some(environment) = options
+        .environment
+        .as_deref()
+        .filter(|_| !has_own_environment(command))
+    {
+        return of_environment(&options, environment, dir);
+    }
+    if options.explicit_space().is_some() || !uses_default_space(command) {
         return Ok(options);
     }
-    if !dir.join(manifest::FILE).is_file() {
-        if let Some((file, named)) = parent_space(dir) {
-            warn_if_different(&options, command, &file, &named);
+    let nearest = nearest_manifest(dir);
+    let nearest = nearest
+        .and_then(|dir| Some((manifest::named_space(&dir).ok()??, dir.join(manifest::FILE))));
+    match nearest {
+        Some((
+            NamedSpace {
+                space,
+                edition: Edition::Second,
+            },
+            file,
+        )) => return default_to(options, &space, &file),
+        _ if options.chosen_space().is_some() => return Ok(options),
+        _ if dir.join(manifest::FILE).is_file() => {}
+        Some((named, file)) => {
+            warn_if_different(&options, command, &file.display().to_string(), &named.space);
+            return Ok(options);
         }
-        return Ok(options);
+        None => return Ok(options),
     }
     if let Command::Rollback(args) = command
         && let Some(name) = args.positional_application()
@@ -68,7 +88,7 @@ pub(crate) fn select(options: Options, command: &Command, dir: &Path) -> Result<
         };
     }
     let named = match manifest::named_space(dir) {
-        Ok(Some(named)) => named,
+        Ok(Some(named)) => named.space,
         Err(failure) if is_destructive => {
             return Err(Failure::from(failure).hint(INVALID_FILE_HINT));
         }
@@ -117,9 +137,14 @@ pub(crate) fn of_application(
         let hint = "give the environment its own `space`; the top-level `space` applies when you omit --environment";
         return Err(Failure::from(application.error(&message)).hint(hint));
     }
-    if application.base.is_none()
-        && let Some(chosen) = options.chosen_space().filter(|chosen| *chosen != space)
+    let chosen = options.chosen_space().filter(|chosen| *chosen != space);
+    if let Some(chosen) = chosen
+        && application.edition >= Edition::Second
+        && options.explicit.is_change
     {
+        return Err(conflict(space, chosen));
+    }
+    if let Some(chosen) = chosen.filter(|_| application.base.is_none()) {
         options.warnings.add(&format!(
             "HEARTH_SPACE={chosen} is ignored, because hearth.toml names space {space}"
         ));
@@ -143,13 +168,78 @@ fn usual_space(options: &Options) -> Space {
         .unwrap_or_else(Space::default_space)
 }
 
-/// The path of the nearest manifest above `dir`, and the space that it names.
-fn parent_space(dir: &Path) -> Option<(String, String)> {
+/// The nearest directory with a manifest, starting at `dir`.
+fn nearest_manifest(dir: &Path) -> Option<PathBuf> {
     let dir = dir.canonicalize().ok()?;
-    let mut parents = dir.ancestors().skip(1);
-    let parent = parents.find(|parent| parent.join(manifest::FILE).is_file())?;
-    let named = manifest::named_space(parent).ok()??;
-    Some((parent.join(manifest::FILE).display().to_string(), named))
+    dir.ancestors()
+        .find(|dir| dir.join(manifest::FILE).is_file())
+        .map(Path::to_owned)
+}
+
+/// Selects the space that a manifest of the second edition names, unless `HEARTH_SPACE` names another one.
+fn default_to(options: Options, named: &str, file: &Path) -> Result<Options, Failure> {
+    let file = file.display();
+    let space: Space = named.parse().map_err(|error| {
+        Failure::usage(format!("{file}: space is {named:?}: {error}")).hint(INVALID_FILE_HINT)
+    })?;
+    match options.chosen_space().filter(|chosen| **chosen != space) {
+        Some(chosen) if options.explicit.is_change => Err(conflict(&space, chosen)),
+        Some(chosen) => {
+            options.warnings.add(&format!(
+                "using space {chosen} from HEARTH_SPACE, although {file} names space {space}"
+            ));
+            Ok(options)
+        }
+        None => Ok(in_space(options, space)),
+    }
+}
+
+fn conflict(named: &Space, chosen: &Space) -> Failure {
+    Failure::usage(format!(
+        "hearth.toml names space {named}, but HEARTH_SPACE is {chosen}"
+    ))
+    .hint(format!(
+        "nothing was changed; unset HEARTH_SPACE, or add --space {named}"
+    ))
+}
+
+/// Selects the space of an environment, as `--space` would.
+fn of_environment(options: &Options, environment: &str, dir: &Path) -> Result<Options, Failure> {
+    let dir = nearest_manifest(dir).unwrap_or_else(|| dir.to_owned());
+    let Project::Application(application) = Project::read(&dir, Some(environment))? else {
+        return Err(Failure::usage(
+            "--environment needs the hearth.toml of an application",
+        ));
+    };
+    let mut options = of_application(&application, options)?;
+    options.explicit.add_space();
+    let space = options.space.clone();
+    Ok(in_space(options, space))
+}
+
+fn in_space(options: Options, space: Space) -> Options {
+    Options {
+        selected_space: Some(space.clone()),
+        is_space_from_context: false,
+        space,
+        ..options
+    }
+}
+
+/// Whether the command handles `--environment` itself. That of `trust add` is an environment of the CI service.
+fn has_own_environment(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Up(_)
+            | Command::Releases(_)
+            | Command::Rollback(_)
+            | Command::Logs(_)
+            | Command::Function(FunctionCommand::Logs(_))
+            | Command::Calls(_)
+            | Command::Run(_)
+            | Command::Exec(_)
+            | Command::Trust(TrustCommand::Add(_))
+    )
 }
 
 /// Warns if the command acts outside the space that `file` names.

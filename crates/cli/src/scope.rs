@@ -9,6 +9,8 @@ pub(crate) mod tests;
 
 /// The id of `--space`.
 pub(crate) const SPACE: &str = "selected_space";
+/// The id of `--environment`.
+const ENVIRONMENT: &str = "environment";
 
 /// What a command does with `--space`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,15 +66,29 @@ const COMMANDS: [(SpaceUse, &[&str]); 4] = [
     ]),
 ];
 
+/// The last words of the commands that change nothing. Any other command counts as a change, so a new one errs on the safe side.
+#[rustfmt::skip]
+const READ_ONLY: &[&str] = &[
+    "list", "get", "show", "wait", "logs", "calls", "releases", "scaling", "backups", "shared", "me", "users", "machines", "audit",
+    "doctor", "ready", "console", "export", "cluster", "login", "logout", "version",
+];
+
 /// The IDs of the global options that came from the command line rather than from environment variables.
 #[derive(Debug, Clone)]
 pub(crate) struct ExplicitOptions {
     ids: Vec<String>,
     /// Whether `--space` was passed to a command that does not use it.
     pub(crate) is_space_ignored: bool,
+    /// Whether the command may change something in the cluster, which includes running a function.
+    pub(crate) is_change: bool,
 }
 
 impl ExplicitOptions {
+    /// Treats the selected space as if `--space` had named it.
+    pub(crate) fn add_space(&mut self) {
+        self.ids.push(SPACE.to_owned());
+    }
+
     pub(crate) fn has(&self, id: &str) -> bool {
         self.ids.iter().any(|explicit| explicit == id)
     }
@@ -85,8 +101,26 @@ impl FromArgMatches for ExplicitOptions {
         let ids = ids.filter(|id| matches.value_source(id) == Some(ValueSource::CommandLine));
         let ids: Vec<_> = ids.map(str::to_owned).collect();
         let has_space = ids.iter().any(|id| id == SPACE);
-        let path = std::iter::successors(matches.subcommand(), |(_, below)| below.subcommand());
-        let command = path.map(|(name, _)| name).collect::<Vec<_>>().join(" ");
+        let path = Vec::from_iter(std::iter::successors(matches.subcommand(), |(_, below)| {
+            below.subcommand()
+        }));
+        let command = Vec::from_iter(path.iter().map(|(name, _)| *name)).join(" ");
+        let is_change = path.last().is_some_and(|(name, own)| {
+            let is_dry_run = matches!(own.try_get_one("dry_run"), Ok(Some(&true)));
+            !READ_ONLY.contains(name) && command != "cluster backup" && !is_dry_run
+        });
+        if ids.iter().any(|id| id == ENVIRONMENT)
+            && (command == "dev"
+                || !matches!(
+                    space_use(&command),
+                    Some(SpaceUse::Selects | SpaceUse::Narrows)
+                ))
+        {
+            let message = format!(
+                "`hearth {command}` does not select a space by environment: remove --environment"
+            );
+            return Err(clap::Error::raw(ErrorKind::ArgumentConflict, message));
+        }
         if has_space && matches!(space_use(&command), None | Some(SpaceUse::Refused)) {
             let message =
                 format!("`hearth {command}` cannot be limited to one space: remove --space");
@@ -94,6 +128,7 @@ impl FromArgMatches for ExplicitOptions {
         }
         Ok(Self {
             ids,
+            is_change,
             is_space_ignored: has_space && space_use(&command) == Some(SpaceUse::Unrelated),
         })
     }

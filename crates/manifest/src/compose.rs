@@ -248,6 +248,7 @@ fn read_services(
 fn write_root(app: &str, sources: &[String], secrets: &Secrets) -> String {
     let mut table = Table::default();
     table.comment(&format!("Converted from {}.", sources.join(" and ")));
+    table.set("edition", 2);
     table.set("app", quoted(app));
     let mut generated = Table::default();
     for (index, name) in secrets.generated().enumerate() {

@@ -74,6 +74,21 @@ const NAME_LEN_MAX: usize = 63;
 /// The environment variable that names the build. A new value makes the node start new instances.
 const BUILD_VARIABLE: &str = "FUNCTION_BUILD";
 
+/// The rules that commands follow for a manifest. A newer edition has defaults that would change what an existing script does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Edition {
+    First,
+    /// Commands default to the manifest's space.
+    Second,
+}
+
+/// What a manifest says about the space of commands.
+#[derive(Debug)]
+pub struct NamedSpace {
+    pub space: String,
+    pub edition: Edition,
+}
+
 /// What a `hearth.toml` describes.
 #[derive(Debug)]
 pub enum Project {
@@ -227,9 +242,11 @@ impl Project {
         text: &str,
         environment: Option<&str>,
     ) -> Result<Self, Error> {
-        let (locator, values) = document::parse(shown, text)?;
+        let (locator, mut values) = document::parse(shown, text)?;
+        let edition = Edition::take(&mut values, &locator)?;
         if values.contains_key("app") || values.contains_key("functions") {
-            let application = Application::parse(dir, &locator, values, environment)?;
+            let mut application = Application::parse(dir, &locator, values, environment)?;
+            application.edition = edition;
             return Ok(Self::Application(Box::new(application)));
         }
         let mut names = APPLICATION_FIELDS.into_iter().chain(["environments"]);
@@ -258,6 +275,20 @@ impl Project {
         };
         manifest.check()?;
         Ok(Self::Function(Box::new(manifest)))
+    }
+}
+
+impl Edition {
+    /// Removes `edition` from the values of a file.
+    fn take(values: &mut Map<String, Value>, locator: &Locator) -> Result<Self, Error> {
+        match values.remove("edition") {
+            None => Ok(Self::First),
+            Some(number) if number == 1 => Ok(Self::First),
+            Some(number) if number == 2 => Ok(Self::Second),
+            Some(other) => Err(locator
+                .error(&format!("edition is {other}, expected 1 or 2"))
+                .hint("a later edition needs a newer version of hearth")),
+        }
     }
 }
 
@@ -637,17 +668,19 @@ pub fn outside_function_dirs(dir: &Path) -> Vec<PathBuf> {
     outside
 }
 
-/// The `space` of the manifest in a directory. The other fields are not checked.
+/// The `space` of the manifest in a directory. Apart from `edition`, the other fields are not checked.
 ///
 /// # Errors
-/// When the file cannot be read as TOML.
-pub fn named_space(dir: &Path) -> Result<Option<String>, Error> {
+/// When the file cannot be read as TOML, or has an unknown edition.
+pub fn named_space(dir: &Path) -> Result<Option<NamedSpace>, Error> {
     let path = dir.join(FILE);
-    let (_, values) = document::parse(path.display().to_string(), &read_text(&path)?)?;
-    Ok(values
-        .get("space")
-        .and_then(Value::as_str)
-        .map(str::to_owned))
+    let (locator, mut values) = document::parse(path.display().to_string(), &read_text(&path)?)?;
+    let edition = Edition::take(&mut values, &locator)?;
+    let space = values.get("space").and_then(Value::as_str);
+    Ok(space.map(|space| NamedSpace {
+        space: space.to_owned(),
+        edition,
+    }))
 }
 
 fn read_text(file: &Path) -> Result<String, Error> {

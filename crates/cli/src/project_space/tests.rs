@@ -206,3 +206,109 @@ fn environment_cannot_overwrite_the_base() {
     let renamed = shop::SHOP.replace("space = \"staging\"", "app = 'preview'");
     assert_eq!(space(&renamed, "up", "default"), "default");
 }
+
+const SECOND_EDITION: &str = "edition = 2\napp = 'blog'\nspace = 'blog'\n[functions.web]\n[environments.staging]\nspace = 'staging'\n";
+
+#[test]
+fn second_edition_is_the_default_of_every_command_with_a_space() {
+    let mut checked = 0;
+    for command in commands_with_space() {
+        let line = line(&command);
+        if !uses_default_space(&parse(&line).unwrap().command) {
+            continue;
+        }
+        checked += 1;
+        for adjust in [no_space, context] {
+            assert_eq!(
+                select_with(SECOND_EDITION, &line, adjust).unwrap(),
+                "blog",
+                "{line}"
+            );
+        }
+        let named = format!("{line} --space other");
+        assert_eq!(
+            select_with(SECOND_EDITION, &named, no_space).unwrap(),
+            "other",
+            "{line}"
+        );
+    }
+    assert!(checked > 60, "{checked}");
+}
+
+#[test]
+fn variable_that_contradicts_the_second_edition_stops_changes() {
+    for line in [
+        "secret delete a",
+        "invoke web",
+        "emit a.b",
+        "function pause web",
+        "rollback blog",
+    ] {
+        let failure = select_with(SECOND_EDITION, line, variable).expect_err(line);
+        assert_eq!(
+            failure.message,
+            "hearth.toml names space blog, but HEARTH_SPACE is shop"
+        );
+    }
+    let shown = select_with(SECOND_EDITION, "execution list", variable).unwrap();
+    assert!(
+        shown.starts_with("shop warning: using space shop from HEARTH_SPACE"),
+        "{shown}"
+    );
+
+    let application = shop::application(SECOND_EDITION, None);
+    for (line, is_allowed) in [("up", false), ("up --dry-run", true), ("releases", true)] {
+        let mut options = parse(line).unwrap().options;
+        variable(&mut options);
+        assert_eq!(
+            of_application(&application, &options).is_ok(),
+            is_allowed,
+            "{line}"
+        );
+    }
+}
+
+#[test]
+fn second_edition_applies_in_subdirectories() {
+    let root = tempfile::tempdir().unwrap();
+    std::fs::write(root.path().join(manifest::FILE), SECOND_EDITION).unwrap();
+    let below = root.path().join("src");
+    std::fs::create_dir(&below).unwrap();
+    assert_eq!(select_in(&below, "list", no_space).unwrap(), "blog");
+    assert_eq!(
+        select_in(&below, "list --environment staging", no_space).unwrap(),
+        "staging"
+    );
+}
+
+#[test]
+fn environment_selects_the_space_of_any_command() {
+    for line in [
+        "invoke web",
+        "secret delete a",
+        "execution list",
+        "dead-letter list",
+    ] {
+        let line = format!("{line} --environment staging");
+        assert_eq!(
+            select_with(SECOND_EDITION, &line, no_space).unwrap(),
+            "staging",
+            "{line}"
+        );
+    }
+    let unknown = select_with(SECOND_EDITION, "list --environment prod", no_space).unwrap_err();
+    assert!(
+        unknown.message.contains("environments.prod is missing"),
+        "{unknown}"
+    );
+    assert!(parse("cluster --environment staging").is_err());
+}
+
+#[test]
+fn unknown_edition_stops_destructive_commands() {
+    let failure = select_with(&format!("edition = 3\n{BLOG}"), "delete web", no_space).unwrap_err();
+    assert!(
+        failure.message.ends_with("edition is 3, expected 1 or 2"),
+        "{failure}"
+    );
+}

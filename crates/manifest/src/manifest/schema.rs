@@ -40,12 +40,14 @@ mod tests {
             assert_eq!(described, parsed, "{name} in docs/hearth.schema.json");
             assert_eq!(definitions[name]["additionalProperties"], false, "{name}");
         };
-        check("application", fields::<Root>());
+        // The edition is read before the other fields.
+        let with_edition = |names: &[&'static str]| [names, &["edition"]].concat();
+        check("application", &with_edition(fields::<Root>()));
         check("environment", &without(fields::<Root>(), &["environments"]));
         check("function", &without(fields::<File>(), &["functionId"]));
         check(
             "singleFunction",
-            &without(fields::<File>(), &APPLICATION_FIELDS),
+            &with_edition(&without(fields::<File>(), &APPLICATION_FIELDS)),
         );
         check("image", fields::<Image>());
         check("buildSecret", fields::<BuildSecret>());

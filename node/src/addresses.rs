@@ -21,6 +21,19 @@ pub fn local_settings() -> LocalSettings {
     }
 }
 
+/// Describes how commands with `--dev` reach a development node, given its bound addresses.
+pub(crate) fn dev_node(settings: &Settings, listeners: [SocketAddr; 3]) -> LocalNode {
+    // Commands may run in another directory.
+    let absolute = |file: PathBuf| std::path::absolute(&file).unwrap_or(file);
+    let node = node_at(settings, listeners, true);
+    LocalNode {
+        cert_files: node.cert_files.into_iter().map(absolute).collect(),
+        token_file: settings.auth.admin_token_file.clone().map(absolute),
+        data_dir: absolute(node.data_dir),
+        ..node
+    }
+}
+
 /// Returns the URLs to advertise to clients, given the bound addresses of the functions, events and config APIs.
 pub(crate) fn advertised(settings: &Settings, listeners: [SocketAddr; 3]) -> NodeAddresses {
     urls(settings, listeners, |ip| {
@@ -53,12 +66,16 @@ fn read(file: &Path, is_selected: bool) -> LocalSettings {
 /// Describes how local commands reach the node. Returns `None` if the OS picks one of its ports.
 fn local_node(settings: &Settings, is_selected: bool) -> Option<LocalNode> {
     let listen = &settings.listen;
-    let tls = &settings.tls;
-    let machine = &settings.machine;
     let listeners = [listen.functions, listen.events, listen.config];
     if listeners.iter().any(|listener| listener.port() == 0) {
         return None;
     }
+    Some(node_at(settings, listeners, is_selected))
+}
+
+fn node_at(settings: &Settings, listeners: [SocketAddr; 3], is_selected: bool) -> LocalNode {
+    let tls = &settings.tls;
+    let machine = &settings.machine;
     let addresses = urls(settings, listeners, |ip| {
         if ip.is_unspecified() || ip == IpAddr::V4(Ipv4Addr::LOCALHOST) {
             return Ipv4Addr::LOCALHOST.to_string();
@@ -72,7 +89,7 @@ fn local_node(settings: &Settings, is_selected: bool) -> Option<LocalNode> {
     let certificates = [tls.functions(), tls.events(), tls.config()];
     let certificates = certificates.into_iter().flatten();
     let token_file = settings.auth.admin_token_file.clone();
-    Some(LocalNode {
+    LocalNode {
         addresses,
         ca_file: machine.ca_file.clone(),
         cert_files: certificates
@@ -82,7 +99,7 @@ fn local_node(settings: &Settings, is_selected: bool) -> Option<LocalNode> {
         data_dir: settings.node.data_dir.clone(),
         overrides_default: is_selected || machine.managed,
         overrides_context: is_selected && machine.managed,
-    })
+    }
 }
 
 fn urls(

@@ -128,6 +128,9 @@ pub struct DevArguments {
     /// change
     #[arg(long)]
     pub no_watch: bool,
+    /// Run functions as local processes even if there is a container engine, using `process.command` or else `command`
+    #[arg(long, conflicts_with = "no_watch")]
+    pub process: bool,
     /// The space to deploy to, copied from the global `--space`
     #[arg(skip)]
     pub space: Option<protocol::Space>,

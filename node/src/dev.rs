@@ -1,6 +1,7 @@
 //! `hearth dev`: a node, or a cluster, on this machine for trying things out.
 
 mod changes;
+mod client;
 mod data;
 mod function;
 mod process;
@@ -44,18 +45,15 @@ const CLUSTER_DIR: &str = "cluster";
 ///
 /// # Errors
 /// Fails if a setting is invalid or a process cannot start.
-pub async fn run(arguments: &DevArguments) -> anyhow::Result<ExitCode> {
+pub async fn run(arguments: &DevArguments, options: &cli::Options) -> anyhow::Result<ExitCode> {
     let mut flags = arguments.node.flags()?;
     flags
         .entry("process.allow".into())
         .or_insert_with(|| json!(true));
     let data_dir = data_dir(arguments.nodes, Settings::project_data_dir());
     let mut settings = Settings::load_in(&data_dir, arguments.node.settings.as_deref(), &flags)?;
-    if arguments.nodes > 1
-        && settings.logs.level == Settings::default().logs.level
-        && !flags.contains_key("logs.level")
-    {
-        // This only affects the terminal. Nodes in their own processes write complete logs to files.
+    if settings.logs.level == Settings::default().logs.level && !flags.contains_key("logs.level") {
+        // The terminal is for the application's output. Nodes in their own processes write complete logs to files.
         "warn".clone_into(&mut settings.logs.level);
     }
     let telemetry = Telemetry::install(&settings)?;
@@ -65,7 +63,7 @@ pub async fn run(arguments: &DevArguments) -> anyhow::Result<ExitCode> {
     ));
     Box::pin(data::prepare(&settings.node.data_dir)).await?;
     warn_about_ignored_flags(arguments);
-    let deployments = Deployments::new(arguments, &settings);
+    let deployments = Deployments::new(arguments, options, &settings);
     let result = match (arguments.nodes, find_program("etcd")) {
         (1, _) => Box::pin(run_in_process(vec![settings], &telemetry, deployments)).await,
         (_, Some(etcd)) if !settings.store.etcd.is_used() => {
@@ -236,7 +234,7 @@ fn print_first_admin_hint(settings: &Settings) {
     let auth = &settings.auth;
     if auth.mode == AuthMode::Required && auth.passwords && auth.admin_token_file.is_none() {
         print_error(&format!(
-            "hint: if the cluster has no admin yet, run `hearth admin init EMAIL` once it is ready; \
+            "hint: if the cluster has no admin yet, run `hearth --dev admin init EMAIL` once it is ready; \
              find the one-time token with: grep one_time_token {}",
             settings.node.data_dir.join("*.log").display()
         ));

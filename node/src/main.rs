@@ -99,8 +99,8 @@ async fn run(arguments: Arguments, sockets: StoredSockets) -> ExitCode {
             Err(error) => fail(&error.to_string(), EXIT_SETTINGS),
         },
         Command::Dev(mut dev) => {
-            dev.space = arguments.options.selected_space;
-            match Box::pin(dev::run(&dev)).await {
+            dev.space.clone_from(&arguments.options.selected_space);
+            match Box::pin(dev::run(&dev, &arguments.options)).await {
                 Ok(code) => code,
                 Err(error) => fail(&format!("{error:#}"), dev::exit_code(&error)),
             }
@@ -268,7 +268,12 @@ async fn start<T>(starting: impl Future<Output = T>, signals: &mut Signals) -> O
 
 fn warn_of_ignored_flags(options: &cli::Options) {
     use std::io::Write;
-    for flag in options.request_flags() {
+    // The tutorials add `--dev` to every command, with an alias.
+    for flag in options
+        .request_flags()
+        .iter()
+        .filter(|flag| *flag != "--dev")
+    {
         let _ = writeln!(
             std::io::stderr(),
             "warning: {flag} has no effect, because it applies only to client commands"

@@ -50,7 +50,7 @@ use crate::up::{self, UpArgs};
 use crate::user::{self, UserCommand};
 use crate::version::{self, VersionCommand};
 use crate::volume::{self, VolumeCommand};
-use crate::{credentials, doctor, local, project_space, schema};
+use crate::{credentials, dev_node, doctor, local, project_space, schema};
 
 /// The subcommands for operators.
 #[derive(Debug, Clone, Subcommand)]
@@ -256,13 +256,19 @@ pub async fn run(mut options: Options, command: Command) -> ExitCode {
 pub(crate) async fn execute(options: &Options, command: &Command, console: &mut Console<'_>) -> u8 {
     // Piped or redirected results are data, so they are not escaped.
     let mut escaped = Escaped(&mut *console.out);
+    let mut err = Escaped(&mut *console.err);
+    let mut suggestions = dev_node::Suggestions(&mut err);
     let console = &mut Console {
         out: if console.is_terminal {
             &mut escaped
         } else {
             escaped.0
         },
-        err: &mut Escaped(&mut *console.err),
+        err: if options.dev {
+            &mut suggestions
+        } else {
+            suggestions.0
+        },
         input: &mut *console.input,
         ..*console
     };
@@ -335,6 +341,9 @@ async fn select_cluster(options: &Options, command: &Command) -> Result<Options,
     ) {
         return Ok(options.with_context(None));
     }
+    if options.dev {
+        return dev_node::select(options, std::path::Path::new(".")).await;
+    }
     let settings = local::read(options)?;
     let selected = if settings.node().is_some_and(|node| node.overrides_context) {
         None
@@ -406,6 +415,13 @@ async fn perform_as_user(
     };
     options = project_space::select(options, command, std::path::Path::new("."))?;
     options.warnings.print(console);
+    if let Some(context) = options
+        .context
+        .as_ref()
+        .filter(|_| options.explicit.is_change && !options.has_selected_address())
+    {
+        writeln!(console.err, "using context {}", context.name)?;
+    }
     let outcome = Box::pin(perform(&options, command, console)).await;
     if outcome
         .as_ref()

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use protocol::Reason;
 use protocol::api::NodeAddresses;
+use serde::{Deserialize, Serialize};
 
 use crate::api::{Api, Certificates, Trust, paths};
 use crate::failure::Failure;
@@ -32,7 +33,7 @@ pub enum LocalSettings {
 }
 
 /// The parts of the local node's settings that commands need.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct LocalNode {
     pub addresses: NodeAddresses,
     /// The cluster's CA certificate.

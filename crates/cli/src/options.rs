@@ -51,6 +51,10 @@ pub struct Options {
     )]
     pub(crate) context_name: Option<String>,
 
+    /// Use the node of a running `hearth dev`, whatever context or address variables are set
+    #[arg(long, global = true, help_heading = HEADING)]
+    pub(crate) dev: bool,
+
     /// URL of any node's config API, which manages functions, events and the cluster. If neither this nor a context is
     /// set, it is read from `HEARTH_SETTINGS_FILE` or `/etc/hearth/node.toml` [default: http://127.0.0.1:4001]
     #[arg(

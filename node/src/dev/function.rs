@@ -5,45 +5,44 @@ use std::convert::Infallible;
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 
-use anyhow::{Context, bail};
+use anyhow::bail;
+use cli::DevAnnouncement;
 use config::Settings;
-use config::settings::DockerSettings;
 use protocol::Space;
-#[cfg(feature = "docker")]
-use providers_local::docker::find_engine;
-use tokio::process::Command;
 
 use super::changes::Files;
+use super::client::Client;
+use super::print_error;
 use super::print_line;
-use super::process::{GuardedProcess, find_program};
+use super::process::find_program;
 use crate::args::DevArguments;
+#[cfg(feature = "docker")]
+use providers_local::docker::find_engine;
 
 /// The file that describes a function or an application.
 const FUNCTION_FILE: &str = "hearth.toml";
 /// The programs with which `hearth up` builds images.
 const IMAGE_BUILDERS: [&str; 2] = ["docker", "podman"];
-/// How long the node may take to become ready, as an argument of `hearth ready`.
-const READY_TIMEOUT: &str = "2m";
-
 /// Deploys the function in the current directory to a node.
 #[derive(Debug)]
 pub(super) struct Deployments {
     /// The directory to deploy, or `None` to deploy nothing.
     dir: Option<PathBuf>,
     space: Option<Space>,
-    admin_token_file: Option<PathBuf>,
-    docker: DockerSettings,
-    /// The schemes of the node's functions, events and config APIs.
-    schemes: [&'static str; 3],
-    /// The command-line options that point `hearth` at the node's APIs.
-    urls: Vec<OsString>,
+    /// Whether the user asked for local processes.
+    is_process: bool,
+    settings: Box<Settings>,
+    options: Box<cli::Options>,
 }
 
 impl Deployments {
     /// Prepares deployments to a node with these settings.
-    pub(super) fn new(arguments: &DevArguments, settings: &Settings) -> Self {
+    pub(super) fn new(
+        arguments: &DevArguments,
+        options: &cli::Options,
+        settings: &Settings,
+    ) -> Self {
         let dir = if arguments.no_watch {
             None
         } else {
@@ -52,37 +51,55 @@ impl Deployments {
         Self {
             dir,
             space: arguments.space.clone(),
-            admin_token_file: settings.auth.admin_token_file.clone(),
-            docker: settings.docker.clone(),
-            schemes: settings.tls.schemes(),
-            urls: Vec::new(),
+            is_process: arguments.process,
+            settings: Box::new(settings.clone()),
+            options: Box::new(options.clone()),
         }
     }
 
-    /// Deploys now and after every change. If a deployment fails, the previous version keeps serving.
+    /// Lets `--dev` find the node, deploys now and after every change, and prints the output of the functions.
     ///
     /// `addresses` are the node's functions, events and config listeners.
-    pub(super) async fn run(mut self, addresses: [SocketAddr; 3]) -> Infallible {
-        let options = ["--functions-api", "--events-api", "--api"].into_iter();
-        let urls = options.zip(self.schemes).zip(addresses);
-        let urls = urls.flat_map(|((option, scheme), address)| {
-            [option.into(), format!("{scheme}://{address}").into()]
-        });
-        self.urls = urls.collect();
+    pub(super) async fn run(self, addresses: [SocketAddr; 3]) -> Infallible {
+        let node = crate::addresses::dev_node(&self.settings, addresses);
+        let announcement =
+            std::env::current_dir().and_then(|dir| DevAnnouncement::new(&self.options, dir, node));
+        if let Err(error) = &announcement {
+            print_error(&format!(
+                "warning: commands with --dev will not find this node: {error}"
+            ));
+        }
         let Some(dir) = &self.dir else {
             return std::future::pending().await;
         };
-        if let Err(error) = self.wait_until_ready().await {
-            print_line(&format!("{} is not deployed: {error:#}", dir.display()));
-            return std::future::pending().await;
+        let client = async {
+            let client = Client::new(&self.settings, addresses, self.space.clone())?;
+            client.wait_until_ready().await?;
+            anyhow::Ok(client)
+        };
+        match client.await {
+            Ok(client) => tokio::select! {
+                never = client.follow_output() => never,
+                never = Box::pin(self.deploy_changes(&client, dir)) => never,
+            },
+            Err(error) => {
+                print_line(&format!("{} is not deployed: {error:#}", dir.display()));
+                std::future::pending().await
+            }
         }
+    }
+
+    /// If a deployment fails, the previous version keeps serving.
+    async fn deploy_changes(&self, client: &Client, dir: &Path) -> Infallible {
         print_line(&format!(
             "deploying {} now and after each change (--no-watch turns this off)",
             dir.display()
         ));
         let mut files = Files::read(dir, &Files::default()).await;
         loop {
-            match self.deploy(dir).await {
+            // A secret that is set during the deployment may come too late for it.
+            let (secrets, outcome) = tokio::join!(client.secrets(), self.deploy(client, dir));
+            match &outcome {
                 Ok(()) => print_line("deployed; waiting for changes"),
                 Err(error) => print_line(&format!("not deployed: {error:#}; waiting for changes")),
             }
@@ -95,49 +112,37 @@ impl Deployments {
                     "ignoring {path}, which changes during each deployment"
                 ));
             }
-            let (changed, path) = files.changed(dir).await;
-            files = changed;
-            let path = path.strip_prefix(dir).unwrap_or(&path);
-            print_line(&format!("{} has changed, deploying", path.display()));
+            tokio::select! {
+                (changed, path) = files.changed(dir) => {
+                    files = changed;
+                    let path = path.strip_prefix(dir).unwrap_or(&path);
+                    print_line(&format!("{} has changed, deploying", path.display()));
+                }
+                () = client.secrets_changed(secrets), if outcome.is_err() => print_line("a secret has changed, deploying"),
+            }
         }
     }
 
-    async fn wait_until_ready(&self) -> anyhow::Result<()> {
-        let mut command = Command::new(program()?);
-        command
-            .args(["ready", "--wait", READY_TIMEOUT])
-            .args(&self.urls)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .kill_on_drop(true);
-        if command.status().await?.success() {
-            Ok(())
-        } else {
-            bail!("the node is not ready")
-        }
-    }
-
-    /// Runs `hearth up`, with `--process` if no container engine is available.
-    async fn deploy(&self, dir: &Path) -> anyhow::Result<()> {
-        let mut variables: Vec<(&str, OsString)> = Vec::new();
-        if let Some(file) = &self.admin_token_file {
-            variables.push(("HEARTH_TOKEN_FILE", file.into()));
-        }
-        if let Some(space) = &self.space {
-            variables.push(("HEARTH_SPACE", space.as_str().into()));
-        }
-        let mut command = vec![program()?.into(), "up".into(), dir.into()];
-        command.push("--localhost".into());
+    /// Runs `hearth up`, with `--process` if the user asked for it or no container engine is available.
+    async fn deploy(&self, client: &Client, dir: &Path) -> anyhow::Result<()> {
         // If the previous run was killed during a release, that release holds its claim until the lease expires.
-        command.push("--wait".into());
-        command.extend(self.urls.iter().cloned());
-        match self.engine().await {
+        let mut arguments: Vec<OsString> = vec![
+            "up".into(),
+            dir.into(),
+            "--localhost".into(),
+            "--wait".into(),
+        ];
+        let mut variables = Vec::new();
+        if self.is_process {
+            arguments.push("--process".into());
+        } else if let Some(host) = self.engine().await {
             // The image must be built by the engine that the node uses.
-            Some(host) => variables.push(("DOCKER_HOST", host.into())),
-            None => command.push("--process".into()),
+            variables.push(("DOCKER_HOST", host.into()));
+        } else {
+            // The user did not ask to run a container's command on this machine.
+            arguments.extend(["--process".into(), "--only-process-commands".into()]);
         }
-        let mut up = GuardedProcess::start_with(command, variables)?;
-        let status = up.wait().await?;
+        let status = client.start(arguments, variables)?.wait().await?;
         if status.success() {
             Ok(())
         } else {
@@ -154,12 +159,12 @@ impl Deployments {
         if !has_builder {
             return None;
         }
-        find_engine(&self.docker).await
+        find_engine(&self.settings.docker).await
     }
 }
 
 #[cfg(not(feature = "docker"))]
-async fn find_engine(_: &DockerSettings) -> Option<String> {
+async fn find_engine(_: &config::settings::DockerSettings) -> Option<String> {
     None
 }
 
@@ -171,8 +176,4 @@ fn function_dir(settings_file: Option<&Path>) -> Option<PathBuf> {
         .and_then(|path| path.canonicalize().ok())
         .is_some_and(|path| path == file);
     (file.is_file() && !is_settings).then_some(dir)
-}
-
-fn program() -> anyhow::Result<PathBuf> {
-    std::env::current_exe().context("cannot find the path of the hearth binary")
 }

@@ -37,6 +37,14 @@ impl GuardedProcess {
         Self::spawn(command, variables, Stdio::inherit(), Stdio::inherit())
     }
 
+    /// Like [`GuardedProcess::start_with`], but discards the command's standard error.
+    pub(super) fn start_quiet(
+        command: Vec<OsString>,
+        variables: Vec<(&str, OsString)>,
+    ) -> anyhow::Result<Self> {
+        Self::spawn(command, variables, Stdio::inherit(), Stdio::null())
+    }
+
     /// Like [`GuardedProcess::start_with`], but writes the command's standard error to `log`, and returns its standard output.
     pub(super) fn start_logged(
         command: Vec<OsString>,

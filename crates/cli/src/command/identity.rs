@@ -48,7 +48,7 @@ pub(super) async fn log_in(options: &Options, command: &Command) -> Result<Optio
     let start_session = |login| Arc::new(credentials::Session::new(options, login));
     Ok(Options {
         session: login.clone().map(start_session),
-        ci_job: is_anonymous.then(find_ci_job).flatten(),
+        ci_job: (is_anonymous && !options.dev).then(find_ci_job).flatten(),
         space: space.unwrap_or_else(Space::default_space),
         token_file,
         login,

@@ -268,3 +268,18 @@ fn unreachable_address_is_shown_with_its_context() {
     assert_eq!(outcome.code, 69);
     assert!(!outcome.err.contains("the context"), "{}", outcome.err);
 }
+
+#[test]
+fn command_that_changes_something_names_its_context() {
+    let deleted = ("204 No Content", &[][..], "");
+    let server = Server::new(&[deleted, ("200 OK", &[], r#"{"secrets":[]}"#)]);
+    let home = Home::new();
+    home.add("production", &server.url, "");
+    home.succeed("context use production");
+    assert!(
+        home.run("secret delete a")
+            .err
+            .starts_with("using context production\n")
+    );
+    assert!(!home.run("secret list").err.contains("using context"));
+}

@@ -19,6 +19,7 @@ use crate::table::short_id;
 
 mod merged;
 mod tail;
+mod watch;
 
 /// Nodes split longer log lines, so more data than this without a line break is not a log.
 const LINE_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -38,6 +39,10 @@ pub struct LogsArgs {
     /// Stream new lines until interrupted; functions created later are not included
     #[arg(long, short)]
     follow: bool,
+
+    /// Follow all functions, including those created later, and prefix each line with only its function; `hearth dev` uses this
+    #[arg(long, hide = true, conflicts_with_all = ["id", "app", "tail", "until"])]
+    watch: bool,
 
     /// Print only the last N stored lines; with `--follow`, continue with new ones
     #[arg(long, value_name = "N")]
@@ -94,7 +99,7 @@ struct LineReader<'a> {
     /// How long to wait for more data.
     limit: Duration,
     /// Filters are also applied locally, because older nodes ignore some parameters.
-    args: &'a LogsArgs,
+    args: LogsArgs,
     /// Warnings about incomplete results.
     warnings: Vec<String>,
     pending: BytesMut,
@@ -112,6 +117,9 @@ pub(crate) async fn run(
     check_period(args.since, args.until)?;
     let options = &select_environment(options, args.environment.as_deref(), console)?;
     let api = Api::config(options)?;
+    if args.watch {
+        return Box::pin(watch::run(&api, options, args, console)).await;
+    }
     if args.app.is_some() || (args.follow && args.id.is_none()) {
         return Box::pin(merged::run(&api, options, args, console)).await;
     }
@@ -272,7 +280,7 @@ async fn print_by_time(
     };
     stored.sort_by_cached_key(|line| at_ms(line));
     for line in &stored {
-        print(line, options, lines.args, console)?;
+        print(line, options, &lines.args, console)?;
     }
     ended
 }
@@ -344,7 +352,7 @@ impl<'a> LineReader<'a> {
     async fn open(
         api: &'a Api,
         options: &Options,
-        args: &'a LogsArgs,
+        args: &LogsArgs,
         query: &str,
     ) -> Result<Self, Failure> {
         let path = match &args.id {
@@ -359,7 +367,7 @@ impl<'a> LineReader<'a> {
             response: Some(response),
             // With `--follow`, a function may be silent indefinitely. Otherwise all lines arrive at once.
             limit: if follows { Duration::MAX } else { api.limit() },
-            args,
+            args: args.clone(),
             pending: BytesMut::new(),
         })
     }

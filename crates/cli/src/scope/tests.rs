@@ -142,7 +142,15 @@ fn key_is_limited_to_the_named_space() {
 /// A new global option that narrows a command needs a check like those of `--space` and the addresses.
 #[test]
 fn every_global_option_has_a_decision() {
-    let checked = ["space", "context", "api", "functions-api", "events-api"];
+    let checked = [
+        "space",
+        "context",
+        "api",
+        "functions-api",
+        "events-api",
+        "dev",
+        "environment",
+    ];
     let used_by_every_request = ["token-file", "credentials-file", "ca-file", "timeout"];
     let narrow_nothing = ["json", "output"];
     let decided = [&checked[..], &used_by_every_request, &narrow_nothing].concat();

@@ -115,7 +115,7 @@ async fn next_line(
     mut reader: LineReader<'_>,
 ) -> Result<Option<(String, LineReader<'_>)>, Failure> {
     let line = reader.next().await?;
-    Ok(line.map(|line| (with_function_id(line, reader.args), reader)))
+    Ok(line.map(|line| (with_function_id(line, &reader.args), reader)))
 }
 
 /// Adds the `function_id` field, so that the line has the same shape as a search result.

@@ -12,7 +12,16 @@ tests:
       - { series: 'hearth_engine_up{instance="n1"}', values: 1 1 0+0x18 }
       # A node that never had an engine.
       - { series: 'hearth_engine_up{instance="n2"}', values: 0+0x20 }
+      - { series: 'hearth_damaged_records_total{instance="n1"}', values: 0+0x9 1+0x10 }
+      - { series: 'hearth_damaged_records_total{instance="n2"}', values: 0+0x20 }
     alert_rule_test:
+      - alertname: HearthRecordDamaged
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: n1 }
+            exp_annotations:
+              summary: "Node n1 cannot read a stored record: its log names the key"
+              runbook_url: docs/operate/troubleshooting.md#a-record-is-damaged
       - alertname: HearthFunctionFailing
         eval_time: 15m
         exp_alerts:

@@ -18,6 +18,13 @@ groups:
           summary: "Node {{ $labels.instance }} cannot reach the config store"
           runbook_url: "{{ $externalLabels.hearth_docs }}/operate/troubleshooting.md#a-dependency-is-unavailable"
 
+      - alert: HearthRecordDamaged
+        expr: increase(hearth_damaged_records_total[15m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.instance }} cannot read a stored record: its log names the key"
+          runbook_url: "{{ $externalLabels.hearth_docs }}/operate/troubleshooting.md#a-record-is-damaged"
+
       - alert: HearthEngineDown
         expr: hearth_engine_up == 0 and max_over_time(hearth_engine_up[1d]) == 1
         for: 2m

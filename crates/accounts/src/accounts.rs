@@ -218,5 +218,6 @@ where
 /// Decodes a record from the store.
 pub(crate) fn parse<T: for<'de> serde::Deserialize<'de>>(entry: &Entry) -> Result<T, Error> {
     serde_json::from_slice(&entry.value)
+        .inspect_err(|error| store::report_damage(&entry.key, error))
         .map_err(|error| Error::Internal(format!("cannot decode record {}: {error}", entry.key)))
 }

@@ -256,7 +256,7 @@ fn with_ids(stored: Vec<Entry>) -> impl Iterator<Item = (u128, Entry)> {
 }
 
 fn parse(stored: &Entry) -> Option<AuditEntry> {
-    let mut entry: AuditEntry = serde_json::from_slice(&stored.value).ok()?;
+    let mut entry: AuditEntry = stored.decode().ok()?;
     // The outcome is stored only if the status does not imply it.
     entry.outcome = entry
         .outcome

@@ -203,37 +203,37 @@ impl Replica {
         let Some(name) = entry.key.strip_prefix(kind.prefix()) else {
             return;
         };
-        if self.read(kind, name, &entry.value).is_none() {
+        if self.read(kind, name, entry).is_none() {
             // An unreadable record must not grant access, so it counts as deleted.
-            tracing::error!(key = %entry.key, revision = entry.revision.0, "account record cannot be read and is ignored");
             self.forget(kind, name);
         }
     }
 
-    fn read(&mut self, kind: Kind, name: &str, value: &[u8]) -> Option<()> {
+    fn read(&mut self, kind: Kind, name: &str, entry: &Entry) -> Option<()> {
         match kind {
             Kind::Users => {
-                let member = Member::from(json::<user::Record>(value)?);
+                let member = Member::from(entry.decode::<user::Record>().ok()?);
                 self.put_user(name.parse().ok()?, member);
             }
             Kind::Sessions => {
                 let (user, id) = split_name(name)?;
-                let record: session::Record = json(value)?;
+                let record: session::Record = entry.decode().ok()?;
                 let end = SessionEnd(record.expires_at_ms);
                 put_owned(&mut self.sessions, user, id, end);
             }
             Kind::Keys => {
                 let (user, id) = split_name(name)?;
-                put_owned(&mut self.keys, user, id, json(value)?);
+                put_owned(&mut self.keys, user, id, entry.decode().ok()?);
             }
             Kind::Signing => {
-                self.signing.insert(name.parse().ok()?, json(value)?);
+                self.signing
+                    .insert(name.parse().ok()?, entry.decode().ok()?);
             }
             Kind::Spaces => {
-                self.spaces.insert(name.parse().ok()?, json(value)?);
+                self.spaces.insert(name.parse().ok()?, entry.decode().ok()?);
             }
             Kind::Logins => {
-                self.logins.insert(name.to_owned(), json(value)?);
+                self.logins.insert(name.to_owned(), entry.decode().ok()?);
             }
         }
         Some(())
@@ -322,10 +322,6 @@ impl Replica {
         self.signing = snapshot.signing;
         self.spaces = snapshot.spaces.into_iter().collect();
     }
-}
-
-fn json<T: for<'de> Deserialize<'de>>(value: &[u8]) -> Option<T> {
-    serde_json::from_slice(value).ok()
 }
 
 /// The parts of `<user>/<id>`.

@@ -165,7 +165,7 @@ impl Accounts {
                 transaction.writes.push(Write::Delete(entry.key.clone()));
                 continue;
             }
-            let Some(record) = serde_json::from_slice::<Record>(&entry.value).ok() else {
+            let Ok(record) = entry.decode::<Record>() else {
                 continue;
             };
             if record.retires_at_ms.is_some() {
@@ -201,7 +201,7 @@ fn read(listing: &Listing) -> BTreeMap<u64, Record> {
     entries
         .filter_map(|entry| {
             let number = entry.key.strip_prefix(signing::PREFIX)?.parse().ok()?;
-            Some((number, serde_json::from_slice(&entry.value).ok()?))
+            Some((number, entry.decode().ok()?))
         })
         .collect()
 }

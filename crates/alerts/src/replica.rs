@@ -14,7 +14,6 @@ use tokio::sync::Notify;
 
 use crate::message::Notification;
 use crate::peers::encode;
-use crate::targets::decode;
 use crate::tracker::{Attempt, Tracker};
 
 const FILE: &str = "alerts.snapshot";
@@ -93,7 +92,7 @@ impl Replica {
             for event in events {
                 apply(&mut entries, event);
             }
-            self.set_targets(entries.values().filter_map(decode).collect());
+            self.set_targets(entries.values().flat_map(Entry::decode).collect());
             events = follower.next().await;
         }
     }

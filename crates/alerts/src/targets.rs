@@ -28,7 +28,12 @@ impl TargetStore {
     /// Lists the targets by name. Fails quickly during an outage.
     pub(crate) async fn list(&self) -> Result<Vec<AlertTarget>, Error> {
         let listing = self.store.list_within(AlertTarget::PREFIX, STORE_TIMEOUT);
-        Ok(listing.await?.entries.iter().filter_map(decode).collect())
+        Ok(listing
+            .await?
+            .entries
+            .iter()
+            .flat_map(Entry::decode)
+            .collect())
     }
 
     pub(crate) async fn add(&self, new: NewAlertTarget, now_ms: u64) -> Result<AlertTarget, Error> {
@@ -83,12 +88,6 @@ pub(crate) async fn decrypt_url(vault: &Vault, target: &AlertTarget) -> Result<U
     let sealed = STANDARD.decode(&target.sealed).map_err(|_| altered())?;
     let url = vault.open_record(&key, &sealed).await?;
     Url::parse(&String::from_utf8_lossy(url.expose())).map_err(|_| altered())
-}
-
-pub(crate) fn decode(entry: &Entry) -> Option<AlertTarget> {
-    let target = entry.decode();
-    let target = target.inspect_err(|error| tracing::warn!(%error, "alert target skipped"));
-    target.ok()
 }
 
 fn parse_url(text: &str) -> Result<Url, Error> {

@@ -211,7 +211,7 @@ impl Groups {
         let Some(entry) = self.store.get(&key).await? else {
             return Ok(None);
         };
-        let function = serde_json::from_slice::<Function>(&entry.value);
+        let function = entry.decode::<Function>();
         Ok(function.map_or(Some(1), |function| function.concurrent_per_group()))
     }
 

@@ -63,9 +63,8 @@ impl<T: DeserializeOwned> Mirror<T> {
     }
 
     fn insert(&mut self, entry: Entry) {
-        match entry.decode() {
-            Ok(record) => drop(self.records.insert(entry.key.clone(), (entry, record))),
-            Err(error) => tracing::warn!(%error, "malformed record ignored"),
+        if let Ok(record) = entry.decode() {
+            self.records.insert(entry.key.clone(), (entry, record));
         }
     }
 }

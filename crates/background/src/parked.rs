@@ -143,7 +143,7 @@ impl Parked {
             };
             encoded.extend_from_slice(&part.value);
         }
-        Ok(Delivery::decode(&encoded))
+        Ok(self.decode(&encoded))
     }
 
     /// Like [`Parked::load`]. A small delivery shares a request with other reads.
@@ -155,10 +155,18 @@ impl Parked {
         match &self.keys()[..] {
             [key] if self.bytes <= SHARED_READ_BYTES_MAX => {
                 let part = reads.get(key).await?;
-                Ok(part.and_then(|part| Delivery::decode(&part.value)))
+                Ok(part.and_then(|part| self.decode(&part.value)))
             }
             _ => self.load(store).await,
         }
+    }
+
+    fn decode(&self, encoded: &[u8]) -> Option<Delivery> {
+        let delivery = Delivery::decode(encoded);
+        if delivery.is_none() {
+            store::report_damage(&self.keys().join(" "), "it is not a delivery");
+        }
+        delivery
     }
 
     fn keys(&self) -> Vec<String> {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use boxed_async::boxed_async;
-use catalog::progress::{PROGRESS_PREFIX, Progress};
+use catalog::progress::PROGRESS_PREFIX;
 use catalog::{Reader, Registry};
 use cluster::Members;
 use config::settings::SchedulesSettings;
@@ -277,7 +277,7 @@ impl Run {
 fn known(entry: &Entry) -> Option<(Key, VersionedProgress)> {
     let key = entry.key.strip_prefix(PROGRESS_PREFIX)?;
     let known = VersionedProgress {
-        progress: Progress::read(&entry.value)?,
+        progress: entry.decode().ok()?,
         stored: entry.value.clone(),
         revision: entry.revision,
     };

@@ -86,7 +86,5 @@ pub fn archives_of(key: &str, value: &Value) -> Option<(Space, Vec<Archive>)> {
 }
 
 pub(crate) fn decode<R: DeserializeOwned>(entry: &Entry) -> Result<R, StoreError> {
-    serde_json::from_slice(&entry.value).map_err(|_| StoreError::Damaged {
-        why: format!("record {}", entry.key),
-    })
+    entry.decode().map_err(|_| StoreError::damaged(&entry.key))
 }

@@ -18,7 +18,6 @@ use serde_json::Value;
 use vault::Plaintext;
 
 use crate::registry::{Indexed, Registry};
-use crate::versioned::{damaged, parse};
 use crate::{Catalog, Change, Error, Guarded, Index, Previous, Rules, Secrets, Versioned, guards};
 
 /// The key prefix of host claims.
@@ -177,7 +176,7 @@ impl Rules for Domain {
         let key = format!("{HOSTS_PREFIX}{host}");
         let entry = catalog.store.get(&key).await?;
         change.require_unchanged(key.clone(), entry.as_ref());
-        let claim = entry.as_ref().and_then(parse::<HostClaim>);
+        let claim = entry.and_then(|entry| entry.decode::<HostClaim>().ok());
         if let Some(claim) = claim.filter(|claim| claim.space.as_str() == space) {
             if count_on_host(catalog, space, host).await? > 1 {
                 change.put(key, encode(&claim));
@@ -239,7 +238,9 @@ async fn require_redirect_target(
     };
     let key = Domain::key_of(domain.space.as_str(), name.as_str());
     let entry = catalog.store.get(&key).await?;
-    let target = entry.as_ref().and_then(parse::<Domain>);
+    let target = entry
+        .as_ref()
+        .and_then(|entry| entry.decode::<Domain>().ok());
     if target.is_none_or(|target| target.redirect_to.is_some()) {
         return Err(Error::from(DomainError::UnknownTarget {
             field: "redirectTo",
@@ -366,7 +367,7 @@ async fn claim_host(
     let entry = catalog.store.get(&key).await?;
     let owner = entry
         .as_ref()
-        .and_then(parse::<HostClaim>)
+        .and_then(|entry| entry.decode::<HostClaim>().ok())
         .map(|claim| claim.space);
     if owner.as_ref() != Some(space) {
         require_allowed_host(catalog, space, host, change).await?;
@@ -396,8 +397,9 @@ async fn require_allowed_host(
     let entry = catalog.store.get(&key).await?;
     let mut allowed = match &entry {
         Some(entry) => {
-            parse::<SpaceSettings>(entry)
-                .ok_or_else(|| damaged(entry))?
+            entry
+                .decode::<SpaceSettings>()
+                .map_err(|_| store::Error::damaged(&key))?
                 .domains
         }
         None => Vec::new(),

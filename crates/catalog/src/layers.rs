@@ -7,7 +7,6 @@ use serde_json::json;
 use store::{Revision, retry_on_conflict};
 
 use crate::records::describe;
-use crate::versioned::{damaged, parse};
 use crate::{Catalog, Change, Error, Guarded, Versioned};
 
 /// The key prefix of the layers' version counters, which ensure that no number is reused.
@@ -37,9 +36,11 @@ impl Layers<'_> {
             let numbers = self.catalog.store.get(&numbers_key).await?;
             layer.version = match &numbers {
                 None => 1,
-                Some(entry) => parse(entry)
+                Some(entry) => entry
+                    .decode()
+                    .ok()
                     .and_then(|VersionCounter { last }| last.checked_add(1))
-                    .ok_or_else(|| damaged(entry))?,
+                    .ok_or_else(|| store::Error::damaged(&entry.key))?,
             };
             let mut change = Change::default();
             change.require_unchanged(numbers_key.clone(), numbers.as_ref());

@@ -3,6 +3,7 @@
 use protocol::schedule::Plan;
 use protocol::{Generation, NodeId};
 use serde::{Deserialize, Serialize};
+use store::Entry;
 
 /// The prefix of the records; a record's key is `scheduler/progress/<space>/<id>`.
 pub const PROGRESS_PREFIX: &str = "scheduler/progress/";
@@ -60,12 +61,12 @@ pub struct FailedRun {
 
 impl FailedRun {
     /// Reads the failure from the record of a run.
-    pub fn read(record: &[u8]) -> Option<Self> {
+    pub fn read(entry: &Entry) -> Option<Self> {
         #[derive(Deserialize)]
         struct Run {
             failed: Option<FailedRun>,
         }
-        serde_json::from_slice::<Run>(record).ok()?.failed
+        entry.decode::<Run>().ok()?.failed
     }
 }
 
@@ -76,13 +77,6 @@ impl Progress {
         let second_slot = || plan.next_after(plan.next_after(now_ms)?);
         self.until_ms > now_ms + SET_BACK_MIN_MS
             && second_slot().is_some_and(|slot_ms| slot_ms <= self.until_ms)
-    }
-
-    /// Reads a record; an unreadable one counts as missing.
-    pub fn read(value: &[u8]) -> Option<Self> {
-        serde_json::from_slice(value)
-            .inspect_err(|error| tracing::error!(%error, "the progress of a schedule in the store cannot be read"))
-            .ok()
     }
 
     /// Encodes the record that replaces `stored`, which is empty for the first one.

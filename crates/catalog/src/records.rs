@@ -352,5 +352,5 @@ pub fn describe<R: Record>(id: &str) -> String {
 /// Returns the previous record, or an error if it is unreadable.
 pub(crate) fn known_record<R: Record>(previous: &Previous<R>) -> Result<&R, Error> {
     let record = previous.record();
-    record.ok_or_else(|| crate::versioned::damaged(&previous.entry).into())
+    record.ok_or_else(|| StoreError::damaged(&previous.entry.key).into())
 }

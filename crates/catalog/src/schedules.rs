@@ -88,7 +88,7 @@ impl Catalog {
         id: &str,
     ) -> Result<Option<Progress>, Error> {
         match self.entry(&progress_key(space, id)).await {
-            Ok(entry) => Ok(entry.and_then(|entry| Progress::read(&entry.value))),
+            Ok(entry) => Ok(entry.and_then(|entry| entry.decode().ok())),
             Err(StoreError::Unavailable { .. }) => Ok(None),
             Err(error) => Err(error.into()),
         }
@@ -110,7 +110,7 @@ impl Catalog {
         };
         let progress = listing.entries.iter().filter_map(|entry| {
             let id = entry.key.strip_prefix(&prefix)?;
-            Some((id.to_owned(), Progress::read(&entry.value)?))
+            Some((id.to_owned(), entry.decode().ok()?))
         });
         Ok(progress.collect())
     }

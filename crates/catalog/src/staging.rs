@@ -15,7 +15,6 @@ pub use crate::diff::{changed_fields, record_change};
 pub use crate::error::{conflict, lost_lease, refused};
 pub use crate::functions::IN_TEMPLATE;
 pub use crate::records::describe;
-pub use crate::versioned::parse;
 pub use crate::versions::{is_unchanged, keys_of};
 
 /// The revision of every staged entry.

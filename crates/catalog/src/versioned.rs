@@ -4,7 +4,6 @@ use std::borrow::Borrow;
 use std::sync::Arc;
 
 use protocol::Record;
-use serde::de::DeserializeOwned;
 use store::{Entry, Error as StoreError, Revision};
 
 /// A record with its store revision.
@@ -43,11 +42,11 @@ impl<R: Record> Versioned<R> {
         }
     }
 
-    /// Parses a store entry. Logs and returns `None` if it is unreadable or stored under the wrong key.
+    /// Parses a store entry. Reports it and returns `None` if it is unreadable or stored under the wrong key.
     pub fn read(entry: &Entry) -> Option<Self> {
-        let record: R = parse(entry)?;
+        let record: R = entry.decode().ok()?;
         if !record.has_derived_id() || record.key() != entry.key {
-            tracing::error!(key = %entry.key, "a record in the store has the wrong key");
+            store::report_damage(&entry.key, "it has the wrong key");
             return None;
         }
         Some(Self::new(record, entry.revision))
@@ -58,7 +57,7 @@ impl<R: Record> Versioned<R> {
     /// # Errors
     /// [`StoreError::Damaged`] when it is not a valid record.
     pub fn expect(entry: &Entry) -> Result<Self, StoreError> {
-        Self::read(entry).ok_or_else(|| damaged(entry))
+        Self::read(entry).ok_or_else(|| StoreError::damaged(&entry.key))
     }
 
     /// Whether the record has this ID.
@@ -66,19 +65,5 @@ impl<R: Record> Versioned<R> {
         let record_id = self.record.id();
         let record_id: &str = record_id.borrow();
         record_id == id
-    }
-}
-
-/// Reads JSON in the store; logs when it is unreadable.
-pub fn parse<T: DeserializeOwned>(entry: &Entry) -> Option<T> {
-    serde_json::from_slice(&entry.value)
-        .inspect_err(|error| tracing::error!(key = %entry.key, %error, "a record in the store cannot be read"))
-        .ok()
-}
-
-/// The error for an entry that is not a valid record.
-pub(crate) fn damaged(entry: &Entry) -> StoreError {
-    StoreError::Damaged {
-        why: format!("record {}", entry.key),
     }
 }

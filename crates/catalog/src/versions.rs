@@ -15,7 +15,6 @@ use tokio::time::Instant;
 
 use crate::attached::without_attached;
 use crate::registry::Registry;
-use crate::versioned::{damaged, parse};
 use crate::{Catalog, Change, Error, Guarded, Rules, Versioned, WrittenRecord, guards};
 
 mod error;
@@ -460,6 +459,8 @@ fn encode_version(published: &PublishedVersion, function: &Entry) -> Vec<u8> {
 }
 
 fn last_number(entry: &Entry) -> Result<u32, Error> {
-    let numbers: VersionCounter = parse(entry).ok_or_else(|| damaged(entry))?;
+    let numbers: VersionCounter = entry
+        .decode()
+        .map_err(|_| store::Error::damaged(&entry.key))?;
     Ok(numbers.last)
 }

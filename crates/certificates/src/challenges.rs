@@ -69,7 +69,7 @@ impl Cache {
         if let Ok(listing) = store.list_within(CHALLENGES_PREFIX, STORE_TIMEOUT).await {
             let entries = listing.entries.into_iter();
             self.by_key = entries
-                .filter_map(|entry| Some((entry.key, serde_json::from_slice(&entry.value).ok()?)))
+                .filter_map(|entry| Some((entry.key.clone(), entry.decode().ok()?)))
                 .collect();
         }
         self.read_at = Some(begun);

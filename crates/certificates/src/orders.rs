@@ -283,14 +283,14 @@ impl Attempt<'_> {
         let store = &self.inner.args.store;
         let vault = &self.inner.args.vault;
         let data_key = vault.key().await?;
-        let open = |value: &[u8]| {
-            let record: AccountRecord = serde_json::from_slice(value).ok()?;
+        let open = |entry: &store::Entry| {
+            let record: AccountRecord = entry.decode().ok()?;
             let sealed = STANDARD.decode(record.sealed).ok()?;
             let key = data_key.open(ACCOUNT_KEY, &sealed).map(Plaintext::from);
             key.filter(|key| Some(key) != refused)
         };
         let entry = store.get(ACCOUNT_KEY).await?;
-        if let Some(key) = entry.as_ref().and_then(|entry| open(&entry.value)) {
+        if let Some(key) = entry.as_ref().and_then(open) {
             return Ok(key);
         }
         let key = rcgen::KeyPair::generate()
@@ -308,7 +308,7 @@ impl Attempt<'_> {
         };
         // A concurrent order may have stored a key first.
         let entry = store.get(ACCOUNT_KEY).await?;
-        let key = entry.and_then(|entry| open(&entry.value));
+        let key = entry.as_ref().and_then(open);
         key.ok_or(Error::Store(error))
     }
 
@@ -325,7 +325,7 @@ impl Attempt<'_> {
         let Some(entry) = store.get(&key).await? else {
             return Ok(false);
         };
-        let order: Order = serde_json::from_slice(&entry.value).unwrap_or_default();
+        let order: Order = entry.decode().unwrap_or_default();
         if order.claim.as_ref() != Some(&self.claim) {
             return Ok(false);
         }

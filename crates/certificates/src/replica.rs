@@ -140,35 +140,33 @@ fn insert(records: &mut Records, parsed: Parsed) {
 }
 
 async fn parse(vault: &Vault, entry: Entry) -> Parsed {
-    let Entry {
-        key,
-        value,
-        revision,
-    } = entry;
+    let key = entry.key.clone();
+    let revision = entry.revision;
     if key == AcmeSettings::KEY {
         // Validate here too, because an import stores the settings unchecked.
-        let settings = serde_json::from_slice::<AcmeSettings>(&value)
-            .map_err(|error| error.to_string())
-            .and_then(|settings| crate::settings::check(&settings).map(|()| settings))
-            .inspect_err(|error| tracing::error!(%error, "the settings of ACME are invalid"));
-        return Parsed::Settings(settings.ok().map(|settings| (settings, revision)));
+        let settings = entry.decode::<AcmeSettings>().ok().filter(|settings| {
+            crate::settings::check(settings)
+                .inspect_err(|error| tracing::error!(%error, "the settings of ACME are invalid"))
+                .is_ok()
+        });
+        return Parsed::Settings(settings.map(|settings| (settings, revision)));
     }
     if key.starts_with(ORDERS_PREFIX) {
         let stored = StoredOrder {
-            order: serde_json::from_slice(&value).unwrap_or_default(),
+            order: entry.decode().unwrap_or_default(),
             revision,
             timer: ClaimTimer::observe(None, revision),
         };
         return Parsed::Order(key, stored);
     }
     if let Some(space) = key.strip_prefix(LEDGERS_PREFIX) {
-        let ledger = serde_json::from_slice(&value).unwrap_or_default();
+        let ledger = entry.decode().unwrap_or_default();
         return Parsed::Ledger(space.to_owned(), ledger, revision);
     }
     if !is_certificate(&key) {
         return Parsed::Other;
     }
-    let (certificate, directory, renews_at_ms) = match open(vault, &key, &value).await {
+    let (certificate, directory, renews_at_ms) = match open(vault, &key, &entry.value).await {
         Ok((certificate, record)) => (Some(certificate), record.directory, record.renews_at_ms),
         Err(error) => {
             tracing::error!(record = %key, %error, "certificate cannot be read");
@@ -181,7 +179,7 @@ async fn parse(vault: &Vault, entry: Entry) -> Parsed {
         certificate,
         directory,
         renews_at_ms,
-        value,
+        value: entry.value,
         revision,
     };
     Parsed::Certificate(key, stored)
@@ -192,8 +190,9 @@ async fn open(
     key: &str,
     value: &[u8],
 ) -> Result<(Certificate, CertificateRecord), String> {
-    let record: CertificateRecord =
-        serde_json::from_slice(value).map_err(|error| error.to_string())?;
+    let record: CertificateRecord = serde_json::from_slice(value)
+        .inspect_err(|error| store::report_damage(key, error))
+        .map_err(|error| error.to_string())?;
     let sealed = STANDARD.decode(&record.sealed).unwrap_or_default();
     let private_key = open_key(vault, key, &sealed).await?;
     let certificate = Certificate::parse(&record.chain, &private_key)?;

@@ -170,7 +170,7 @@ impl Service {
                 "no order for {host} has failed, so there is nothing to retry"
             )));
         };
-        let mut order: Order = serde_json::from_slice(&entry.value).unwrap_or_default();
+        let mut order: Order = entry.decode().unwrap_or_default();
         // Leave a claimed order alone, because writing it would extend the claim.
         if order.claim.is_none()
             && let Some(failure) = &mut order.failure
@@ -192,7 +192,7 @@ impl Service {
     /// Fails if the store is unavailable.
     pub async fn acme(&self) -> Result<Option<AcmeSettings>, Error> {
         let entry = self.0.args.store.get(AcmeSettings::KEY).await?;
-        Ok(entry.and_then(|entry| serde_json::from_slice(&entry.value).ok()))
+        Ok(entry.and_then(|entry| entry.decode().ok()))
     }
 
     /// Enables ACME or changes its settings. All failed orders are retried immediately.

@@ -303,7 +303,7 @@ impl Doctor {
         let failed = entries.iter().filter_map(|entry| {
             let (space, id) = entry.key.strip_prefix(RUNS_PREFIX)?.split_once('/')?;
             let schedule = &registry.table::<ScheduleRecord>().get(space, id)?.schedule;
-            let run = FailedRun::read(&entry.value).filter(|_| schedule.enabled)?;
+            let run = FailedRun::read(entry).filter(|_| schedule.enabled)?;
             Some((Arc::clone(schedule), run))
         });
         Some(failed.collect())
@@ -316,7 +316,10 @@ impl Doctor {
         match timeout(PROBE_TIMEOUT, self.args.store.get(BACKUP_STATUS_KEY)).await {
             Ok(Ok(Some(entry))) => match serde_json::from_slice(&entry.value) {
                 Ok(status) => Backup::Scheduled(status),
-                Err(error) => Backup::Unreadable(error.to_string()),
+                Err(error) => {
+                    store::report_damage(&entry.key, &error);
+                    Backup::Unreadable(error.to_string())
+                }
             },
             Ok(Ok(None)) => Backup::Unscheduled,
             Ok(Err(_)) | Err(_) => Backup::Unknown,

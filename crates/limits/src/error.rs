@@ -9,13 +9,7 @@ pub(crate) enum Error {
     /// Other nodes changed the record at each try.
     #[error(transparent)]
     Contended(#[from] store::retry::ContentionError),
-    /// The record cannot be decoded.
-    #[error("the record {key} is not a valid limit record")]
-    Damaged {
-        /// The record's key.
-        key: String,
-        /// The decoding error.
-        #[source]
-        source: serde_json::Error,
-    },
+    /// The record with this key cannot be decoded.
+    #[error("the record {0} is not a valid limit record")]
+    Damaged(String),
 }

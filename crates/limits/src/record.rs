@@ -22,9 +22,6 @@ pub(crate) async fn read<T: DeserializeOwned>(
     let Some(entry) = store.get_within(key, READ_TIMEOUT).await? else {
         return Ok(None);
     };
-    let record = serde_json::from_slice(&entry.value).map_err(|source| Error::Damaged {
-        key: key.to_owned(),
-        source,
-    })?;
+    let record = entry.decode().map_err(|_| Error::Damaged(key.to_owned()))?;
     Ok(Some((record, entry)))
 }

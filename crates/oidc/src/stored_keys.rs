@@ -16,7 +16,7 @@ pub(crate) async fn load(store: &dyn Store, source: &KeySource) -> Option<KeySet
         .get_within(&record_key(source), STORE_TIMEOUT)
         .await
         .ok()??;
-    KeySet::read(&serde_json::from_slice(&entry.value).ok()?)
+    KeySet::read(&entry.decode().ok()?)
 }
 
 pub(crate) async fn save(

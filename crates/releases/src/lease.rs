@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use catalog::staging::{describe, lost_lease, parse};
+use catalog::staging::{describe, lost_lease};
 use catalog::{Catalog, Change, Error, Versioned};
 use parking_lot::Mutex;
 use protocol::application::Application;
@@ -167,7 +167,7 @@ impl Releases {
     /// The current step of the node that holds the application's claim.
     pub(crate) async fn step_of(&self, application: &Application) -> Result<Option<String>, Error> {
         let entry = self.lease_entry(application).await?;
-        Ok(entry.and_then(|entry| parse::<StoredLease>(&entry)?.step))
+        Ok(entry.and_then(|entry| entry.decode::<StoredLease>().ok()?.step))
     }
 
     fn is_valid_lease(&self, entry: Option<&Entry>) -> bool {

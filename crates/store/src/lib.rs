@@ -19,12 +19,15 @@
 //!   follower must replace all its state and must not assume that revisions increase.
 //! - A record's absence justifies deleting data only after [`History::verify`], because a restored store lacks
 //!   records that nobody deleted (ADR 0055).
+//! - A damaged record is not a missing one. Readers report it, through [`Entry::decode`] or [`report_damage`]. A list
+//!   for display skips it, and code that would delete or take over data because a record is absent does nothing.
 
 mod backend;
 pub mod claim;
 pub mod clock;
 #[cfg(any(test, feature = "test-util"))]
 pub mod conformance;
+mod damage;
 pub mod etcd;
 mod follower;
 mod group_commit;
@@ -36,6 +39,7 @@ mod store;
 #[cfg(any(test, feature = "test-util"))]
 pub use backend::FaultyStore;
 pub use backend::{EmbeddedStore, EtcdStore, MemoryStore};
+pub use damage::report_damage;
 pub use follower::Follower;
 pub use group_commit::GroupCommit;
 pub use group_read::GroupRead;

@@ -8,7 +8,7 @@ use protocol::{Component, Effect, ErrorCode, Failure};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
-use crate::{Checkpoint, Comparison, History};
+use crate::{Checkpoint, Comparison, History, report_damage};
 
 #[cfg(test)]
 mod tests;
@@ -32,13 +32,15 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Parses the value as JSON.
+    /// Parses the value as JSON, and [reports](report_damage) a failure. Do not use this to probe the type of a record.
     ///
     /// # Errors
     /// [`Error::Damaged`] with the key and the parser's message, which may quote the value.
     pub fn decode<'a, T: Deserialize<'a>>(&'a self) -> Result<T, Error> {
-        serde_json::from_slice(&self.value).map_err(|error| Error::Damaged {
-            why: format!("record {}: {error}", self.key),
+        serde_json::from_slice(&self.value).map_err(|error| {
+            report_damage(&self.key, &error);
+            let why = format!("record {}: {error}", self.key);
+            Error::Damaged { why }
         })
     }
 }
@@ -397,6 +399,12 @@ pub enum Error {
 }
 
 impl Error {
+    /// The error for a damaged record. Unlike that of [`Entry::decode`], it never quotes the value.
+    pub fn damaged(key: &str) -> Self {
+        let why = format!("record {key}");
+        Self::Damaged { why }
+    }
+
     /// The error's code.
     pub fn code(&self) -> ErrorCode {
         match self {

@@ -376,7 +376,7 @@ fn unwrap(wrapped: &Wrapped, wrapping: Vec<(String, DataKey)>) -> Option<DataKey
 }
 
 fn read(entry: &Entry) -> Result<Wrapped, Error> {
-    serde_json::from_slice(&entry.value).map_err(|_| Error::Altered {
+    entry.decode().map_err(|_| Error::Altered {
         record: entry.key.clone(),
     })
 }

@@ -214,12 +214,10 @@ impl BackupState {
         change: impl FnOnce(&mut Self),
     ) -> Result<(), Error> {
         let key = Self::key(volume);
-        let stored = store
-            .get(&key)
-            .await?
-            .map(|entry| entry.value)
+        let entry = store.get(&key).await?;
+        let (mut status, stored): (Self, _) = entry
+            .and_then(|entry| Some((entry.decode().ok()?, entry.value)))
             .unwrap_or_default();
-        let mut status: Self = serde_json::from_slice(&stored).unwrap_or_default();
         change(&mut status);
         let transaction = Transaction {
             preconditions: vec![(volume.key(), Precondition::Present)],

@@ -56,7 +56,7 @@ impl AuditLog {
                 return Ok(None);
             }
             for stored in page {
-                let entry: Value = serde_json::from_slice(&stored.value).unwrap_or_default();
+                let entry: Value = stored.decode().unwrap_or_default();
                 if entry["status"] == 202 && entry["name"] == name {
                     return Ok(Some((stored.key, entry)));
                 }

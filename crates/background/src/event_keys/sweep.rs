@@ -45,7 +45,7 @@ async fn sweep_if_due(store: &dyn Store, settings: &ExecutionsSettings) -> Resul
     let unchanged = match store.get(LAST_SWEEP_KEY).await? {
         None => Precondition::Absent,
         Some(last) => {
-            let swept_at_ms: u64 = serde_json::from_slice(&last.value).unwrap_or_default();
+            let swept_at_ms: u64 = last.decode().unwrap_or_default();
             if now.abs_diff(swept_at_ms) < duration_ms(settings.sweep_interval) {
                 return Ok(());
             }

@@ -304,12 +304,8 @@ impl Executions {
             return Ok(KeyLookup::Free(Precondition::Absent));
         };
         let at = Precondition::At(entry.revision);
-        let key_record: KeyRecord = match serde_json::from_slice(&entry.value) {
-            Ok(key_record) => key_record,
-            Err(error) => {
-                tracing::warn!(key, %error, "malformed idempotency key record, replacing it");
-                return Ok(KeyLookup::Free(at));
-            }
+        let Ok(key_record) = entry.decode::<KeyRecord>() else {
+            return Ok(KeyLookup::Free(at));
         };
         if !self.is_in_window(&key_record, unix_ms(new.accepted_at)) {
             return Ok(KeyLookup::Free(at));

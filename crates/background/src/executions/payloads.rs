@@ -63,7 +63,8 @@ impl Executions {
             };
             queued.extend_from_slice(&part.value);
         }
-        Ok(rmp_serde::from_slice(&queued).ok())
+        let report = |error: &_| store::report_damage(&key(&kept.space, kept.id), error);
+        Ok(rmp_serde::from_slice(&queued).inspect_err(report).ok())
     }
 
     /// Keeps the queued invocation of an execution that is about to fail, unless it has ended already.

@@ -96,10 +96,8 @@ impl Executions {
         let precondition = match &last {
             None => Precondition::Absent,
             Some(last) => {
-                let text = std::str::from_utf8(&last.value).ok();
-                let swept_at = text.and_then(|text| text.parse::<u64>().ok());
                 // The absolute difference, so that a clock that was set back does not stop the sweeps.
-                let age = now.abs_diff(swept_at.unwrap_or_default());
+                let age = now.abs_diff(last.decode().unwrap_or_default());
                 if Duration::from_millis(age) < self.settings.sweep_interval {
                     return Ok(None);
                 }
@@ -415,11 +413,8 @@ impl Executions {
     async fn sweep_cancellations(&self, now: u64) -> Result<(), StoreError> {
         let listing = self.store.list(CANCELLED).await?;
         let oldest_ms = now.saturating_sub(duration_ms(CANCELLATION_AGE_MAX));
-        let old = listing.entries.into_iter().filter(|entry| {
-            let text = std::str::from_utf8(&entry.value).ok();
-            let at_ms = text.and_then(|text| text.parse::<u64>().ok());
-            at_ms.unwrap_or_default() < oldest_ms
-        });
+        let is_old = |entry: &Entry| entry.decode::<u64>().unwrap_or_default() < oldest_ms;
+        let old = listing.entries.into_iter().filter(is_old);
         let old: Vec<_> = old.map(|entry| Write::Delete(entry.key)).collect();
         self.commit_all(old).await
     }

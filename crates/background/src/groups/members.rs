@@ -8,6 +8,7 @@ use store::{
     Entry, Error as StoreError, Precondition, Revision, Transaction, Write, unless_conflict,
 };
 
+use super::view::HEAD;
 use super::{GroupId, Groups, MemberRecord, PREFIX};
 
 /// Some groups of a space.
@@ -68,8 +69,11 @@ impl Selection {
 }
 
 impl StoredMember {
-    /// Returns `None` for an entry that is not a readable member, such as a group's head.
+    /// Returns `None` for an entry that is a group's head, or damaged.
     pub(super) fn parse(entry: &Entry) -> Option<Self> {
+        if entry.key.ends_with(HEAD) {
+            return None;
+        }
         Some(Self {
             record: entry.decode().ok()?,
             revision: entry.revision,

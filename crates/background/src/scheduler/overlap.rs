@@ -82,9 +82,7 @@ pub(crate) async fn begin_run(
     let run = RunRecord {
         delivery: delivery.id.to_string(),
         at_ms: now_ms,
-        failed: entry
-            .as_ref()
-            .and_then(|entry| FailedRun::read(&entry.value)),
+        failed: entry.as_ref().and_then(FailedRun::read),
     };
     match entry.as_ref().and_then(read) {
         // This is a retry of the same slot, after its node died or the queue did not respond.
@@ -187,7 +185,7 @@ async fn replace(
     let Some(entry) = store.get(key).await? else {
         return Ok(());
     };
-    let failed = FailedRun::read(&entry.value);
+    let failed = FailedRun::read(&entry);
     // After a failure, the delivery can be its redriven dead letter.
     let is_current = match read(&entry) {
         Some(run) => run.delivery == delivery.id.to_string(),
@@ -216,7 +214,7 @@ fn lost_after(jobs: &JobContext, delivery: &Delivery) -> Result<Duration, Failur
     Ok(age_max.unwrap_or(WAIT_MAX) + callee.function.limits().timeout)
 }
 
-/// Reads a record; an unreadable one counts as missing.
+/// Returns `None` for the other records at a run's key. [`FailedRun::read`] accepts them all, and reports damage.
 fn read(entry: &Entry) -> Option<RunRecord> {
-    entry.decode().ok()
+    serde_json::from_slice(&entry.value).ok()
 }

@@ -219,7 +219,7 @@ async fn stopped_scheduler_leaves_no_claim() {
     let store = Arc::clone(&cluster.store);
     cluster.stop().await;
     let progress = store.list(PROGRESS_PREFIX).await.unwrap();
-    let progress = Progress::read(&progress.entries[0].value).unwrap();
+    let progress = progress.entries[0].decode::<Progress>().unwrap();
     assert_eq!(progress.claim, None);
     assert_eq!(progress.fired.unwrap().slot_ms, progress.until_ms);
 }
@@ -318,7 +318,7 @@ async fn skipped_slot_is_neither_repeated_nor_shown_as_fired() {
     assert_eq!(slots[1] - slots[0], 1_000);
     let key = format!("{PROGRESS_PREFIX}default/a");
     let stored = cluster.store.get(&key).await.unwrap().unwrap();
-    assert_eq!(Progress::read(&stored.value).unwrap().fired, None);
+    assert_eq!(stored.decode::<Progress>().unwrap().fired, None);
 }
 
 #[tokio::test(start_paused = true)]

@@ -17,7 +17,6 @@ use store::{Entry, Revision};
 
 use super::space_map::SpaceMap;
 use crate::persistent_map::PersistentMap;
-use crate::versioned::parse;
 use crate::{Index, Versioned};
 
 #[cfg(test)]
@@ -81,7 +80,7 @@ pub(crate) fn created_at(entry: &Entry) -> Revision {
         created: Option<Revision>,
     }
 
-    let hidden = parse::<Hidden>(entry);
+    let hidden = entry.decode::<Hidden>().ok();
     let created = hidden.and_then(|hidden| hidden.created);
     created.unwrap_or(entry.revision)
 }

@@ -48,7 +48,7 @@ impl Service {
                 return Ok(());
             };
             // A damaged one is due anyway.
-            let Ok(mut record) = serde_json::from_slice::<CertificateRecord>(&entry.value) else {
+            let Ok(mut record) = entry.decode::<CertificateRecord>() else {
                 return Ok(());
             };
             record.directory = None;

@@ -232,9 +232,7 @@ impl Workflows {
         }
         let requested_ms = request.at_ms.load(Ordering::Relaxed);
         let last = store.get(keys::COUNTED).await?;
-        let last_ms = last
-            .as_ref()
-            .and_then(|last| String::from_utf8_lossy(&last.value).parse().ok());
+        let last_ms = last.as_ref().and_then(|last| last.decode().ok());
         let is_recent = |last_ms: u64| {
             last_ms >= requested_ms || now_ms.abs_diff(last_ms) < duration_ms(COUNT_PAUSE)
         };

@@ -43,7 +43,7 @@ impl Workflows {
             while excess > 0
                 && let Some(entry) = entries.next()
             {
-                let bytes: u64 = String::from_utf8_lossy(&entry.value).parse().unwrap_or(0);
+                let bytes: u64 = entry.decode().unwrap_or(0);
                 excess = excess.saturating_sub(bytes);
                 batch.push(entry.key);
             }

@@ -381,7 +381,7 @@ pub(super) fn record_transaction(
 /// Reads a head, which is JSON, or the summary that has replaced it.
 pub(super) fn parse_head(entry: &Entry) -> Result<Head, StoreError> {
     if entry.value.starts_with(b"{") {
-        return serde_json::from_slice(&entry.value).map_err(|_| damaged(&entry.key));
+        return entry.decode().map_err(|_| StoreError::damaged(&entry.key));
     }
     let summary = rmp_serde::from_slice::<Summary>(&entry.value).ok();
     let parsed = summary.zip(keys::parse_head(&entry.key));
@@ -389,9 +389,10 @@ pub(super) fn parse_head(entry: &Entry) -> Result<Head, StoreError> {
     Ok(summary.into_head(space, id, entry.value.len()))
 }
 
+/// Reports a damaged record that is not JSON, and returns its error.
 pub(super) fn damaged(key: &str) -> StoreError {
-    let why = format!("record {key}");
-    StoreError::Damaged { why }
+    store::report_damage(key, "it is not a valid part of a workflow");
+    StoreError::damaged(key)
 }
 
 /// Counts a workflow that has entered a status.

@@ -158,7 +158,7 @@ impl UsageTotals {
 async fn read(store: &dyn Store) -> Result<HashMap<Space, (u64, Precondition)>, StoreError> {
     let parse = |entry: &Entry| {
         let space = entry.key.strip_prefix(keys::USAGE)?.parse().ok()?;
-        let bytes = String::from_utf8_lossy(&entry.value).parse().unwrap_or(0);
+        let bytes = entry.decode().unwrap_or(0);
         Some((space, (bytes, Precondition::At(entry.revision))))
     };
     Ok(store

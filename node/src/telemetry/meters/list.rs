@@ -315,6 +315,11 @@ pub const METERS: &[Meter] = &[
         "how often the node found the config store restored, wiped or replaced",
     ),
     counter(
+        "hearth_damaged_records_total",
+        &[],
+        "reads of stored records that are damaged or from a newer version; the log names their keys",
+    ),
+    counter(
         "hearth_gossip_dropped_total",
         &[("reason", DROPPED)],
         "dropped gossip datagrams: `key` means a wrong cluster secret, `replay` and `stale` mean an old \

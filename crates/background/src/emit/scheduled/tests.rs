@@ -196,7 +196,7 @@ async fn failure_is_stored_until_a_later_run_succeeds() {
     let stored = async || {
         let listing = emitter.executions().store().list(RUNS_PREFIX).await;
         let entry = listing.unwrap().entries.pop()?;
-        Some(FailedRun::read(&entry.value)?.error)
+        Some(FailedRun::read(&entry)?.error)
     };
     let component = protocol::Component::Provider;
     let failure = Failure::new(ErrorCode::Internal, component, Effect::Finished, "exit 3");

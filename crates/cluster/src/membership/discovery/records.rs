@@ -71,7 +71,7 @@ impl AbsenceTracker {
 pub(super) async fn list(store: &dyn Store) -> Result<Records, Error> {
     let listing = store.list(PREFIX).await?;
     let records = listing.entries.into_iter().filter_map(|entry| {
-        let value = serde_json::from_slice::<Announcement>(&entry.value).ok();
+        let value = entry.decode::<Announcement>().ok();
         let record = Record {
             address: value.map(|value| value.address),
             revision: entry.revision,

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use etcd_client::{Compare, CompareOp, GetOptions, KeyValue, Txn, TxnOp, TxnOpResponse};
 use protocol::NodeId;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use store::etcd::Member;
 use tokio::time::{Instant, MissedTickBehavior, interval};
@@ -192,7 +193,7 @@ impl Shared {
     fn parse_session(&self, record: &KeyValue) -> Option<SeenSession> {
         Some(SeenSession {
             id: self.keys.session_of(record.key())?,
-            status: SessionStatus::read(record.value())?,
+            status: decode(record)?,
             created: record.create_revision(),
             written_at: record.mod_revision(),
             lease: record.lease(),
@@ -201,7 +202,7 @@ impl Shared {
 
     fn owner(&self, record: &KeyValue) -> Option<(SessionId, Owner)> {
         let id = self.keys.session_of(record.key())?;
-        Some((id, rmp_serde::from_slice(record.value()).ok()?))
+        Some((id, decode(record)?))
     }
 
     fn read_cancel_request(
@@ -309,3 +310,11 @@ impl Shared {
 
 /// When each session was first seen in some state.
 pub(super) type Since = HashMap<SessionId, Instant>;
+
+/// Decodes a record from MessagePack, and reports it if it is damaged.
+pub(super) fn decode<T: DeserializeOwned>(record: &KeyValue) -> Option<T> {
+    let report = |error: &_| store::report_damage(&String::from_utf8_lossy(record.key()), error);
+    rmp_serde::from_slice(record.value())
+        .inspect_err(report)
+        .ok()
+}

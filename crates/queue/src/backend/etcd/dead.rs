@@ -192,7 +192,7 @@ impl Shared {
         let read = self.read(record);
         if read.is_none() {
             let key = String::from_utf8_lossy(record.key());
-            tracing::error!(%key, "a dead letter in etcd cannot be read: it was written by a later version, or changed by hand");
+            store::report_damage(&key, "it is not a dead letter");
         }
         read
     }

@@ -10,7 +10,7 @@ use store::etcd::Member;
 use tokio::time::Instant;
 
 use super::answered;
-use super::cluster_view::{Owner, Since, View};
+use super::cluster_view::{Owner, Since, View, decode};
 use super::held::{Batch, Progress, remaining_rows};
 use super::keys::{Range, SessionId};
 use super::shared::{Job, Shared, of_etcd};
@@ -178,10 +178,7 @@ impl Takeover {
             let Ok(Record::Put(put)) = Record::read(&batch.value) else {
                 self.unreadable.insert((owner, batch.number));
                 let key = shared.keys.batch(owner, batch.number);
-                tracing::error!(
-                    key,
-                    "deliveries in etcd cannot be read: they were written by a later version, or changed by hand"
-                );
+                store::report_damage(&key, "it is not a batch of deliveries");
                 continue;
             };
             let mut state = shared.state.lock();
@@ -315,7 +312,7 @@ impl Shared {
         };
         let progress = records.filter_map(|record| {
             let (_, place) = self.keys.held_by(record.key())?;
-            Some((place?, Progress::read(record.value())?))
+            Some((place?, decode(&record)?))
         });
         Some(StoredBatch {
             number,

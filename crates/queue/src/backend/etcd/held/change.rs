@@ -176,10 +176,6 @@ impl Progress {
     pub(in super::super) fn write(&self) -> Vec<u8> {
         rmp_serde::to_vec_named(self).expect("numbers can be encoded")
     }
-
-    pub(in super::super) fn read(value: &[u8]) -> Option<Self> {
-        rmp_serde::from_slice(value).ok()
-    }
 }
 
 /// Returns the unfinished deliveries of a batch that is being taken over, or `None` if there are none. Deliveries due

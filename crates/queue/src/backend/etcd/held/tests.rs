@@ -166,7 +166,7 @@ impl Run {
                 }
                 Some((number, Some(place))) => {
                     let (_, progress) = batches.get_mut(&number).unwrap();
-                    progress.insert(place, Progress::read(value).unwrap());
+                    progress.insert(place, rmp_serde::from_slice(value).unwrap());
                 }
                 None => {}
             }
@@ -257,7 +257,7 @@ impl Run {
         };
         let progress = self.etcd.iter().filter_map(|(key, value)| {
             let (_, place) = self.keys.held_by(key.as_bytes())?;
-            Some((place?, Progress::read(value)?))
+            Some((place?, rmp_serde::from_slice(value).ok()?))
         });
         remaining_rows(&put, &progress.collect(), None).map_or(0, |put| put.deliveries.len())
     }

@@ -9,7 +9,7 @@ use protocol::execution::Status;
 use protocol::time::unix_ms;
 use protocol::{Component, Effect, ErrorCode, Event, ExecutionId, Failure, FunctionId, Space};
 use queue::{Delivery, Origin};
-use store::retry_on_conflict;
+use store::{Error as StoreError, retry_on_conflict};
 use tokio::time::Instant;
 use workflows::ErrorObject;
 
@@ -278,7 +278,7 @@ impl Emitter {
         let group = match member.execution() {
             Some(id) => match self.executions().get(member.space(), id).await {
                 Ok((execution, _)) => execution.group,
-                Err(Error::NotFound { .. }) => None,
+                Err(Error::NotFound { .. } | Error::Store(StoreError::Damaged { .. })) => None,
                 Err(error) => return Err(error),
             },
             None => parked
@@ -349,7 +349,10 @@ impl Emitter {
                     return Ok(Cancelled::Nothing);
                 }
                 let cancelling = self.cancel_execution(member.space(), id, request.keep_running);
-                return Box::pin(cancelling).await;
+                return match Box::pin(cancelling).await {
+                    Err(Error::Store(StoreError::Damaged { .. })) => Ok(Cancelled::Nothing),
+                    cancelled => cancelled,
+                };
             }
             if parked.map(|parked| unix_ms(parked.accepted_at)) < request.since_ms {
                 return Ok(Cancelled::Nothing);

@@ -1,13 +1,15 @@
-//! Moves malformed timers out of the way. They would otherwise be due forever, and deleting them would destroy the only
-//! evidence of the damage.
+//! Moves damaged timers and records of groups out of the way. They would otherwise block other work forever, and deleting
+//! them would destroy the only evidence of the damage.
 
 use store::{Entry, Write};
 
-/// The prefix that is put before the key of a malformed timer. Nothing reads these records.
-const PREFIX: &str = "damaged/";
+/// Returns the writes that move a damaged record to its [`key`].
+pub(crate) fn set_aside(entry: Entry) -> [Write; 2] {
+    let kept = Write::Put(key(&entry.key), entry.value);
+    [Write::Delete(entry.key), kept]
+}
 
-/// Returns the writes that move a malformed timer to where it never fires.
-pub(crate) fn set_aside(timer: Entry) -> [Write; 2] {
-    let kept = Write::Put(format!("{PREFIX}{}", timer.key), timer.value);
-    [Write::Delete(timer.key), kept]
+/// The key at which a damaged record is kept. Nothing reads its value.
+pub(crate) fn key(original: &str) -> String {
+    format!("damaged/{original}")
 }

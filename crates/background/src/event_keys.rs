@@ -15,7 +15,7 @@ use protocol::{Component, Effect, ErrorCode, Event, Failure, Space, Subscription
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use store::retry::OUTAGE_BACKOFF;
-use store::{Entry, Error as StoreError, Precondition, Revision, Transaction, Write};
+use store::{Error as StoreError, Precondition, Revision, Transaction, Write};
 use support::Backoff;
 use support::clock::now_ms;
 use tokio::time::Instant;
@@ -188,7 +188,8 @@ impl Emitter {
                 free = Some(Precondition::Absent);
                 continue;
             };
-            free = match KeyRecord::read_current(&entry, now_ms(), window) {
+            let record = entry.decode::<KeyRecord>().ok();
+            free = match record.filter(|record| record.is_current(now_ms(), window)) {
                 None => Some(Precondition::At(entry.revision)),
                 Some(record) if !record.is_queued => {
                     backoff.sleep().await;
@@ -270,16 +271,15 @@ impl KeyRecord {
         value.into()
     }
 
-    /// Reads a record; `None` if it is malformed, past its window, or an abandoned claim.
-    fn read_current(entry: &Entry, now_ms: u64, window: Duration) -> Option<Self> {
-        let record: Self = entry.decode().ok()?;
-        let age_max = if record.is_queued {
+    /// Whether the key is within its window, and not an abandoned claim.
+    fn is_current(&self, now_ms: u64, window: Duration) -> bool {
+        let age_max = if self.is_queued {
             window
         } else {
             CLAIM_AGE_MAX
         };
         // The absolute difference, so that a record from a clock that is ahead expires too.
-        (now_ms.abs_diff(record.created_at_ms) < duration_ms(age_max)).then_some(record)
+        now_ms.abs_diff(self.created_at_ms) < duration_ms(age_max)
     }
 }
 

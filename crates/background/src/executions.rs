@@ -325,12 +325,24 @@ impl Executions {
             // A delayed record may have moved between the two reads.
             entry = self.store.get(&key).await?;
         }
-        let stored = entry.and_then(|entry| {
-            let record = parse(&entry)?;
-            let revision = entry.revision;
-            Some(VersionedRecord { record, revision })
-        });
-        Ok(stored)
+        let Some(entry) = entry else {
+            return Ok(None);
+        };
+        let record = parse(&entry)?;
+        let revision = entry.revision;
+        Ok(Some(VersionedRecord { record, revision }))
+    }
+
+    /// Like [`Executions::read`], but returns `None` for a damaged record. The caller must then leave its data alone.
+    async fn read_intact(
+        &self,
+        space: &Space,
+        id: ExecutionId,
+    ) -> Result<Option<VersionedRecord>, StoreError> {
+        match self.read(space, id).await {
+            Err(StoreError::Damaged { .. }) => Ok(None),
+            read => read,
+        }
     }
 
     /// Updates a record with `decide`, retrying on conflicts. `decide` returns additional writes, or `None` to leave
@@ -474,19 +486,12 @@ impl LocalRuns {
     }
 }
 
-/// Parses the record in an entry of the store; one in the format of a later version is logged and skipped.
-fn parse(entry: &Entry) -> Option<Record> {
-    match serde_json::from_slice(&entry.value) {
-        Ok(record) => Some(Record {
-            is_delayed: entry.key.starts_with(delayed::RECORDS),
-            stored: entry.value.clone(),
-            ..record
-        }),
-        Err(error) => {
-            tracing::warn!(key = entry.key, %error, "malformed execution record");
-            None
-        }
-    }
+fn parse(entry: &Entry) -> Result<Record, StoreError> {
+    Ok(Record {
+        is_delayed: entry.key.starts_with(delayed::RECORDS),
+        stored: entry.value.clone(),
+        ..entry.decode()?
+    })
 }
 
 fn end(execution: &mut Execution, status: Status, now: u64) {

@@ -18,10 +18,12 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use store::retry::ContentionError;
 use store::{
-    Error as StoreError, GroupCommit, GroupRead, Precondition, Revision, Store, Transaction, Write,
+    Entry, Error as StoreError, GroupCommit, GroupRead, Precondition, Revision, Store, Transaction,
+    Write,
 };
 use support::clock::now_ms;
 
+use crate::damaged;
 use crate::node::Node;
 use crate::parked::{DELAYED_AREA, Parked, ParkedUsage, Reservation, Share, charge};
 use crate::quota_queue::QuotaQueue;
@@ -296,11 +298,31 @@ impl Groups {
         Ok(())
     }
 
+    /// Reads a member. A damaged one is set aside, and has then left its group.
     async fn read(&self, key: &str) -> Result<Option<(MemberRecord, Revision)>, StoreError> {
         let Some(entry) = self.reads.get(key).await? else {
             return Ok(None);
         };
-        Ok(Some((entry.decode()?, entry.revision)))
+        let Ok(record) = entry.decode() else {
+            self.set_aside(entry).await?;
+            return Ok(None);
+        };
+        Ok(Some((record, entry.revision)))
+    }
+
+    /// Moves an unchanged member out of its group, which continues without it. Its parked delivery is kept.
+    async fn set_aside(&self, member: Entry) -> Result<(), StoreError> {
+        let group = GroupId::of_member_key(&member.key);
+        let mut transaction = Transaction {
+            preconditions: vec![(member.key.clone(), Precondition::At(member.revision))],
+            writes: damaged::set_aside(member).into(),
+        };
+        let wakeup = group.map(|group| Wakeup::store(&group, &mut transaction.writes));
+        self.commits.commit(transaction).await?;
+        if let Some(wakeup) = wakeup {
+            self.wake(wakeup);
+        }
+        Ok(())
     }
 
     /// Replaces the record of a member, if the store has it at this revision.

@@ -61,14 +61,17 @@ struct State {
     evicted_spaces: Vec<String>,
 }
 
-/// Removes keys if enough of them can go. `created_at_ms` returns `None` for a key that has expired. Returns how many had expired,
-/// and how many were removed early because they exceeded `executions.keys_max`.
+/// Reads when a key was created. Returns `None` if it has expired.
+type ReadCreationTime<'a> = dyn Fn(&Entry) -> Result<Option<u64>, StoreError> + Sync + 'a;
+
+/// Removes keys if enough of them can go, but never a damaged one. Returns how many had expired, and how many were
+/// removed early because they exceeded `executions.keys_max`.
 pub(crate) async fn sweep(
     store: &dyn Store,
     settings: &ExecutionsSettings,
     kind: KeyKind,
     now: u64,
-    created_at_ms: &(dyn Fn(&Entry) -> Option<u64> + Sync),
+    created_at_ms: &ReadCreationTime<'_>,
 ) -> Result<(usize, usize), StoreError> {
     let window_ms = duration_ms(settings.key_window);
     let len_max = settings.keys_max;
@@ -88,8 +91,9 @@ pub(crate) async fn sweep(
         after = entries.last().map(|last| last.key.clone());
         for entry in entries {
             match created_at_ms(&entry) {
-                Some(at_ms) => current.push((at_ms, entry.revision, entry.key)),
-                None => removed.push((entry.key, entry.revision)),
+                Ok(Some(at_ms)) => current.push((at_ms, entry.revision, entry.key)),
+                Ok(None) => removed.push((entry.key, entry.revision)),
+                Err(_) => {}
             }
         }
         if is_last {

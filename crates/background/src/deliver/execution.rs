@@ -306,6 +306,10 @@ pub(super) async fn failed(
     }
     match give_up(emitter, delivery, id, failure).await {
         Ok(()) => Outcome::Failed,
+        // A damaged record cannot store the failure, so the payload is kept as a dead letter.
+        Err(error) if error.code == ErrorCode::Internal && error.component == Component::Store => {
+            outcome
+        }
         Err(error) => {
             tracing::warn!(execution = %id, %error, "cannot record a failed execution or queue its notifications, retrying");
             Outcome::Retry {
@@ -364,14 +368,13 @@ fn read(delivery: &Delivery) -> Result<QueuedInvocation, Failure> {
     content::decode(delivery, "invocation")
 }
 
-/// The failure for the queue when the store is unreachable.
+/// The failure for the queue when the store is unreachable, or the record is damaged. Only the latter is permanent.
 fn record_failure(error: &Error, effect: Effect) -> Failure {
-    Failure::new(
-        ErrorCode::StoreUnavailable,
-        Component::Store,
-        effect,
-        error.to_string(),
-    )
+    let code = match error {
+        Error::Store(store::Error::Damaged { .. }) => ErrorCode::Internal,
+        _ => ErrorCode::StoreUnavailable,
+    };
+    Failure::new(code, Component::Store, effect, error.to_string())
 }
 
 /// Converts a function's response to the stored result.

@@ -66,9 +66,10 @@ pub(super) async fn sweep(
     now: u64,
 ) -> Result<(), StoreError> {
     let created_at_ms = |entry: &Entry| {
-        let read = |at_ms| KeyRecord::read_current(entry, at_ms, settings.key_window);
-        let record = read(now).or_else(|| read(now.saturating_sub(retention_lag_ms())));
-        record.map(|record| record.created_at_ms)
+        let record: KeyRecord = entry.decode()?;
+        let is_current = |at_ms| record.is_current(at_ms, settings.key_window);
+        let is_kept = is_current(now) || is_current(now.saturating_sub(retention_lag_ms()));
+        Ok(is_kept.then_some(record.created_at_ms))
     };
     key_retention::sweep(store, settings, OF_EVENTS, now, &created_at_ms).await?;
     Ok(())

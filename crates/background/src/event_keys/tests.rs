@@ -96,3 +96,22 @@ async fn sweep_removes_old_keys_and_the_oldest_of_the_space_that_has_most() {
         assert_eq!(is_left, expected);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn sweep_keeps_a_damaged_key() {
+    let queues = start();
+    let emitter = &queues.emitter;
+    let store = emitter.executions().store();
+    let claim = emitter.claim_key(key("1", None)).await.unwrap().unwrap();
+    emitter.mark_key_queued(claim).await;
+    let damaged = key("2", None).store_key();
+    store.put(&damaged, "{".into(), None).await.unwrap();
+    let settings = ExecutionsSettings::default();
+    let later = now_ms() + duration_ms(settings.key_window);
+    sweep::sweep(store, &settings, later).await.unwrap();
+    let left = store.list(PREFIX).await.unwrap().entries;
+    assert_eq!(
+        Vec::from_iter(left.into_iter().map(|entry| entry.key)),
+        [damaged]
+    );
+}

@@ -132,7 +132,7 @@ impl Executions {
     async fn is_latest(&self, attempt: &FailedAttempt) -> Result<bool, StoreError> {
         Ok(match attempt {
             FailedAttempt::Job { space, id, number } => {
-                self.read(space, *id).await?.is_some_and(|stored| {
+                self.read_intact(space, *id).await?.is_some_and(|stored| {
                     let execution = &stored.record.execution;
                     execution.status == Status::Queued && execution.attempts_made == *number
                 })

@@ -86,7 +86,7 @@ impl Executions {
             let mut commits = Vec::new();
             for entry in entries {
                 let mut transaction = Transaction::default();
-                if let Some(timer) = parse(&entry).and_then(|record| record.timer()) {
+                if let Some(timer) = parse(&entry).ok().and_then(|record| record.timer()) {
                     transaction.writes = timer.parked().deletions();
                     transaction.writes.push(Write::Delete(timer.due_key()));
                 }
@@ -109,7 +109,7 @@ impl Executions {
                 };
                 let name = first.key.split('/').nth(1).unwrap_or_default();
                 if let Ok(space) = name.parse::<Space>()
-                    && let Some(stored) = self.read(&space, id).await?
+                    && let Some(stored) = self.read_intact(&space, id).await?
                 {
                     return Ok(stored.record.timer());
                 }

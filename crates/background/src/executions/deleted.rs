@@ -144,7 +144,7 @@ impl Executions {
                     .list_page(&prefix, after.as_deref(), 5 * PAGE)
                     .await?;
                 let mut failing = Vec::new();
-                for record in entries.iter().filter_map(parse) {
+                for record in entries.iter().flat_map(parse) {
                     let execution = &record.execution;
                     let at_ms = deleted_at_ms.get(&execution.function_id);
                     if !execution.status.is_end()

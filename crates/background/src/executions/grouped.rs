@@ -182,7 +182,7 @@ async fn examine_workflow(
     jobs: &JobContext,
     space: &Space,
     id: ExecutionId,
-) -> Result<MemberState, Failure> {
+) -> Result<MemberState, groups::Error> {
     let Ok(service) = jobs.workflows() else {
         return Ok(MemberState::Gone);
     };
@@ -191,7 +191,8 @@ async fn examine_workflow(
             Ok(MemberState::Active)
         }
         Ok(_) | Err(workflows::Error::NotFound(_)) => Ok(MemberState::Gone),
-        Err(error) => Err(error.into()),
+        Err(workflows::Error::Store(error)) => Err(error.into()),
+        Err(error) => Err(Failure::from(error).into()),
     }
 }
 

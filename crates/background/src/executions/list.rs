@@ -90,7 +90,7 @@ impl Executions {
             scanned += entries.len();
             after = entries.last().map(|entry| entry.key.clone());
             for entry in &entries {
-                let Some(Record {
+                let Ok(Record {
                     mut execution,
                     workflow_name,
                     ..

@@ -117,7 +117,7 @@ impl Executions {
         if limit.await?.is_none() {
             return Ok(None);
         }
-        let stored = self.read(&timer.space, timer.id).await?;
+        let stored = self.read_intact(&timer.space, timer.id).await?;
         Ok(stored
             .filter(|stored| stored.record.parked_bytes.is_some() && stored.record.is_unstarted()))
     }

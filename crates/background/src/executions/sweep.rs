@@ -202,8 +202,9 @@ impl Executions {
     }
 
     fn classify(&self, entry: &Entry, now: u64, candidates: &mut SweepCandidates) {
-        let Some(record) =
-            parse(entry).filter(|record| candidates.read.insert(record.execution.id))
+        let Some(record) = parse(entry)
+            .ok()
+            .filter(|record| candidates.read.insert(record.execution.id))
         else {
             return;
         };
@@ -401,9 +402,9 @@ impl Executions {
 
     async fn sweep_keys(&self, now: u64) -> Result<(usize, usize), StoreError> {
         let created_at_ms = |entry: &Entry| {
-            let record = entry.decode::<KeyRecord>().ok()?;
-            self.is_in_window(&record, now)
-                .then_some(record.created_at_ms)
+            let record: KeyRecord = entry.decode()?;
+            let is_current = self.is_in_window(&record, now);
+            Ok(is_current.then_some(record.created_at_ms))
         };
         let store = self.store();
         let settings = &self.settings;

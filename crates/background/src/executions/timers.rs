@@ -148,12 +148,9 @@ impl DelayTimers {
         let mut lease = Transaction::default();
         let mut firing = Vec::new();
         for timer in timers {
-            let parsed = match timer.decode::<Timer>() {
-                Ok(parsed) => parsed,
-                Err(error) => {
-                    Box::pin(self.repair(timer, &error)).await?;
-                    continue;
-                }
+            let Ok(parsed) = timer.decode::<Timer>() else {
+                Box::pin(self.repair(timer)).await?;
+                continue;
             };
             let leased = timer_key(now_ms + LEASE_MS, name_of(&timer));
             let unchanged = (timer.key.clone(), Precondition::At(timer.revision));
@@ -178,7 +175,7 @@ impl DelayTimers {
 
     /// Rebuilds a malformed timer from its execution's record, so that it fires at the next poll. Without such a record,
     /// sets the timer aside.
-    async fn repair(&self, timer: Entry, error: &StoreError) -> Result<(), StoreError> {
+    async fn repair(&self, timer: Entry) -> Result<(), StoreError> {
         let rebuilt = match name_of(&timer).parse() {
             Ok(id) => self.executions.rebuild_timer(id).await?,
             Err(_) => None,
@@ -190,23 +187,21 @@ impl DelayTimers {
                 None => damaged::set_aside(timer).into(),
             },
         };
-        if self.executions.store().try_commit(transaction).await? {
-            if rebuilt.is_some() {
-                tracing::warn!(%error, "malformed execution timer rebuilt");
-            } else {
-                tracing::error!(%error, "malformed execution timer set aside");
-            }
-        }
+        self.executions.store().try_commit(transaction).await?;
         Ok(())
     }
 
     /// Queues the execution of a leased timer, and releases the lease. Returns `false` if the queue rejected it.
     async fn fire(&self, leased: String, timer: Timer) -> Result<bool, Error> {
         let mut transaction = Transaction::default();
-        let is_taken = match self.release(&timer).await? {
-            FireOutcome::Done => true,
-            FireOutcome::Superseded => return Ok(true),
-            FireOutcome::Refused => {
+        let is_taken = match self.release(&timer).await {
+            Ok(FireOutcome::Done) => true,
+            // The timer of a damaged record stays leased, so that the job runs once the record is repaired.
+            Ok(FireOutcome::Superseded) | Err(Error::Store(StoreError::Damaged { .. })) => {
+                return Ok(true);
+            }
+            Err(error) => return Err(error),
+            Ok(FireOutcome::Refused) => {
                 let overdue = Write::Put(timer.overdue_key(), timer.encode());
                 transaction.writes.push(overdue);
                 // If another node has leased the timer since, this write would create a second one.

@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use super::timers::{self, Timer};
 use super::{Groups, MemberRecord, to_json};
+use crate::damaged;
 
 /// The prefix of the [`Tombstone`]s, which are named like their members.
 const TOMBSTONES: &str = "group-failures/";
@@ -39,7 +40,7 @@ pub(crate) enum GroupAdmission<'a> {
     Admitted(Box<EventMember<'a>>),
     /// The event has already succeeded, or a newer delivery has replaced this one.
     Stale,
-    /// The event failed permanently, but its node died before storing the dead letter.
+    /// The event failed permanently, but its node died before storing the dead letter. Or its record is damaged.
     Failed(Box<Failure>),
 }
 
@@ -106,9 +107,15 @@ impl Groups {
         self.commits.commit(transaction).await.map(drop)
     }
 
+    /// Fails with [`StoreError::Damaged`] if the tombstone is damaged, or the member was set aside.
     async fn read_tombstone(&self, member_key: &str) -> Result<Option<Tombstone>, StoreError> {
-        let entry = self.store.get(&tombstone_key(member_key)).await?;
-        Ok(entry.and_then(|entry| entry.decode().ok()))
+        if let Some(entry) = self.store.get(&tombstone_key(member_key)).await? {
+            return entry.decode().map(Some);
+        }
+        match self.store.get(&damaged::key(member_key)).await? {
+            Some(_) => Err(StoreError::damaged(member_key)),
+            None => Ok(None),
+        }
     }
 
     async fn read_admission(
@@ -131,7 +138,14 @@ impl Groups {
                 is_handed_over: AtomicBool::new(false),
             })));
         }
-        let tombstone = self.read_tombstone(key).await?;
+        let tombstone = match self.read_tombstone(key).await {
+            Err(StoreError::Damaged { .. }) if leased.delivery.is_redriven => None,
+            // Nothing shows whether the event has run, so it is kept as a dead letter.
+            Err(error @ StoreError::Damaged { .. }) => {
+                return Ok(GroupAdmission::Failed(Box::new(Failure::from(&error))));
+            }
+            tombstone => tombstone?,
+        };
         Ok(match tombstone {
             Some(tombstone) if tombstone.fencing_token != fencing_token => GroupAdmission::Stale,
             _ if leased.delivery.is_redriven => GroupAdmission::Ungrouped,

@@ -4,7 +4,8 @@ use futures_util::future::join_all;
 use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure};
 use queue::{Delivery, Origin, Priority};
 use store::{
-    Error as StoreError, OPERATIONS_MAX, Transaction, Write, retry_on_conflict, unless_conflict,
+    Entry, Error as StoreError, OPERATIONS_MAX, Transaction, Write, retry_on_conflict,
+    unless_conflict,
 };
 use support::clock;
 
@@ -12,6 +13,7 @@ use super::check::Check;
 use super::timers::deletion;
 use super::view::View;
 use super::{Error, GroupDispatcher, GroupId, Groups, MemberRecord, Wakeup, admission};
+use crate::damaged;
 
 /// The concurrency at which a backlog drains after its function's limit is removed.
 const DRAIN_LIMIT: u32 = 100;
@@ -141,8 +143,13 @@ impl Groups {
         retry_on_conflict!("a group", {
             let mut view = self.current_view(group, limit, cached.take()).await?;
             let len = releases_of(&view, limit).min(view.waiting.len());
+            let is_damaged = |entry: &&Entry| entry.decode::<MemberRecord>().is_err();
+            if let Some(member) = view.waiting.iter().take(len).find(is_damaged) {
+                unless_conflict(self.set_aside(member.clone()).await)?;
+                continue;
+            }
             let mut step = AdvancePlan::default();
-            if len == 0 && view.departed.is_empty() {
+            if len == 0 && view.departed.is_empty() && view.damaged_head.is_none() {
                 state.view = Some(view);
                 step.obsolete_timers = obsolete_timers;
                 return Ok(step);
@@ -156,6 +163,12 @@ impl Groups {
                 let released = view.release_first(&mut transaction)?;
                 let released = released.map(|(record, check)| (record, check, is_further));
                 step.members.extend(released);
+            }
+            if let Some(head) = view.damaged_head.take() {
+                let kept = Write::Put(damaged::key(&head.key), head.value);
+                transaction.writes.push(kept);
+                // These members may be running already. Their checks queue those that are not.
+                step.members.clear();
             }
             view.write_head(group, &mut transaction);
             for member in &view.departed {

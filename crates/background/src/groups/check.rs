@@ -11,12 +11,14 @@ use parking_lot::Mutex;
 use protocol::Function;
 use protocol::time::duration_ms;
 use serde::{Deserialize, Serialize};
-use store::{Error as StoreError, Precondition, Revision, Transaction, Write, unless_conflict};
+use store::{
+    Entry, Error as StoreError, Precondition, Revision, Transaction, Write, unless_conflict,
+};
 use support::clock;
 
 use super::timers::{self, LEASE_MS, Timer};
 use super::view::{Released, read_head, released_of};
-use super::{Error, GroupDispatcher, GroupId, Groups, MemberRecord};
+use super::{Error, GroupDispatcher, GroupId, Groups, MemberRecord, to_json};
 
 /// The time from the release of a member to its first check, once it is in a queue.
 pub(super) const CHECK_AFTER_MS: u64 = 600_000;
@@ -130,7 +132,7 @@ impl GroupDispatcher {
             return Ok(());
         };
         // A member that was recalled waits again, and gets a new check when it is released.
-        let released = released_of(read_head(groups, &check.group).await?.as_ref())?;
+        let released = released_of(read_head(groups, &check.group).await?.as_ref());
         let is_own =
             |listed: &Released| listed.name == check.name && listed.at_ms == check.released_at_ms;
         if !released.iter().any(is_own) {
@@ -138,7 +140,23 @@ impl GroupDispatcher {
             return Ok(());
         }
         let finding = self.examine(&record, revision, check.is_queued, now_ms);
-        check.is_queued = match Box::pin(finding).await? {
+        let state = match Box::pin(finding).await {
+            // A job or workflow with a damaged record can never finish.
+            Err(Error::Store(StoreError::Damaged { .. })) => {
+                let key = record.member.key();
+                let value = to_json(&record);
+                groups
+                    .set_aside(Entry {
+                        key,
+                        value,
+                        revision,
+                    })
+                    .await?;
+                MemberState::Gone
+            }
+            state => state?,
+        };
+        check.is_queued = match state {
             MemberState::Gone => {
                 groups.leave(&record.member.key()).await?;
                 groups.wakeups.push(check.group, Some(leased));

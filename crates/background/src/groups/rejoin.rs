@@ -19,7 +19,7 @@ use support::clock::now_ms;
 use tokio::time::{Instant, sleep_until};
 
 use super::timers::{self, Timer};
-use super::view::{HEAD, read_head, released_of};
+use super::view::{HEAD, Released, read_head, released_of};
 use super::{
     Error, GroupId, Groups, Member, MemberRecord, Position, Wakeup, function_prefix, to_json,
 };
@@ -204,7 +204,7 @@ impl Groups {
         } else if !is_further && fencing_token == 1 {
             return Ok(true);
         } else if limit > 1 {
-            let released = released_of(read_head(self, group).await?.as_ref())?;
+            let released = released_of(read_head(self, group).await?.as_ref());
             if released.len() <= limit && released.iter().any(|listed| listed.name == member.name) {
                 return Ok(true);
             }
@@ -257,8 +257,9 @@ impl Groups {
         state.view = None;
         retry_on_conflict!("a group", {
             let mut attempt = transaction.clone();
-            if let Some(head) = read_head(self, group).await? {
-                let mut released = released_of(Some(&head))?;
+            if let Some(head) = read_head(self, group).await?
+                && let Ok(mut released) = head.decode::<Vec<Released>>()
+            {
                 let is_recalled = |name: &str| Some(name) == recalled;
                 for listed in released.extract_if(.., |listed| is_recalled(&listed.name)) {
                     let checks = self.first_checks.take_timers(&listed);

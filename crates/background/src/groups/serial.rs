@@ -64,7 +64,7 @@ impl SerialGroups<'_> {
         let head = read_head(groups, group).await?;
         let mut transaction = wakeup.without_timer(transaction);
         if head.is_some() {
-            let released = released_of(head.as_ref()).unwrap_or_default();
+            let released = released_of(head.as_ref());
             let Some(running) = released.first() else {
                 return Ok(None);
             };

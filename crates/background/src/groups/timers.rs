@@ -124,17 +124,14 @@ impl GroupDispatcher {
         }
         let mut lease = Transaction::default();
         let mut firing = Vec::new();
-        let mut malformed = Vec::new();
+        let mut has_malformed = false;
         for entry in due {
             let unchanged = (entry.key.clone(), Precondition::At(entry.revision));
             lease.preconditions.push(unchanged);
-            let timer = match entry.decode::<Timer>() {
-                Ok(timer) => timer,
-                Err(error) => {
-                    malformed.push(error);
-                    lease.writes.extend(damaged::set_aside(entry));
-                    continue;
-                }
+            let Ok(timer) = entry.decode::<Timer>() else {
+                has_malformed = true;
+                lease.writes.extend(damaged::set_aside(entry));
+                continue;
             };
             let leased = key(
                 now_ms + LEASE_MS,
@@ -148,11 +145,8 @@ impl GroupDispatcher {
         if !store.try_commit(lease).await? {
             return Ok(true);
         }
-        for error in &malformed {
-            tracing::error!(%error, "malformed group timer set aside");
-        }
         let outcomes = join_all(firing).await;
-        if !malformed.is_empty() {
+        if has_malformed {
             // Any group may have depended on such a timer to advance.
             for (space, function_id) in limits_of(&self.node.registry()).keys() {
                 self.wake_function(space, function_id).await?;

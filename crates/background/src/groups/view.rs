@@ -52,6 +52,8 @@ pub(super) struct Released {
 pub(super) struct View {
     /// The revision of the head, if there is one.
     head: Option<Revision>,
+    /// The head, if it is damaged. All members then count as waiting.
+    pub(super) damaged_head: Option<Entry>,
     /// The members in the head that are still in the group.
     pub(super) released: Vec<Released>,
     /// The members in the head that have left.
@@ -115,8 +117,7 @@ impl View {
             .front()
             .is_some_and(|first| first.key == head_key);
         let head = has_head.then(|| view.waiting.pop_front()).flatten();
-        view.head = head.as_ref().map(|head| head.revision);
-        for member in released_of(head.as_ref())? {
+        for member in view.set_head(head) {
             let key = group.key(&member.name);
             let is_present = match view.waiting.binary_search_by(|entry| entry.key.cmp(&key)) {
                 Ok(index) => view.waiting.remove(index).is_some(),
@@ -143,13 +144,11 @@ impl View {
         group: &GroupId,
     ) -> Result<(), StoreError> {
         let head = read_head(groups, group).await?;
-        let revision = head.as_ref().map(|head| head.revision);
-        if revision != self.head {
+        if head.as_ref().map(|head| head.revision) != self.head {
             // Another node may have released some of the waiting members.
             self.forget_waiting();
-            self.head = revision;
         }
-        let listed = released_of(head.as_ref())?;
+        let listed = self.set_head(head);
         let keys = Vec::from_iter(listed.iter().map(|member| group.key(&member.name)));
         let records = try_join_all(keys.iter().map(|key| groups.reads.get(key))).await?;
         self.released.clear();
@@ -220,6 +219,14 @@ impl View {
         self.head = (!self.released.is_empty()).then_some(revision);
         self.departed.clear();
         self.seen_empty = None;
+    }
+
+    /// Returns the members that the head lists.
+    fn set_head(&mut self, head: Option<Entry>) -> Vec<Released> {
+        let listed = head.as_ref().and_then(|head| head.decode().ok());
+        self.head = head.as_ref().map(|head| head.revision);
+        self.damaged_head = head.filter(|_| listed.is_none());
+        listed.unwrap_or_default()
     }
 
     fn add_listed(&mut self, member: Released, is_present: bool) {
@@ -308,7 +315,7 @@ pub(super) async fn read_head(
     groups.reads.get(&group.key(HEAD)).await
 }
 
-/// The members that a head lists.
-pub(super) fn released_of(head: Option<&Entry>) -> Result<Vec<Released>, StoreError> {
-    Ok(head.map(Entry::decode).transpose()?.unwrap_or_default())
+/// The members that a head lists. A damaged head lists none, until the group's next advance rebuilds it.
+pub(super) fn released_of(head: Option<&Entry>) -> Vec<Released> {
+    head.and_then(|head| head.decode().ok()).unwrap_or_default()
 }

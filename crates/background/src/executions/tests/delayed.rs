@@ -249,6 +249,26 @@ async fn malformed_timers_are_rebuilt_from_their_executions() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn job_with_a_damaged_record_keeps_its_payload_and_is_queued_after_a_repair() {
+    let (store, [first, second]) = two_nodes(100);
+    let id = delay(&first, "default/f").await.unwrap();
+    let intact = store.list("delayed/").await.unwrap().entries.remove(0);
+    damage(&*store, "delayed/").await;
+    delay(&first, "default/g").await.unwrap();
+    timers(&second).release_due(next_week_ms()).await.unwrap();
+    assert_eq!(second.queue().stats().waiting, 1);
+    assert_eq!(stored(&*store).await, [1, 1, 1, 0]);
+    let read = second.executions().get(&Space::default_space(), id).await;
+    assert_eq!(read.unwrap_err().code(), ErrorCode::Internal);
+
+    store.put(&intact.key, intact.value, None).await.unwrap();
+    let later_ms = next_week_ms() + LEASE_MS;
+    timers(&second).release_due(later_ms).await.unwrap();
+    assert_eq!(second.queue().stats().waiting, 2);
+    assert_eq!(stored(&*store).await, [0; 4]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn malformed_timer_without_an_execution_is_set_aside() {
     let (store, [node, _]) = two_nodes(100);
     delay(&node, "default/f").await.unwrap();

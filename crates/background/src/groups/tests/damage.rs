@@ -133,3 +133,125 @@ async fn malformed_timer_is_set_aside_and_its_group_advances() {
     assert_eq!(cluster.leftovers().await, 0);
     assert_eq!(cluster.store.count("damaged/").await.unwrap(), 1);
 }
+
+/// The keys of the members of all groups, in order.
+async fn member_keys(cluster: &Cluster) -> Vec<String> {
+    let entries = cluster.store.list(PREFIX).await.unwrap().entries;
+    let keys = entries.into_iter().map(|entry| entry.key);
+    keys.filter(|key| !key.ends_with(view::HEAD)).collect()
+}
+
+async fn is_set_aside(cluster: &Cluster, key: &str) -> bool {
+    let kept = cluster.store.get(&damaged::key(key)).await.unwrap();
+    kept.is_some() && cluster.store.get(key).await.unwrap().is_none()
+}
+
+#[tokio::test]
+async fn damaged_waiting_member_is_set_aside_and_the_others_run_in_order() {
+    for is_event in [false, true] {
+        let cluster = Cluster::new(1);
+        let node = &cluster.nodes[0];
+        for mark in "12345".chars() {
+            if is_event {
+                emit(node, "a", mark).await;
+            } else {
+                send(node, "a", mark).await;
+            }
+        }
+        let keys = member_keys(&cluster).await;
+        for key in &keys[1..3] {
+            damage(&cluster, key, Some(b"{")).await;
+        }
+        cluster.work().await;
+        assert_eq!(cluster.runs(), "145");
+        assert!(is_set_aside(&cluster, &keys[1]).await && is_set_aside(&cluster, &keys[2]).await);
+        assert_eq!(cluster.store.count("parked/").await.unwrap(), 2);
+        assert_eq!(cluster.leftovers().await, 2);
+    }
+}
+
+#[tokio::test]
+async fn queued_event_with_a_damaged_member_becomes_a_dead_letter() {
+    let cluster = Cluster::new(1);
+    let node = &cluster.nodes[0];
+    emit(node, "a", '1').await;
+    emit(node, "a", '2').await;
+    let leased = release(node).await.remove(0);
+    let key = member_keys(&cluster).await.remove(0);
+    damage(&cluster, &key, Some(b"{")).await;
+    let reason = dead_letter(node, &leased).await;
+    assert!(reason.message.contains(&key), "{reason}");
+    cluster.work().await;
+    assert_eq!(cluster.runs(), "2");
+    assert!(is_set_aside(&cluster, &key).await);
+}
+
+#[tokio::test]
+async fn event_with_a_damaged_tombstone_still_becomes_a_dead_letter() {
+    let cluster = Cluster::new(1);
+    let node = &cluster.nodes[0];
+    emit(node, "a", '1').await;
+    damage(&cluster, "parked/", None).await;
+    let leased = release(node).await.remove(0);
+    dead_letter(node, &leased).await;
+    // The delivery is repeated, as if its node had died before it stored the dead letter.
+    damage(&cluster, "group-failures/", Some(b"{")).await;
+    let reason = dead_letter(node, &leased).await;
+    assert!(reason.message.contains("group-failures/"), "{reason}");
+}
+
+#[tokio::test]
+async fn damaged_head_is_rebuilt_without_queueing_a_running_member_again() {
+    let cluster = Cluster::new(1);
+    let [first, second] = &cluster.nodes;
+    emit(first, "a", '1').await;
+    let leased = release(first).await.remove(0);
+    let admission = first.jobs().groups().admit(&leased).await.unwrap();
+    let GroupAdmission::Admitted(running) = admission else {
+        panic!("it is the first of its group");
+    };
+    running.start().await.unwrap();
+    let head = cluster.store.list(PREFIX).await.unwrap().entries.remove(0);
+    damage(&cluster, &head.key, Some(b"{")).await;
+    emit(second, "a", '2').await;
+    send(second, "a", '3').await;
+    assert!(release(second).await.is_empty());
+    fire(second, LEASE_MS).await;
+    assert!(release(second).await.is_empty());
+    running.succeed(Duration::ZERO).await.unwrap();
+    cluster.work().await;
+    assert_eq!(cluster.runs(), "23");
+    let kept = cluster.store.get(&damaged::key(&head.key)).await.unwrap();
+    assert_eq!(kept.unwrap().value, "{");
+    assert_eq!(cluster.leftovers().await, 0);
+}
+
+#[tokio::test]
+async fn job_with_a_damaged_record_keeps_its_payload_and_its_group_advances() {
+    let cluster = Cluster::new(1);
+    let [first, second] = &cluster.nodes;
+    send(first, "a", '1').await;
+    damage(&cluster, "executions/", Some(b"{")).await;
+    send(first, "a", '2').await;
+    let key = member_keys(&cluster).await.remove(0);
+    // The other node has no cached copy of the record.
+    dead_letter(second, &release(first).await[0]).await;
+    fire(second, CHECK_AFTER_MS).await;
+    cluster.work().await;
+    assert_eq!(cluster.runs(), "2");
+    assert!(is_set_aside(&cluster, &key).await);
+    assert_eq!(cluster.store.count("parked/").await.unwrap(), 1);
+}
+
+#[tokio::test]
+async fn job_with_a_damaged_record_does_not_stop_the_cancellation_of_its_group() {
+    let cluster = Cluster::new(1);
+    let [first, second] = &cluster.nodes;
+    send(first, "a", '1').await;
+    damage(&cluster, "executions/", Some(b"{")).await;
+    let intact = send(first, "a", '2').await;
+    let space = Space::default_space();
+    let request = protocol::api::CancelGroups::default();
+    let cancelled = Box::pin(second.cancel_groups(&space, &request)).await;
+    assert_eq!(cancelled.unwrap().executions, [intact]);
+}

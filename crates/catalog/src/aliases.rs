@@ -169,7 +169,7 @@ impl Catalog {
         }
     }
 
-    /// Lists a function's aliases by name, falling back to this node's registry if the store is unavailable.
+    /// Lists a function's intact aliases by name, falling back to this node's registry if the store is unavailable.
     ///
     /// # Errors
     /// Returns [`Error::NotFound`] if the function does not exist.
@@ -178,10 +178,7 @@ impl Catalog {
         let prefix = keys_of::<Alias>(space, id);
         match tokio::try_join!(self.entry(&key), self.entries(&prefix)) {
             Ok((None, _)) => Err(Error::not_found::<Function>(id)),
-            Ok((Some(_), listing)) => {
-                let aliases = listing.entries.iter().map(Versioned::expect);
-                Ok(aliases.collect::<Result<_, _>>()?)
-            }
+            Ok((Some(_), listing)) => Ok(Versioned::read_intact(&listing)),
             Err(StoreError::Unavailable { .. }) if self.registry.load().is_loaded => {
                 self.known_aliases(space, id)
             }

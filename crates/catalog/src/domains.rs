@@ -365,9 +365,12 @@ async fn claim_host(
 ) -> Result<(), Error> {
     let key = format!("{HOSTS_PREFIX}{host}");
     let entry = catalog.store.get(&key).await?;
-    let owner = entry
+    let claim = entry
         .as_ref()
-        .and_then(|entry| entry.decode::<HostClaim>().ok())
+        .map(store::Entry::decode::<HostClaim>)
+        .transpose();
+    let owner = claim
+        .map_err(|_| store::Error::damaged(&key))?
         .map(|claim| claim.space);
     if owner.as_ref() != Some(space) {
         require_allowed_host(catalog, space, host, change).await?;

@@ -105,12 +105,14 @@ impl Layers<'_> {
         self.catalog.commit(change).await
     }
 
-    /// Lists all layer versions in a space, grouped by layer, oldest first.
+    /// Lists the intact layer versions in a space, grouped by layer, oldest first.
     ///
     /// # Errors
     /// Fails if the store is unavailable.
     pub async fn list(self, space: &str) -> Result<Vec<Versioned<LayerVersion>>, Error> {
-        self.catalog.list_stored(space).await
+        let prefix = LayerVersion::prefix_of(space);
+        let listing = self.catalog.store.list(&prefix).await?;
+        Ok(Versioned::read_intact(&listing))
     }
 
     /// Deletes a layer version if it exists. Functions that use it are unaffected.

@@ -214,16 +214,14 @@ impl Catalog {
         Ok(stored)
     }
 
-    /// Lists a space's records by key, falling back to this node's registry if the store is unavailable.
+    /// Lists a space's records by key, falling back to this node's registry if the store is unavailable. Skips
+    /// damaged records, so a change must use [`Catalog::list_stored`] instead.
     ///
     /// # Errors
-    /// Fails if a stored record is corrupt.
+    /// Fails if the store is unavailable and the registry is not loaded.
     pub async fn list<R: Rules>(&self, space: &str) -> Result<Vec<Versioned<R>>, Error> {
         match self.entries(&R::prefix_of(space)).await {
-            Ok(listing) => {
-                let records = listing.entries.iter().map(Versioned::expect);
-                Ok(records.collect::<Result<_, _>>()?)
-            }
+            Ok(listing) => Ok(Versioned::read_intact(&listing)),
             Err(StoreError::Unavailable { .. }) if self.registry.load().is_loaded => {
                 Ok(R::index(&self.registry.load()).in_space(space))
             }

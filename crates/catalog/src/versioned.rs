@@ -4,7 +4,7 @@ use std::borrow::Borrow;
 use std::sync::Arc;
 
 use protocol::Record;
-use store::{Entry, Error as StoreError, Revision};
+use store::{Entry, Error as StoreError, Listing, Revision};
 
 /// A record with its store revision.
 #[derive(Debug, PartialEq, Eq)]
@@ -50,6 +50,11 @@ impl<R: Record> Versioned<R> {
             return None;
         }
         Some(Self::new(record, entry.revision))
+    }
+
+    /// Parses the entries of a list for display, and skips the damaged ones.
+    pub(crate) fn read_intact(listing: &Listing) -> Vec<Self> {
+        listing.entries.iter().filter_map(Self::read).collect()
     }
 
     /// Reads an entry of the store that must be a record.

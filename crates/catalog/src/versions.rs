@@ -162,7 +162,7 @@ impl Catalog {
         Ok(entry.as_ref().map(Versioned::expect).transpose()?)
     }
 
-    /// Lists the versions of all functions in a space.
+    /// Lists the intact versions of all functions in a space.
     ///
     /// # Errors
     /// Fails if the store is unavailable.
@@ -170,7 +170,8 @@ impl Catalog {
         &self,
         space: &str,
     ) -> Result<Vec<Versioned<PublishedVersion>>, Error> {
-        self.list_stored(space).await
+        let listing = self.store.list(&PublishedVersion::prefix_of(space)).await?;
+        Ok(Versioned::read_intact(&listing))
     }
 
     /// Reads a version from the store.
@@ -198,7 +199,7 @@ impl Catalog {
         }
     }
 
-    /// Lists a function's versions from the store, oldest first.
+    /// Lists a function's intact versions from the store, oldest first.
     ///
     /// # Errors
     /// Returns [`Error::NotFound`] if the function does not exist.
@@ -213,14 +214,13 @@ impl Catalog {
         if function.is_none() {
             return Err(Error::not_found::<Function>(id));
         }
-        let versions = listing.entries.iter().map(Versioned::expect);
-        Ok(versions.collect::<Result<_, _>>()?)
+        Ok(Versioned::read_intact(&listing))
     }
 
     /// Deletes a version, which drains its instances.
     ///
     /// # Errors
-    /// Fails without deleting anything if an alias or a running workflow uses the version.
+    /// Fails without deleting anything if an alias or a running workflow uses the version, or if an alias is damaged.
     pub async fn delete_version(
         &self,
         space: &str,
@@ -232,9 +232,13 @@ impl Catalog {
             let numbers = self.store.get(&numbers_key).await?;
             let published = self.version(space, id, version).await?.record;
             let listing = self.store.list(&keys_of::<Alias>(space, id)).await?;
-            let aliases = listing.entries.iter().filter_map(Versioned::<Alias>::read);
-            let named = aliases.filter(|alias| alias.record.versions().any(|used| used == version));
-            let named: Vec<String> = named.map(|alias| alias.record.name.to_string()).collect();
+            let mut named = Vec::new();
+            for entry in &listing.entries {
+                let alias = Versioned::<Alias>::expect(entry)?.record;
+                if alias.versions().any(|used| used == version) {
+                    named.push(alias.name.to_string());
+                }
+            }
             if !named.is_empty() {
                 let function = id.to_owned();
                 let aliases = named.join(", ");

@@ -125,7 +125,7 @@ async fn empty_space(shared: &GatewayState, space: &Space) -> Result<(), Deletio
 }
 
 async fn delete_all<R: Rules>(catalog: &Catalog, space: &str) -> Result<(), catalog::Error> {
-    for stored in catalog.list::<R>(space).await? {
+    for stored in catalog.list_stored::<R>(space).await? {
         let id = stored.record.id();
         match catalog.delete::<R>(space, id.borrow(), None).await {
             // Another node has deleted it meanwhile.

@@ -113,34 +113,44 @@ impl Releases {
     async fn delete_releases(&self, application: &Application) -> Result<(), Error> {
         let space = application.space.as_str();
         let name = application.name.as_str();
-        for release in self.stored_releases(space, name).await? {
-            self.delete_release(&release).await?;
+        for entry in self.release_entries(space, name).await? {
+            self.delete_release(entry.key).await?;
         }
         Ok(())
     }
 
-    async fn delete_release(&self, release: &Release) -> Result<(), Error> {
+    async fn delete_release(&self, key: String) -> Result<(), Error> {
         let mut change = Change::default();
-        change.delete(release.key());
+        change.delete(key);
         self.catalog.commit(change).await.map(drop)
     }
 
     /// Deletes the oldest releases, and drops the versions that only they used from `application`. Returns the numbers
-    /// of the remaining successful releases.
+    /// of the remaining successful releases, and of the damaged ones, which may have been successful.
     async fn prune_releases(&self, application: &mut Application) -> Result<BTreeSet<u64>, Error> {
         let space = application.space.as_str();
         let name = application.name.as_str();
         let mut served = BTreeSet::new();
         let mut failed = 0;
-        for release in self.stored_releases(space, name).await? {
+        let mut damaged = BTreeSet::<u64>::new();
+        for entry in self.release_entries(space, name).await?.into_iter().rev() {
+            let Some(Versioned {
+                record: release, ..
+            }) = Versioned::<Release>::read(&entry)
+            else {
+                let number = entry.key.rsplit('/').next();
+                damaged.extend(number.and_then(|number| number.parse::<u64>().ok()));
+                continue;
+            };
             if release.has_served && served.len() < SERVED_KEPT {
                 served.insert(release.number);
             } else if !release.has_served && failed < FAILED_KEPT {
                 failed += 1;
             } else {
-                self.delete_release(&release).await?;
+                self.delete_release(entry.key).await?;
             }
         }
+        served.append(&mut damaged);
         for versions in application.versions.values_mut() {
             versions.retain(|_, release| served.contains(release));
         }

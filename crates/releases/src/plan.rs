@@ -147,7 +147,12 @@ impl Ownership {
         };
         let prefix = Application::prefix_of(space.as_str());
         for entry in catalog.store().list(&prefix).await?.entries {
-            let found = Application::clone(&Versioned::<Application>::expect(&entry)?.record);
+            let found = match Versioned::<Application>::expect(&entry) {
+                Ok(stored) => Application::clone(&stored.record),
+                // Without `replace`, a release takes over no record, so it need not know what another application owns.
+                Err(_) if !replace && entry.key != owners.application.key() => continue,
+                Err(error) => return Err(error.into()),
+            };
             if found.name == *name {
                 (owners.application, owners.entry) = (found, Some(entry));
             } else {

@@ -7,6 +7,7 @@ use accounts::Caller;
 use parking_lot::Mutex;
 use protocol::FunctionId;
 use protocol::application::{Application, Release, ReleaseView};
+use store::Entry;
 use store::claim::ClaimTimer;
 
 use catalog::staging::{IN_TEMPLATE, keys_of};
@@ -86,20 +87,25 @@ impl Releases {
         application.ok_or_else(|| Error::not_found::<Application>(name))
     }
 
-    /// Reads the releases of an application, the newest first.
+    /// Reads the intact releases of an application, the newest first.
     pub(crate) async fn stored_releases(
         &self,
         space: &str,
         name: &str,
     ) -> Result<Vec<Arc<Release>>, Error> {
-        let listing = self
-            .catalog
-            .store()
-            .list(&keys_of::<Release>(space, name))
-            .await?;
-        let entries = listing.entries.iter().rev();
-        let releases = entries.filter_map(Versioned::<Release>::read);
+        let entries = self.release_entries(space, name).await?;
+        let releases = entries.iter().rev().filter_map(Versioned::<Release>::read);
         Ok(releases.map(|stored| stored.record).collect())
+    }
+
+    /// Reads the entries of an application's releases, the oldest first.
+    pub(crate) async fn release_entries(
+        &self,
+        space: &str,
+        name: &str,
+    ) -> Result<Vec<Entry>, Error> {
+        let prefix = keys_of::<Release>(space, name);
+        Ok(self.catalog.store().list(&prefix).await?.entries)
     }
 }
 

@@ -285,3 +285,19 @@ async fn redirect_claims_its_host_and_leads_to_a_domain_of_its_space() {
         assert!(refused.starts_with("redirectTo is"), "{refused}");
     }
 }
+
+#[tokio::test]
+async fn damaged_claim_does_not_give_its_host_to_another_space() {
+    let (node, _, store) = with_functions().await;
+    node.catalog
+        .create(domain("default", "a.example"))
+        .await
+        .unwrap();
+    let key = format!("{}a.example", crate::domains::HOSTS_PREFIX);
+    store.put(&key, "{".into(), None).await.unwrap();
+    let created = node.catalog.create(domain("other", "a.example/x")).await;
+    assert_eq!(
+        message(created),
+        format!("the config store is damaged: record {key}")
+    );
+}

@@ -389,3 +389,37 @@ async fn backup_restores_versions_aliases_and_next_number() {
     let next = node.catalog.publish("default", "f", None, None);
     assert_eq!(next.await.unwrap().stored.record.version, version(4));
 }
+
+#[tokio::test]
+async fn lists_skip_damaged_records_and_a_damaged_alias_keeps_all_versions() {
+    let (node, _, store) = two_nodes().await;
+    let catalog = &node.catalog;
+    with_versions(&node, 3).await;
+    for (name, number) in [("damaged", 1), ("intact", 2)] {
+        let alias = alias(name, &json!({"version": number}));
+        catalog
+            .set_alias(alias, AliasPrecondition::Any)
+            .await
+            .unwrap();
+    }
+    let alias_key = alias("damaged", &json!({"version": 1})).key();
+    for key in [
+        &alias_key,
+        &Function::key_of("default", "g"),
+        &PublishedVersion::key_of("default", &PublishedVersion::id_of("f", version(3))),
+    ] {
+        store.put(key, "{".into(), None).await.unwrap();
+    }
+    assert_eq!(catalog.list::<Function>("default").await.unwrap().len(), 1);
+    assert_eq!(catalog.aliases("default", "f").await.unwrap().len(), 1);
+    assert_eq!(catalog.versions("default", "f").await.unwrap().len(), 2);
+    assert_eq!(catalog.versions_in_space("default").await.unwrap().len(), 2);
+    assert!(catalog.list_stored::<Function>("default").await.is_err());
+
+    let deleted = catalog.delete_version("default", "f", version(1)).await;
+    assert_eq!(
+        message(deleted),
+        format!("the config store is damaged: record {alias_key}")
+    );
+    catalog.version("default", "f", version(1)).await.unwrap();
+}

@@ -77,3 +77,44 @@ async fn failed_workflow_keeps_the_versions_of_its_release_for_its_retention() {
     }
     assert_eq!(shop.versions("web").await[..2], [1, 3]);
 }
+
+#[tokio::test]
+async fn damaged_release_keeps_its_versions_until_its_application_is_deleted() {
+    let shop = Shop::start();
+    let key = Release::key_of("default", &Release::id_of("shop", 1));
+    for number in 1..=3 {
+        if number == 3 {
+            shop.store.put(&key, "{".into(), None).await.unwrap();
+        }
+        let web = json!({"function": record(&format!("web-{number}"))});
+        shop.apply(deploy(json!({"web": web}))).await;
+    }
+    assert_eq!(shop.versions("web").await, [1, 2, 3]);
+    assert_eq!(
+        shop.releases.list("default", "shop").await.unwrap().len(),
+        2
+    );
+    shop.releases.forget_applications("default").await.unwrap();
+    assert_eq!(shop.store.count(Release::PREFIX).await.unwrap(), 0);
+}
+
+#[tokio::test]
+async fn damaged_application_blocks_only_its_own_releases_and_takeovers() {
+    let shop = Shop::start();
+    let release = |program: &str| deploy(json!({"web": {"function": record(program)}}));
+    let other = Application::key_of("default", "other");
+    shop.store.put(&other, "{".into(), None).await.unwrap();
+    shop.apply(release("one")).await;
+    assert_eq!(shop.live("web"), "one");
+
+    let mut takeover = release("two");
+    let ReleaseSource::Spec(spec) = &mut takeover.source else {
+        panic!("a deploy has a spec");
+    };
+    spec.replace = true;
+    assert!(shop.refusal(takeover).await.ends_with(&other));
+
+    let own = Application::key_of("default", "shop");
+    shop.store.put(&own, "{".into(), None).await.unwrap();
+    assert!(shop.refusal(release("two")).await.ends_with(&own));
+}

@@ -8,7 +8,7 @@ use catalog::registry::RegisteredFunction;
 use protocol::{Deadline, DiskId, Function, Record, Volume};
 use providers::{Error, VolumeMount};
 use store::retry::{Attempts, STORE_TIMEOUT};
-use store::{Error as StoreError, Precondition};
+use store::{Entry, Error as StoreError, Precondition};
 use tokio::fs;
 
 use super::LocalVolumes;
@@ -104,7 +104,7 @@ impl LocalVolumes {
                 ));
             }
         };
-        let stored = entry.and_then(|entry| entry.decode::<Volume>().ok());
+        let stored = decode(entry.as_ref())?;
         let is_own = |volume: &Volume| {
             volume.node_id == self.parts.node_id
                 && volume.disk == known.disk
@@ -156,8 +156,8 @@ impl LocalVolumes {
         let mut attempts = Attempts::default();
         while attempts.begin().await {
             let entry = store.get(&key).await.map_err(|error| error.to_string())?;
-            let (mut volume, entry) = entry
-                .and_then(|entry| Some((entry.decode::<Volume>().ok()?, entry)))
+            let (mut volume, entry) = decode(entry.as_ref())?
+                .zip(entry)
                 .filter(|(volume, _)| volume.disk == known.disk)
                 .ok_or("it was moved, restored or deleted")?;
             if !change(&mut volume) {
@@ -189,5 +189,55 @@ impl LocalVolumes {
 
     fn confirmation_path(&self, disk: &DiskId) -> PathBuf {
         self.parts.confirmations_dir.join(disk.as_str())
+    }
+}
+
+/// A damaged record is an error, because it does not show that the volume has left this node.
+fn decode(entry: Option<&Entry>) -> Result<Option<Volume>, String> {
+    let volume = entry.map(Entry::decode).transpose();
+    volume.map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use catalog::snapshot::Publisher;
+    use cluster::peer::scripted::ScriptedPeer;
+    use serde_json::json;
+    use store::{MemoryStore, Store};
+
+    use super::*;
+    use crate::condition::Condition;
+    use crate::fixtures::{FakeMeter, function};
+    use crate::volumes::Parts;
+
+    #[tokio::test]
+    async fn damaged_record_fails_the_start_but_does_not_revoke_the_disk() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Arc::new(MemoryStore::new());
+        let volumes = LocalVolumes::new(Parts {
+            node_id: "n1".parse().unwrap(),
+            node_name: "n1".into(),
+            labels: [].into(),
+            condition: Condition::new(Arc::new(FakeMeter::default())),
+            disks: None,
+            store: Arc::clone(&store) as _,
+            confirmations_dir: dir.path().to_owned(),
+            pools: Publisher::new(Default::default()).reader(),
+            routes: Publisher::new(Default::default()).reader(),
+            client: Arc::new(ScriptedPeer::default()),
+        });
+        let record = json!({
+            "space": "default", "name": "data", "sizeMb": 16, "nodeId": "n1", "nodeName": "n1", "disk": DiskId::random(),
+            "generation": 1, "isInitialized": true, "createdAtMs": 0,
+        });
+        let volume: Volume = serde_json::from_value(record).unwrap();
+        volumes.note_confirmed(&volume.disk).await.unwrap();
+        store.put(&volume.key(), "{".into(), None).await.unwrap();
+        let db = function("db", &json!({}));
+        let why = volumes.mount(&volume, "/data", &db).await.unwrap_err();
+        assert!(why.contains("damaged"), "{why}");
+        assert!(volumes.is_confirmed(&volume.disk).await);
     }
 }

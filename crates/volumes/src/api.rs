@@ -1,7 +1,7 @@
 //! Forwards client requests to the node that executes them, which is the volume's node if it is reachable.
 
 use protocol::api::{VolumeBackup, VolumeOperation, VolumeRestore};
-use protocol::{NodeId, Space, Volume, VolumeName};
+use protocol::{NodeId, Record, Space, Volume, VolumeName};
 
 use crate::operations::node_of;
 use crate::peers::{Request, Task};
@@ -117,15 +117,17 @@ impl Volumes {
     /// Lists the volumes on a node as `SPACE/NAME`.
     ///
     /// # Errors
-    /// Fails if the store is unavailable.
+    /// Fails if the store is unavailable, or if a volume's record is damaged, because that volume may be on the node.
     pub async fn names_on(&self, node_name: &str) -> Result<Vec<String>, Error> {
-        let volumes = Records::read(&*self.args.store).await?.volumes;
+        let records = Records::read(&*self.args.store).await?;
+        records.require_intact(|key| key.starts_with(Volume::PREFIX))?;
         let id = self.live_id(node_name);
         let is_there = |volume: &&Volume| {
             id.as_ref()
                 .map_or_else(|| volume.node_name == node_name, |id| volume.node_id == *id)
         };
-        Ok(volumes
+        Ok(records
+            .volumes
             .iter()
             .filter(is_there)
             .map(|volume| format!("{}/{}", volume.space, volume.name))

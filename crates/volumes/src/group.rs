@@ -1,7 +1,7 @@
 //! Finds the volumes that are currently tied together by the functions that mount them. The records alone are not enough,
 //! because a record keeps a function after the function drops the volume.
 
-use protocol::Volume;
+use protocol::{Record, Volume};
 use store::retry_on_conflict;
 
 use crate::operations::Operation;
@@ -28,6 +28,8 @@ impl Volumes {
         let store = &*self.args.store;
         retry_on_conflict!("the volumes", {
             let mut records = Records::read(store).await?;
+            let space = Volume::prefix_of(operation.space.as_str());
+            records.require_intact(|key| key.starts_with(&space))?;
             let volume = records.find(&operation.space, &operation.name);
             let group = volume
                 .map(|volume| records.group(volume))

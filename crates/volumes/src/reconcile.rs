@@ -42,6 +42,9 @@ impl Volumes {
         let store = &*self.args.store;
         retry_on_conflict!("the volumes", {
             let mut records = Records::read(store).await?;
+            if let Some(label) = label.filter(|_| records.with_disk(disk).is_none()) {
+                records.require_known(label)?;
+            }
             let mut adopted = None;
             let is_deleted = records
                 .tombstones

@@ -23,6 +23,8 @@ const STATUS_PREFIX: &str = "volume-backups/status/";
 pub(crate) struct Records {
     pub(crate) volumes: Vec<Volume>,
     pub(crate) tombstones: BTreeMap<DiskId, DiskTombstone>,
+    /// The keys of the damaged volumes and tombstones, which are missing from the fields above.
+    damaged: Vec<String>,
     entries: Vec<Entry>,
     change: Transaction,
 }
@@ -73,28 +75,49 @@ pub(crate) struct FailureStreak {
 impl Records {
     pub(crate) async fn read(store: &dyn Store) -> Result<Self, Error> {
         let mut tombstones = BTreeMap::new();
+        let mut damaged = Vec::new();
         let mut guard = Precondition::Absent;
         for entry in store.list(DISKS_PREFIX).await?.entries {
             if entry.key == GUARD {
                 guard = Precondition::At(entry.revision);
             } else if let Some(Ok(disk)) = entry.key.strip_prefix(TOMBSTONES_PREFIX).map(str::parse)
             {
-                tombstones.insert(disk, entry.decode()?);
+                match entry.decode() {
+                    Ok(tombstone) => drop(tombstones.insert(disk, tombstone)),
+                    Err(_) => damaged.push(entry.key),
+                }
             }
         }
         let entries = store.list(Volume::PREFIX).await?.entries;
+        let mut volumes = Vec::new();
+        for entry in &entries {
+            match entry.decode() {
+                Ok(volume) => volumes.push(volume),
+                Err(_) => damaged.push(entry.key.clone()),
+            }
+        }
         Ok(Self {
-            volumes: entries
-                .iter()
-                .map(Entry::decode)
-                .collect::<Result<_, _>>()?,
+            volumes,
             tombstones,
+            damaged,
             entries,
             change: Transaction {
                 preconditions: vec![(GUARD.to_owned(), guard)],
                 writes: vec![Write::Put(GUARD.to_owned(), "{}".into())],
             },
         })
+    }
+
+    /// Fails if the key of a damaged record is selected.
+    pub(crate) fn require_intact(&self, is_selected: impl Fn(&str) -> bool) -> Result<(), Error> {
+        let damaged = self.damaged.iter().find(|key| is_selected(key));
+        damaged.map_or(Ok(()), |key| Err(store::Error::damaged(key).into()))
+    }
+
+    /// Fails if a damaged record may concern this volume's disk. Call this before acting on the absence of a record.
+    pub(crate) fn require_known(&self, volume: &Volume) -> Result<(), Error> {
+        let space = Volume::prefix_of(volume.space.as_str());
+        self.require_intact(|key| key.starts_with(&space) || key.ends_with(volume.disk.as_str()))
     }
 
     pub(crate) fn find(&self, space: &Space, name: &VolumeName) -> Option<&Volume> {
@@ -104,6 +127,7 @@ impl Records {
     }
 
     pub(crate) fn require(&self, space: &Space, name: &VolumeName) -> Result<&Volume, Error> {
+        self.require_intact(|key| key == Volume::key_of(space.as_str(), name.as_str()))?;
         self.find(space, name).ok_or_else(|| {
             let names: Vec<_> = self
                 .volumes
@@ -198,13 +222,11 @@ impl BackupState {
             .unwrap_or_default())
     }
 
-    /// Returns the backup state of all volumes, by store key.
+    /// Returns the backup state of all volumes, by store key. A damaged one is left out, and the next backup replaces it.
     pub(crate) async fn read_all(store: &dyn Store) -> Result<BTreeMap<String, Self>, Error> {
         let entries = store.list(STATUS_PREFIX).await?.entries;
-        entries
-            .iter()
-            .map(|entry| Ok((entry.key.clone(), entry.decode()?)))
-            .collect()
+        let decode = |entry: &Entry| Some((entry.key.clone(), entry.decode().ok()?));
+        Ok(entries.iter().filter_map(decode).collect())
     }
 
     /// Updates the state without checking its revision. Only the volume's node calls this, from within an operation.

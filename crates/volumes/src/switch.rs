@@ -6,7 +6,7 @@ use std::time::Duration;
 use actors::volumes::VolumeHold;
 use bytesize::ByteSize;
 use catalog::restore_reserve_mb;
-use protocol::{DiskId, ErrorCode, Volume};
+use protocol::{DiskId, ErrorCode, Record, Volume};
 use store::retry_on_conflict;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -266,6 +266,9 @@ impl Volumes {
             if switch.is_committed(&records) {
                 return Ok(());
             }
+            for volume in &switch.after {
+                records.require_known(volume)?;
+            }
             if !switch.is_current(&records) {
                 return Err(Error::Conflict(format!(
                     "volume {} changed during the operation: try again",
@@ -300,6 +303,8 @@ impl Volumes {
             }
             for volume in &switch.after {
                 if records.with_disk(&volume.disk).is_none() {
+                    // If this record is damaged, it may be the one that the switch has committed.
+                    records.require_intact(|key| key == volume.key())?;
                     records.put_tombstone(volume, true);
                 }
             }

@@ -1,6 +1,7 @@
 //! In-process tests on two nodes with real actors. Disks, containers, the network and restic are fakes.
 
 mod backup;
+mod damage;
 mod destination;
 pub(crate) mod fixture;
 mod privileges;

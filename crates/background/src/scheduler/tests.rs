@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 
+use catalog::progress::Progress;
 use catalog::registry::RegisteredSchedule;
 use catalog::snapshot::Publisher;
 use cluster::membership::scripted::{member, members};

@@ -134,20 +134,18 @@ impl Accounts {
         secret.ok_or(vault::Error::Altered { record })
     }
 
-    /// Reads the API keys of a user, the oldest first.
+    /// Reads the intact API keys of a user, the oldest first.
     ///
     /// # Errors
     /// [`Error::Store`].
     pub async fn keys(&self, owner: &UserId) -> Result<Vec<Key>, Error> {
         let prefix = key::prefix_of(owner);
         let listing = self.inner.store.list(&prefix).await?;
-        let entries = listing.entries.iter();
-        entries
-            .map(|entry| {
-                let id = entry.key.strip_prefix(&prefix).unwrap_or(&entry.key);
-                Ok(parse::<Record>(entry)?.public(owner, id))
-            })
-            .collect()
+        let keys = listing.entries.iter().filter_map(|entry| {
+            let id = entry.key.strip_prefix(&prefix)?;
+            Some(entry.decode::<Record>().ok()?.public(owner, id))
+        });
+        Ok(keys.collect())
     }
 
     /// The IDs of all users' access keys for AWS clients.

@@ -98,21 +98,27 @@ impl Accounts {
         Ok(record.public(id))
     }
 
-    /// Reads up to `max` users in the order of their ids, starting after `after`.
+    /// Reads up to `max` intact users in the order of their ids, starting after `after`.
     ///
     /// # Errors
     /// [`Error::Store`].
     pub async fn users(&self, after: Option<&UserId>, max: usize) -> Result<Vec<User>, Error> {
-        let after = after.map(UserId::record_key);
-        let page = self
-            .inner
-            .store
-            .list_page(user::PREFIX, after.as_deref(), max);
-        let page = page.await?;
-        page.iter()
-            .filter_map(|entry| Some((user::id_of(&entry.key)?, entry)))
-            .map(|(id, entry)| Ok(parse::<Record>(entry)?.public(&id)))
-            .collect()
+        let store = &self.inner.store;
+        let mut after = after.map(UserId::record_key);
+        let mut users = Vec::new();
+        // Fill the page, because callers take a short one for the last.
+        loop {
+            let len = max - users.len();
+            let page = store.list_page(user::PREFIX, after.as_deref(), len).await?;
+            users.extend(page.iter().filter_map(|entry| {
+                let id = user::id_of(&entry.key)?;
+                Some(entry.decode::<Record>().ok()?.public(&id))
+            }));
+            if page.len() < len || users.len() == max {
+                return Ok(users);
+            }
+            after = page.last().map(|last| last.key.clone());
+        }
     }
 
     /// Changes a password after checking the old one, and ends all sessions of the user. Throttled as logins are.

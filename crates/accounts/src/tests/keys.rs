@@ -197,3 +197,30 @@ async fn access_key_is_unreadable_with_another_cluster_secret() {
     let denied = restored.access_key(&key.access_key_id.unwrap()).await;
     assert_eq!(denied.unwrap_err(), CredentialError::Unreadable);
 }
+
+#[tokio::test]
+async fn lists_of_keys_and_users_skip_damaged_records() {
+    let store = store();
+    let node = node(&store, settings()).await;
+    let accounts = &node.accounts;
+    let user = sign_up(accounts, EMAIL).await;
+    let token = login(accounts, EMAIL).await.token;
+    let owner = check(accounts, &token).await.unwrap();
+    let (key, _) = accounts
+        .create_key(&owner, new_key(&[Scope::Read]))
+        .await
+        .unwrap();
+    let damaged = crate::records::key::prefix_of(&user.id) + "damaged";
+    store.put(&damaged, "{".into(), None).await.unwrap();
+    assert_eq!(accounts.keys(&user.id).await.unwrap(), [key]);
+
+    for email in ["b@example.com", "c@example.com"] {
+        sign_up(accounts, email).await;
+    }
+    let all = accounts.users(None, 3).await.unwrap();
+    let damaged = all[0].id.record_key();
+    store.put(&damaged, "{".into(), None).await.unwrap();
+    for (max, expected) in [(1, &all[1..2]), (2, &all[1..]), (3, &all[1..])] {
+        assert_eq!(accounts.users(None, max).await.unwrap(), expected, "{max}");
+    }
+}

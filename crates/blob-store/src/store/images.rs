@@ -136,20 +136,20 @@ impl Packages {
         Ok(is_usable.then_some(found))
     }
 
-    /// The images of a space or of the cluster.
+    /// The intact images of a space or of the cluster.
     ///
     /// # Errors
     /// When the config store fails.
     pub async fn images(&self, space: Option<&Space>) -> Result<Vec<StoredImage>, Error> {
-        self.read_owned(StoredImage::PREFIX, space).await
+        self.read_intact(StoredImage::PREFIX, space).await
     }
 
-    /// The names of the images of a space or of the cluster.
+    /// The intact names of the images of a space or of the cluster.
     ///
     /// # Errors
     /// When the config store fails.
     pub async fn image_names(&self, space: Option<&Space>) -> Result<Vec<ImageName>, Error> {
-        self.read_owned(ImageName::PREFIX, space).await
+        self.read_intact(ImageName::PREFIX, space).await
     }
 
     /// Deletes a name. An image that no name keeps and nothing uses is removed after `packages.keep_unused`.
@@ -270,6 +270,17 @@ impl Packages {
         let prefix = format!("{prefix}{}/", owner(space));
         let records = self.read_all::<R>(&prefix).await?;
         Ok(records.into_iter().map(|(record, _)| record).collect())
+    }
+
+    /// Like [`Packages::read_owned`], but skips damaged records, so no quota may depend on it.
+    async fn read_intact<R: DeserializeOwned>(
+        &self,
+        prefix: &str,
+        space: Option<&Space>,
+    ) -> Result<Vec<R>, Error> {
+        let prefix = format!("{prefix}{}/", owner(space));
+        let entries = self.0.args.store.list(&prefix).await?.entries;
+        Ok(entries.iter().flat_map(decode).collect())
     }
 }
 

@@ -6,7 +6,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use protocol::time::unix_ms;
 use protocol::workflow::RUNNING_PREFIX;
 use protocol::{ExecutionId, FunctionId, Space, Version};
-use store::Entry;
+use store::{Entry, Error as StoreError};
 use support::clock::now_ms;
 
 use super::storage::{damaged, parse_head};
@@ -29,7 +29,7 @@ const INDEX_PAGE_LEN_MIN: usize = 100;
 /// Heads that are read at once for a page of the index.
 const READS_MAX: usize = 32;
 
-/// Workflows that may match a filter, newest first. An outdated entry of the index has no head.
+/// Workflows that may match a filter, newest first. The head is missing if it is damaged, or the index is outdated.
 type Candidates = Vec<(ExecutionId, Option<Head>)>;
 
 /// Selects the workflows of a list. Times are in milliseconds since 1970.
@@ -189,8 +189,8 @@ impl Workflows {
     ) -> Result<Candidates, Error> {
         let mut candidates = Vec::new();
         for entry in self.head_entries(space, after, len).await? {
-            let head = parse_head(&entry)?;
-            candidates.push((head.id, Some(head)));
+            let id = keys::parse_newest_first(&entry.key).ok_or_else(|| damaged(&entry.key))?;
+            candidates.push((id, parse_head(&entry).ok()));
         }
         Ok(candidates)
     }
@@ -211,7 +211,10 @@ impl Workflows {
             .await?;
         let read = |entry: Entry| async move {
             let id = keys::parse_newest_first(&entry.key).ok_or_else(|| damaged(&entry.key))?;
-            let found = self.indexed_head(space, id, entry.key).await?;
+            let found = match self.indexed_head(space, id, entry.key).await {
+                Err(Error::Store(StoreError::Damaged { .. })) => None,
+                found => found?,
+            };
             Ok::<_, Error>((id, found.map(|(head, _)| head)))
         };
         stream::iter(entries)

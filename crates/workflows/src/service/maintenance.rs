@@ -81,22 +81,27 @@ impl Workflows {
     /// Removes all executions of a space, also running ones.
     ///
     /// # Errors
-    /// When the store fails, or one was changed meanwhile; a repetition removes the rest.
+    /// When the store fails, or one was changed meanwhile; a repetition removes the rest. A damaged one is
+    /// kept, and is an error once the others are removed.
     pub async fn delete_space(&self, space: &Space) -> Result<(), Error> {
         let mut after = None;
+        let mut outcome = Ok(());
         loop {
             let entries = self.head_entries(space, after, PAGE_LEN).await?;
-            if entries.is_empty() && after.is_none() {
-                return Ok(());
+            if entries.is_empty() && (after.is_none() || outcome.is_err()) {
+                return outcome;
             }
             // After the last page, a further pass finds those that were started or changed meanwhile.
             after = entries
                 .last()
                 .and_then(|last| keys::parse_newest_first(&last.key));
-            for_each(entries, |entry| async move {
+            let removal = for_each(entries, |entry| async move {
                 self.remove(&parse_head(&entry)?, entry.revision).await
-            })
-            .await?;
+            });
+            match removal.await {
+                damage @ Err(Error::Store(StoreError::Damaged { .. })) => outcome = damage,
+                removed => removed?,
+            }
         }
     }
 

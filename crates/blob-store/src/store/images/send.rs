@@ -64,7 +64,7 @@ impl Packages {
     /// When the config store fails.
     pub async fn blob_sizes(&self, space: Option<&Space>) -> Result<HashMap<Digest, u64>, Error> {
         let uploads = self.read_owned::<Upload>(Upload::PREFIX, space).await?;
-        let images = self.images(space).await?;
+        let images = self.read_owned(StoredImage::PREFIX, space).await?;
         let blobs = images.iter().flat_map(StoredImage::blobs);
         let blobs = blobs.chain(uploads.iter().map(|upload| upload.blob));
         Ok(blobs.map(|blob| (blob.sha256, blob.size)).collect())
@@ -155,8 +155,8 @@ impl Packages {
     /// When a blob is missing, the configuration is invalid, the space is full, or the image is not stored durably.
     pub async fn publish_upload(&self, name: &ImageName) -> Result<(), Error> {
         let space = name.space.as_ref();
-        let images = self.images(space).await?;
-        let names = self.image_names(space).await?;
+        let images: Vec<StoredImage> = self.read_owned(StoredImage::PREFIX, space).await?;
+        let names: Vec<ImageName> = self.read_owned(ImageName::PREFIX, space).await?;
         let other_images = images.iter().filter(|image| image.sha256 != name.sha256);
         let other_names = names.iter().filter(|other| other.name != name.name);
         if other_images.count().max(other_names.count()) >= IMAGES_MAX {

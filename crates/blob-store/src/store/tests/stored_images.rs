@@ -579,3 +579,12 @@ async fn evacuation_gives_archives_and_images_their_copies_on_other_nodes() {
     let missing = first.packages.code_missing_from(&peers, false).await;
     assert!(missing.unwrap().is_empty());
 }
+
+#[tokio::test(start_paused = true)]
+async fn list_of_images_skips_a_damaged_record() {
+    let [node] = nodes(&PackagesSettings::default());
+    let key = node.import("1").await.unwrap().key();
+    let intact = node.import("2").await.unwrap();
+    node.store.put(&key, "{".into(), None).await.unwrap();
+    assert_eq!(node.packages.images(None).await.unwrap(), [intact]);
+}

@@ -263,3 +263,48 @@ async fn default_quota_holds_700_000_summaries_and_7_000_failed_workflows_withou
     );
     assert!(usage.spaces_above(90).is_empty());
 }
+
+#[tokio::test]
+async fn damaged_heads_stop_neither_lists_nor_the_removal_of_the_others() {
+    let node = Node::start(WorkflowsSettings::default()).await;
+    let workflows = &node.workflows;
+    let space = &node.space;
+    let store = node.store();
+    let id = node.begin(None, &callback()).await.unwrap().id;
+    // A whole page of them comes before the intact one.
+    for number in 1..=list::PAGE_LEN as u128 {
+        let damaged = ExecutionId::from_u128(id.as_u128() + number);
+        let index = keys::newest_first(&keys::failed(space, None), damaged);
+        store.put(&index, "".into(), None).await.unwrap();
+        store
+            .put(&keys::head(space, damaged), "{".into(), None)
+            .await
+            .unwrap();
+    }
+    while !workflows.index_next().await.unwrap() {}
+    for (statuses, expected) in [(None, vec![id]), (Some(vec![Status::Failed]), vec![])] {
+        let filter = Filter {
+            statuses,
+            ..Filter::default()
+        };
+        let page = workflows.list(space, &filter, None, 9).await.unwrap();
+        assert_eq!(
+            Vec::from_iter(page.heads.iter().map(|head| head.id)),
+            expected
+        );
+    }
+
+    let deleted = workflows.delete_space(space).await;
+    assert!(matches!(
+        deleted,
+        Err(Error::Store(StoreError::Damaged { .. }))
+    ));
+    assert!(matches!(
+        workflows.head(space, id).await,
+        Err(Error::NotFound(_))
+    ));
+    assert_eq!(
+        store.count(&keys::heads(space)).await.unwrap(),
+        list::PAGE_LEN
+    );
+}

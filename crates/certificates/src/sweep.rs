@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use protocol::Record;
 use protocol::certificate::{CertificateState, UploadedCertificate};
+use protocol::{Domain, Record};
 use store::{self, Epoch, Precondition, Revision, Transaction, Write};
 use tokio::time::{Instant, sleep};
 
@@ -96,6 +96,13 @@ async fn remove(
     let store = &*inner.args.store;
     if store.history().verify(store).await? != epoch {
         return Ok(());
+    }
+    if let Some(name) = key.strip_prefix(UploadedCertificate::PREFIX) {
+        // A damaged domain is missing from the known hosts, and an uploaded certificate cannot be ordered again.
+        let prefix = format!("{}{name}", Domain::PREFIX);
+        for entry in store.list(&prefix).await?.entries {
+            entry.decode::<Domain>()?;
+        }
     }
     let mut writes = vec![Write::Delete(key.to_owned())];
     if let Some(host) = key.strip_prefix(ORDERS_PREFIX) {

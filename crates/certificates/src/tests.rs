@@ -332,3 +332,24 @@ async fn certificates_are_removed_a_day_after_their_domain() {
     sleep(MINUTE).await;
     assert_eq!(cluster.store.count(records::PREFIX).await.unwrap(), 2);
 }
+
+#[tokio::test(start_paused = true)]
+async fn uploaded_certificate_of_a_damaged_domain_is_kept() {
+    let cluster = with_certificate().await;
+    let node = &cluster.nodes[0];
+    node.disable_acme().await.unwrap();
+    upload(node, "shop", YEAR_MS).await.unwrap();
+    let store = &cluster.store;
+    let domain = format!("domains/shop/{HOST}");
+    store.put(&domain, "{".into(), None).await.unwrap();
+    cluster.domains.0.lock().remove(HOST);
+    sleep(MINUTE).await;
+    advance(sweep::UNUSED_MAX).await;
+    sleep(MINUTE).await;
+    let uploaded = <protocol::certificate::UploadedCertificate as protocol::Record>::PREFIX;
+    assert_eq!(store.count(uploaded).await.unwrap(), 1);
+
+    store.delete(&domain, None).await.unwrap();
+    sleep(MINUTE).await;
+    assert_eq!(store.count(uploaded).await.unwrap(), 0);
+}

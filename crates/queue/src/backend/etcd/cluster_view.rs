@@ -1,6 +1,6 @@
 //! The task that watches the other nodes, twice a second.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,6 +30,8 @@ const SILENT_SHARE: (i64, i64) = (6, 10);
 pub(super) struct View {
     pub(super) revision: i64,
     pub(super) sessions: Vec<SeenSession>,
+    /// The IDs of all sessions, including those whose status is damaged.
+    live: HashSet<SessionId>,
     pub(super) owners: HashMap<SessionId, Owner>,
     pub(super) cancel_requests: HashMap<u64, CancelRequest>,
     pub(super) dead: i64,
@@ -87,7 +89,7 @@ impl View {
     /// The owners whose session is gone.
     pub(super) fn orphans(&self) -> impl Iterator<Item = (SessionId, &Owner)> {
         let owners = self.owners.iter().map(|(id, owner)| (*id, owner));
-        owners.filter(|(id, _)| !self.has(*id))
+        owners.filter(|(id, _)| !self.live.contains(id))
     }
 
     /// Whether this is the oldest session, whose node runs the cluster-wide maintenance.
@@ -175,11 +177,10 @@ impl Shared {
             next.map(|mut range| (range.count(), range.take_kvs()))
                 .unwrap_or_default()
         };
-        view.sessions = records()
-            .1
-            .iter()
-            .filter_map(|record| self.parse_session(record))
-            .collect();
+        for record in records().1 {
+            view.live.extend(keys.session_of(record.key()));
+            view.sessions.extend(self.parse_session(&record));
+        }
         let owners = records().1;
         let owners = owners.iter().filter_map(|record| self.owner(record));
         view.owners = owners.collect();

@@ -384,3 +384,31 @@ async fn a_delivery_is_cancelled_through_any_node() {
         .unwrap();
     assert_eq!(left.kvs().len(), 0, "no request is left");
 }
+
+#[tokio::test]
+async fn session_with_a_damaged_status_does_not_count_as_gone() {
+    let etcd = Etcd::temporary().await;
+    let cluster = Cluster::on(&etcd);
+    let _queue = cluster.node("n1").await;
+    let mut client = plain_client(etcd.url()).await;
+    let root = format!("{}/test/queue", cluster.settings.prefix);
+    let key = |kind: &str, id: u64| format!("{root}/{kind}/{id:016x}");
+    let owner = rmp_serde::to_vec_named(&serde_json::json!({"n": "n2"})).unwrap();
+    client.put(key("session", 1), "{", None).await.unwrap();
+    client
+        .put(key("owner", 1), owner.clone(), None)
+        .await
+        .unwrap();
+    // An owner without a session is removed. The second removal shows that the round of the first one has finished.
+    for id in [2, 3] {
+        client
+            .put(key("owner", id), owner.clone(), None)
+            .await
+            .unwrap();
+        until("the owner without a session is removed", async || {
+            client.get(key("owner", id), None).await.unwrap().count() == 0
+        })
+        .await;
+    }
+    assert_eq!(client.get(key("owner", 1), None).await.unwrap().count(), 1);
+}

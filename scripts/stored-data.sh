@@ -1,22 +1,22 @@
 #!/usr/bin/env bash
-# Makes a part of cluster-tests/tests/stored_data anew: what a node of an earlier release stores, and what it answers of it. Later
-# releases have to open that: see cluster-tests/tests/system/stored_data.rs. Needs root, for the native runtime.
+# Writes the fixtures of one release to cluster-tests/tests/stored_data, with that release's own node. Later releases have to open
+# them: see docs/internals/stored-data.md. Needs root, for the native runtime.
 #
-# usage: scripts/stored-data.sh 1abd78f|497197d [BINARY]
+# usage: scripts/stored-data.sh COMMIT [BINARY]
 #
 # Without BINARY, the `hearth` of that commit is built in a worktree below target/.
 set -euo pipefail
 export AWS_EC2_METADATA_DISABLED=true
 cd "$(dirname "$0")/.."
-export PATH="$PWD/target/tools/bin:$PATH"
+source scripts/dev-build.sh
 
-release=${1:?usage: scripts/stored-data.sh 1abd78f|497197d [BINARY]}
+release=${1:?usage: scripts/stored-data.sh COMMIT [BINARY]}
 binary=${2:-}
 if [ -z "$binary" ]; then
   scripts/deps.sh build test
   binary=$(scripts/old-binary.sh "$release")
 fi
-cargo build --workspace --bin stored_data
+cargo build "${partial_build[@]}" --package cluster-tests --bin stored_data --bin workflow
 
 code=$(mktemp -d)
 trap 'rm -rf "$code"' EXIT
@@ -50,4 +50,4 @@ END
 # In a network namespace of its own, the node changes no firewall of this machine and reaches no registry.
 HEARTH_BIN=$binary unshare --net sh -c 'ip link set lo up && exec "$@"' sh \
   "${CARGO_TARGET_DIR:-target}/debug/stored_data" "$release" "$code"
-du --bytes --all cluster-tests/tests/stored_data
+du --bytes --all "cluster-tests/tests/stored_data/$release"

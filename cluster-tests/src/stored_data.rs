@@ -1,26 +1,40 @@
 //! Data that nodes of earlier releases stored, in `tests/stored_data/`. `scripts/stored-data.sh` creates it, and
-//! `tests/system/stored_data.rs` opens it.
+//! `tests/system/stored_data.rs` opens it. `docs/internals/stored-data.md` describes both.
 //!
 //! Both start their node with this module, so that the settings are the same.
 
-use std::collections::BTreeMap;
+mod expected;
+mod files;
+mod release;
+
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::time::Duration;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD as BASE64;
-use reqwest::{Client, Method};
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use nix::sys::signal::Signal;
 
-use crate::api::{client, send};
-use crate::engine::find_program;
-use crate::etcd::Etcd;
 use crate::node::{Node, NodeOptions};
 use crate::sandbox::{Builder, Sandbox};
 
-/// The commit of the first release, which had neither zip packages nor the native runtime.
-pub const FIRST_RELEASE: &str = "1abd78f";
+pub use expected::{Credentials, Expected, WaitingWorkflow};
+pub use files::install_busybox;
+pub use release::Release;
+
+/// The time between the old node's stop and the current node's start, by the current node's clock. The real time would
+/// eventually expire the data, because a workflow cannot wait for more than 366 days.
+pub const DOWNTIME: Duration = Duration::from_secs(300);
+
+/// The destination of scheduled backups. The store contains this path, so each node has [`backups_dir`] mounted there.
+pub const BACKUP_DESTINATION: &str = "/var/backups";
+
+/// The file, below the node's `TMPDIR`, to which the function `ordered` appends its payloads. It fails while the file is
+/// missing.
+pub const ORDERED: &str = "ordered";
+
+/// The link, below the node's `TMPDIR`, through which durable functions run `src/bin/workflow`.
+pub const WORKFLOW_LINK: &str = "workflow";
+
+/// How long a node may take to stop on a busy machine.
+const STOPPED: Duration = Duration::from_secs(60);
 
 /// The cluster secret, which seals the stored secrets.
 const CLUSTER_SECRET: &str = "the secret of the cluster whose data is stored";
@@ -34,9 +48,9 @@ pub const RECEIVED: &str = "received";
 
 /// The data of one node.
 #[derive(Debug, Clone, Copy)]
-pub struct Fixture<'a> {
-    /// The commit of the release that wrote the data.
-    pub release: &'a str,
+pub struct Fixture {
+    /// The release that wrote the data.
+    pub release: Release,
     /// Where the node stored its records and queue.
     pub backend: Backend,
 }
@@ -50,69 +64,26 @@ pub enum Backend {
     Etcd,
 }
 
-/// The responses of the old node, and credentials that only its clients got.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Expected {
-    /// Responses to `GET` requests of the config API, by their paths.
-    pub answers: BTreeMap<String, Value>,
-    /// Credentials of a user.
-    pub user: Credentials,
-    /// An `Idempotency-Key` and its execution, which is queued.
-    pub waiting: (String, String),
-    /// The queued events, all for the function `collect`.
-    pub queued: Vec<Value>,
-    /// The first dead letter.
-    pub dead_letter: String,
-}
+impl Fixture {
+    /// Whether the fixture includes the kinds of data that `release` introduced.
+    pub fn has(self, release: Release) -> bool {
+        self.release >= release
+    }
 
-/// The credentials of a user.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Credentials {
-    /// The email address.
-    pub email: String,
-    /// The password.
-    pub password: String,
-    /// The refresh token of a session.
-    pub refresh_token: String,
-    /// An API key.
-    pub api_key: String,
-    /// The id of an access key.
-    pub access_key_id: String,
-    /// The secret of the access key.
-    pub secret_access_key: String,
-    /// The list of the user's keys.
-    pub keys: Value,
-}
-
-/// One key of etcd.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct EtcdRecord {
-    key: String,
-    #[serde(flatten)]
-    value: EtcdValue,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum EtcdValue {
-    Text(String),
-    Base64(String),
-}
-
-impl Fixture<'_> {
-    /// Whether the fixture includes zip packages and an imported image.
-    pub fn has_code(self) -> bool {
-        self.release != FIRST_RELEASE
+    /// Whether the fixture includes a backup. A node with the embedded store could not take one at first.
+    pub fn has_backup(self) -> bool {
+        match self.backend {
+            Backend::Embedded => self.has(Release::Volumes),
+            Backend::Etcd => self.has(Release::Applications),
+        }
     }
 
     /// The id of the cluster, which is part of the keys in etcd, and of the names of the bridges of containers.
     pub fn cluster_id(self) -> String {
-        if !self.has_code() {
+        if !self.has(Release::Packages) {
             return "stored".to_owned();
         }
-        format!("stored-{}-{}", self.release, self.backend_name())
+        format!("stored-{}-{}", self.release.commit(), self.backend_name())
     }
 
     /// Configures a cluster without nodes.
@@ -128,7 +99,7 @@ impl Fixture<'_> {
             .env("HEARTH_EXECUTIONS__KEEP_AGE_MAX", KEPT)
             .env("HEARTH_EXECUTIONS__KEY_WINDOW", KEPT)
             .env("HEARTH_AUTH__REFRESH_TTL", KEPT);
-        if self.has_code() {
+        if self.has(Release::Packages) {
             builder = builder
                 .env("HEARTH_CONTAINERS__RUNTIME", "native")
                 .env("HEARTH_CONTAINERS__SPARE_SANDBOXES", "0");
@@ -139,27 +110,30 @@ impl Fixture<'_> {
         }
     }
 
-    /// Starts the only node of such a cluster, and waits until it is ready.
-    ///
-    /// # Panics
-    /// When it does not get ready.
-    pub async fn start_node(self, cluster: &Sandbox) -> Node {
-        self.start_node_with(cluster, None).await
-    }
-
-    /// Like [`Fixture::start_node`], but overrides the sandbox's store URL.
+    /// Starts the node that writes the data, and waits until it is ready.
     ///
     /// # Panics
     /// If the node does not become ready.
-    pub async fn start_node_with(self, cluster: &Sandbox, store_url: Option<String>) -> Node {
-        let text = |path: &Path| path.to_str().expect("a path of text").to_owned();
-        let node = cluster.add_node(NodeOptions {
-            secret_file: Some(write_secret(cluster.dir())),
-            data_dir: Some(data_dir(cluster)),
-            store_url,
-            env: vec![("TMPDIR".to_owned(), text(cluster.dir()))],
-            ..NodeOptions::default()
-        });
+    pub async fn start_old_node(self, cluster: &Sandbox) -> Node {
+        let node = cluster.add_node(self.node_options(cluster, "rw"));
+        cluster.wait_settled().await;
+        node
+    }
+
+    /// Starts the node that opens the data, and waits until it is ready. `store_url` overrides the sandbox's store.
+    ///
+    /// # Panics
+    /// If the node does not become ready.
+    pub async fn start_current_node(self, cluster: &Sandbox, store_url: Option<String>) -> Node {
+        // A restored schedule is due at once. Its backups would cost seconds of CPU time, and compete with a restore.
+        let mut options = self.node_options(cluster, "ro");
+        options.store_url = store_url;
+        // Only the node loads libfaketime, and not the commands that start it.
+        options.wrapper.push("env".to_owned());
+        for (name, value) in self.expected().clock_env() {
+            options.wrapper.push(format!("{name}={value}"));
+        }
+        let node = cluster.add_node(options);
         cluster.wait_settled().await;
         node
     }
@@ -185,95 +159,26 @@ impl Fixture<'_> {
         settings
     }
 
-    /// Locks the fixture against other tests until the returned file is dropped. Two nodes using the same fixture would
-    /// have conflicting bridge and container names.
-    ///
-    /// # Panics
-    /// If the fixture cannot be read.
-    pub fn lock(self) -> std::fs::File {
-        let file = std::fs::File::open(self.dir().join("expected.json"));
-        let file = file.expect("open the stored responses");
-        file.lock().expect("lock the stored responses");
-        file
-    }
-
-    /// Reads the responses of the old node.
-    ///
-    /// # Panics
-    /// When it cannot be read.
-    pub fn expected(self) -> Expected {
-        read(&self.dir().join("expected.json"))
-    }
-
-    /// Copies the stored data to where a node of this cluster reads it.
-    ///
-    /// # Panics
-    /// When it cannot be read or written.
-    pub async fn restore(self, cluster: &Sandbox) {
-        self.restore_files(&data_dir(cluster));
-        if self.backend == Backend::Etcd {
-            let records: Vec<EtcdRecord> = read(&self.dir().join("keys.json"));
-            write_to_etcd(cluster.etcd(), records).await;
-        }
-    }
-
-    /// Creates a data directory with the stored files.
-    ///
-    /// # Panics
-    /// When they cannot be read or written.
-    pub fn restore_files(self, data: &Path) {
-        std::fs::create_dir_all(data).expect("make the data folder");
-        if !self.saved_files().is_empty() {
-            let archive = self.dir().join("data.tar.gz");
-            tar(&["--extract", "--gzip"], &archive, data, &[]);
-        }
-        if self.has_code() {
-            // The stored image has an empty file in its place.
-            let busybox = find_program("busybox").expect("make deps installs busybox-static");
-            for layer in data
-                .join("images/layers")
-                .read_dir()
-                .expect("it has layers")
-            {
-                let file = layer.expect("read the directory").path().join("busybox");
-                std::fs::copy(&busybox, file).expect("copy busybox");
-            }
-        }
-    }
-
-    /// Replaces the stored data with that of this cluster's stopped node, and with its responses.
-    ///
-    /// # Panics
-    /// When it cannot be read or written.
-    pub async fn save(self, cluster: &Sandbox, expected: &Expected) {
-        let dir = self.dir();
-        std::fs::create_dir_all(&dir).expect("make the directory of the stored data");
-        write(&dir.join("expected.json"), expected);
-        let files = self.saved_files();
-        if !files.is_empty() {
-            let options = ["--create", "--gzip", "--owner=0", "--group=0"];
-            tar(
-                &options,
-                &dir.join("data.tar.gz"),
-                &data_dir(cluster),
-                files,
+    /// `backups_mode` is the mount option `ro` or `rw`.
+    fn node_options(self, cluster: &Sandbox, backups_mode: &str) -> NodeOptions {
+        let text = |path: &Path| path.to_str().expect("a path of text").to_owned();
+        let mut options = NodeOptions {
+            secret_file: Some(write_secret(cluster.dir())),
+            data_dir: Some(data_dir(cluster)),
+            env: vec![("TMPDIR".to_owned(), text(cluster.dir()))],
+            ..NodeOptions::default()
+        };
+        if self.has_backup() {
+            let backups = backups_dir(cluster);
+            std::fs::create_dir_all(&backups).expect("make the directory of the backups");
+            let script = format!(
+                "mount --bind -o {backups_mode} \"$0\" {BACKUP_DESTINATION} && exec \"$@\""
             );
+            let shell = ["unshare", "--mount", "--propagation=slave", "sh", "-c"];
+            options.wrapper = shell.map(str::to_owned).to_vec();
+            options.wrapper.extend([script, text(&backups)]);
         }
-        if self.backend == Backend::Etcd {
-            write(
-                &dir.join("keys.json"),
-                &read_from_etcd(cluster.etcd()).await,
-            );
-        }
-    }
-
-    /// The part of the data directory that is kept. Its copies of records belong to one etcd, and the keys go to a new one.
-    fn saved_files(self) -> &'static [&'static str] {
-        match self.backend {
-            Backend::Embedded => &["."],
-            Backend::Etcd if self.has_code() => &["images", "packages"],
-            Backend::Etcd => &[],
-        }
+        options
     }
 
     fn backend_name(self) -> &'static str {
@@ -282,13 +187,16 @@ impl Fixture<'_> {
             Backend::Etcd => "etcd",
         }
     }
+}
 
-    fn dir(self) -> PathBuf {
-        Path::new(env!("CARGO_MANIFEST_DIR"))
-            .join("tests/stored_data")
-            .join(self.release)
-            .join(self.backend_name())
-    }
+/// Stops a node and all its instances. SIGTERM would leave those with volumes running.
+///
+/// # Panics
+/// If the node does not exit successfully.
+pub async fn stop_node(node: &Node) {
+    node.process().signal(Signal::SIGINT);
+    let status = node.exited(STOPPED).await;
+    assert!(status.success(), "{status}: {}", node.log_tail(40));
 }
 
 /// The directory for the events of the function `collect`. The test has to create it.
@@ -299,84 +207,28 @@ pub fn received_dir(cluster: &Sandbox) -> PathBuf {
 /// The command of the function `collect`. A file is complete when its name ends in `.json`.
 pub fn collect_command() -> [String; 3] {
     let script = format!(
-        "file=$(mktemp \"$TMPDIR/{RECEIVED}/XXXXXXXX\") && cat >\"$file\" && mv \"$file\" \"$file.json\""
+        "cd \"$TMPDIR\" && file=$(mktemp {RECEIVED}/XXXXXXXX) && cat >\"$file\" && mv \"$file\" \"$file.json\""
     );
     ["sh".to_owned(), "-c".to_owned(), script]
 }
 
 /// The data directory of the node.
 pub fn data_dir(cluster: &Sandbox) -> PathBuf {
+    machine_dir(cluster).join("data")
+}
+
+/// The `--dir` with which `hearth cluster recover` restores into [`data_dir`].
+pub fn machine_dir(cluster: &Sandbox) -> PathBuf {
     cluster.dir().join("stored")
+}
+
+/// The directory that the node sees as [`BACKUP_DESTINATION`].
+pub fn backups_dir(cluster: &Sandbox) -> PathBuf {
+    cluster.dir().join("backups")
 }
 
 fn write_secret(dir: &Path) -> PathBuf {
     let file = dir.join("stored-secret");
     std::fs::write(&file, CLUSTER_SECRET).expect("write the cluster's secret");
     file
-}
-
-fn tar(options: &[&str], archive: &Path, dir: &Path, files: &[&str]) {
-    let mut command = Command::new("tar");
-    command.args(options).arg("--file").arg(archive);
-    command.arg("--directory").arg(dir).args(files);
-    let output = command.output().expect("run tar");
-    assert!(output.status.success(), "{command:?}: {output:?}");
-}
-
-fn read<T: for<'de> Deserialize<'de>>(path: &Path) -> T {
-    let text = std::fs::read_to_string(path);
-    let text = text.unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-    serde_json::from_str(&text).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
-}
-
-fn write(path: &Path, value: &impl Serialize) {
-    let mut text = serde_json::to_string_pretty(value).expect("the value can be serialized");
-    text.push('\n');
-    std::fs::write(path, text).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-}
-
-/// Reads all keys, in the order of their last changes.
-async fn read_from_etcd(etcd: &Etcd) -> Vec<EtcdRecord> {
-    // These bounds select all keys.
-    let all = BASE64.encode([0]);
-    let range = json!({
-        "key": all, "range_end": all, "sort_order": "ASCEND", "sort_target": "MOD",
-    });
-    let answer = call_etcd(&client(), etcd, "range", &range).await;
-    let records = answer["kvs"].as_array().expect("etcd has keys");
-    records.iter().map(EtcdRecord::of).collect()
-}
-
-async fn write_to_etcd(etcd: &Etcd, records: Vec<EtcdRecord>) {
-    let client = client();
-    for record in records {
-        let value = match record.value {
-            EtcdValue::Text(text) => BASE64.encode(text),
-            EtcdValue::Base64(bytes) => bytes,
-        };
-        let put = json!({ "key": BASE64.encode(record.key), "value": value });
-        call_etcd(&client, etcd, "put", &put).await;
-    }
-}
-
-async fn call_etcd(client: &Client, etcd: &Etcd, what: &str, body: &Value) -> Value {
-    let url = format!("{}/v3/kv/{what}", etcd.url());
-    let answer = send(client.request(Method::POST, url).json(body)).await;
-    let answer = answer.expect("etcd answers");
-    assert!(answer.is_ok(), "{what}: {answer:?}");
-    answer.json()
-}
-
-impl EtcdRecord {
-    fn of(record: &Value) -> Self {
-        let encoded = |name: &str| record[name].as_str().unwrap_or_default().to_owned();
-        let bytes = |name: &str| BASE64.decode(encoded(name)).expect("etcd writes base64");
-        Self {
-            key: String::from_utf8(bytes("key")).expect("keys are text"),
-            value: match String::from_utf8(bytes("value")) {
-                Ok(text) => EtcdValue::Text(text),
-                Err(_) => EtcdValue::Base64(encoded("value")),
-            },
-        }
-    }
 }

@@ -1,9 +1,12 @@
-//! This release reads all that nodes of earlier releases stored: records, credentials, executions, queued events, dead letters,
-//! zip packages and images.
-//!
-//! `scripts/stored-data.sh` made `tests/stored_data/` with those releases, and describes how.
+//! This release opens and uses all that nodes of earlier releases stored. `docs/internals/stored-data.md` lists what each
+//! fixture in `tests/stored_data/` contains.
 
+mod access;
+mod applications;
+mod backups;
 mod records;
+mod volumes;
+mod waiting;
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -11,9 +14,9 @@ use std::time::Duration;
 
 use cluster_tests::machines::{Site, wait_healthy, wait_survived};
 use cluster_tests::stored_data::{
-    Backend, Expected, FIRST_RELEASE, Fixture, RECEIVED, data_dir, received_dir,
+    Backend, Expected, Fixture, ORDERED, RECEIVED, Release, WORKFLOW_LINK, data_dir, received_dir,
 };
-use cluster_tests::{Etcd, Node, Sandbox, native, until};
+use cluster_tests::{Etcd, Node, Reaction, Sandbox, Webhook, native, until};
 use reqwest::Method;
 use serde_json::Value;
 
@@ -24,42 +27,72 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn data_folder_of_the_first_release_opens_whole() {
-    check_stored_data(FIRST_RELEASE, Backend::Embedded).await;
+    check_stored_data(Release::First, Backend::Embedded).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn etcd_keys_of_the_first_release_open_whole() {
-    check_stored_data(FIRST_RELEASE, Backend::Etcd).await;
+    check_stored_data(Release::First, Backend::Etcd).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn data_folder_with_code_opens_whole() {
-    check_stored_data("497197d", Backend::Embedded).await;
+    check_stored_data(Release::Packages, Backend::Embedded).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn etcd_keys_with_code_open_whole() {
-    check_stored_data("497197d", Backend::Etcd).await;
+    check_stored_data(Release::Packages, Backend::Etcd).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn data_folder_with_applications_opens_whole() {
+    check_stored_data(Release::Applications, Backend::Embedded).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn etcd_keys_with_applications_open_whole() {
+    check_stored_data(Release::Applications, Backend::Etcd).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn data_folder_with_volumes_opens_whole() {
+    check_stored_data(Release::Volumes, Backend::Embedded).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn etcd_keys_with_volumes_open_whole() {
+    check_stored_data(Release::Volumes, Backend::Etcd).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn data_folder_with_shared_volumes_opens_whole() {
+    check_stored_data(Release::SharedVolumes, Backend::Embedded).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn etcd_keys_with_shared_volumes_open_whole() {
+    check_stored_data(Release::SharedVolumes, Backend::Etcd).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn data_folder_with_code_moves_to_etcd_whole() {
     let fixture = Fixture {
-        release: "497197d",
+        release: Release::Packages,
         backend: Backend::Embedded,
     };
     let _lock = fixture.lock();
-    let cluster = restored_cluster(fixture).await;
-    let (node, _etcd) = start_on_etcd(fixture, &cluster).await;
+    let restored = RestoredCluster::new(fixture).await;
+    let (node, _etcd) = start_on_etcd(fixture, &restored.cluster).await;
     assert!(node.data_dir().join("store.redb.before-etcd").exists());
     let expected = expected_after_move(fixture);
-    check_node(fixture, &expected, &node, &received_dir(&cluster)).await;
+    restored.check(&expected, &node).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn long_single_node_grows_to_three_machines_whole() {
     let fixture = Fixture {
-        release: "497197d",
+        release: Release::Packages,
         backend: Backend::Embedded,
     };
     let _lock = fixture.lock();
@@ -115,7 +148,7 @@ fn count_code(data_dir: &Path, kind: &str) -> usize {
     names.filter(|name| name.len() == 64).count()
 }
 
-fn expected_after_move(fixture: Fixture<'_>) -> Expected {
+fn expected_after_move(fixture: Fixture) -> Expected {
     let mut expected = fixture.expected();
     for (path, answer) in &mut expected.answers {
         if path.starts_with("/v1/dead-letters") {
@@ -126,10 +159,10 @@ fn expected_after_move(fixture: Fixture<'_>) -> Expected {
 }
 
 /// Does what `hearth cluster init` does to the data directory and the settings of a single node, and starts the node.
-async fn start_on_etcd(fixture: Fixture<'_>, cluster: &Sandbox) -> (Node, Etcd) {
+async fn start_on_etcd(fixture: Fixture, cluster: &Sandbox) -> (Node, Etcd) {
     let etcd = Etcd::temporary().await;
     std::fs::write(data_dir(cluster).join("move-to-etcd"), "").expect("write the marker");
-    let node = fixture.start_node_with(cluster, Some(etcd.url())).await;
+    let node = fixture.start_current_node(cluster, Some(etcd.url())).await;
     (node, etcd)
 }
 
@@ -145,29 +178,72 @@ fn remove_positions(answer: &mut Value) {
     }
 }
 
-async fn check_stored_data(release: &str, backend: Backend) {
+async fn check_stored_data(release: Release, backend: Backend) {
     let fixture = Fixture { release, backend };
     let _lock = fixture.lock();
-    let cluster = restored_cluster(fixture).await;
-    let node = fixture.start_node(&cluster).await;
-    check_node(fixture, &fixture.expected(), &node, &received_dir(&cluster)).await;
+    let mut restored = RestoredCluster::new(fixture).await;
+    fixture.restore_etcd(&mut restored.cluster).await;
+    let node = fixture.start_current_node(&restored.cluster, None).await;
+    restored.check(&fixture.expected(), &node).await;
 }
 
-/// A cluster with the stored data, and without nodes.
-async fn restored_cluster(fixture: Fixture<'_>) -> Sandbox {
-    let cluster = fixture.cluster().start().await;
-    fixture.restore(&cluster).await;
-    // The function `collect` fails until this directory exists.
-    std::fs::create_dir(received_dir(&cluster)).expect("make a directory");
-    cluster
+/// A cluster with the files of a fixture. It begins without a node, and its etcd is empty.
+struct RestoredCluster {
+    fixture: Fixture,
+    cluster: Sandbox,
+    /// The outgoing proxy, which receives the alerts.
+    proxy: Webhook,
 }
 
-/// Checks that a node has all the stored data.
-async fn check_node(fixture: Fixture<'_>, expected: &Expected, node: &Node, received: &Path) {
-    check_records(expected, node, received, Ipv4Addr::LOCALHOST).await;
-    if fixture.has_code() {
-        stored_code_runs(node).await;
-        node.kill9();
-        native::remove_all(&node.data_dir(), &fixture.cluster_id());
+impl RestoredCluster {
+    async fn new(fixture: Fixture) -> Self {
+        let proxy = Webhook::start(Reaction::Answer("")).await;
+        let builder = fixture.cluster().env("HTTP_PROXY", proxy.url());
+        let cluster = builder.env("NO_PROXY", "127.0.0.1").start().await;
+        fixture.restore_files(&data_dir(&cluster));
+        fixture.restore_backups(&cluster);
+        // The functions with waiting work fail until these exist.
+        std::fs::create_dir(received_dir(&cluster)).expect("make a directory");
+        std::fs::write(cluster.dir().join(ORDERED), "").expect("create a file");
+        let link = cluster.dir().join(WORKFLOW_LINK);
+        std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_workflow"), link).expect("make a link");
+        Self {
+            fixture,
+            cluster,
+            proxy,
+        }
+    }
+
+    /// Checks that the node has all the stored data, and can use it.
+    async fn check(&self, expected: &Expected, node: &Node) {
+        let received = received_dir(&self.cluster);
+        check_records(expected, node, &received, Ipv4Addr::LOCALHOST).await;
+        if self.fixture.has(Release::Packages) {
+            stored_code_runs(node).await;
+        }
+        if self.fixture.has(Release::Applications) {
+            applications::logs_are_found(node, &expected.logged_call).await;
+            waiting::workflow_finishes_without_repeating_steps(node, &expected.workflow).await;
+            waiting::delayed_work_runs(node, &expected.delayed).await;
+            applications::release_is_rolled_back(node).await;
+        }
+        if self.fixture.has(Release::Volumes) {
+            waiting::group_drains_in_order(&self.cluster, &expected.grouped).await;
+            volumes::volume_has_its_file(&self.cluster).await;
+            access::stored_issuer_is_trusted(node, &expected.id_token).await;
+        }
+        if self.fixture.has(Release::SharedVolumes) {
+            volumes::volume_is_still_shared(&self.cluster).await;
+            access::template_is_resolved(node).await;
+            access::alert_reaches_its_target(node, &self.proxy).await;
+        }
+    }
+}
+
+impl Drop for RestoredCluster {
+    /// The sandbox does not know the fixture's cluster ID, which names the bridges.
+    fn drop(&mut self) {
+        self.cluster.nodes().iter().for_each(Node::kill9);
+        native::remove_all(&data_dir(&self.cluster), &self.fixture.cluster_id());
     }
 }

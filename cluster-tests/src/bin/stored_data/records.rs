@@ -10,7 +10,10 @@ use cluster_tests::{Reaction, Webhook, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::writer::{FixtureWriter, WAIT_MAX, text};
+use crate::writer::{FixtureWriter, WAIT_MAX, script, text};
+
+/// The image that `scripts/stored-data.sh` builds.
+pub(crate) const IMAGE: &str = "hearth-lambda-provided:al2023";
 
 /// The URL of webhooks in the records. They are never called.
 const WEBHOOK_URL: &str = "https://orders.example.com/events";
@@ -41,7 +44,7 @@ pub(crate) async fn import_container(writer: &FixtureWriter) {
     writer.config(Method::POST, "/v1/import", document).await;
 }
 
-/// Imports an image, and creates a function that runs it and a zip function on top of it, with a layer and a version.
+/// Imports [`IMAGE`], and creates a function that runs it and a zip function on top of it, with a layer and a version.
 pub(crate) async fn deploy_code(writer: &FixtureWriter, code: &Path) {
     let read = |name: &str| std::fs::read(code.join(name)).expect("the script has made it");
     let request = writer
@@ -50,7 +53,8 @@ pub(crate) async fn deploy_code(writer: &FixtureWriter, code: &Path) {
     let imported = send(request.body(read("image.tar"))).await;
     let imported = imported.expect("the node answers");
     assert!(imported.status < 300, "{imported:?}");
-    let provider = json!({"image": "hearth-lambda-provided:al2023", "contract": "stdio", "command": ["/busybox", "cat", "/greeting"]});
+    let provider =
+        json!({"image": IMAGE, "contract": "stdio", "command": ["/busybox", "cat", "/greeting"]});
     let function = json!({"functionId": "imported", "type": "container", "provider": provider});
     writer.make("functions", [function]).await;
 
@@ -193,7 +197,6 @@ pub(crate) async fn make_functions(writer: &FixtureWriter) {
     }))
     .await;
 
-    let script = |script: &str| json!({"command": ["sh", "-c", script], "contract": "stdio"});
     let mut password = script("printf %s \"$DB_PASSWORD\"");
     password["secrets"] = json!([{"name": "db-password", "env": "DB_PASSWORD"}]);
     let mut certificate = script("cat \"$HEARTH_SECRETS/tls.key\"");
@@ -291,11 +294,11 @@ pub(crate) async fn subscribe(writer: &FixtureWriter) {
 
 /// Creates an execution for each final status, and one that stays queued.
 pub(crate) async fn run_executions(writer: &mut FixtureWriter) {
-    let succeeded = invoke_async(writer, "words:1", json!({"name": "Ada"}), json!({}));
+    let succeeded = writer.invoke_async("words:1", json!({"name": "Ada"}), json!({}));
     let succeeded = succeeded.await;
-    let failed = invoke_async(writer, "fails", json!(7), json!({})).await;
+    let failed = writer.invoke_async("fails", json!(7), json!({})).await;
     let late = json!({"delay_seconds": 30});
-    let cancelled = invoke_async(writer, "words", json!(null), late).await;
+    let cancelled = writer.invoke_async("words", json!(null), late).await;
     let path = format!("/v1/spaces/default/executions/{cancelled}");
     writer.config(Method::DELETE, &path, json!(null)).await;
     for (id, status) in [
@@ -303,12 +306,10 @@ pub(crate) async fn run_executions(writer: &mut FixtureWriter) {
         (&failed, "failed"),
         (&cancelled, "cancelled"),
     ] {
-        let path = format!("/v1/spaces/default/executions/{id}");
-        until(status, WAIT_MAX, || async {
-            writer.node.config(Method::GET, &path, None).await.json()["status"] == status
-        })
-        .await;
-        writer.expect(&path).await;
+        writer.wait_status(id, status).await;
+        writer
+            .expect(&format!("/v1/spaces/default/executions/{id}"))
+            .await;
     }
     // The notification for `collect` stays queued, as that function still fails.
     writer
@@ -317,31 +318,9 @@ pub(crate) async fn run_executions(writer: &mut FixtureWriter) {
         .push(json!({"type": "hearth.invocation.ended", "subject": succeeded}));
 
     let payload = json!({"order": 9});
-    let waiting = invoke_async(writer, "collect", payload.clone(), json!({}));
+    let waiting = writer.invoke_async("collect", payload.clone(), json!({}));
     writer.expected.waiting = ("order-9".to_owned(), waiting.await);
     writer.expected.queued.push(payload);
-}
-
-/// Invokes a function without waiting for its result, and returns the execution. Only `collect` is called with a key.
-async fn invoke_async(
-    writer: &FixtureWriter,
-    function: &str,
-    payload: Value,
-    more: Value,
-) -> String {
-    let mut body = more;
-    body["function_name"] = json!(function);
-    body["payload"] = payload;
-    body["async"] = json!(true);
-    let mut request = writer
-        .node
-        .request(Method::POST, &writer.node.functions_url("/invoke"));
-    if function == "collect" {
-        request = request.header("idempotency-key", "order-9");
-    }
-    let answer = send(request.json(&body)).await.expect("the node answers");
-    assert_eq!(answer.status, 202, "{body}: {answer:?}");
-    text(&answer.json(), "execution")
 }
 
 /// Emits events to `collect`, which still fails, and to a webhook that refuses them permanently.

@@ -6,12 +6,13 @@ use std::path::Path;
 use std::process::Command;
 
 use cluster_tests::api::send;
-use cluster_tests::stored_data::{Credentials, Expected};
+use cluster_tests::stored_data::Expected;
 use cluster_tests::{Answer, Node, Reaction, Webhook, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::WAIT_MAX;
+use super::waiting::wait_succeeded;
 
 /// Checks all but the code. The node reaches the test at `test_address`.
 pub(super) async fn check_records(
@@ -31,7 +32,7 @@ pub(super) async fn check_records(
         "{differences:#?}"
     );
 
-    credentials_work(node, &expected.user).await;
+    credentials_work(node, expected).await;
     functions_run_as_before(node).await;
     waiting_execution_ends_once(node, &expected.waiting).await;
     queued_events_come_once(node, received, &expected.queued).await;
@@ -70,7 +71,8 @@ fn compare(place: &str, before: &Value, now: &Value, differences: &mut Vec<Strin
 }
 
 /// Checks that the password, the session, the API key and the access key are still valid.
-async fn credentials_work(node: &Node, user: &Credentials) {
+async fn credentials_work(node: &Node, expected: &Expected) {
+    let user = &expected.user;
     let login = json!({"email": user.email, "password": user.password});
     let login = post(node, "/api/v1/users/login", &login).await;
     assert_eq!(login.status, 201, "{login:?}");
@@ -100,6 +102,8 @@ async fn credentials_work(node: &Node, user: &Credentials) {
     }
 
     let mut curl = Command::new("curl");
+    // The signature includes the time, which must agree with the node's.
+    curl.envs(expected.clock_env());
     curl.args(["--silent", "--fail-with-body", "--max-time", "30"])
         .args(["--aws-sigv4", "aws:amz:eu-west-1:lambda", "--user"])
         .arg(format!("{}:{}", user.access_key_id, user.secret_access_key))
@@ -134,11 +138,7 @@ pub(super) async fn functions_run_as_before(node: &Node) {
 
 /// Its idempotency key still names it, so that the function does not run a second time.
 async fn waiting_execution_ends_once(node: &Node, (key, execution): &(String, String)) {
-    let path = format!("/v1/spaces/default/executions/{execution}");
-    until("the execution succeeds", WAIT_MAX, || async {
-        node.config(Method::GET, &path, None).await.json()["status"] == "succeeded"
-    })
-    .await;
+    wait_succeeded(node, execution).await;
     let body = json!({"function_name": "collect", "payload": {"order": 9}, "async": true});
     let request = node.request(Method::POST, &node.functions_url("/invoke"));
     let request = request.header("idempotency-key", key).json(&body);
@@ -198,7 +198,7 @@ async fn dead_letter_is_delivered_again(node: &Node, id: &str, test_address: Ipv
     until("it is delivered", WAIT_MAX, || async { hook.has(event) }).await;
 }
 
-async fn post(node: &Node, path: &str, body: &Value) -> Answer {
+pub(super) async fn post(node: &Node, path: &str, body: &Value) -> Answer {
     let request = node.client().post(node.functions_url(path)).json(body);
     send(request).await.expect("the node answers")
 }

@@ -130,6 +130,7 @@ nav:
       - internals/bench.md
       - internals/chaos.md
       - internals/tests.md
+      - internals/stored-data.md
       - internals/timeouts.md
       - internals/external-services.md
       - internals/console.md

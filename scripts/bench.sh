@@ -35,10 +35,9 @@ if wants _https_ || grep --quiet --invert-match --extended-regexp '^(warm|forwar
   # Before the engine starts, since its network namespace has no way to a package registry.
   scripts/clients.sh
 fi
-if wants '^main_traefik_' && ! command -v traefik >/dev/null && [ ! -x target/traefik/bin/traefik ]; then
+if wants '^main_traefik_' && ! command -v traefik >/dev/null; then
   # Debian has no package of Traefik. Without it, the benchmark reports its rows as not measured.
-  if ! command -v micromamba >/dev/null \
-    || ! micromamba create --quiet --yes --override-channels --channel conda-forge --prefix "$PWD/target/traefik" traefik=3.7.1; then
+  if ! scripts/conda-tools.sh traefik traefik; then
     echo 'bench: the rows main_traefik_* will be missing; put Traefik 3 on PATH (https://github.com/traefik/traefik/releases), or install micromamba' >&2
   fi
 fi

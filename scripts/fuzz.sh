@@ -35,11 +35,7 @@ fi
 
 scripts/deps.sh build
 command -v c++ >/dev/null || die 'libFuzzer needs a C++ compiler: install g++'
-if ! cargo fuzz --version >/dev/null 2>&1; then
-  echo 'fuzz: building cargo-fuzz into target/tools (once, about a minute)'
-  cargo install cargo-fuzz --locked --debug --root target/tools --target-dir target/tools/build
-  rm -rf target/tools/build
-fi
+cargo fuzz --version >/dev/null 2>&1 || scripts/cargo-tool.sh cargo-fuzz
 
 # No sanitizer: it needs nightly Rust, and our code forbids unsafe. No `cfg(fuzzing)`: libraries then skip checks that the node has.
 host=$(rustc --print host-tuple)

@@ -24,6 +24,7 @@ lint_dependencies() {
 
 lint_recipes() {
   scripts/test-recipes.sh --check-list
+  scripts/lint-pins.sh
 }
 
 lint_docs() {

@@ -3,12 +3,4 @@
 #
 # usage: scripts/opentofu.sh
 set -euo pipefail
-cd "$(dirname "$0")/.."
-
-into=$PWD/target/tools/opentofu
-[ ! -x "$into/bin/tofu" ] || exit 0
-command -v micromamba >/dev/null || {
-  echo 'opentofu: micromamba is missing: https://mamba.readthedocs.io says how to install it' >&2
-  exit 1
-}
-micromamba create --quiet --yes --override-channels --channel conda-forge --prefix "$into" 'opentofu=1' 'terraform-provider-aws=6'
+exec "$(dirname "$0")/conda-tools.sh" tools/opentofu opentofu terraform-provider-aws

@@ -46,12 +46,12 @@ rustc=$(rustc_for_wasm) \
 
 command -v npm >/dev/null || die 'no npm here; run scripts/deps.sh test'
 # The compiler is installed beside the output, once for each version of it, so that no folder of the sources is written to.
-package=examples/plugins/stamp/package.json
-if ! cmp --quiet "$package" "$out/npm/installed.json"; then
+lock=examples/plugins/stamp/package-lock.json
+if ! cmp --quiet "$lock" "$out/npm/installed.json"; then
   rm -rf "$out/npm"
   mkdir -p "$out/npm"
-  cp "$package" "$out/npm/package.json"
-  (cd "$out/npm" && npm install --silent --no-audit --no-fund --no-package-lock)
-  cp "$package" "$out/npm/installed.json"
+  cp examples/plugins/stamp/package.json "$lock" "$out/npm"
+  (cd "$out/npm" && npm ci --silent --ignore-scripts --no-audit --no-fund)
+  cp "$lock" "$out/npm/installed.json"
 fi
 (cd examples/plugins/stamp && "$out/npm/node_modules/.bin/asc" assembly/index.ts --outFile "$out/stamp.wasm" --optimize --runtime stub)

@@ -49,8 +49,8 @@ scripts/plugins.sh
 scripts/clients.sh
 scripts/database-images.sh
 scripts/examples.sh
-[ "$profile" != all ] || target/clients/venv/bin/pip download --quiet --disable-pip-version-check \
-  --requirement examples/shop/web/requirements.txt --requirement examples/shop/checkout/requirements.txt --dest target/clients/shop-wheels
+[ "$profile" != all ] || target/clients/venv/bin/pip download --quiet --disable-pip-version-check --require-hashes \
+  --requirement cluster-tests/clients/shop-requirements.txt --dest target/clients/shop-wheels
 # Without these only their own tests fail, and say why.
 [ "$profile" != all ] || scripts/opentofu.sh || true
 [ "$profile" != all ] || scripts/workflow-clients.sh || true

@@ -8,17 +8,11 @@ cd "$(dirname "$0")/.."
 
 from=cluster-tests/clients/workflows/conformance
 into=$PWD/target/workflow-clients
-programs=(python=3.14.8 nodejs=24.16.0)
-locked=$({ echo "${programs[@]}" && cat "$from"/{package.json,package-lock.json,requirements.txt}; } | sha256sum)
+scripts/conda-tools.sh workflow-clients python nodejs pip
+locked=$(cat "$from"/{package.json,package-lock.json,requirements.txt} | sha256sum)
 [ "$(cat "$into/locked" 2>/dev/null)" != "$locked" ] || exit 0
-command -v micromamba >/dev/null || {
-  echo 'workflow-clients: micromamba is missing: https://mamba.readthedocs.io says how to install it' >&2
-  exit 1
-}
 
 echo 'workflow-clients: installing the conformance suite and the SDKs into target/workflow-clients'
-rm -rf "$into"
-micromamba create --quiet --yes --override-channels --channel conda-forge --prefix "$into" "${programs[@]}" pip
 "$into/bin/python" -m pip install --quiet --disable-pip-version-check --root-user-action ignore --require-hashes \
   --requirement "$from/requirements.txt"
 cp "$from"/{package.json,package-lock.json} "$into"

@@ -26,8 +26,8 @@ jobs:
       matrix:
         recipe: [demo, lint, test, test-system ARGS=--rest]
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@34e114876b0b11c390a56381ad16ebd13914f8d5 # v4.3.1
         with:
           persist-credentials: false
-      - run: rustup update stable
+      - uses: ./.github/actions/rust
       - run: make ${{ matrix.recipe }}

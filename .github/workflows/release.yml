@@ -23,19 +23,20 @@ jobs:
           - { architecture: amd64, runner: ubuntu-24.04 }
           - { architecture: arm64, runner: ubuntu-24.04-arm }
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@34e114876b0b11c390a56381ad16ebd13914f8d5 # v4.3.1
         with:
           persist-credentials: false
       - name: Compare the tag with the version
         run: |
           version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml)
           [ "$GITHUB_REF_NAME" = "v$version" ] || { echo "the tag is $GITHUB_REF_NAME, expected v$version" >&2; exit 1; }
-      - run: rustup update stable && rustup component add llvm-tools
+      - uses: ./.github/actions/rust
+      - run: rustup component add llvm-tools
       - run: make pgo
       - run: make package ARGS="--binary target/pgo/hearth"
       - run: make image ARGS="--program target/pgo/hearth"
       - run: docker save hearth:latest | gzip >"target/package/hearth-${GITHUB_REF_NAME#v}-image-${{ matrix.architecture }}.tar.gz"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4.6.2
         with:
           name: packages-${{ matrix.architecture }}
           path: target/package
@@ -49,12 +50,12 @@ jobs:
       matrix:
         runner: [ubuntu-22.04, ubuntu-22.04-arm, macos-15]
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@34e114876b0b11c390a56381ad16ebd13914f8d5 # v4.3.1
         with:
           persist-credentials: false
-      - run: rustup update stable
+      - uses: ./.github/actions/rust
       - run: make client
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4.6.2
         with:
           name: packages-client-${{ matrix.runner }}
           path: target/package
@@ -71,7 +72,7 @@ jobs:
       GH_TOKEN: ${{ github.token }}
       GH_REPO: ${{ github.repository }}
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@d3f86a106a0bac45b974a628896c90dbdf5c8093 # v4.3.0
         with:
           pattern: packages-*
           merge-multiple: true

@@ -30,4 +30,6 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/actions/rust
+        with:
+          cache-key: ${{ matrix.recipe }}
       - run: make ${{ matrix.recipe }}

@@ -25,6 +25,8 @@ jobs:
           # The test of an upgrade builds an earlier commit.
           fetch-depth: 0
       - uses: ./.github/actions/rust
+        with:
+          cache-key: ${{ matrix.recipe }}
       - name: Allow the user namespaces that confine the fuzz targets
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - name: Install micromamba, which fetches OpenTofu and the SDKs of workflows

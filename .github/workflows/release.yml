@@ -1,4 +1,5 @@
 # A tag vVERSION builds the packages and the image for both architectures, and drafts a release.
+# These builds use no cache, so that what is published depends only on the tagged sources.
 name: Release
 
 on:

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # The whole suite: installs what it needs, checks format and lints, builds, starts a container engine of its own, and tests.
-# Tests start the etcd and the nodes that they need.
+# Tests start the etcd and the nodes that they need. At the end, it lists the slowest tests.
 #
 # usage: scripts/test-system.sh [--all | --rest] [NEXTEST ARGUMENT...]
 #   --all    also runs the long tests
@@ -57,4 +57,9 @@ scripts/examples.sh
 wait "$build"
 trap - EXIT
 
-scripts/with-engine.sh cargo nextest run "${with_clippy[@]}" --workspace --profile "$profile" "$@"
+junit=target/nextest/$profile/junit.xml
+rm -f "$junit"
+status=0
+scripts/with-engine.sh cargo nextest run "${with_clippy[@]}" --workspace --profile "$profile" "$@" || status=$?
+[ ! -s "$junit" ] || scripts/slowest-tests.py "$junit"
+exit "$status"

@@ -233,19 +233,3 @@ async fn only_status_500_of_webhook_is_failure() {
         assert_eq!((answer.status, answer.body.as_str()), (500, failed));
     }
 }
-
-/// Section 1: the default timeout of a webhook.
-#[tokio::test(flavor = "multi_thread")]
-async fn webhook_times_out_after_five_seconds() {
-    let sandbox = Sandbox::processes(1).await;
-    let hook = Webhook::start(Reaction::Hang).await;
-    sandbox.register(&Record::http("hook", hook.url())).await;
-    let subscription =
-        json!({"event": "http", "method": "GET", "path": "/a", "functionId": "hook"});
-    sandbox.subscribe(&subscription).await;
-    let answer = sandbox.node(0).http_event(Method::GET, "/a").await;
-    assert_eq!(answer.status, 500, "{answer:?}");
-    assert_eq!(answer.error.as_deref(), Some("deadline_exceeded"));
-    let five = Duration::from_secs(5)..Duration::from_secs(15);
-    assert!(five.contains(&answer.elapsed), "{answer:?}");
-}

@@ -321,32 +321,6 @@ async fn canary_rollout_and_rollback_fail_no_call() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn running_call_completes_while_alias_changes() {
-    let sandbox = Sandbox::processes(3).await;
-    let nodes = sandbox.nodes();
-    two_processes(&sandbox, "sleep").await;
-    alias(&nodes[0], "sleep", &json!({"version": 1})).await;
-    wait_for(&nodes, "sleep:prod", "1").await;
-    let moved = async {
-        until("the call runs", SPREAD, || async {
-            nodes[1].in_flight().await > 0
-        })
-        .await;
-        alias(&nodes[2], "sleep", &json!({"version": 2})).await;
-        wait_for(&nodes, "sleep:prod", "2").await;
-        // Even the version can be deleted: its running calls complete.
-        let first = path("sleep", "versions/1");
-        let gone = nodes[0].config(Method::DELETE, &first, None).await;
-        assert_eq!(gone.status, 204, "{gone:?}");
-        let running = nodes[1].in_flight().await;
-        assert!(running > 0, "the call still runs");
-    };
-    let (answer, ()) = join(nodes[1].invoke("sleep:prod", json!({"ms": 8_000})), moved).await;
-    assert!(answer.is_ok(), "{answer:?}");
-    assert_eq!(answer.version.as_deref(), Some("1"), "{answer:?}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn alias_changes_survive_kill_of_node() {
     let sandbox = Sandbox::processes(3).await;
     let nodes = sandbox.nodes();

@@ -14,6 +14,7 @@ mod link;
 mod load;
 mod program;
 mod runtime;
+mod slow_calls;
 
 use std::time::Duration;
 

@@ -264,8 +264,17 @@ impl Client {
     }
 
     pub(super) async fn invoke(&self, space: &str, function: &str) -> reqwest::Result<Response> {
+        self.invoke_with(space, function, &json!({})).await
+    }
+
+    pub(super) async fn invoke_with(
+        &self,
+        space: &str,
+        function: &str,
+        payload: &Value,
+    ) -> reqwest::Result<Response> {
         let url = format!("http://{}/invoke", self.addresses.functions);
-        let body = json!({"space": space, "function_name": function, "payload": {}});
+        let body = json!({"space": space, "function_name": function, "payload": payload});
         self.http.post(url).json(&body).send().await
     }
 

@@ -3,7 +3,7 @@
 # Tests start the etcd and the nodes that they need. At the end, it lists the slowest tests.
 #
 # usage: scripts/test-system.sh [--all | --rest] [NEXTEST ARGUMENT...]
-#   --all    also runs the long tests
+#   --all    also runs the tests named long_… and repeat_…
 #   --rest   skips the tests that `make test` runs
 set -euo pipefail
 export AWS_EC2_METADATA_DISABLED=true

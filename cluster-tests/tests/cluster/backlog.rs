@@ -317,12 +317,12 @@ const ELSEWHERE: Cost = Cost {
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_events_wait_on_disk() {
+async fn heavy_many_events_wait_on_disk() {
     check("embedded", Sandbox::builder().embedded(), SHORT, ON_DISK).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_events_wait_in_etcd() {
+async fn repeat_heavy_many_events_wait_in_etcd() {
     check("etcd", Sandbox::builder(), SHORT, ELSEWHERE).await;
 }
 

@@ -66,7 +66,7 @@ async fn dead_letter(node: &Node, code: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_execution_calls_back_while_nodes_are_killed() {
+async fn heavy_every_execution_calls_back_while_nodes_are_killed() {
     kill_nodes_during_callbacks(Sandbox::processes(3).await).await;
 }
 
@@ -157,7 +157,7 @@ async fn kill_nodes_during_callbacks(sandbox: Sandbox) {
 
 /// On one node with its queue on disk: every dead letter sends a notification, although the node is killed repeatedly.
 #[tokio::test(flavor = "multi_thread")]
-async fn every_dead_letter_reaches_destination_while_nodes_are_killed() {
+async fn heavy_every_dead_letter_reaches_destination_while_nodes_are_killed() {
     let sandbox = Sandbox::builder().nodes(1).embedded().start().await;
     let node = sandbox.node(0);
     let refuses = Reaction::AnswerWith("404 Not Found", "no such order");

@@ -15,7 +15,7 @@ use serde_json::json;
 const DRAINED: Duration = Duration::from_secs(20);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rolling_restart_fails_no_request() {
+async fn heavy_rolling_restart_fails_no_request() {
     let sandbox = Sandbox::processes(3).await;
     let record = Record::process("sleep", "sleep").concurrency(16);
     sandbox.register_warm(&record, json!({ "ms": 1 })).await;
@@ -85,7 +85,7 @@ async fn draining_node_finishes_requests_and_is_not_ready() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn drained_node_forwards_calls_across_a_restart_until_it_is_undrained() {
+async fn heavy_drained_node_forwards_calls_across_a_restart_until_it_is_undrained() {
     let sandbox = Sandbox::processes(2).await;
     let record = Record::process("sleep", "sleep").concurrency(16);
     let (_, home) = sandbox.register_warm(&record, json!({ "ms": 1 })).await;

@@ -226,7 +226,7 @@ async fn subscription_settings_limit_delivery_attempts_and_age() {
 
 /// After the maximum number of attempts the dead letter has the last output of the command.
 #[tokio::test(flavor = "multi_thread")]
-async fn events_for_functions_failing_to_start_become_dead_letters() {
+async fn light_events_for_functions_failing_to_start_become_dead_letters() {
     let sandbox = single()
         // Enough time to read a command's output on a busy machine; only `silent` uses all of it, at each attempt.
         .env("HEARTH_NODE__START_TIMEOUT", "5s")
@@ -279,7 +279,7 @@ async fn events_for_functions_failing_to_start_become_dead_letters() {
 
 /// AWS continues to run a function after the node's timeout.
 #[tokio::test(flavor = "multi_thread")]
-async fn timed_out_lambda_delivery_is_not_repeated() {
+async fn light_timed_out_lambda_delivery_is_not_repeated() {
     let sandbox = single()
         .env("HEARTH_QUEUE__RETRY_BACKOFF", "100ms")
         .start()

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use reqwest::{Method, RequestBuilder};
 use serde_json::json;
 
-/// How long to wait for a subscription. `subscription_is_served_everywhere_within_half_a_second` measures that delay.
+/// How long to wait for a subscription. `timing_subscription_is_served_everywhere_within_half_a_second` measures that delay.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
 fn request(node: &Node, method: Method, path: &str) -> RequestBuilder {

@@ -128,7 +128,7 @@ async fn idempotency_key_survives_kill_9_of_accepting_node() {
 
 /// The node is stopped during calls, and resumed after another node has claimed the executions that it had not queued.
 #[tokio::test(flavor = "multi_thread")]
-async fn node_stopped_while_accepting_runs_nothing_twice() {
+async fn timing_node_stopped_while_accepting_runs_nothing_twice() {
     let sandbox = Sandbox::processes(3).await;
     let seen = register(&sandbox, "f", "true").await;
     let first = sandbox.node(0);

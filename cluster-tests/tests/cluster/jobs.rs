@@ -157,12 +157,12 @@ async fn job_outlasts_a_pause_of_four_seconds(sandbox: Sandbox) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn job_in_etcd_outlasts_a_pause() {
+async fn timing_job_in_etcd_outlasts_a_pause() {
     job_outlasts_a_pause_of_four_seconds(Sandbox::processes(1).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn job_in_nats_outlasts_a_pause() {
+async fn timing_job_in_nats_outlasts_a_pause() {
     job_outlasts_a_pause_of_four_seconds(Sandbox::builder().nodes(1).nats().start().await).await;
 }
 
@@ -269,7 +269,7 @@ async fn stopping_node_hands_over_jobs_in_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stopping_node_hands_over_jobs_in_nats() {
+async fn repeat_stopping_node_hands_over_jobs_in_nats() {
     peer_runs_the_jobs_that_a_stopping_node_accepts(
         Sandbox::builder().nodes(1).nats().start().await,
     )

@@ -124,7 +124,7 @@ async fn assert_rate(nodes: &[Node], burst: usize, what: &str) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rate_limit_holds_across_nodes_within_ten_percent() {
+async fn exclusive_rate_limit_holds_across_nodes_within_ten_percent() {
     let (sandbox, hook) = with_rate().await;
     let all = sandbox.nodes();
     let by_one = assert_rate(&all[..1], BURST, "through one node").await;
@@ -134,7 +134,7 @@ async fn rate_limit_holds_across_nodes_within_ten_percent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rate_limit_holds_after_node_is_killed() {
+async fn exclusive_rate_limit_holds_after_node_is_killed() {
     let (sandbox, _hook) = with_rate().await;
     let all = sandbox.nodes();
     assert_rate(&all, BURST, "before").await;
@@ -143,7 +143,7 @@ async fn rate_limit_holds_after_node_is_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rate_limit_holds_during_store_outage() {
+async fn exclusive_rate_limit_holds_during_store_outage() {
     let (sandbox, _hook) = with_rate().await;
     let all = sandbox.nodes();
     call_for(MEASURED / 5, &all).await;
@@ -218,7 +218,7 @@ async fn with_permit_wait(wait: &str) -> Sandbox {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn concurrency_limit_holds_across_nodes() {
+async fn timing_concurrency_limit_holds_across_nodes() {
     let sandbox = with_permit_wait("2s").await;
     // Longer than a call waits for a permit, so that surplus calls are refused.
     let busy = Busy::start(Duration::from_secs(4)).await;
@@ -241,7 +241,7 @@ async fn concurrency_limit_holds_across_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sequential_calls_pass_concurrency_limit_of_one() {
+async fn timing_sequential_calls_pass_concurrency_limit_of_one() {
     let sandbox = with_permit_wait("10s").await;
     let busy = Busy::start(Duration::from_millis(1)).await;
     sandbox
@@ -256,7 +256,7 @@ async fn sequential_calls_pass_concurrency_limit_of_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn concurrency_permits_of_killed_node_are_released() {
+async fn light_concurrency_permits_of_killed_node_are_released() {
     let sandbox = Sandbox::processes(3).await;
     let busy = Busy::start(Duration::from_secs(60)).await;
     sandbox
@@ -398,7 +398,7 @@ async fn submit(count: usize, nodes: &[Node]) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn queue_quota_of_space_holds_across_nodes() {
+async fn light_queue_quota_of_space_holds_across_nodes() {
     let sandbox = Sandbox::builder()
         .nodes(3)
         .env("HEARTH_QUEUE__PERMITS", "2")

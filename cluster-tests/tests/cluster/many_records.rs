@@ -14,7 +14,7 @@ const LARGE: usize = 1_000_000;
 const READY_WITHIN: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn five_hundred_functions_and_subscriptions_are_served() {
+async fn heavy_five_hundred_functions_and_subscriptions_are_served() {
     behaves_with(500, Duration::from_millis(500)).await;
 }
 

@@ -81,7 +81,7 @@ async fn a_late_node_joins_through_one_seed_and_serves() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_without_seeds_find_each_other() {
+async fn light_nodes_without_seeds_find_each_other() {
     let mut sandbox = Sandbox::builder().nodes(3).without_seeds().start().await;
     let nodes = sandbox.nodes();
     let bound = Duration::from_secs(10);

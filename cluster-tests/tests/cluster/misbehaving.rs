@@ -79,7 +79,7 @@ async fn endless_answer_is_cut_off_with_bounded_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn output_flood_is_limited_and_does_not_affect_others() {
+async fn exclusive_output_flood_is_limited_and_does_not_affect_others() {
     let sandbox = Sandbox::processes(1).await;
     sandbox
         .register(&Record::process("crash", "crash").timeout_ms(60_000))

@@ -16,7 +16,7 @@ const KILL_DETECTION_MAX: Duration = Duration::from_millis(250);
 const PROMPT: Duration = Duration::from_secs(6);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn other_nodes_serve_while_one_is_killed() {
+async fn timing_other_nodes_serve_while_one_is_killed() {
     let sandbox = Sandbox::processes(3).await;
     let record = Record::process("sleep", "sleep").concurrency(8);
     let (_, home) = sandbox.register_warm(&record, json!({ "ms": 1 })).await;

@@ -14,14 +14,14 @@ async fn scene() -> Scene {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn accepted_events_survive_kill_of_one_node() {
+async fn repeat_heavy_accepted_events_survive_kill_of_one_node() {
     let scene = scene().await;
     queue_faults::kill_one_node(&scene).await;
 }
 
 /// Each node is killed once, one after the other, then all at once; each starts again.
 #[tokio::test(flavor = "multi_thread")]
-async fn accepted_events_survive_kill_of_every_node() {
+async fn heavy_accepted_events_survive_kill_of_every_node() {
     let scene = scene().await;
     let nodes = scene.sandbox.nodes();
     let step = if cluster_tests::full_length() {
@@ -46,14 +46,14 @@ async fn accepted_events_survive_kill_of_every_node() {
 
 /// Other nodes deliver what a dead node had leased, before it is back.
 #[tokio::test(flavor = "multi_thread")]
-async fn leased_deliveries_of_dead_node_are_taken_over() {
+async fn timing_leased_deliveries_of_dead_node_are_taken_over() {
     let scene = scene().await;
     queue_faults::kill_node_with_leases(&scene).await;
 }
 
 /// When the stopped node continues, others have taken over its deliveries: it settles none of them, and starts a new session.
 #[tokio::test(flavor = "multi_thread")]
-async fn accepted_events_survive_node_stopped_beyond_session_timeout() {
+async fn heavy_accepted_events_survive_node_stopped_beyond_session_timeout() {
     let scene = scene().await;
     let nodes = scene.sandbox.nodes();
     let silent = nodes[1].clone();
@@ -94,7 +94,7 @@ async fn accepted_events_survive_node_stopped_beyond_session_timeout() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn accepted_events_survive_kill_of_etcd() {
+async fn heavy_accepted_events_survive_kill_of_etcd() {
     let mut scene = scene().await;
     let kill = |sandbox: &mut Sandbox| sandbox.etcd().kill9();
     let restart = async |sandbox: &mut Sandbox| sandbox.etcd_mut().restart().await;
@@ -103,7 +103,7 @@ async fn accepted_events_survive_kill_of_etcd() {
 
 /// Gossip needs no etcd, so each node also learns that its peers cannot deliver.
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_report_that_they_cannot_deliver_without_etcd() {
+async fn light_nodes_report_that_they_cannot_deliver_without_etcd() {
     let mut scene = scene().await;
     let node = scene.sandbox.node(0);
     scene.sandbox.etcd().kill9();

@@ -12,20 +12,20 @@ async fn scene() -> Scene {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn accepted_events_survive_kill_of_one_node() {
+async fn heavy_accepted_events_survive_kill_of_one_node() {
     let scene = scene().await;
     queue_faults::kill_one_node(&scene).await;
 }
 
 /// Other nodes deliver what a dead node had leased before it is back, soon after gossip has detected its death.
 #[tokio::test(flavor = "multi_thread")]
-async fn leased_deliveries_of_dead_node_are_taken_over() {
+async fn repeat_timing_leased_deliveries_of_dead_node_are_taken_over() {
     let scene = scene().await;
     queue_faults::kill_node_with_leases(&scene).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn accepted_events_survive_node_stopped_beyond_session_timeout() {
+async fn repeat_heavy_accepted_events_survive_node_stopped_beyond_session_timeout() {
     let scene = scene().await;
     let nodes = scene.sandbox.nodes();
     let silent = nodes[1].clone();
@@ -58,7 +58,7 @@ async fn accepted_events_survive_node_stopped_beyond_session_timeout() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn accepted_events_survive_kill_of_nats() {
+async fn heavy_accepted_events_survive_kill_of_nats() {
     let mut scene = scene().await;
     let kill = |sandbox: &mut Sandbox| sandbox.nats_mut().kill9();
     let restart = async |sandbox: &mut Sandbox| sandbox.nats_mut().restart().await;

@@ -14,7 +14,7 @@ const NOTICED: Duration = Duration::from_secs(3);
 const GIVEN_UP: Duration = Duration::from_secs(12);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn calls_succeed_while_peer_is_silent() {
+async fn timing_calls_succeed_while_peer_is_silent() {
     let sandbox = Sandbox::processes(3).await;
     let record = Record::process("sleep", "sleep").concurrency(8);
     let (_, home) = sandbox.register_warm(&record, json!({ "ms": 1 })).await;
@@ -68,7 +68,7 @@ async fn calls_succeed_while_peer_is_silent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn call_forwarded_to_silent_node_is_interrupted() {
+async fn timing_call_forwarded_to_silent_node_is_interrupted() {
     let sandbox = Sandbox::processes(3).await;
     let (_, home) = sandbox
         .register_warm(&Record::process("sleep", "sleep"), json!({ "ms": 1 }))
@@ -95,7 +95,7 @@ async fn call_forwarded_to_silent_node_is_interrupted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn call_forwarded_to_paused_node_is_answered() {
+async fn timing_call_forwarded_to_paused_node_is_answered() {
     let sandbox = Sandbox::processes(2).await;
     let (_, home) = sandbox
         .register_warm(&Record::process("sleep", "sleep"), json!({ "ms": 1 }))
@@ -124,7 +124,7 @@ async fn call_forwarded_to_paused_node_is_answered() {
 
 /// As when the machine of all of them stalls.
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_that_were_paused_together_stay_alive_for_each_other() {
+async fn timing_nodes_that_were_paused_together_stay_alive_for_each_other() {
     let sandbox = Sandbox::processes(2).await;
     let nodes = sandbox.nodes();
 

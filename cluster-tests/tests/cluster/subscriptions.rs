@@ -118,7 +118,7 @@ async fn one_of_two_concurrent_creates_succeeds() {
 
 /// All nodes apply a change through one of them, within the limit of docs/concepts/guarantees.md.
 #[tokio::test(flavor = "multi_thread")]
-async fn subscription_is_served_everywhere_within_half_a_second() {
+async fn timing_subscription_is_served_everywhere_within_half_a_second() {
     let sandbox = Sandbox::processes(3).await;
     let hook = Webhook::start(Reaction::Answer(r#"{"body": "ran"}"#)).await;
     sandbox.register(&Record::http("hook", hook.url())).await;

@@ -332,7 +332,7 @@ async fn deleted_user_is_refused_and_its_records_are_removed() {
 
 /// The node is killed while it removes the user's records.
 #[tokio::test(flavor = "multi_thread")]
-async fn another_node_finishes_the_deletion_of_a_user() {
+async fn timing_another_node_finishes_the_deletion_of_a_user() {
     let sandbox = Sandbox::processes(3).await;
     let round = Round::new(&sandbox);
     let (token, space) = round.user("ada@example.com").await;

@@ -222,7 +222,7 @@ async fn execution_resolves_alias_at_delivery() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn alias_weights_hold_over_ten_thousand_calls() {
+async fn heavy_alias_weights_hold_over_ten_thousand_calls() {
     const COUNT: usize = 10_000;
     let sandbox = Sandbox::processes(3).await;
     let nodes = sandbox.nodes();
@@ -277,7 +277,7 @@ fn counts(calls: &[cluster_tests::load::Call]) -> BTreeMap<String, usize> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn canary_rollout_and_rollback_fail_no_call() {
+async fn heavy_canary_rollout_and_rollback_fail_no_call() {
     let sandbox = Sandbox::processes(3).await;
     let nodes = sandbox.nodes();
     two_processes(&sandbox, "hello").await;

@@ -139,7 +139,7 @@ async fn revoke_in_every_way(nodes: &[Node], email: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn revoked_token_is_refused_by_all_within_a_second() {
+async fn timing_revoked_token_is_refused_by_all_within_a_second() {
     let sandbox = Sandbox::builder().auth_required().nodes(3).start().await;
     revoke_in_every_way(&sandbox.nodes(), "ada@example.com").await;
     let third = sandbox.node(2);
@@ -153,7 +153,7 @@ async fn revoked_token_is_refused_by_all_within_a_second() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn revocation_reaches_every_node_without_gossip() {
+async fn timing_revocation_reaches_every_node_without_gossip() {
     let ports = Ports::reserve();
     let network = Network::create(ports.number(), 3);
     let mut builder = Sandbox::builder()
@@ -179,7 +179,7 @@ async fn revocation_reaches_every_node_without_gossip() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn login_attempts_are_throttled_across_nodes() {
+async fn exclusive_login_attempts_are_throttled_across_nodes() {
     let sandbox = Sandbox::builder()
         .auth_required()
         .env("HEARTH_AUTH__LOGIN_DELAY_MAX", "2s")

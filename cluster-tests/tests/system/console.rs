@@ -31,27 +31,27 @@ pub(crate) fn command(name: &str, sandbox: &Sandbox) -> Command {
 
 /// With `embedded`, each node has dead letters of its own.
 #[tokio::test(flavor = "multi_thread")]
-async fn operator_completes_tasks_in_the_console() {
+async fn exclusive_operator_completes_tasks_in_the_console() {
     println!("{}", run("tasks.js", "embedded").await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn failing_application_shows_cause_onset_and_release() {
+async fn heavy_failing_application_shows_cause_onset_and_release() {
     println!("{}", run("on-call.js", "embedded").await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pages_are_accessible_and_show_foreign_text_as_text() {
+async fn exclusive_pages_are_accessible_and_show_foreign_text_as_text() {
     println!("{}", run("pages.js", "etcd").await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn monitoring_api_counts_all_nodes_and_separates_spaces() {
+async fn heavy_monitoring_api_counts_all_nodes_and_separates_spaces() {
     println!("{}", run("api.js", "embedded").await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_dashboard_query_returns_data() {
+async fn heavy_every_dashboard_query_returns_data() {
     println!("{}", run("dashboards.js", "etcd").await);
 }
 

@@ -16,7 +16,7 @@ const BACK: Duration = Duration::from_secs(30);
 const FUNCTIONS_MAX: u32 = 24;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn functions_run_again_after_engine_restart() {
+async fn exclusive_functions_run_again_after_engine_restart() {
     let work = tempfile::tempdir().expect("make a directory");
     let private = PrivateEngine::start(&work.path().join("engine"), &[&image("hello")]).await;
     let sandbox = Sandbox::builder()
@@ -73,7 +73,7 @@ async fn functions_run_again_after_engine_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn warm_containers_serve_while_the_engine_hangs() {
+async fn exclusive_warm_containers_serve_while_the_engine_hangs() {
     let work = tempfile::tempdir().expect("make a directory");
     let private = PrivateEngine::start(&work.path().join("engine"), &[&image("hello")]).await;
     let sandbox = Sandbox::builder()
@@ -128,7 +128,7 @@ async fn warm_containers_serve_while_the_engine_hangs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn engines_on_one_machine_use_separate_bridges() {
+async fn exclusive_engines_on_one_machine_use_separate_bridges() {
     let work = tempfile::tempdir().expect("make a directory");
     let private = PrivateEngine::start(&work.path().join("engine"), &[&image("hello")]).await;
     let other = NodeOptions {

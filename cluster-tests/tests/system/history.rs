@@ -26,7 +26,7 @@ async fn check<const N: usize>(names: [&str; N]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn events_in_embedded_queues_are_delivered() {
+async fn heavy_events_in_embedded_queues_are_delivered() {
     check([
         "embedded-kill-one",
         "embedded-kill-all",
@@ -36,7 +36,7 @@ async fn events_in_embedded_queues_are_delivered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn events_in_etcd_are_delivered() {
+async fn heavy_events_in_etcd_are_delivered() {
     check(["etcd-kill-one", "etcd-stop", "etcd-kill-store"]).await;
 }
 
@@ -51,12 +51,12 @@ async fn long_events_in_replicated_nats_are_delivered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cut_network_links_lose_no_events() {
+async fn heavy_cut_network_links_lose_no_events() {
     check(["embedded-cut", "etcd-cut"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn drain_fails_and_delays_no_call_of_a_slow_function() {
+async fn heavy_drain_fails_and_delays_no_call_of_a_slow_function() {
     check(["etcd-drain"]).await;
 }
 

@@ -266,7 +266,7 @@ async fn runtime_that_fails_to_initialize_reports_start_failure() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn concurrent_invocations_match_declared_concurrency() {
+async fn timing_concurrent_invocations_match_declared_concurrency() {
     for (record, is_one_process) in [(rust("lambda"), true), (python("lambda"), false)] {
         let (_sandbox, node) = node_with(&record.concurrency(4).max(1)).await;
         assert!(node.invoke("lambda", json!({})).await.is_ok());
@@ -291,7 +291,7 @@ async fn concurrent_invocations_match_declared_concurrency() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_call_fails_under_concurrent_load() {
+async fn heavy_no_call_fails_under_concurrent_load() {
     let sandbox = Sandbox::processes(2).await;
     let record = rust("lambda").concurrency(4).max(2);
     sandbox.register_warm(&record, json!({})).await;

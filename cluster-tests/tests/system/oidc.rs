@@ -33,11 +33,11 @@ async fn run(name: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn people_sign_in_through_the_provider() {
+async fn heavy_people_sign_in_through_the_provider() {
     println!("{}", run("sign-in.js").await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn job_deploys_routes_that_require_tokens() {
+async fn heavy_job_deploys_routes_that_require_tokens() {
     println!("{}", run("foreign-tokens.js").await);
 }

@@ -23,7 +23,7 @@ async fn webhook() -> Webhook {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn client_generated_by_openapi_python_client_works() {
+async fn heavy_client_generated_by_openapi_python_client_works() {
     let sandbox = Sandbox::processes(3).await;
     let hook = webhook().await;
     let package = sandbox.dir().join("hearth_client");
@@ -48,7 +48,7 @@ async fn client_generated_by_openapi_python_client_works() {
 
 /// The compiler checks each path, parameter and body of the program against the generated types.
 #[tokio::test(flavor = "multi_thread")]
-async fn client_with_openapi_typescript_types_works() {
+async fn repeat_heavy_client_with_openapi_typescript_types_works() {
     let sandbox = Sandbox::processes(3).await;
     let hook = webhook().await;
     let dir = sandbox.dir().join("typescript");
@@ -90,7 +90,7 @@ const LAST: [&str; 3] = ["logout", "delete_me", "change_password"];
 
 /// All responses have a status, a media type and a body that the description documents, and none is a 500.
 #[tokio::test(flavor = "multi_thread")]
-async fn schemathesis_finds_no_undocumented_response() {
+async fn heavy_schemathesis_finds_no_undocumented_response() {
     let sandbox = Sandbox::builder()
         .nodes(1)
         .auth_required()
@@ -203,7 +203,7 @@ async fn schemathesis_finds_no_undocumented_response() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn docs_page_logs_in_and_invokes_function() {
+async fn exclusive_docs_page_logs_in_and_invokes_function() {
     let sandbox = Sandbox::processes(3).await;
     cluster_tests::browser::run("docs_page.js", &sandbox).await;
 }

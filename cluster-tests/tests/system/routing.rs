@@ -26,7 +26,7 @@ async fn call_is_forwarded_to_warm_container() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn fifty_first_calls_start_one_container() {
+async fn timing_fifty_first_calls_start_one_container() {
     let sandbox = Sandbox::containers(3).await;
     sandbox
         .register(&Record::container("sleep", "sleep").concurrency(50))

@@ -93,7 +93,7 @@ async fn is_settled(node: &Node) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_slot_is_fired_once_while_nodes_are_killed() {
+async fn timing_each_slot_is_fired_once_while_nodes_are_killed() {
     let sandbox = Sandbox::processes(3).await;
     let hook = Webhook::start(Reaction::Answer("")).await;
     schedule(&sandbox, &hook, &[("tick", 1, "skip")]).await;
@@ -129,7 +129,7 @@ async fn each_slot_is_fired_once_while_nodes_are_killed() {
 /// A node dies while it claims or delivers a slot: no slot is lost, and repeated deliveries have the same id. After its restart
 /// the node delivers the slots in its queue.
 #[tokio::test(flavor = "multi_thread")]
-async fn no_slot_is_lost_whenever_a_node_is_killed() {
+async fn light_no_slot_is_lost_whenever_a_node_is_killed() {
     let sandbox = Sandbox::processes(3).await;
     let hook = Webhook::start(Reaction::Answer("")).await;
     let ids: Vec<String> = (0..6).map(|number| format!("tick{number}")).collect();
@@ -171,7 +171,7 @@ async fn no_slot_is_lost_whenever_a_node_is_killed() {
 
 /// Without the store a node does not know what others fire, so it fires nothing, and reports that.
 #[tokio::test(flavor = "multi_thread")]
-async fn missed_slots_follow_schedule_after_store_outage() {
+async fn light_missed_slots_follow_schedule_after_store_outage() {
     let mut sandbox = Sandbox::builder()
         .nodes(2)
         .env("HEARTH_SCHEDULES__LATE_MAX", "2s")
@@ -222,7 +222,7 @@ async fn missed_slots_follow_schedule_after_store_outage() {
 
 /// The same for a single node that was killed itself.
 #[tokio::test(flavor = "multi_thread")]
-async fn missed_slots_follow_schedule_after_node_outage() {
+async fn light_missed_slots_follow_schedule_after_node_outage() {
     let sandbox = Sandbox::builder()
         .nodes(1)
         .embedded()
@@ -289,7 +289,7 @@ async fn check_missed(hook: &Webhook, missed: i64) {
 
 /// A node whose clock is an hour off follows the clocks of the others, and reports the skew.
 #[tokio::test(flavor = "multi_thread")]
-async fn node_clock_skew_fires_nothing_early_or_twice() {
+async fn timing_node_clock_skew_fires_nothing_early_or_twice() {
     for (offset, how) in [("+1h", "ahead of"), ("-1h", "behind")] {
         let wrong = NodeOptions {
             env: clock::offset_env(offset),

@@ -55,7 +55,7 @@ async fn update_never_runs_old_command_with_new_settings() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn update_never_runs_old_image_with_new_settings() {
+async fn repeat_update_never_runs_old_image_with_new_settings() {
     let sandbox = Sandbox::containers(2).await;
     // The two images answer in different ways, and an instance's environment can be read from the engine.
     let version = |image: &str| {

@@ -18,25 +18,25 @@ const STARTED: Duration = Duration::from_secs(60);
 const METHODS: [&str; 6] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE"];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn uvicorn_runs_as_behind_nginx() {
+async fn heavy_uvicorn_runs_as_behind_nginx() {
     let server = r#""$VENV/bin/uvicorn" fastapi_app:app --port "$PORT" --timeout-keep-alive 1"#;
     assert_eq!(differences(server).await, [""; 0]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn gunicorn_runs_as_behind_nginx() {
+async fn repeat_heavy_gunicorn_runs_as_behind_nginx() {
     let server =
         r#""$VENV/bin/gunicorn" flask_app:app --bind "127.0.0.1:$PORT" --threads 8 --keep-alive 1"#;
     assert_eq!(differences(server).await, [""; 0]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn express_runs_as_behind_nginx() {
+async fn repeat_heavy_express_runs_as_behind_nginx() {
     assert_eq!(differences("node express_app.js").await, [""; 0]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn go_runs_as_behind_nginx() {
+async fn repeat_heavy_go_runs_as_behind_nginx() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let server = directory.path().join("app");
     let mut build = tokio::process::Command::new(library("venv/bin/go"));

@@ -116,7 +116,7 @@ async fn visitor_waits_until_a_new_instance_has_passed_its_health_check() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn unhealthy_instance_serves_only_until_another_one_passes() {
+async fn light_unhealthy_instance_serves_only_until_another_one_passes() {
     let site = Site::start(1).await;
     let mut web = site.server("one");
     web["function"]["health"] = json!("/healthz");
@@ -201,7 +201,7 @@ async fn cookie_keeps_a_visitor_with_its_instance_through_any_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn unhealthy_instance_is_replaced_although_visitors_keep_it_full() {
+async fn light_unhealthy_instance_is_replaced_although_visitors_keep_it_full() {
     let site = Site::start(1).await;
     let mut web = site.server("one");
     web["function"]["health"] = json!("/healthz");

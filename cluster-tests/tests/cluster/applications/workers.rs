@@ -25,7 +25,7 @@ async fn deploy_broken(site: &Site, copies: u32) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn worker_keeps_its_copies_through_an_exit_and_a_broken_release() {
+async fn light_worker_keeps_its_copies_through_an_exit_and_a_broken_release() {
     let site = Site::start(1).await;
     site.deploy(worker(&site, "one", 2)).await;
     let before = site.wait_processes("jobs", "one", 2).await;
@@ -50,7 +50,7 @@ async fn worker_keeps_its_copies_through_an_exit_and_a_broken_release() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn single_worker_stops_before_its_successor_and_returns_if_that_fails() {
+async fn light_single_worker_stops_before_its_successor_and_returns_if_that_fails() {
     let site = Site::start(2).await;
     site.deploy(worker(&site, "one", 1)).await;
     site.deploy(worker(&site, "two", 1)).await;

@@ -48,7 +48,7 @@ async fn run_steps(runtime: &str, steps: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn engine_runs_packages_with_layers() {
+async fn repeat_engine_runs_packages_with_layers() {
     run_steps("engine", &["custom_runtime", "managed_runtimes"]).await;
 }
 

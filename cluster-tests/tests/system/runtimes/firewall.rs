@@ -25,7 +25,7 @@ async fn native_containers_reach_their_node_but_not_the_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn engine_containers_reach_their_node_but_not_the_cluster() {
+async fn repeat_engine_containers_reach_their_node_but_not_the_cluster() {
     Box::pin(check("engine")).await;
 }
 

@@ -37,7 +37,7 @@ fn variables(sandbox: &Sandbox, name: &str) -> BTreeSet<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn secret_reaches_other_nodes_and_rotates_without_failures() {
+async fn heavy_secret_reaches_other_nodes_and_rotates_without_failures() {
     let memory = tempfile::tempdir_in("/dev/shm").expect("a directory in memory");
     let dir = memory.path().to_str().expect("a path of text");
     let sandbox = Sandbox::builder()

@@ -10,7 +10,7 @@ use serde_json::json;
 use tokio::process::Command;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn member_restores_from_s3_within_its_space_and_quota() {
+async fn heavy_member_restores_from_s3_within_its_space_and_quota() {
     let dir = tempfile::tempdir().unwrap();
     let moto = Moto::start_empty(dir.path()).await;
     Image::Redis.load(&Engine::suite()).await;

@@ -10,7 +10,7 @@ use super::support::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn volumes_are_restored_and_moved_and_survive_their_machine() {
+async fn heavy_volumes_are_restored_and_moved_and_survive_their_machine() {
     let cluster = start().await;
     let [n1, n2, n3] = &cluster.machines;
     let findings = format!("{:?}", n3.doctor().await);

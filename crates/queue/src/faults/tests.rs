@@ -46,7 +46,7 @@ async fn a_queue_in_etcd_loses_nothing_wherever_it_is_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_queue_in_nats_loses_nothing_wherever_it_is_killed() {
+async fn repeat_queue_in_nats_loses_nothing_wherever_it_is_killed() {
     let nats = Nats::temporary().await;
     let in_nats = |name: &str, _: &Path| Place::JetStream {
         url: nats.url(),

@@ -71,7 +71,7 @@ async fn native_runtime_runs_the_images_of_a_lost_engine() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn engine_runs_the_images_of_a_lost_native_runtime() {
+async fn repeat_engine_runs_the_images_of_a_lost_native_runtime() {
     Box::pin(images_outlast_their_node(
         ("engine", true),
         ("native", false),
@@ -111,7 +111,7 @@ async fn both_runtimes_run_what_the_native_runtime_pulled() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn native_runtime_runs_what_an_engine_pulled() {
+async fn repeat_native_runtime_runs_what_an_engine_pulled() {
     let nodes = [("engine", true), ("native", false)];
     Box::pin(pulled_image_outlasts_its_registry(&nodes)).await;
 }

@@ -270,7 +270,7 @@ if [ ${#missing[@]} -gt 0 ]; then
   if can_become_root; then install_for_system; else install_for_user; fi
 fi
 
-if { wants quick || wants check; } && ! cargo nextest --version >/dev/null 2>&1; then
+if wants check && ! cargo nextest --version >/dev/null 2>&1; then
   # Without the self-update it needs no TLS library.
   scripts/cargo-tool.sh cargo-nextest --no-default-features --features default-no-update
 fi

@@ -14,8 +14,9 @@ partial_build=(--package workspace-hack --features workspace-hack/test-util)
 
 # What `make test` runs: the unit tests of the core crates, and three modules of tests with real nodes.
 core_crates=(protocol config store http1 cluster actors catalog releases queue background workflows)
+quick_cluster_tests='^(routing|membership|node_loss)::'
 quick_tests="(kind(lib) & package(/^($(IFS='|' && echo "${core_crates[*]}"))\$/) & not test(/^system::/))
-  | (binary_id(cluster-tests::cluster) & test(/^(routing|membership|node_loss)::/))"
+  | (binary_id(cluster-tests::cluster) & test(/$quick_cluster_tests/))"
 
 # Builds target/debug/hearth without Docker, plugins, webhooks and cloud providers, whose libraries take minutes to compile.
 build_small_node() {

@@ -28,7 +28,7 @@ fn count(webhook: &Webhook, status: &str, check: &str) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn etcd_outage_is_posted_once_by_nodes_that_restart_during_it() {
+async fn light_etcd_outage_is_posted_once_by_nodes_that_restart_during_it() {
     let sandbox = Sandbox::processes(2).await;
     let webhook = Webhook::start(Reaction::Answer("ok")).await;
     let url = format!("{}{SECRET}", webhook.url());

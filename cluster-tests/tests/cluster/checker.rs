@@ -8,7 +8,7 @@ use tokio::process::Command;
 
 /// A real node answers one event with 202 and delivers it to nobody. The checker knows only the record.
 #[tokio::test(flavor = "multi_thread")]
-async fn checker_fails_when_an_accepted_event_is_dropped() {
+async fn light_checker_fails_when_an_accepted_event_is_dropped() {
     let scenario = Scenario {
         fault: Fault::Nothing,
         ..scenario::named("embedded-stop").unwrap()

@@ -139,7 +139,7 @@ async fn dev_cluster_survives_kills_and_restarts_on_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn dev_cluster_survives_a_kill_before_it_is_ready() {
+async fn light_dev_cluster_survives_a_kill_before_it_is_ready() {
     let project = Project::new();
     let dev = project.spawn(project.command());
     eventually("n2 has started", WAIT_MAX, || async {

@@ -295,7 +295,7 @@ async fn start_worker(script: &str) -> Sandbox {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn doctor_names_a_crash_loop_on_another_node_with_its_cause() {
+async fn light_doctor_names_a_crash_loop_on_another_node_with_its_cause() {
     // A worker counts as started after 5 s.
     let sandbox = start_worker("sleep 7; echo wrong password >&2; exit 3").await;
     let node = sandbox.node(0);

@@ -247,7 +247,7 @@ async fn long_recovery_on_a_stale_voter_names_the_newer_backup_which_then_restor
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn machine_that_returns_after_a_recovery_stops_until_that_is_undone() {
+async fn light_machine_that_returns_after_a_recovery_stops_until_that_is_undone() {
     let site = Site::loopback();
     let [old, new] = site.machines();
     set_up(&site, &[&old]).await;
@@ -333,7 +333,7 @@ async fn new_keys_end_tokens_and_access_keys_and_earlier_backups_still_restore()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn drill_serves_the_records_and_sends_nothing() {
+async fn light_drill_serves_the_records_and_sends_nothing() {
     let site = Site::loopback();
     let [production, spare] = site.machines();
     let hook = set_up(&site, &[&production]).await;

@@ -216,7 +216,7 @@ async fn single_node_refuses_an_occupied_etcd_and_moves_to_an_empty_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn move_waits_for_etcd_and_is_repeated_after_a_kill() {
+async fn light_move_waits_for_etcd_and_is_repeated_after_a_kill() {
     let single = Single::fill_and_stop().await;
     let cluster = single.etcd_cluster().await;
     let link = Link::to(cluster.etcd().address()).await;

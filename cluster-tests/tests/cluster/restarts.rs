@@ -147,13 +147,13 @@ async fn stopping_worker_reaches_its_node(sandbox: &Sandbox, meanwhile: impl Fut
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn single_node_serves_clients_and_its_stopping_worker() {
+async fn light_single_node_serves_clients_and_its_stopping_worker() {
     let (sandbox, node) = single_node(NodeOptions::default()).await;
     stopping_worker_reaches_its_node(&sandbox, assert_keeps_serving(&node)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn node_with_a_peer_serves_its_stopping_worker_after_its_clients() {
+async fn light_node_with_a_peer_serves_its_stopping_worker_after_its_clients() {
     let peer = NodeOptions {
         is_process_denied: true,
         ..NodeOptions::default()

@@ -78,7 +78,7 @@ async fn one_of_two_nodes_without_a_shared_secret_exits() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn secrets_are_also_checked_when_etcd_starts_last() {
+async fn light_secrets_are_also_checked_when_etcd_starts_last() {
     let dir = tempfile::tempdir().expect("make a directory");
     let mut etcd = Etcd::unstarted();
     let nodes = ["n1", "n2"].map(|name| start_node(&dir, name, &["--etcd", &etcd.url()]));

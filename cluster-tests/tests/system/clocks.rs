@@ -95,7 +95,7 @@ async fn one_wrong_clock_of_three_ends_starts_and_deletes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn single_node_deletes_nothing_after_a_jump_and_goes_on_after_the_correction() {
+async fn light_single_node_deletes_nothing_after_a_jump_and_goes_on_after_the_correction() {
     let dir = tempfile::tempdir().unwrap();
     let hook = Webhook::start(Reaction::Answer("")).await;
     let clock = Clock::new(dir.path().join("clock"));
@@ -132,7 +132,7 @@ async fn single_node_deletes_nothing_after_a_jump_and_goes_on_after_the_correcti
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cluster_that_was_made_with_a_wrong_clock_works_after_the_correction() {
+async fn light_cluster_that_was_made_with_a_wrong_clock_works_after_the_correction() {
     for offset in [400 * DAY, -400 * DAY] {
         let site = Site::loopback();
         let [machine] = site.machines();

@@ -21,12 +21,12 @@ const WORKER: &str =
     "while sleep 0.5; do grep nameserver /etc/resolv.conf; done & exec httpd -f -p 7000";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn native_node_finds_blocked_paths_and_follows_the_machine() {
+async fn light_native_node_finds_blocked_paths_and_follows_the_machine() {
     Box::pin(check("native")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn engine_node_finds_blocked_paths_and_follows_the_machine() {
+async fn light_engine_node_finds_blocked_paths_and_follows_the_machine() {
     Box::pin(check("engine")).await;
 }
 

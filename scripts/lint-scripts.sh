@@ -33,7 +33,8 @@ mapfile -t all < <(files "${javascript[@]}")
 if [ ${#all[@]} -gt 0 ]; then
   scripts/console.sh --install
   console/node_modules/.bin/eslint --config console/eslint.node.js "${all[@]}"
-  files "${javascript[@]}" "${tests[@]}" | while read -r file; do
+  scripts/sdk.sh --check
+  files "${javascript[@]}" "${tests[@]}" ':!sdk/typescript/hearth.js' | while read -r file; do
     console/node_modules/.bin/tsc --allowJs --checkJs --noEmit --strict --skipLibCheck --target es2023 --module nodenext \
       --typeRoots console/node_modules/@types --types node "$file"
   done

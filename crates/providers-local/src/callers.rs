@@ -340,6 +340,15 @@ impl fmt::Debug for Callers {
     }
 }
 
+/// The variables that tell an instance its space and function. Set them first, so that the record's own variables and secrets
+/// override them.
+pub(crate) fn identity_variables(function: &Function) -> [(&'static str, &str); 2] {
+    [
+        ("HEARTH_SPACE", function.space.as_str()),
+        ("HEARTH_FUNCTION", function.function_id.as_str()),
+    ]
+}
+
 /// 256 random bits, as text.
 fn new_token() -> String {
     hex::encode(rand::random::<[u8; 32]>())

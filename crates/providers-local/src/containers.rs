@@ -175,9 +175,9 @@ pub(crate) fn environment(
     lambda_variables: &[(&'static str, String)],
 ) -> Result<Vec<String>, Error> {
     let configured = provider(function)?.env.iter();
-    let mut env: Vec<String> = configured
-        .map(|(name, value)| format!("{name}={}", secrets.fill(value)))
-        .collect();
+    let identity = crate::callers::identity_variables(function);
+    let mut env = Vec::from(identity.map(|(name, value)| format!("{name}={value}")));
+    env.extend(configured.map(|(name, value)| format!("{name}={}", secrets.fill(value))));
     let of_token = token.into_iter().flat_map(InstanceToken::variables);
     env.extend(of_token.map(|(name, value)| format!("{name}={value}")));
     match contract {

@@ -7,10 +7,11 @@ use super::VARIABLE_PREFIX;
 
 /// Hearth variables that are not settings: the URL and credentials passed to functions, CLI options, the settings file,
 /// and variables of the project's scripts.
-const NO_SETTINGS: [&str; 15] = [
+const NO_SETTINGS: [&str; 16] = [
     "HEARTH_URL",
     "HEARTH_TOKEN",
     "HEARTH_SECRETS",
+    "HEARTH_FUNCTION",
     "HEARTH_API",
     "HEARTH_FUNCTIONS_API",
     "HEARTH_EVENTS_API",

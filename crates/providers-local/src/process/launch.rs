@@ -389,6 +389,7 @@ pub(super) fn spawn(
                 .iter()
                 .filter_map(|name| std::env::var_os(name).map(|value| (name, value))),
         )
+        .envs(crate::callers::identity_variables(function))
         .envs(
             provider
                 .env

@@ -143,7 +143,10 @@ async fn a_run_on_a_remote_engine_does_not_get_the_url_of_its_node() {
     reply.unwrap();
     let created = engine.created();
     let env = created[0]["Env"].to_string();
-    assert!(!env.contains("HEARTH_"), "{env}");
+    assert!(
+        !env.contains("HEARTH_URL") && !env.contains("HEARTH_TOKEN"),
+        "{env}"
+    );
     assert!(!unrelated.was_visited().await);
 }
 

@@ -110,6 +110,8 @@ async fn an_instance_starts_answers_and_stops() {
         "GREETING",
         "HEARTH_URL",
         "HEARTH_TOKEN",
+        "HEARTH_SPACE",
+        "HEARTH_FUNCTION",
         "PATH",
         "HOME",
         "LANG",
@@ -157,6 +159,28 @@ async fn kill_ends_a_slow_stop() {
 fn variable<'a>(env: &'a str, name: &str) -> Option<&'a str> {
     let mut lines = env.lines();
     lines.find_map(|line| line.strip_prefix(name)?.strip_prefix('='))
+}
+
+#[tokio::test]
+async fn instance_gets_its_space_and_function_unless_the_record_sets_them() {
+    let process_provider = provider(&outputs());
+    for (env, expected) in [
+        (json!({}), ["default", "f"]),
+        (json!({"HEARTH_SPACE": "own"}), ["own", "f"]),
+        (json!({"HEARTH_FUNCTION": "own"}), ["default", "own"]),
+    ] {
+        let function = function(json!({
+            "functionId": "f",
+            "type": "process",
+            "provider": {"command": [program::build(), "http"], "env": env},
+        }));
+        let launched = process_provider.start(spec(&function)).await.unwrap();
+        let call = invocation(&function, "env");
+        let reply = launched.invoke.invoke(&function, &call).await.unwrap();
+        let found = ["HEARTH_SPACE", "HEARTH_FUNCTION"].map(|name| variable(text(&reply), name));
+        assert_eq!(found, expected.map(Some));
+        process_provider.stop(&launched.id).await.unwrap();
+    }
 }
 
 #[tokio::test]

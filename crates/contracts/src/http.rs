@@ -3,6 +3,7 @@
 mod duplex;
 mod stream;
 
+use std::io::Write;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,7 +17,7 @@ use providers::headers::{EventHeaders, status_failure, timeout_error};
 use providers::output::RunningInvocations;
 use providers::{AnswerLimits, Error, Invoke};
 use tokio::net::TcpStream;
-use tokio::time::timeout_at;
+use tokio::time::{Instant, timeout_at};
 use tokio_util::task::TaskTracker;
 
 use self::stream::Streaming;
@@ -96,7 +97,7 @@ impl HttpInstance {
 }
 
 impl Shared {
-    fn write_head(&self, request: &mut Vec<u8>, invocation: &Invocation) {
+    fn write_head(&self, request: &mut Vec<u8>, invocation: &Invocation, bounds: RequestTimeouts) {
         match invocation.call.as_deref() {
             None => request.extend_from_slice(self.request_start.as_bytes()),
             Some(call) => {
@@ -109,6 +110,16 @@ impl Shared {
             }
         }
         self.events.write(invocation, request);
+        // A request to a domain has no fixed limit, because its upload and download can extend the time.
+        if !invocation.is_visit() {
+            let remaining = bounds.until.saturating_duration_since(Instant::now());
+            write!(
+                request,
+                "x-hearth-timeout-ms: {}\r\n",
+                remaining.as_millis()
+            )
+            .expect("writing to a Vec succeeds");
+        }
         match invocation.request_stream().map(|stream| stream.kind) {
             // Sent for an empty payload too, since some servers would wait for one otherwise.
             None => write_content_length(request, invocation.payload.len() as u64),
@@ -215,7 +226,7 @@ impl Invoke for HttpInstance {
             has_headers: is_whole,
             is_of_head: call.is_some_and(|call| call.method == "HEAD"),
         };
-        let head = |request: &mut Vec<u8>| shared.write_head(request, invocation);
+        let head = |request: &mut Vec<u8>| shared.write_head(request, invocation, bounds);
         let connect = || shared.connecting.track_future(shared.connect());
         let exchange = shared
             .pool

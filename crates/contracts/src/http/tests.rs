@@ -81,6 +81,8 @@ async fn echo() -> (SocketAddr, Arc<AtomicUsize>, TaskTracker) {
                 let (head, body) = request.into_parts();
                 assert_eq!(head.headers["ce-type"], "hearth.invocation");
                 assert_eq!(head.headers["traceparent"], "00-a-b-01");
+                let remaining = head.headers["x-hearth-timeout-ms"].to_str().unwrap();
+                assert!((1..=5_000).contains(&remaining.parse::<u32>().unwrap()));
                 assert!(
                     !head.headers.contains_key("tracestate"),
                     "an invalid header value is left out"

@@ -51,17 +51,23 @@ echo "jobs: $(hearth execution list | grep -c words)"
 until [ "$(hearth calls words | tail -n +2 | wc -l)" -ge 4 ]; do sleep 0.1; done
 "#;
 
+/// The arguments of `post` in both languages, for a batch that reuses the key of an example with another payload.
+const REJECTED_BATCH: &str = r#""http://127.0.0.1:3000/invoke/batch",
+{"function_name": "words", "items": [{"idempotency_key": "KEY"}]}"#;
+
 #[test]
 fn python_examples_retry_with_idempotency_keys() {
-    check_examples("python", "python3", "py");
+    let batch = format!("from client import post\npost({REJECTED_BATCH})");
+    check_examples("python", "python3", "py", &batch.replace("KEY", "order-8"));
 }
 
 #[test]
 fn javascript_examples_retry_with_idempotency_keys() {
-    check_examples("js", "node", "mjs");
+    let batch = format!("import {{ post }} from './client.mjs';\nawait post({REJECTED_BATCH})");
+    check_examples("js", "node", "mjs", &batch.replace("KEY", "order-9"));
 }
 
-fn check_examples(language: &str, interpreter: &str, extension: &str) {
+fn check_examples(language: &str, interpreter: &str, extension: &str, rejected_batch: &str) {
     let examples = PAGES
         .into_iter()
         .flat_map(blocks)
@@ -81,15 +87,22 @@ fn check_examples(language: &str, interpreter: &str, extension: &str) {
         )
         .expect("write to a String");
     }
+    writeln!(
+        script,
+        "cat > batch.{extension} <<'END'\n{rejected_batch}\nEND\n{interpreter} batch.{extension} || echo 'batch failed'"
+    )
+    .expect("write to a String");
     script.push_str(REPORT);
 
     let output = run(&script);
+    assert!(output.contains("Error: 207: "), "{output}");
     for (expected, count) in [
         ("forwarded 200 False", 2),
         ("forwarded 202 True", 4),
         ("call result: 2", 1),
         ("job result: 2", 1),
         ("jobs: 1", 1),
+        ("batch failed", 1),
     ] {
         let found = output.lines().filter(|line| *line == expected).count();
         assert_eq!(found, count, "{expected}: {output}");

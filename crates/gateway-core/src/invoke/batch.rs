@@ -246,10 +246,28 @@ fn respond(outcomes: Vec<Outcome>) -> Response<AnswerBody> {
     let body = BatchResults {
         results: results.collect(),
     };
-    let body = serde_json::to_vec(&body).expect("ids, numbers and texts have a JSON form");
-    let mut response = Response::new(AnswerBody::full(body));
+    let encoded = serde_json::to_vec(&body).expect("ids, numbers and texts have a JSON form");
+    let mut response = Response::new(AnswerBody::full(encoded));
     *response.status_mut() = status;
     let fields = response.headers_mut();
     fields.insert(header::CONTENT_TYPE, headers::JSON);
+    flag_total_rejection(fields, &body.results);
     response
+}
+
+/// Adds a warning and the longest retry delay if no item was accepted, because most clients treat 207 as a success.
+fn flag_total_rejection(fields: &mut HeaderMap, results: &[BatchResult]) {
+    let errors: Option<Vec<_>> = results.iter().map(|item| item.error.as_ref()).collect();
+    let Some(errors @ [first, ..]) = errors.as_deref() else {
+        return;
+    };
+    let warning = format!(
+        "no item of the batch was accepted; items[0] was rejected with {}",
+        first.code
+    );
+    warnings::append(fields, [warning]);
+    let delays = errors.iter().filter_map(|error| error.retry_after_seconds);
+    if let Some(seconds) = delays.max() {
+        fields.insert(header::RETRY_AFTER, seconds.into());
+    }
 }

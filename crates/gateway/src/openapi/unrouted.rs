@@ -68,7 +68,7 @@ fn invoke() {}
     request_body = BatchRequest,
     responses(
         (status = 202, description = "All items are queued", body = BatchResults, headers(("x-hearth-warning" = Option<String>, description = "Input that was ignored"))),
-        (status = 207, description = "Some or all items were rejected, so check each result for an `error`", body = BatchResults),
+        (status = 207, description = "Some or all items were rejected, so check each result for an `error`. If all were rejected, the response has `x-hearth-warning`, and `retry-after` if a retry can succeed", body = BatchResults),
         (status = 404, description = "There is no such function", body = InvokeError),
     ),
 )]

@@ -171,3 +171,27 @@ async fn items_of_a_group_share_commits_until_one_fails() {
         assert_eq!(is_skipped, index >= 2 * len, "{index}: {message}");
     }
 }
+
+#[test]
+fn fully_rejected_batch_has_a_warning_and_a_delay() {
+    let accepted = || {
+        Ok((
+            "01a21f43-703a-7de3-bff6-b2553d68ccdc".parse().unwrap(),
+            None,
+        ))
+    };
+    let busy = || Err(Error::in_flight(1));
+    let invalid = || Err(Error::invalid("no"));
+    for (outcomes, has_warning, delay) in [
+        (vec![invalid(), busy()], true, Some("1")),
+        (vec![invalid()], true, None),
+        (vec![busy(), accepted()], false, None),
+    ] {
+        let response = respond(outcomes);
+        let fields = response.headers();
+        assert_eq!(response.status(), StatusCode::MULTI_STATUS);
+        assert_eq!(fields.contains_key(headers::WARNING), has_warning);
+        let found = fields.get(header::RETRY_AFTER);
+        assert_eq!(found.map(|value| value.to_str().unwrap()), delay);
+    }
+}

@@ -36,6 +36,7 @@ mod restart;
 mod routing;
 mod runtimes;
 mod schedules;
+mod sdk;
 mod secrets;
 mod stored_data;
 mod up;

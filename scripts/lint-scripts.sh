@@ -25,7 +25,7 @@ if [ ${#all[@]} -gt 0 ]; then
   "${ruff[@]}" format --no-cache --check "${all[@]}"
   # One at a time: two programs may have the same name.
   files '*.py' "${tests[@]}" | while read -r file; do
-    target/tools/lint/bin/mypy --strict --ignore-missing-imports --follow-imports silent --no-error-summary --cache-dir target/mypy "$file"
+    MYPYPATH=sdk/python target/tools/lint/bin/mypy --strict --ignore-missing-imports --follow-imports silent --no-error-summary --cache-dir target/mypy "$file"
   done
 fi
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks the types of sdk/typescript/hearth.ts, formats it, and generates hearth.js from it.
+# Formats sdk/typescript/hearth.ts, generates hearth.js from it, and checks the types of the library and the templates.
 #
 # usage: scripts/sdk.sh [--check]      --check: changes nothing, and fails if a file is out of date
 set -euo pipefail
@@ -34,3 +34,21 @@ sed '4,$s|^$|//empty|; 4s|.*||' sdk/typescript/hearth.ts >"$work/hearth.ts"
 tsc --project "$work" --typeRoots console/node_modules/@types
 sed 's|^ *//empty$||; 3G' "$work/hearth.js" | format babel >"$work/formatted"
 update sdk/typescript/hearth.js "$work/formatted"
+
+# Checks the types of the templates that use the library. The declarations stand in for AWS's SDK and a newer Node.js.
+for template in crates/cli/templates/typescript{,-app}; do
+  project=$work/${template##*/}
+  mkdir "$project"
+  cp "$template"/*.ts sdk/typescript/hearth.ts "$project"
+  cp crates/cli/templates/typescript/tsconfig.json.template "$project/tsconfig.json"
+  cat >"$project/missing.d.ts" <<'END'
+declare module "@aws/durable-execution-sdk-js" {
+  export type DurableContext = any;
+  export const withDurableExecution: any;
+}
+interface ImportMeta {
+  main: boolean;
+}
+END
+  tsc --project "$project" --typeRoots console/node_modules/@types
+done

@@ -1,5 +1,6 @@
 //! `hearth new`, `hearth build` and `hearth up`: from an empty directory to a running function, and to its next version.
 
+mod applications;
 mod dependencies;
 mod images;
 pub(crate) mod user;

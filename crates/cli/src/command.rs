@@ -41,6 +41,7 @@ use crate::output::{OutputFormat, YamlWriter};
 use crate::ready::{self, ReadyArgs};
 use crate::run::{ExecArgs, RunArgs};
 use crate::schedule::{self, ScheduleCommand};
+use crate::sdk::{self, SdkArgs};
 use crate::secret::{self, SecretCommand};
 use crate::simulate::{self, SimulateArgs};
 use crate::space::{self, SpaceCommand};
@@ -55,11 +56,14 @@ use crate::{credentials, dev_node, doctor, local, project_space, schema};
 /// The subcommands for operators.
 #[derive(Debug, Clone, Subcommand)]
 pub enum Command {
-    /// Create a function from a template: code, test and Dockerfile
+    /// Create a function or application from a template
     New(NewArgs),
 
     /// Create a hearth.toml from Dockerfiles or a Compose file
     Init(InitArgs),
+
+    /// Print the library for Python or TypeScript
+    Sdk(SdkArgs),
 
     /// Build and deploy the application or function in a directory
     Up(UpArgs),
@@ -334,6 +338,7 @@ async fn select_cluster(options: &Options, command: &Command) -> Result<Options,
         Command::New(_)
             | Command::Init(_)
             | Command::Schema
+            | Command::Sdk(_)
             | Command::Version { command: None }
             | Command::Build(_)
             | Command::Context(_)
@@ -459,6 +464,7 @@ async fn perform(
     match command {
         Command::New(args) => new::run(options, args, console),
         Command::Init(args) => init::run(options, args, console),
+        Command::Sdk(args) => sdk::run(options, args, console),
         Command::Schema => schema::run(options, console),
         Command::App(command) => app::run(options, command, console).await,
         Command::Releases(args) => Box::pin(app::list_releases(options, args, console)).await,

@@ -6,7 +6,10 @@ use clap::Command;
 
 /// The headings and their commands, in display order. A test in `node` checks that every command has a group.
 const GROUPS: [(&str, &[&str]); 7] = [
-    ("Get started", &["dev", "new", "init", "up", "console"]),
+    (
+        "Get started",
+        &["dev", "new", "init", "sdk", "up", "console"],
+    ),
     (
         "Functions",
         &[

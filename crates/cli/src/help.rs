@@ -13,7 +13,7 @@ const WIDTH: usize = 100;
 /// Commands that ignore the connection options, so their help does not mention them.
 #[rustfmt::skip]
 const LOCAL_COMMANDS: &[&str] = &[
-    "node", "dev", "settings", "completions", "man", "new", "init", "schema", "build", "simulate",
+    "node", "dev", "settings", "completions", "man", "new", "init", "schema", "sdk", "build", "simulate",
     "cluster init", "cluster join", "cluster recover", "context use", "context list", "context show", "context delete",
 ];
 

@@ -65,6 +65,7 @@ mod run;
 mod schedule;
 mod schema;
 mod scope;
+mod sdk;
 mod secret;
 mod shell;
 mod simulate;

@@ -1,11 +1,11 @@
-//! `hearth new`: creates a directory with a working function, its test and its Dockerfile.
+//! `hearth new`: creates a directory with a working function or application, its tests and its Dockerfile.
 
 use std::fs;
 use std::io;
 use std::path::Path;
 
 use clap::Args;
-use protocol::FunctionId;
+use protocol::{ApplicationName, FunctionId};
 
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
@@ -21,6 +21,8 @@ Examples:
   hearth up --process
   # A workflow, which `hearth dev` runs.
   hearth new --lang node --workflow order
+  # An application with a site, a job, a schedule and a workflow.
+  hearth new --lang typescript --app expenses
 
 Exit codes:
   0 created, 1 cannot write the files, 64 invalid usage, or the directory exists";
@@ -36,13 +38,28 @@ pub struct NewArgs {
     #[arg(long)]
     workflow: bool,
 
-    /// ID of the function and name of the new directory: letters, digits, `.`, `-` and `_`
+    /// Create an application with a site, a job, a schedule and a workflow (python and typescript only)
+    #[arg(long, conflicts_with = "workflow")]
+    app: bool,
+
+    /// ID of the function or application, and name of the new directory: letters, digits, `.`, `-` and `_`
     #[arg(value_name = "NAME", value_parser = crate::function::function_id)]
     name: FunctionId,
 }
 
 impl NewArgs {
     fn files(&self) -> Result<&'static [File], Failure> {
+        if self.app {
+            self.name
+                .as_str()
+                .parse::<ApplicationName>()
+                .map_err(|error| {
+                    Failure::usage(format!("NAME is not valid for an application: {error}"))
+                })?;
+            return self.lang.application_files().ok_or_else(|| {
+                Failure::usage("--app has no template for this language, expected --lang python or --lang typescript")
+            });
+        }
         if !self.workflow {
             return Ok(self.lang.files());
         }
@@ -63,10 +80,21 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     make(Path::new(""), args)?;
     if options.json {
-        let made = serde_json::json!({ "functionId": args.name, "directory": args.name });
+        let field = if args.app { "app" } else { "functionId" };
+        let made = serde_json::json!({ field: args.name, "directory": args.name });
         return Ok(console.json(&made.to_string())?);
     }
     let files: Vec<_> = args.files()?.iter().map(|file| file.path).collect();
+    if args.app {
+        let name = &args.name;
+        let files = files.join(", ");
+        return Ok(console.text(&format!(
+            "created {name}/ with {files}\n\
+             next steps:\n  \
+             cd {name}\n  \
+             hearth dev  # run the application; README.md shows how to try it and test it"
+        ))?);
+    }
     if args.workflow {
         let name = &args.name;
         let code = files[1];
@@ -135,6 +163,7 @@ mod tests {
         NewArgs {
             lang,
             workflow: false,
+            app: false,
             name,
         }
     }
@@ -147,6 +176,7 @@ mod tests {
             (Language::Python, "python"),
             (Language::Node, "Node"),
             (Language::Go, "go_1"),
+            (Language::Typescript, "typed"),
         ] {
             make(parent.path(), &args(lang, name)).unwrap();
             let dir = parent.path().join(name);
@@ -176,6 +206,46 @@ mod tests {
         assert!(failure.message.contains("--lang python"), "{failure}");
         let made = ["a/main.py", "b/main.mjs", "c"].map(|file| parent.path().join(file).exists());
         assert_eq!(made, [true, true, false]);
+    }
+
+    #[test]
+    fn application_needs_a_template_and_a_valid_name() {
+        let parent = tempfile::tempdir().unwrap();
+        let application = |lang: Language, name: &str| {
+            let args = NewArgs {
+                app: true,
+                ..args(lang, name)
+            };
+            make(parent.path(), &args)
+        };
+        for (lang, name, library, host) in [
+            (
+                Language::Python,
+                "My_app_",
+                "hearth.py",
+                "\"my-app.example.com",
+            ),
+            (
+                Language::Typescript,
+                "2b",
+                "hearth.ts",
+                "\"fn-2b.example.com",
+            ),
+        ] {
+            application(lang, name).unwrap();
+            let dir = parent.path().join(name);
+            assert!(dir.join(library).exists());
+            let manifest = fs::read_to_string(dir.join("hearth.toml")).unwrap();
+            assert!(manifest.contains(host), "{manifest}");
+        }
+        for (lang, name, expected) in [
+            (Language::Node, "c", "--lang typescript"),
+            (Language::Python, "a.b", "not valid for an application"),
+        ] {
+            let failure = application(lang, name).unwrap_err();
+            assert!(failure.message.contains(expected), "{failure}");
+            assert!(!parent.path().join(name).exists());
+        }
     }
 
     #[test]

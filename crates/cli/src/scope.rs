@@ -61,7 +61,7 @@ const COMMANDS: [(SpaceUse, &[&str]); 4] = [
     ]),
     (SpaceUse::Unrelated, &[
         "settings", "new", "build", "simulate", "completions", "man", "ready", "login", "logout",
-        "init", "schema", "version",
+        "init", "schema", "sdk", "version",
         "user sign-up", "user me", "user password", "context use", "context list", "context show", "context delete",
     ]),
 ];

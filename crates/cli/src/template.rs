@@ -3,6 +3,8 @@
 use clap::ValueEnum;
 use protocol::FunctionId;
 
+use crate::sdk;
+
 /// A language with a template.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Language {
@@ -14,6 +16,8 @@ pub(crate) enum Language {
     Node,
     /// HTTP server using the standard library, in an otherwise empty image
     Go,
+    /// Handler served by Hearth's library, for Node.js 22.18 or later
+    Typescript,
 }
 
 /// A file of a template.
@@ -21,15 +25,15 @@ pub(crate) enum Language {
 pub(crate) struct File {
     /// The path in the function's directory.
     pub(crate) path: &'static str,
-    text: &'static str,
+    pub(crate) text: &'static str,
 }
 
 macro_rules! files {
-    ($language:literal: $($path:literal from $source:literal),+ $(,)?) => {
+    ($language:literal $(with $library:path)?: $($path:literal from $source:literal),+ $(,)?) => {
         &[$(File {
             path: $path,
             text: include_str!(concat!("../templates/", $language, "/", $source)),
-        }),+]
+        }),+ $(, $library)?]
     };
 }
 
@@ -47,7 +51,7 @@ const RUST: &[File] = files!("rust":
     ".gitignore" from "gitignore",
     "README.md" from "README.md",
 );
-const PYTHON: &[File] = files!("python":
+const PYTHON: &[File] = files!("python" with sdk::PYTHON:
     "hearth.toml" from "hearth.toml",
     "main.py" from "main.py",
     "test_main.py" from "test_main.py",
@@ -58,7 +62,7 @@ const PYTHON: &[File] = files!("python":
     ".gitignore" from "gitignore",
     "README.md" from "README.md",
 );
-const NODE: &[File] = files!("node":
+const NODE: &[File] = files!("node" with sdk::NODE:
     "hearth.toml" from "hearth.toml",
     "main.js" from "main.js",
     "server.js" from "server.js",
@@ -81,7 +85,7 @@ const GO: &[File] = files!("go":
     ".gitignore" from "gitignore",
     "README.md" from "README.md",
 );
-const PYTHON_WORKFLOW: &[File] = files!("python-workflow":
+const PYTHON_WORKFLOW: &[File] = files!("python-workflow" with sdk::PYTHON:
     "hearth.toml" from "hearth.toml",
     "main.py" from "main.py",
     "requirements.txt" from "requirements.txt",
@@ -91,7 +95,7 @@ const PYTHON_WORKFLOW: &[File] = files!("python-workflow":
     ".gitignore" from "../python/gitignore",
     "README.md" from "README.md",
 );
-const NODE_WORKFLOW: &[File] = files!("node-workflow":
+const NODE_WORKFLOW: &[File] = files!("node-workflow" with sdk::NODE:
     "hearth.toml" from "hearth.toml",
     "main.mjs" from "main.mjs",
     "runtime.mjs" from "runtime.mjs",
@@ -102,14 +106,63 @@ const NODE_WORKFLOW: &[File] = files!("node-workflow":
     ".gitignore" from "../node/gitignore",
     "README.md" from "README.md",
 );
+const TYPESCRIPT: &[File] = files!("typescript" with sdk::TYPESCRIPT:
+    "hearth.toml" from "hearth.toml",
+    "main.ts" from "main.ts",
+    "main.test.ts" from "main.test.ts",
+    "package.json" from "package.json.template",
+    "tsconfig.json" from "tsconfig.json.template",
+    "install.sh" from "../node/install.sh",
+    "Dockerfile" from "Dockerfile",
+    ".dockerignore" from "../node/dockerignore",
+    ".gitignore" from "../node/gitignore",
+    "README.md" from "README.md",
+);
+const PYTHON_APP: &[File] = files!("python-app" with sdk::PYTHON:
+    "hearth.toml" from "hearth.toml",
+    "web.py" from "web.py",
+    "jobs.py" from "jobs.py",
+    "approval.py" from "approval.py",
+    "test_app.py" from "test_app.py",
+    "requirements.txt" from "requirements.txt",
+    "install.sh" from "../python/install.sh",
+    "Dockerfile" from "Dockerfile",
+    ".dockerignore" from "../python/dockerignore",
+    ".gitignore" from "../python/gitignore",
+    "README.md" from "README.md",
+);
+const TYPESCRIPT_APP: &[File] = files!("typescript-app" with sdk::TYPESCRIPT:
+    "hearth.toml" from "hearth.toml",
+    "web.ts" from "web.ts",
+    "jobs.ts" from "jobs.ts",
+    "approval.ts" from "approval.ts",
+    "app.test.ts" from "app.test.ts",
+    "runtime.mjs" from "../node-workflow/runtime.mjs",
+    "package.json" from "package.json.template",
+    "tsconfig.json" from "../typescript/tsconfig.json.template",
+    "install.sh" from "../node/install.sh",
+    "Dockerfile" from "Dockerfile",
+    ".dockerignore" from "../node/dockerignore",
+    ".gitignore" from "../node/gitignore",
+    "README.md" from "README.md",
+);
 
 impl Language {
+    /// Returns the application template, if the language has one.
+    pub(crate) fn application_files(self) -> Option<&'static [File]> {
+        match self {
+            Self::Python => Some(PYTHON_APP),
+            Self::Typescript => Some(TYPESCRIPT_APP),
+            Self::Rust | Self::Node | Self::Go => None,
+        }
+    }
+
     /// Returns the workflow template, if the language has one. Its second file holds the user's code.
     pub(crate) fn workflow_files(self) -> Option<&'static [File]> {
         match self {
             Self::Python => Some(PYTHON_WORKFLOW),
             Self::Node => Some(NODE_WORKFLOW),
-            Self::Rust | Self::Go => None,
+            Self::Rust | Self::Go | Self::Typescript => None,
         }
     }
 
@@ -119,6 +172,7 @@ impl Language {
             Self::Python => PYTHON,
             Self::Node => NODE,
             Self::Go => GO,
+            Self::Typescript => TYPESCRIPT,
         }
     }
 
@@ -128,6 +182,7 @@ impl Language {
             Self::Rust => "cargo test",
             Self::Python => "python3 -m unittest",
             Self::Node => "node --test",
+            Self::Typescript => "npm test",
             Self::Go => "go test",
         }
     }
@@ -139,6 +194,7 @@ impl Language {
             Self::Python => "main.py",
             Self::Node => "server.js",
             Self::Go => "main.go",
+            Self::Typescript => "main.ts",
         }
     }
 }
@@ -149,6 +205,7 @@ impl File {
         self.text
             .replace("{{name}}", id.as_str())
             .replace("{{package}}", &package(id))
+            .replace("{{host}}", &host_label(id))
     }
 }
 
@@ -160,6 +217,12 @@ fn package(id: &FunctionId) -> String {
     } else {
         format!("fn-{}", name.trim_start_matches(['-', '_']))
     }
+}
+
+/// Converts the function's ID to a DNS label, which has at most 63 characters and no underscore.
+fn host_label(id: &FunctionId) -> String {
+    let label = format!("{:.63}", package(id).replace('_', "-"));
+    label.trim_end_matches('-').to_owned()
 }
 
 #[cfg(test)]

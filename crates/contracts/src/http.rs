@@ -110,8 +110,9 @@ impl Shared {
             }
         }
         self.events.write(invocation, request);
-        // A request to a domain has no fixed limit, because its upload and download can extend the time.
-        if !invocation.is_visit() {
+        // A client's HTTP request has no fixed limit, because its upload and download can extend the time.
+        let call = invocation.call.as_deref();
+        if call.is_none_or(|call| !call.is_visit && call.answer != AnswerRule::Whole) {
             let remaining = bounds.until.saturating_duration_since(Instant::now());
             write!(
                 request,

@@ -19,6 +19,7 @@ pub(super) fn uses_login(command: &Command) -> bool {
             | Command::New(_)
             | Command::Init(_)
             | Command::Schema
+            | Command::Sdk(_)
             | Command::Version { command: None }
             | Command::Build(_)
             | Command::Ready(_)

@@ -1,4 +1,4 @@
-// Gets invocations from the node over AWS Lambda's Runtime API, and calls the handler of main.mjs.
+// Gets invocations from the node over AWS Lambda's Runtime API, and calls the handler of main.mjs, or of the module in the argument.
 // AWS's client, aws-lambda-ric, does the same, but needs a compiler to install.
 import { Agent, request } from "node:http";
 import { text } from "node:stream/consumers";
@@ -8,7 +8,7 @@ if (parseInt(process.versions.node) < 22) {
   process.exit(1);
 }
 
-const { handler } = await import("./main.mjs");
+const { handler } = await import(process.argv[2] ?? "./main.mjs");
 const agent = new Agent({ keepAlive: true });
 
 /**

@@ -42,6 +42,7 @@ nav:
   - Guides:
       - Applications:
           - guides/applications.md
+          - guides/libraries.md
           - guides/compose.md
           - guides/web-servers.md
           - guides/domains.md
@@ -105,6 +106,7 @@ nav:
   - Reference:
       - Command line: reference/cli.md
       - reference/manifest.md
+      - reference/libraries.md
       - reference/settings.md
       - reference/http-api.md
       - reference/function-record.md

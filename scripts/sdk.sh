@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Formats sdk/typescript/hearth.ts, generates hearth.js from it, and checks the types of the library and the templates.
+# Formats sdk/typescript/hearth.ts, generates hearth.js from it, updates the copies in examples/, and checks the TypeScript types.
 #
 # usage: scripts/sdk.sh [--check]      --check: changes nothing, and fails if a file is out of date
 set -euo pipefail
@@ -34,6 +34,9 @@ sed '4,$s|^$|//empty|; 4s|.*||' sdk/typescript/hearth.ts >"$work/hearth.ts"
 tsc --project "$work" --typeRoots console/node_modules/@types
 sed 's|^ *//empty$||; 3G' "$work/hearth.js" | format babel >"$work/formatted"
 update sdk/typescript/hearth.js "$work/formatted"
+
+# An image can contain only the files of its own directory.
+for copy in examples/shop/*/hearth.py; do update "$copy" sdk/python/hearth.py; done
 
 # Checks the types of the templates that use the library. The declarations stand in for AWS's SDK and a newer Node.js.
 for template in crates/cli/templates/typescript{,-app}; do

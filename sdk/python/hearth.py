@@ -13,7 +13,6 @@ import inspect
 import json
 import logging
 import os
-import queue
 import random
 import re
 import signal
@@ -544,13 +543,14 @@ Handler = Callable[[Any, Context], Any]
 def serve(handlers: Handler | Mapping[str, Handler]) -> None:
     """Serves a handler, or the one that has this function's name. After SIGTERM, it returns once running handlers have finished."""
     handler = handlers if callable(handlers) else _select(handlers)
-    # Unlike an Event, this queue is safe to use in a signal handler.
-    signals: queue.SimpleQueue[int] = queue.SimpleQueue()
-    previous = {number: signal.signal(number, lambda number, _: signals.put(number)) for number in (signal.SIGTERM, signal.SIGINT)}
+    signals: list[int] = []
+    previous = {number: signal.signal(number, lambda number, _: signals.append(number)) for number in (signal.SIGTERM, signal.SIGINT)}
     with _Server(handler) as server:
         threading.Thread(target=server.loop.run_forever, daemon=True).start()
         threading.Thread(target=server.serve_forever, args=(0.1,), daemon=True).start()
-        signals.get()
+        # Python runs a signal's handler only between instructions, so a wait without a timeout could miss it.
+        while not signals:
+            time.sleep(0.1)
         # A second signal stops the process at once.
         for number, action in previous.items():
             signal.signal(number, action)

@@ -2,15 +2,13 @@
 
 # mypy: allow-untyped-decorators
 
-import asyncio
 import hashlib
 import html
-import json
 import os
-import urllib.request
 from pathlib import Path
 from string import Template
 
+import hearth
 import uvicorn
 from catalog import PRODUCTS
 from fastapi import FastAPI, Request, WebSocket
@@ -41,7 +39,8 @@ async def upload(name: str, request: Request) -> dict[str, str | int]:
         digest.update(piece)
         size += len(piece)
     file: dict[str, str | int] = {"name": name, "size": size, "sha256": digest.hexdigest()}
-    await asyncio.to_thread(emit, "file.uploaded", file)
+    with hearth.trace(request.headers):
+        await hearth.aio.emit("file.uploaded", file)
     return file
 
 
@@ -51,12 +50,6 @@ async def chat(socket: WebSocket) -> None:
     await socket.send_text(f"Welcome to {TITLE}")
     async for text in socket.iter_text():
         await socket.send_text(f"You said: {text}")
-
-
-def emit(event: str, data: object) -> None:
-    headers = {"authorization": f"Bearer {os.environ['HEARTH_TOKEN']}", "event": event, "content-type": "application/json"}
-    request = urllib.request.Request(os.environ["HEARTH_URL"] + "/", json.dumps(data).encode(), headers)
-    urllib.request.urlopen(request, timeout=10).close()
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 FROM python:3-alpine
 WORKDIR /app
-COPY main.py .
+COPY hearth.py main.py ./
 USER 65532:65532
 ENV PYTHONUNBUFFERED=1
 EXPOSE 8080

@@ -1,19 +1,13 @@
-"""Gets each event `file.uploaded`, with its data as the body."""
+"""Handles each event `file.uploaded`."""
 
-import json
-import os
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any
+
+import hearth
 
 
-class Worker(BaseHTTPRequestHandler):
-    protocol_version = "HTTP/1.1"
-
-    def do_POST(self) -> None:
-        file = json.loads(self.rfile.read(int(self.headers["content-length"])))
-        print(f"processed {file['name']}: {file['size']} bytes, SHA-256 {file['sha256']}")
-        self.send_response_only(204)
-        self.end_headers()
+def process(file: dict[str, Any], context: hearth.Context) -> None:
+    print(f"processed {file['name']}: {file['size']} bytes, SHA-256 {file['sha256']}")
 
 
 if __name__ == "__main__":
-    ThreadingHTTPServer((os.environ.get("HOST", "0.0.0.0"), int(os.environ["PORT"])), Worker).serve_forever()
+    hearth.serve(process)

@@ -16,7 +16,7 @@ use crate::new::user::{User, printed};
 
 pub(super) const HOST: &str = "shop.example.com";
 
-const FILES: [&str; 13] = [
+const FILES: [&str; 15] = [
     "checkout/Dockerfile",
     "checkout/main.py",
     "checkout/requirements.txt",
@@ -25,10 +25,12 @@ const FILES: [&str; 13] = [
     "report/main.py",
     "web/Dockerfile",
     "web/catalog.py",
+    "web/hearth.py",
     "web/main.py",
     "web/page.html",
     "web/requirements.txt",
     "worker/Dockerfile",
+    "worker/hearth.py",
     "worker/main.py",
 ];
 

@@ -346,8 +346,8 @@ pub struct ExecutionDetail {
     /// The function's response.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub result: Option<ExecutionResult>,
-    /// The full payload of a failed or expired execution, while it is retained. Always present for a workflow, unless
-    /// the payload is large.
+    /// The full payload of a failed or expired execution, while it is retained, or its first 1,024 bytes while a job is being
+    /// retried. Always present for a workflow, unless the payload is large.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub payload: Option<crate::destination::Content>,
     /// The config API path that returns the execution's logs.

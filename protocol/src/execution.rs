@@ -75,6 +75,9 @@ pub struct Execution {
     /// The execution that retries this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retried_as: Option<ExecutionId>,
+    /// The job's idempotency key. Only its hash is stored, so this is set only in the result of a search for the key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub idempotency_key: Option<String>,
     /// Set if the function is durable. The workflow's operations and invocations are then at `…/operations`, and
     /// `attempts` is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -161,6 +164,23 @@ impl Execution {
         self.status == Status::Queued && last.is_some_and(|last| last.error.is_some())
     }
 
+    /// Why the execution did not succeed or, while it is being retried, why its latest attempt failed.
+    pub fn last_error(&self) -> Option<&Trouble> {
+        if self.status.is_end() {
+            return self.error.as_ref();
+        }
+        let mut attempts = self.attempts.iter().rev();
+        attempts.find_map(|attempt| attempt.error.as_ref())
+    }
+
+    /// Whether a search for this text finds the execution: by the end of its ID, its key, or its name as a workflow.
+    pub fn matches_search(&self, text: &str) -> bool {
+        let has_name = |workflow: &Workflow| workflow.name == crate::workflow::name_of_key(text);
+        self.idempotency_key.as_deref() == Some(text)
+            || self.workflow.as_ref().is_some_and(has_name)
+            || (ExecutionId::is_suffix(text) && self.id.to_string().ends_with(text))
+    }
+
     /// When the backoff ends, if the execution is in backoff and its node has recorded the time.
     pub fn next_attempt_at_ms(&self) -> Option<u64> {
         let last = self.attempts.last().filter(|_| self.is_in_backoff());
@@ -239,6 +259,12 @@ impl ExecutionId {
         let fraction = (since_epoch.subsec_nanos() % 1_000_000) * 4096 / 1_000_000;
         random[..2].copy_from_slice(&fraction.to_be_bytes()[2..]);
         Self(uuid::Builder::from_unix_timestamp_millis(millis, &random).into_uuid())
+    }
+
+    /// Whether a text can be the end of an ID, of at least eight characters. The beginning is a time, which many IDs share.
+    pub fn is_suffix(text: &str) -> bool {
+        let is_allowed = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f' | b'-');
+        (8..=36).contains(&text.len()) && text.bytes().all(is_allowed)
     }
 
     /// The id as a number; later ones are greater.

@@ -25,3 +25,10 @@ export const executionState = ({ status, workflow }) =>
  * @param {Api['Execution']} execution
  */
 export const isInBackoff = ({ status, attempts }) => status === 'queued' && Boolean(attempts.at(-1)?.error);
+
+/**
+ * Why it did not succeed or, while it is being retried, why its latest attempt failed.
+ * @param {Api['Execution']} execution
+ */
+export const lastError = (execution) =>
+  execution.error ?? (hasEnded(execution) ? undefined : execution.attempts.flatMap(({ error }) => error ?? []).at(-1));

@@ -13,6 +13,7 @@ use store::{Error as StoreError, retry_on_conflict};
 use tokio::time::Instant;
 use workflows::ErrorObject;
 
+use crate::content::InputExcerpt;
 use crate::emit::Emitter;
 use crate::executions::{Error, removal_mark};
 use crate::groups::{Selection, StoredMember, waiting_since_ms};
@@ -186,6 +187,14 @@ impl Emitter {
         })
     }
 
+    /// Reads an event that waits or runs in a group.
+    ///
+    /// # Errors
+    /// Like [`Emitter::cancel_grouped_event`].
+    pub async fn grouped_event(&self, space: &Space, id: &str) -> Result<GroupedEvent, Error> {
+        Ok(self.find_event(space, id).await?.1)
+    }
+
     /// Ends the backoff of an event, which keeps its place in its group.
     ///
     /// # Errors
@@ -312,6 +321,7 @@ impl Emitter {
         let parked = self.jobs().groups().delivery_of(member).await?;
         Ok(parked.and_then(|parked| {
             let event: Event = content::decode(&parked, "event").ok()?;
+            let input = member.error().and_then(|_| InputExcerpt::of_event(&event));
             Some(GroupedEvent {
                 id: member.id(),
                 function_id: parked.function_id,
@@ -320,6 +330,9 @@ impl Emitter {
                 event_type: event.event_type,
                 accepted_at_ms: unix_ms(parked.accepted_at),
                 started_at_ms: member.started_at_ms(),
+                error: member.error().cloned(),
+                next_attempt_at_ms: member.next_attempt_at_ms(),
+                payload: input.map(|input| input.to_content()),
             })
         }))
     }

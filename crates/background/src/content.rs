@@ -2,11 +2,13 @@
 //! and binary data becomes base64. Long values are truncated.
 
 use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use protocol::api::ExecutionResult;
 use protocol::destination::Content;
-use protocol::event::is_json;
-use protocol::{Component, Effect, ErrorCode, Failure};
+use protocol::event::{HTTP, is_json};
+use protocol::subscription::HTTP_REQUEST;
+use protocol::{Component, Effect, ErrorCode, Event, Failure};
 use queue::Delivery;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -31,6 +33,52 @@ impl Placeholder {
     pub(crate) fn encode(&self) -> Bytes {
         let encoded = rmp_serde::to_vec_named(self).expect("a failure can be serialized");
         encoded.into()
+    }
+}
+
+/// The beginning of the input of a job or event that waits for another attempt.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct InputExcerpt {
+    content_type: String,
+    /// The length of the whole input.
+    bytes: usize,
+    /// In base64, because a record with deeply nested JSON could not be decoded.
+    start: String,
+}
+
+impl InputExcerpt {
+    const BYTES_MAX: usize = 1024;
+
+    pub(crate) fn new(input: &[u8], content_type: &str) -> Self {
+        let mut start = &input[..input.len().min(Self::BYTES_MAX)];
+        // Text must not look like binary data because its last character was cut.
+        if let Err(error) = std::str::from_utf8(start)
+            && error.error_len().is_none()
+        {
+            start = &start[..error.valid_up_to()];
+        }
+        Self {
+            content_type: content_type.to_owned(),
+            bytes: input.len(),
+            start: BASE64_STANDARD.encode(start),
+        }
+    }
+
+    /// Returns `None` for an HTTP request, whose headers may contain credentials.
+    pub(crate) fn of_event(event: &Event) -> Option<Self> {
+        let is_request = matches!(event.event_type.as_str(), HTTP | HTTP_REQUEST);
+        (!is_request).then(|| Self::new(event.data.bytes(), &event.data_type))
+    }
+
+    /// Renders the excerpt for the API.
+    pub fn to_content(&self) -> Content {
+        let start = BASE64_STANDARD.decode(&self.start).unwrap_or_default();
+        Content {
+            bytes: self.bytes as u64,
+            truncated: start.len() < self.bytes,
+            ..payload(&start, &self.content_type, usize::MAX)
+        }
     }
 }
 
@@ -59,7 +107,7 @@ pub fn shown(
     } else {
         encoding = Some("base64".to_owned());
         let start = &bytes[..bytes.len().min(bytes_max)];
-        to_raw_value(&base64::engine::general_purpose::STANDARD.encode(start))
+        to_raw_value(&BASE64_STANDARD.encode(start))
     };
     Ok(ReadableContent {
         value: value.expect("a string can be serialized"),
@@ -127,4 +175,18 @@ pub(crate) fn bounded(result: ExecutionResult, bytes_max: u64) -> ExecutionResul
 /// Truncates to at most `bytes_max` bytes, at a character boundary.
 fn truncate(text: &str, bytes_max: usize) -> &str {
     &text[..text.floor_char_boundary(bytes_max)]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn excerpt_of_long_text_ends_with_a_whole_character() {
+        let text = format!("\"{}\"", "é".repeat(2000));
+        let content = InputExcerpt::new(text.as_bytes(), "application/json").to_content();
+        let shown: String = serde_json::from_str(content.value.get()).unwrap();
+        assert_eq!(shown, text[..1023]);
+        assert_eq!((content.bytes, content.truncated), (4002, true));
+    }
 }

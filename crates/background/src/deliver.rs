@@ -422,8 +422,18 @@ impl Deliver for DeliveryInvoker {
             _ => read(delivery),
         };
         if let Ok(event) = event {
-            let step = StepKind::of_failure(failure, &outcome);
+            let step = StepKind::of_failure(&event, failure, &outcome);
             self.emitter.event_log().record(&event, delivery, step);
+        }
+        if let Outcome::Retry {
+            after,
+            counts: true,
+        } = outcome
+        {
+            let groups = self.emitter.jobs().groups();
+            if let Err(error) = Box::pin(groups.record_backoff(delivery, failure, after)).await {
+                tracing::debug!(delivery = %delivery.id, %error, "cannot record the failed attempt of a grouped event");
+            }
         }
         // Overflowed deliveries send no notifications, which would fill the queue in their place.
         let given_up = match &outcome {

@@ -3,9 +3,12 @@
 
 use parking_lot::Mutex;
 use protocol::retention::RetentionIndex;
+use protocol::time::duration_ms;
 use protocol::{Event, Failure, FunctionId, InvocationId, Space};
 use queue::{Delivery, DeliveryId};
 use support::clock::now_ms;
+
+use crate::content::InputExcerpt;
 
 /// The capacity of the log. A delivery that succeeds on its first attempt adds three steps.
 const STEPS_MAX: usize = 8_192;
@@ -48,10 +51,19 @@ pub enum StepKind {
     Started(InvocationId),
     /// The function accepted the event.
     Delivered,
-    /// An attempt failed for this reason, and another one follows.
-    Retrying(Box<str>),
+    /// An attempt failed, and another one follows.
+    Retrying(Box<Retry>),
     /// The delivery failed permanently for this reason.
     Failed(Box<str>),
+}
+
+/// A failed attempt that is not the last one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Retry {
+    pub reason: Box<str>,
+    /// When the next attempt is due, at the earliest.
+    pub next_attempt_at_ms: u64,
+    pub input: Option<InputExcerpt>,
 }
 
 impl EventLog {
@@ -111,10 +123,17 @@ impl Step {
 }
 
 impl StepKind {
-    pub(crate) fn of_failure(failure: &Failure, outcome: &queue::Outcome) -> Self {
+    pub(crate) fn of_failure(event: &Event, failure: &Failure, outcome: &queue::Outcome) -> Self {
         let reason = truncate(&failure.message);
         match outcome {
-            queue::Outcome::Retry { .. } | queue::Outcome::Wait { .. } => Self::Retrying(reason),
+            queue::Outcome::Retry { after, .. }
+            | queue::Outcome::Wait {
+                at_least: after, ..
+            } => Self::Retrying(Box::new(Retry {
+                reason,
+                next_attempt_at_ms: now_ms() + duration_ms(*after),
+                input: InputExcerpt::of_event(event),
+            })),
             _ => Self::Failed(reason),
         }
     }

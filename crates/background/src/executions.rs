@@ -31,6 +31,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::content::InputExcerpt;
 use crate::groups::{self, Groups, Member};
 use crate::key_retention;
 use crate::node::Node;
@@ -158,6 +159,9 @@ struct Record {
     /// current delivery exists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     attempts_before_turn: Option<u32>,
+    /// Stored after the first failed attempt, until the execution finishes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    input: Option<Box<InputExcerpt>>,
     /// Whether the record was read from `delayed/`. The first update moves it to `executions/`.
     #[serde(skip)]
     is_delayed: bool,
@@ -426,6 +430,7 @@ impl Executions {
             mut record,
             revision,
         } = changed;
+        record.input.take_if(|_| record.execution.status.is_end());
         let space = &record.execution.space;
         let id = record.execution.id;
         let key = execution_key(space, id);

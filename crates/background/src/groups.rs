@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use boxed_async::boxed_async;
 use bytes::Bytes;
+use protocol::execution::Trouble;
 use protocol::{
     Component, Effect, ErrorCode, ExecutionId, Failure, Function, FunctionId, Record, Space,
 };
@@ -173,6 +174,12 @@ struct MemberRecord {
     /// How many earlier deliveries of an event were lost after they had started. Each has used an attempt at least.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     lost_attempts: Option<u32>,
+    /// Why the latest attempt of an event failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    error: Option<Box<Trouble>>,
+    /// When the backoff after that attempt ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    next_attempt_at_ms: Option<u64>,
 }
 
 impl Groups {
@@ -420,6 +427,8 @@ impl Member {
             execution: job,
             started_at_ms: None,
             lost_attempts: None,
+            error: None,
+            next_attempt_at_ms: None,
         };
         writes.push(record.put());
         Wakeup::store(&self.group, writes)

@@ -3,11 +3,11 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, Subcommand};
+use protocol::destination::Content;
 use protocol::execution::Status;
 use protocol::{Execution, ExecutionId, FunctionId, api};
 use reqwest::{Method, StatusCode};
 use serde::Deserialize;
-use serde_json::value::RawValue;
 use url::form_urlencoded;
 
 use crate::api::{Api, ApiResponse, paths};
@@ -25,11 +25,13 @@ mod filter;
 mod reference;
 mod resume;
 mod retry;
+mod show_event;
 pub(crate) mod timeline;
 mod wait;
 
 use callback::{CallbackArgs, CompleteArgs, FailArgs};
 use cancel::CancelArgs;
+use events::Target;
 use reference::Reference;
 use resume::ResumeArgs;
 use retry::RetryArgs;
@@ -49,8 +51,8 @@ pub enum ExecutionCommand {
     /// Print an execution as JSON: its attempts, its result and, after a failure, its payload
     Get(ExecutionArgs),
 
-    /// Print the state of an execution and, for a workflow, its steps, waits and callbacks
-    Show(ExecutionArgs),
+    /// Print the state of an execution or a queued event and, for a workflow, its steps, waits and callbacks
+    Show(ShowArgs),
 
     /// Show an execution's logs; for a workflow, the logs of its last 100 invocations
     Logs(ExecutionArgs),
@@ -84,12 +86,23 @@ pub enum ExecutionCommand {
 /// Arguments that name one execution.
 #[derive(Debug, Clone, Args)]
 pub struct ExecutionArgs {
-    /// Execution ID from `invoke --async` or `execution list`, or a workflow's `FUNCTION/NAME`
+    /// Execution ID or its last eight characters, or `FUNCTION/KEY` with an idempotency key or a workflow's name
     #[arg(value_name = "ID")]
     execution: Reference,
 }
 
 #[derive(Debug, Clone, Args)]
+pub struct ShowArgs {
+    /// Execution ID or its last eight characters, `FUNCTION/KEY`, or an ID from `execution list --events`
+    #[arg(value_name = "ID", required_unless_present = "event")]
+    named: Option<Target<Reference>>,
+
+    /// Show the recent deliveries of the event with this ID instead
+    #[arg(long, value_name = "ID", conflicts_with = "named")]
+    event: Option<String>,
+}
+
+#[derive(Debug, Clone, Default, Args)]
 pub struct ListArgs {
     /// Filter by function
     #[arg(long, value_name = "ID")]
@@ -107,6 +120,10 @@ pub struct ListArgs {
     /// Show executions accepted within this period, such as `1h`
     #[arg(long, value_name = "DURATION", value_parser = options::duration)]
     since: Option<Duration>,
+
+    /// Find executions by idempotency key, workflow name, or the last eight or more characters of their ID
+    #[arg(long, value_name = "TEXT", conflicts_with = "events")]
+    search: Option<String>,
 
     /// Maximum number of executions to list
     #[arg(long, value_name = "N", default_value_t = 100)]
@@ -143,6 +160,10 @@ impl ListArgs {
             wanted.push_str("&group=");
             wanted.extend(form_urlencoded::byte_serialize(group.as_bytes()));
         }
+        if let Some(text) = &self.search {
+            wanted.push_str("&search=");
+            wanted.extend(form_urlencoded::byte_serialize(text.as_bytes()));
+        }
         if let Some(StatusFilter { status, .. }) = self.status {
             wanted.push_str(&format!("&status={status}"));
         }
@@ -156,8 +177,10 @@ impl ListArgs {
 
     /// Whether the status filter includes events in groups, which count as queued.
     fn may_match_events(&self) -> bool {
-        self.status
-            .is_none_or(|wanted| wanted.status == Status::Queued)
+        self.search.is_none()
+            && self
+                .status
+                .is_none_or(|wanted| wanted.status == Status::Queued)
     }
 }
 
@@ -167,12 +190,7 @@ struct ExecutionContent {
     #[serde(default)]
     result: Option<api::ExecutionResult>,
     #[serde(default)]
-    payload: Option<Payload>,
-}
-
-#[derive(Deserialize)]
-struct Payload {
-    value: Box<RawValue>,
+    payload: Option<Content>,
 }
 
 pub(crate) async fn run(
@@ -189,9 +207,16 @@ pub(crate) async fn run(
                 request_execution(&api, options, Method::GET, id_of(args).await?).await?;
             Ok(console.json(&response.text())?)
         }
-        ExecutionCommand::Show(args) => {
-            timeline::show(&api, options, id_of(args).await?, console).await
-        }
+        ExecutionCommand::Show(args) => match &args.named {
+            Some(Target::Execution(named)) => {
+                timeline::show(&api, options, named.resolve(&api, options).await?, console).await
+            }
+            Some(Target::Event(id)) => show_event::grouped(&api, options, id, console).await,
+            None => {
+                show_event::deliveries(options, args.event.as_deref().unwrap_or_default(), console)
+                    .await
+            }
+        },
         ExecutionCommand::Logs(args) => {
             timeline::print_logs(&api, options, id_of(args).await?, console).await
         }
@@ -233,6 +258,7 @@ pub(crate) async fn running(
         since: None,
         limit: PAGE_LEN,
         events: false,
+        search: None,
     };
     all(api, options, &running).await
 }
@@ -330,6 +356,7 @@ async fn list(
     if found.is_empty() && !options.json {
         let is_filtered = args.function.is_some()
             || args.group.is_some()
+            || args.search.is_some()
             || args.status.is_some()
             || args.since.is_some();
         let suffix = if is_filtered {
@@ -361,6 +388,7 @@ fn print_list(
         let node = execution.attempts.last().map(|last| last.node.clone());
         let status = shown_status(&execution);
         let id = execution.id.to_string();
+        let error = execution.last_error().map(|error| error.code.clone());
         let workflow = execution.workflow;
         // A workflow is invoked again after each wait, and those invocations are not retries.
         let attempts = workflow.is_none().then_some(execution.attempts_made);
@@ -371,7 +399,6 @@ fn print_list(
                 format!("workflow {}", workflow.name)
             }
         });
-        let error = execution.error.map(|error| error.code);
         [
             id,
             execution.function_id.to_string(),
@@ -395,15 +422,26 @@ async fn all(api: &Api, options: &Options, args: &ListArgs) -> Result<Vec<Execut
     let mut found = Vec::new();
     let mut after = None::<ExecutionId>;
     while found.len() < args.limit {
-        let limit = (args.limit - found.len()).min(PAGE_LEN);
+        let limit = match args.search {
+            Some(_) => PAGE_LEN,
+            None => (args.limit - found.len()).min(PAGE_LEN),
+        };
         let from = after.map_or_else(String::new, |id| format!("&after={id}"));
         let query = format!("limit={limit}{wanted}{from}");
         let page = api.fetch(path.get().query(&query)).await?;
         let only_waiting = args.status.is_some_and(|filter| filter.is_waiting);
-        // Older nodes ignore the `group` parameter.
+        // Older nodes ignore the parameters `group` and `search`.
         let is_in_group =
             |execution: &Execution| args.group.is_none() || args.group == execution.group;
-        let listed = page.executions.into_iter().filter(is_in_group);
+        let listed = page
+            .executions
+            .into_iter()
+            .filter(is_in_group)
+            .filter(|execution| {
+                args.search
+                    .as_deref()
+                    .is_none_or(|text| execution.matches_search(text))
+            });
         found
             .extend(listed.filter(|execution| !only_waiting || shown_status(execution) == WAITING));
         match page.next {
@@ -411,6 +449,7 @@ async fn all(api: &Api, options: &Options, args: &ListArgs) -> Result<Vec<Execut
             None => break,
         }
     }
+    found.truncate(args.limit);
     Ok(found)
 }
 

@@ -40,6 +40,7 @@ pub(crate) mod drain;
 mod etag;
 mod event_steps;
 mod event_types;
+mod execution_search;
 pub(crate) mod executions;
 mod filter;
 mod findings;
@@ -185,7 +186,7 @@ pub(crate) fn executions() -> OpenApiRouter<Arc<GatewayState>> {
         .routes(routes!(executions::read, executions::cancel))
         .routes(routes!(executions::retry))
         .routes(routes!(groups::list_events))
-        .routes(routes!(groups::cancel_event))
+        .routes(routes!(groups::read_event, groups::cancel_event))
         .routes(routes!(groups::retry_event))
         .routes(routes!(groups::cancel))
         .routes(routes!(workflows::resume))

@@ -45,12 +45,17 @@ impl Monitor {
 }
 
 fn to_api(step: Step, node: &str) -> EventStep {
+    let (mut next_attempt_at_ms, mut payload) = (None, None);
     let (state, invocation, message) = match step.kind {
         StepKind::Unmatched => ("unmatched", None, None),
         StepKind::Queued => ("queued", None, None),
         StepKind::Started(invocation) => ("started", Some(invocation.to_string()), None),
         StepKind::Delivered => ("delivered", None, None),
-        StepKind::Retrying(reason) => ("retrying", None, Some(reason.into())),
+        StepKind::Retrying(retry) => {
+            next_attempt_at_ms = Some(retry.next_attempt_at_ms);
+            payload = retry.input.map(|input| input.to_content());
+            ("retrying", None, Some(retry.reason.into()))
+        }
         StepKind::Failed(reason) => ("failed", None, Some(reason.into())),
     };
     let (delivery, function_id) = step.delivery.unzip();
@@ -64,5 +69,7 @@ fn to_api(step: Step, node: &str) -> EventStep {
         function_id,
         invocation,
         message,
+        next_attempt_at_ms,
+        payload,
     }
 }

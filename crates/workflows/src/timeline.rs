@@ -78,6 +78,7 @@ impl Head {
                 .collect(),
             retry_of: None,
             retried_as: None,
+            idempotency_key: None,
             workflow: Some(Workflow {
                 name: self.name(),
                 version: self.version,

@@ -3,11 +3,12 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::execution::ExecutionId;
+use crate::destination::Content;
+use crate::execution::{ExecutionId, Trouble};
 use crate::id::FunctionId;
 
 /// An event that is in a group of one subscriber, and has not finished or started a workflow.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct GroupedEvent {
     /// Identifies the event's place in its group, for cancelling it.
@@ -25,10 +26,19 @@ pub struct GroupedEvent {
     /// When its last attempt started. Absent if none has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_at_ms: Option<u64>,
+    /// Why its latest attempt failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<Trouble>,
+    /// When the backoff after that attempt ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_attempt_at_ms: Option<u64>,
+    /// The first 1,024 bytes of its data, once an attempt has failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub payload: Option<Content>,
 }
 
 /// A page of events. The events of each group are adjacent, and in the order in which they run.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 pub struct GroupedEvents {
     /// The events.
     pub events: Vec<GroupedEvent>,

@@ -5,6 +5,7 @@ import { Time } from '../../components/Time.js';
 import { formatDuration, plain } from '../../lib/format.js';
 import { html } from '../../lib/html.js';
 import { pageUrl } from '../../lib/paths.js';
+import { ContentCard } from '../executions/ContentCard.js';
 
 /** @type {Fields} */
 const TITLES = {
@@ -21,7 +22,7 @@ const TITLES = {
  * @param {{ space: string, steps: Api['EventStep'][] }} props
  */
 export function Delivery({ space, steps }) {
-  const { functionId, delivery, state } = steps[steps.length - 1];
+  const { functionId, delivery, state, nextAttemptAtMs, payload } = steps[steps.length - 1];
   const items = steps.map(
     ({ state, atMs, node, invocation, message }) => html`
       <li>
@@ -38,6 +39,8 @@ export function Delivery({ space, steps }) {
   return html`
     <${Card} title=${functionId ? `Delivery to ${functionId}` : 'No delivery'} actions=${html`<${Badge} state=${state} />`}>
       <ol class="timeline">${items}</ol>
+      ${nextAttemptAtMs && html`<p>Next attempt: <${Time} at=${nextAttemptAtMs} /></p>`}
     <//>
+    ${payload && html`<${ContentCard} title="Data" content=${payload} />`}
   `;
 }

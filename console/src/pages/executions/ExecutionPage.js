@@ -7,7 +7,7 @@ import { Page } from '../../components/Page.js';
 import { Payload } from '../../components/Payload.js';
 import { Pending } from '../../components/Pending.js';
 import { Time } from '../../components/Time.js';
-import { executionState, hasEnded, hasFailed, isInBackoff } from '../../lib/executions.js';
+import { executionState, hasEnded, hasFailed, isInBackoff, lastError } from '../../lib/executions.js';
 import { html } from '../../lib/html.js';
 import { spacePath } from '../../lib/paths.js';
 import { useResource } from '../../lib/resource.js';
@@ -37,7 +37,8 @@ export function ExecutionPage({ space, id, query }) {
 
 /** @param {{ execution: Api['ExecutionDetail'], after?: string }} props */
 function Details({ execution, after }) {
-  const { space, id, functionId, error, payload, result, retryOf, retriedAs, workflow } = execution;
+  const { space, id, functionId, payload, result, retryOf, retriedAs, workflow } = execution;
+  const error = lastError(execution);
   const nextAttemptAtMs = isInBackoff(execution) ? execution.attempts.at(-1)?.nextAttemptAtMs : undefined;
   const facts = {
     Status: html`<span aria-live="polite"><${Badge} state=${executionState(execution)} /></span>`,

@@ -8,7 +8,7 @@ import { Pager } from '../../components/Pager.js';
 import { Pending } from '../../components/Pending.js';
 import { Table } from '../../components/Table.js';
 import { Time } from '../../components/Time.js';
-import { executionState } from '../../lib/executions.js';
+import { executionState, lastError } from '../../lib/executions.js';
 import { html } from '../../lib/html.js';
 import { pageUrl, spacePath, withQuery } from '../../lib/paths.js';
 import { useResource } from '../../lib/resource.js';
@@ -33,7 +33,7 @@ const COLUMNS = [
       return html`<span><${Badge} state=${executionState(row)} /> ${mark && html`<${Badge} state=${mark} />`}</span>`;
     },
   },
-  { title: 'Error', cell: (row) => row.error?.code ?? '–' },
+  { title: 'Error', cell: (row) => lastError(row)?.code ?? '–' },
   { title: 'Attempts', kind: 'number', cell: (row) => (row.workflow ? '–' : row.attemptsMade) },
   { title: 'Accepted', kind: 'number', cell: (row) => html`<${Time} at=${row.acceptedAtMs} />` },
 ];
@@ -41,14 +41,14 @@ const COLUMNS = [
 /** @param {Route} route */
 export function ExecutionsPage({ space, query }) {
   const { after } = query;
-  const filter = { function: query.function, status: query.status };
+  const filter = { function: query.function, status: query.status, search: query.search };
   /** @type {Resource<Api['Executions']>} */
   const list = useResource(withQuery(spacePath(space, 'executions'), { ...filter, after, limit: PAGE_LEN }));
   const next = list.data?.next;
   // A request searches a limited number of records, so an empty page may not be the last.
   const empty = next
     ? html`<${Empty} title="No matches on this page">Select “Older” to keep searching.<//>`
-    : filter.function || filter.status || after
+    : filter.function || filter.status || filter.search || after
       ? html`<${Empty} title="No matching executions">Finished executions are kept for a limited time.<//>`
       : html`
           <${Empty} title="No executions yet" command="hearth invoke hello --async">
@@ -56,13 +56,13 @@ export function ExecutionsPage({ space, query }) {
           <//>
         `;
   const actions = html`
-    <${BulkActions} space=${space} filter=${filter} onChanged=${list.reload} />
+    ${!filter.search && html`<${BulkActions} space=${space} filter=${filter} onChanged=${list.reload} />`}
     <button onClick=${list.reload}>Refresh</button>
   `;
   return html`
     <${Page} title="Executions" about="Space: ${space}" actions=${actions}>
       <${Card}>
-        <${Filter} space=${space} page="executions" filter=${filter} statuses=${STATUSES} />
+        <${Filter} space=${space} page="executions" filter=${filter} statuses=${STATUSES} searchLabel="Key, name or ID" />
         <${Pending} resource=${list} />
         <${Table} label="Executions" columns=${COLUMNS} rows=${list.data?.executions} keys=${['id']}>${empty}<//>
         <${Pager} newest=${after && pageUrl(space, ['executions'], filter)}

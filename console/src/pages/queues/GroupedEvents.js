@@ -1,5 +1,6 @@
 import { Card } from '../../components/Card.js';
 import { DialogButton } from '../../components/DialogButton.js';
+import { ErrorText } from '../../components/ErrorText.js';
 import { FunctionLink } from '../../components/FunctionLink.js';
 import { Table } from '../../components/Table.js';
 import { Time } from '../../components/Time.js';
@@ -48,9 +49,15 @@ export function GroupedEvents({ space, after }) {
     { title: 'Function', cell: (row) => html`<${FunctionLink} space=${space} functionId=${row.functionId} />` },
     { title: 'Group', cell: (row) => plain(row.group) },
     { title: 'Type', cell: (row) => plain(row.eventType) },
-    { title: 'Event', kind: 'wide', cell: (row) => plain(row.eventId) },
+    {
+      title: 'Event',
+      kind: 'wide',
+      cell: (row) => html`<a href=${pageUrl(space, ['events', row.eventId])}>${plain(row.eventId)}</a>`,
+    },
     { title: 'Accepted', kind: 'number', cell: (row) => html`<${Time} at=${row.acceptedAtMs} />` },
     { title: 'Last attempt', kind: 'number', cell: (row) => html`<${Time} at=${row.startedAtMs} />` },
+    { title: 'Next attempt', kind: 'number', cell: (row) => html`<${Time} at=${row.nextAttemptAtMs} />` },
+    { title: 'Last error', cell: (row) => (row.error ? html`<${ErrorText} text=${row.error.message} />` : '–') },
     {
       title: 'Actions',
       cell: (row) => html`

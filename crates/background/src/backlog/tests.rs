@@ -322,7 +322,7 @@ async fn events_are_listed_in_order_and_only_in_their_space() {
     let node = &cluster.nodes[1];
     let other = "other".parse().unwrap();
     let listed = node.grouped_events(&other, &filter, None, 9).await;
-    assert_eq!(listed.unwrap(), GroupedEvents::default());
+    assert_eq!(json!(listed.unwrap()), json!({"events": []}));
     let cancelled = node.cancel_grouped_event(&other, &events[0].id).await;
     assert_eq!(cancelled.unwrap_err().code(), ErrorCode::NotFound);
     let cancelled = Box::pin(node.cancel_groups(&other, &CancelGroups::default())).await;
@@ -331,7 +331,7 @@ async fn events_are_listed_in_order_and_only_in_their_space() {
         .grouped_events(&cluster.space, &filter, Some("x"), 9)
         .await;
     assert_eq!(listed.unwrap_err().code(), ErrorCode::InvalidRequest);
-    assert_eq!(cluster.events(&filter, 9).await, events);
+    assert_eq!(json!(cluster.events(&filter, 9).await), json!(events));
 }
 
 #[tokio::test(start_paused = true)]
@@ -346,7 +346,7 @@ async fn cancelled_event_in_backoff_leaves_its_queue_and_unblocks_its_group() {
     let node = &cluster.nodes[1];
     for event in [&events[1], &events[0]] {
         let cancelled = node.cancel_grouped_event(&cluster.space, &event.id).await;
-        assert_eq!(cancelled.unwrap(), *event);
+        assert_eq!(json!(cancelled.unwrap()), json!(event));
     }
     cluster.work().await;
     assert_eq!((cluster.calls(), cluster.queued()), (2, 0));
@@ -367,7 +367,7 @@ async fn retry_on_another_node_ends_one_backoff_of_an_event() {
     let retry = |index: usize| node.retry_grouped_event(&cluster.space, &events[index].id);
     assert_eq!(retry(1).await.unwrap_err().code(), ErrorCode::Conflict);
     for _ in 0..2 {
-        assert_eq!(retry(0).await.unwrap(), events[0]);
+        assert_eq!(retry(0).await.unwrap().id, events[0].id);
     }
     cluster.work().await;
     assert_eq!(cluster.calls(), 2, "the next failure has its full backoff");

@@ -13,6 +13,7 @@ use protocol::{
 use queue::delivery::{attempts_exhausted, is_capacity_rejection};
 use queue::{Attempt, Completion, Delivery, Outcome};
 
+use crate::content::InputExcerpt;
 use crate::destinations::Payloads;
 use crate::emit::Emitter;
 use crate::executions::{
@@ -299,7 +300,9 @@ pub(super) async fn failed(
 ) -> Outcome {
     if let Outcome::Retry { after, .. } = outcome {
         let executions = emitter.executions();
-        Box::pin(executions.record_backoff(&delivery.space, id, after)).await;
+        let submitted = read(delivery).ok();
+        let input = submitted.map(|job| InputExcerpt::new(&job.payload, &job.content_type));
+        Box::pin(executions.record_backoff(&delivery.space, id, after, input)).await;
     }
     if !matches!(outcome, Outcome::DeadLetter { .. }) {
         return outcome;

@@ -270,6 +270,28 @@ impl Executions {
         })
     }
 
+    /// Returns the job that was submitted with an idempotency key, while the key and the record are kept.
+    ///
+    /// # Errors
+    /// Returns [`Error::Store`].
+    pub async fn with_key(
+        &self,
+        space: &Space,
+        function_id: &FunctionId,
+        key: &str,
+    ) -> Result<Option<Execution>, Error> {
+        let Some(entry) = self.store.get(&key_in(space, function_id, key)).await? else {
+            return Ok(None);
+        };
+        let stored = self
+            .read(space, entry.decode::<KeyRecord>()?.execution)
+            .await?;
+        Ok(stored.map(|stored| Execution {
+            idempotency_key: Some(key.to_owned()),
+            ..stored.record.execution
+        }))
+    }
+
     /// Makes the record of a new execution, and a transaction that writes its idempotency key. Returns `None` if the key
     /// is in use.
     pub(super) async fn draft_if_new(
@@ -361,6 +383,7 @@ impl Executions {
                 told: Vec::new(),
                 retry_of: new.retry_of,
                 retried_as: None,
+                idempotency_key: None,
                 workflow: None,
             },
             fencing_token: 1,
@@ -373,6 +396,7 @@ impl Executions {
             member: None,
             workflow_name: None,
             attempts_before_turn: None,
+            input: None,
             is_delayed: false,
             stored: Bytes::new(),
         };
@@ -460,6 +484,10 @@ impl Executions {
 
 /// The store key for an idempotency key, which is hashed because it is arbitrary client input.
 fn key_of(new: &NewExecution<'_>, key: &IdempotencyKey<'_>) -> String {
-    let hash = hex::encode(Sha256::digest(key.text));
-    format!("{KEYS}{}/{}/{hash}", new.space, new.function_id)
+    key_in(new.space, new.function_id, key.text)
+}
+
+fn key_in(space: &Space, function_id: &FunctionId, key: &str) -> String {
+    let hash = hex::encode(Sha256::digest(key));
+    format!("{KEYS}{space}/{function_id}/{hash}")
 }

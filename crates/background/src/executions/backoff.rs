@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use store::{Error as StoreError, Revision, Transaction, Write};
 
 use super::{Error, Executions, PAGE, Record, delivery_id, now_ms};
+use crate::content::InputExcerpt;
 use crate::groups::StoredMember;
 use crate::mirror::Mirror;
 
@@ -40,16 +41,31 @@ enum FailedAttempt {
         id: ExecutionId,
         number: u32,
     },
-    /// Each attempt of an event rewrites its member.
-    Event { member: String, revision: Revision },
+    /// Each attempt of an event rewrites its member when it starts, and when it fails.
+    Event {
+        member: String,
+        revision: Revision,
+        /// Absent in the requests of earlier versions, which do not record failures.
+        #[serde(default)]
+        started_at_ms: Option<u64>,
+    },
 }
 
 impl Executions {
-    /// Records when the next attempt of a job is due. The time is only for display, so a failure is ignored.
-    pub(crate) async fn record_backoff(&self, space: &Space, id: ExecutionId, after: Duration) {
+    /// Records when the next attempt of a job is due, and its input. Both are only for display, so a failure is ignored.
+    pub(crate) async fn record_backoff(
+        &self,
+        space: &Space,
+        id: ExecutionId,
+        after: Duration,
+        input: Option<InputExcerpt>,
+    ) {
         let at_ms = now_ms() + duration_ms(after);
         let changed = self.change(space, id, Duration::ZERO, |record| {
-            record.set_next_attempt(at_ms).then(Vec::new)
+            record.set_next_attempt(at_ms).then(|| {
+                record.input = input.clone().map(Box::new);
+                Vec::new()
+            })
         });
         if let Err(error) = changed.await {
             tracing::debug!(execution = %id, %error, "cannot record the time of the next attempt");
@@ -82,6 +98,7 @@ impl Executions {
             after: FailedAttempt::Event {
                 member: member.key(),
                 revision: member.revision(),
+                started_at_ms: member.started_at_ms(),
             },
             at_ms: now_ms(),
         };
@@ -137,9 +154,17 @@ impl Executions {
                     execution.status == Status::Queued && execution.attempts_made == *number
                 })
             }
-            FailedAttempt::Event { member, revision } => {
+            FailedAttempt::Event {
+                member,
+                revision,
+                started_at_ms,
+            } => {
                 let stored = self.store.get(member).await?;
-                stored.is_some_and(|entry| entry.revision == *revision)
+                let stored = stored.as_ref().and_then(StoredMember::parse);
+                stored.is_some_and(|stored| match started_at_ms {
+                    Some(_) => stored.started_at_ms() == *started_at_ms,
+                    None => stored.revision() == *revision,
+                })
             }
         })
     }

@@ -128,7 +128,8 @@ impl Executions {
 }
 
 impl Filter {
-    fn accepts(&self, execution: &Execution) -> bool {
+    /// Whether an execution has the function, group, status and workflow name.
+    pub fn accepts(&self, execution: &Execution) -> bool {
         let Self {
             function_id,
             status,

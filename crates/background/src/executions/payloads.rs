@@ -36,11 +36,17 @@ struct PayloadManifest {
 }
 
 impl Executions {
-    /// Returns the full payload of a failed or expired execution, if it is still retained.
+    /// Returns the full payload of a failed or expired execution, if it is still retained. For an unfinished execution
+    /// with a failed attempt, returns the beginning of its payload.
     ///
     /// # Errors
     /// Returns [`Error::Store`].
     pub async fn payload(&self, execution: &Execution) -> Result<Option<Content>, Error> {
+        if !execution.status.is_end() && execution.attempts_made > 0 {
+            let stored = self.read(&execution.space, execution.id).await?;
+            let input = stored.and_then(|stored| stored.record.input);
+            return Ok(input.map(|input| input.to_content()));
+        }
         let submitted = self.read_payload(execution).await?;
         Ok(submitted.map(|kept| content::payload(&kept.payload, &kept.content_type, usize::MAX)))
     }

@@ -60,6 +60,7 @@ impl Executions {
                 told: Vec::new(),
                 retry_of: None,
                 retried_as: None,
+                idempotency_key: None,
                 workflow: None,
             },
             fencing_token: 1,
@@ -72,6 +73,7 @@ impl Executions {
             member: None,
             workflow_name: None,
             attempts_before_turn: None,
+            input: None,
             is_delayed: false,
             stored: Bytes::new(),
         };

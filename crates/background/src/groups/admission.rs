@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use protocol::execution::Trouble;
 use protocol::time::{duration_ms, unix_ms};
 use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure};
 use queue::delivery::attempts_exhausted;
@@ -82,6 +83,30 @@ impl Groups {
             }
             None => Ok(GroupAdmission::Ungrouped),
         }
+    }
+
+    /// Records why an attempt of a grouped event failed, and when the next one is due. Both are only for display.
+    pub(crate) async fn record_backoff(
+        &self,
+        delivery: &Delivery,
+        failure: &Failure,
+        after: Duration,
+    ) -> Result<(), StoreError> {
+        let Some(ticket) = &delivery.group_ticket else {
+            return Ok(());
+        };
+        let stored = self.read(&ticket.member_key).await?;
+        let Some((record, revision)) =
+            stored.filter(|(record, _)| record.fencing_token == ticket.fencing_token)
+        else {
+            return Ok(());
+        };
+        let failed = MemberRecord {
+            error: Some(Box::new(Trouble::from(failure))),
+            next_attempt_at_ms: Some(now_ms() + duration_ms(after)),
+            ..record
+        };
+        self.replace(&failed, revision).await.map(drop)
     }
 
     /// Shortens the life of an event's tombstone, now that its dead letter is stored.
@@ -210,6 +235,7 @@ impl EventMember<'_> {
     pub(crate) async fn start(&self) -> Result<(), Failure> {
         let started = MemberRecord {
             started_at_ms: Some(now_ms()),
+            next_attempt_at_ms: None,
             ..self.record.clone()
         };
         let written = self.groups.replace(&started, self.revision()).await;

@@ -1,5 +1,6 @@
 //! Lists the members of groups, and removes events from them.
 
+use protocol::execution::Trouble;
 use protocol::time::unix_ms;
 use protocol::{ExecutionId, FunctionId, Space};
 use queue::{Delivery, DeliveryId};
@@ -70,7 +71,7 @@ impl Selection {
 
 impl StoredMember {
     /// Returns `None` for an entry that is a group's head, or damaged.
-    pub(super) fn parse(entry: &Entry) -> Option<Self> {
+    pub(crate) fn parse(entry: &Entry) -> Option<Self> {
         if entry.key.ends_with(HEAD) {
             return None;
         }
@@ -115,6 +116,16 @@ impl StoredMember {
     /// When the last attempt of an event started.
     pub(crate) fn started_at_ms(&self) -> Option<u64> {
         self.record.started_at_ms
+    }
+
+    /// Why the latest attempt of an event failed.
+    pub(crate) fn error(&self) -> Option<&Trouble> {
+        self.record.error.as_deref()
+    }
+
+    /// When the backoff of an event ends.
+    pub(crate) fn next_attempt_at_ms(&self) -> Option<u64> {
+        self.record.next_attempt_at_ms
     }
 
     /// The size of the parked delivery.

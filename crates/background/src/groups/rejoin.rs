@@ -139,6 +139,8 @@ impl Groups {
             execution: None,
             started_at_ms: None,
             lost_attempts: (attempts > 0).then_some(attempts),
+            error: None,
+            next_attempt_at_ms: None,
         };
         transaction.writes.push(record.put());
         Ok(PreparedMember {

@@ -141,6 +141,7 @@ paths! {
     purge_dead_letters(space: &Space) -> types::DeadLetterUpdate = dead_letters(space) / "delete";
 
     subscriptions(space: &Space) = space(space) / "subscriptions";
+    event_steps(space: &Space) -> types::EventSteps = space(space) / "events";
     event_types(space: &Space) = space(space) / "eventtypes";
     event_type(space: &Space, name: &str) = event_types(space) / name;
     schedules(space: &Space) = space(space) / "schedules";

@@ -76,6 +76,24 @@ pub(crate) struct CallSummary {
 }
 
 #[derive(Deserialize)]
+pub(crate) struct EventSteps {
+    /// The oldest first.
+    pub(crate) steps: Vec<EventStep>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct EventStep {
+    pub(crate) event_type: String,
+    pub(crate) state: String,
+    pub(crate) delivery: Option<String>,
+    pub(crate) function_id: Option<String>,
+    pub(crate) message: Option<String>,
+    pub(crate) next_attempt_at_ms: Option<u64>,
+    pub(crate) payload: Option<protocol::destination::Content>,
+}
+
+#[derive(Deserialize)]
 pub(crate) struct ImportSummary {
     pub(crate) imported: usize,
     #[serde(default)]

@@ -107,6 +107,7 @@ pub(super) fn print(
             format_time(event.accepted_at_ms),
             event.started_at_ms.map(format_time).unwrap_or_default(),
             event.id,
+            event.error.map(|error| error.code).unwrap_or_default(),
         ]
     });
     let heading = [
@@ -117,6 +118,7 @@ pub(super) fn print(
         "ACCEPTED",
         "LAST ATTEMPT",
         "ID",
+        "ERROR",
     ];
     Ok(console.text(&table(heading, rows))?)
 }

@@ -90,6 +90,7 @@ impl FilterArgs {
     /// The same filters for a listing without a limit.
     pub(super) fn to_list(&self) -> ListArgs {
         ListArgs {
+            search: None,
             function: self.function.clone(),
             group: self.group.clone(),
             status: self.status,

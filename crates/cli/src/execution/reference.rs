@@ -1,10 +1,11 @@
-//! Parses and resolves execution references: an ID, or a workflow's function and name.
+//! Parses and resolves execution references: an ID, the end of one, or a function with a key or a workflow's name.
 
 use std::str::FromStr;
 
 use protocol::workflow::name_of_key;
 use protocol::{ExecutionId, FunctionId};
 
+use super::{ListArgs, all};
 use crate::api::{Api, paths};
 use crate::failure::{Exit, Failure};
 use crate::function::function_id;
@@ -15,15 +16,17 @@ use crate::options::Options;
 #[derive(Debug, Clone)]
 pub(super) enum Reference {
     Id(ExecutionId),
+    /// The last characters of an ID.
+    Suffix(String),
     /// A function and a workflow name or idempotency key.
     Name(FunctionId, String),
 }
 
 impl Reference {
-    /// The ID of the execution. Only a name needs a request.
+    /// The ID of the execution. A full ID needs no request.
     ///
     /// # Errors
-    /// When no workflow has the name, or the API does not respond.
+    /// When no execution matches, or the API does not respond.
     pub(super) async fn resolve(
         &self,
         api: &Api,
@@ -31,6 +34,16 @@ impl Reference {
     ) -> Result<ExecutionId, Failure> {
         let (function, key) = match self {
             Self::Id(id) => return Ok(*id),
+            Self::Suffix(suffix) => {
+                let space = &options.space;
+                let missing = || {
+                    Failure::new(Exit::Failed, format!("space {space} has no execution whose ID ends with {suffix}"))
+.hint(format!("a call that was not a job has no execution; find it with `hearth calls --search {suffix}{}`", space_option(options)))
+                };
+                return search(api, options, None, suffix)
+                    .await?
+                    .ok_or_else(missing);
+            }
             Self::Name(function, key) => (function, key),
         };
         let space = &options.space;
@@ -52,15 +65,38 @@ impl Reference {
                 .as_ref()
                 .is_some_and(|workflow| workflow.name == name)
         });
-        found.map(|execution| execution.id).ok_or_else(|| {
+        let found = match found {
+            Some(workflow) => Some(workflow.id),
+            None => search(api, options, Some(function), key).await?,
+        };
+        found.ok_or_else(|| {
             let message =
-                format!("space {space} has no workflow {function}/{key}");
+                format!("space {space} has no workflow {function}/{key}, and no job with that key");
             let space = space_option(options);
             Failure::new(Exit::Failed, message).hint(format!(
-                "list workflows with `hearth execution list --function {function}{space}`; if it is in another space, add --space"
+                "list executions with `hearth execution list --function {function}{space}`; if it is in another space, add --space"
             ))
         })
     }
+}
+
+/// Returns the newest execution that a search finds.
+async fn search(
+    api: &Api,
+    options: &Options,
+    function: Option<&FunctionId>,
+    text: &str,
+) -> Result<Option<ExecutionId>, Failure> {
+    let wanted = ListArgs {
+        function: function.cloned(),
+        search: Some(text.to_owned()),
+        limit: 1,
+        ..ListArgs::default()
+    };
+    Ok(all(api, options, &wanted)
+        .await?
+        .first()
+        .map(|found| found.id))
 }
 
 impl FromStr for Reference {
@@ -68,11 +104,17 @@ impl FromStr for Reference {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let Some((function, name)) = text.split_once('/') else {
-            let expected = "expected the UUID of an execution, or FUNCTION/NAME of a workflow";
-            return text.parse().map(Self::Id).map_err(|_| expected.to_owned());
+            let expected = "expected the UUID of an execution, its last eight or more characters, or FUNCTION/KEY";
+            return match text.parse() {
+                Ok(id) => Ok(Self::Id(id)),
+                Err(_) if ExecutionId::is_suffix(text) => Ok(Self::Suffix(text.to_owned())),
+                Err(_) => Err(expected.to_owned()),
+            };
         };
         if name.is_empty() {
-            return Err("expected the name of the workflow after the /".to_owned());
+            return Err(
+                "expected an idempotency key or the name of a workflow after the /".to_owned(),
+            );
         }
         Ok(Self::Name(function_id(function)?, name.to_owned()))
     }

@@ -21,7 +21,7 @@ const PAGE_LEN: usize = 1000;
 
 /// Truncation limits for results and errors. `--json` output is not truncated.
 const TEXT_CHARS_MAX: usize = 120;
-const ERROR_CHARS_MAX: usize = 1000;
+pub(super) const ERROR_CHARS_MAX: usize = 1000;
 
 /// Reads all pages of a workflow's timeline.
 ///
@@ -166,7 +166,8 @@ fn summary(execution: &Execution, content: &ExecutionContent) -> String {
     let workflow = execution.workflow.as_ref();
     let version = workflow.and_then(|workflow| workflow.version);
     let result = content.result.as_ref();
-    let error = execution.error.as_ref();
+    let error = execution.last_error();
+    let was_retried = workflow.is_none() && execution.attempts_made > 1;
     let input = content.payload.as_ref();
     let fields = [
         ("id", Some(execution.id.to_string())),
@@ -183,6 +184,10 @@ fn summary(execution: &Execution, content: &ExecutionContent) -> String {
         ("status", Some(shown_status(execution).to_owned())),
         ("accepted", Some(format_time(execution.accepted_at_ms))),
         (
+            "attempts",
+            (was_retried || execution.is_in_backoff()).then(|| execution.attempts_made.to_string()),
+        ),
+        (
             "next attempt",
             execution.next_attempt_at_ms().map(format_time),
         ),
@@ -190,7 +195,11 @@ fn summary(execution: &Execution, content: &ExecutionContent) -> String {
         ("input", input.map(|input| one_line(input.value.get()))),
         ("result", result.map(|result| one_line(result.value.get()))),
         (
-            "error",
+            if execution.status.is_end() {
+                "error"
+            } else {
+                "last error"
+            },
             error.map(|error| cut(&error.message, ERROR_CHARS_MAX)),
         ),
         ("move", workflow.and_then(describe_move)),
@@ -199,6 +208,13 @@ fn summary(execution: &Execution, content: &ExecutionContent) -> String {
             lacks_details(execution).then(|| "removed to free up storage".to_owned()),
         ),
     ];
+    format_fields(fields)
+}
+
+/// Formats a line for each field that has a value.
+pub(super) fn format_fields(
+    fields: impl IntoIterator<Item = (&'static str, Option<String>)>,
+) -> String {
     let lines = fields
         .into_iter()
         .filter_map(|(name, value)| Some(format!("{name}: {}", value?)));
@@ -302,12 +318,12 @@ fn invocations(timeline: &Timeline) -> String {
     table(["INVOCATION", "STARTED", "ENDED", "ERROR"], rows)
 }
 
-fn one_line(text: &str) -> String {
+pub(super) fn one_line(text: &str) -> String {
     cut(text, TEXT_CHARS_MAX)
 }
 
 /// Truncates text from a function, and replaces line breaks and other control characters with spaces.
-fn cut(text: &str, chars_max: usize) -> String {
+pub(super) fn cut(text: &str, chars_max: usize) -> String {
     let mut chars = text.chars().map(|c| if c.is_control() { ' ' } else { c });
     let mut line: String = chars.by_ref().take(chars_max).collect();
     if chars.next().is_some() {

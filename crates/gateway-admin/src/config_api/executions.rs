@@ -13,10 +13,10 @@ use protocol::execution::{Status, check_group};
 use protocol::{Execution, ExecutionId, FunctionId, Space};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
-
 use workflows::ErrorObject;
 
 use super::JsonLine;
+use super::execution_search::search;
 use super::workflows::{add_to_page, check_name, detail, find};
 
 /// The default and the maximum number of executions on a page.
@@ -42,6 +42,8 @@ pub(crate) struct Page {
     group: Option<String>,
     /// Only the workflow with this name; needs `function`.
     name: Option<String>,
+    /// Only executions with this idempotency key or workflow name, or whose ID ends with these eight or more characters.
+    search: Option<String>,
     /// Only executions with this status: `queued`, `running`, `succeeded` and so on.
     status: Option<String>,
     /// Only executions that were accepted since this time, in milliseconds since 1970.
@@ -106,6 +108,14 @@ impl Page {
         };
         let after = self.after.as_deref().map(parse_id).transpose();
         let after = after.map_err(|why| Error::invalid(format!("after: {why}")))?;
+        if let Some(text) = self.search.filter(|text| !text.is_empty()) {
+            if self.name.is_some() {
+                return Err(Error::invalid(
+                    "search and name are both set, expected only one",
+                ));
+            }
+            return Box::pin(search(shared, space, &text, &filter, after)).await;
+        }
         let jobs = shared
             .emitter
             .executions()
@@ -128,7 +138,7 @@ impl Page {
     }
 }
 
-/// Read an execution, with its result, or with its payload if it failed.
+/// Read an execution, with its result, or with its payload if it failed or is being retried.
 #[utoipa::path(
     get,
     operation_id = "read_execution",

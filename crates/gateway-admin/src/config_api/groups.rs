@@ -59,6 +59,28 @@ pub(super) async fn list_events(
     Ok(JsonLine(Box::pin(listing).await?))
 }
 
+/// Read an event that is waiting or running in a group.
+#[utoipa::path(
+    get,
+    operation_id = "read_grouped_event",
+    path = "/v1/spaces/{space}/groups/events/{id}",
+    tag = "executions",
+    params(("space" = Space, Path, description = "The space"), ("id" = String, Path, description = "The `id` from the list of events")),
+    responses(
+        (status = 200, description = "The event", body = GroupedEvent),
+        (status = 404, description = "The event has finished, or was cancelled", body = ErrorBody),
+        (status = 409, description = "The event has started a workflow", body = ErrorBody),
+    ),
+)]
+pub(super) async fn read_event(
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, id)): PathParams<(String, String)>,
+) -> Result<JsonLine<GroupedEvent>, Error> {
+    let space = parse_space(&space)?;
+    let reading = shared.emitter.grouped_event(&space, &id);
+    Ok(JsonLine(Box::pin(reading).await?))
+}
+
 /// Remove an event from its group. An attempt that is already running is not interrupted.
 #[utoipa::path(
     delete,

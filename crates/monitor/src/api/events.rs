@@ -80,4 +80,10 @@ pub struct EventStep {
     /// The error message. Only set for `retrying` and `failed`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
+    /// When the next attempt is due. Only set for `retrying`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_attempt_at_ms: Option<u64>,
+    /// The first 1,024 bytes of the event's data. Only set for `retrying`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub payload: Option<protocol::destination::Content>,
 }

@@ -33,7 +33,7 @@ fn events_are_listed_across_an_empty_page() {
         .collect();
     assert_eq!(
         row.join(" "),
-        "f a b placed e1 1970-01-01T00:00:00Z - f:0a:1b"
+        "f a b placed e1 1970-01-01T00:00:00Z - f:0a:1b -"
     );
     let expected = format!("GET {PATH}/events?limit=100&function=f&after=f%3A0a%3A%21");
     assert_eq!(server.requests()[1].line, expected);

@@ -174,12 +174,16 @@ fn workflow_is_found_by_its_function_and_name() {
     ];
     assert_eq!(lines(&server), expected);
 
-    let server = Server::new(&[("200 OK", &[], &listed)]);
+    // An older node ignores both parameters, and lists other executions.
+    let server = Server::new(&[("200 OK", &[], &listed), ("200 OK", &[], &listed)]);
     let outcome = server.run("execution stop f/b.18&x");
     assert!(outcome.err.contains("no workflow f/b.18&x"), "{outcome:?}");
     let name = protocol::workflow::name_of_key("b.18&x");
-    let expected = format!("GET {EXECUTIONS}?function=f&name={name}");
-    assert_eq!((outcome.code, lines(&server)), (1, vec![expected]));
+    let expected = vec![
+        format!("GET {EXECUTIONS}?function=f&name={name}"),
+        format!("GET {EXECUTIONS}?limit=500&function=f&search=b.18%26x"),
+    ];
+    assert_eq!((outcome.code, lines(&server)), (1, expected));
     for invalid in ["a-17", "f/", "/a"] {
         assert!(
             parse(&format!("execution show {invalid}")).is_err(),

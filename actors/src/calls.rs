@@ -38,7 +38,7 @@ pub struct CallMeters {
     overflow: Arc<CallMeter>,
 }
 
-/// The calls of one function. A successful local call takes no lock here.
+/// The calls of one function. A successful local call without a version takes no lock here.
 #[derive(Debug)]
 pub struct CallMeter {
     durations: [AtomicU32; buckets::COUNT],
@@ -46,7 +46,7 @@ pub struct CallMeter {
     details: Mutex<CallDetails>,
 }
 
-/// Statistics about failed and forwarded calls.
+/// Statistics about failed and forwarded calls, and about those of published versions.
 #[derive(Debug, Default)]
 pub struct CallDetails {
     /// Failed calls.
@@ -55,6 +55,16 @@ pub struct CallDetails {
     pub failures: VecDeque<FailedCall>,
     /// Forwarded calls, by the name of the peer.
     pub forwards: BTreeMap<Arc<str>, u64>,
+    pub versions: BTreeMap<Version, VersionCalls>,
+}
+
+/// The calls of one published version.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub struct VersionCalls {
+    pub calls: u64,
+    pub errors: u64,
+    /// The sum of their durations.
+    pub duration_us: u64,
 }
 
 /// The calls of a function since the previous sample.
@@ -137,6 +147,17 @@ impl CallMeter {
         version: Option<Version>,
         outcome: &Result<CompletedInvocation, Box<FailedInvocation>>,
     ) {
+        if let Some(version) = version {
+            let (phases, is_error) = match outcome {
+                Ok(completed) => (&completed.phases, completed.reply.status >= 500),
+                Err(failed) => (&failed.phases, true),
+            };
+            let mut details = self.details.lock();
+            let counts = details.versions.entry(version).or_default();
+            counts.calls += 1;
+            counts.errors += u64::from(is_error);
+            counts.duration_us += phases.total();
+        }
         let failed_call = |node: &str, code, message: &str| FailedCall {
             at_ms: now_ms(),
             invocation,

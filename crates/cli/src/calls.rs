@@ -25,6 +25,10 @@ pub struct CallsArgs {
     #[arg(long, value_name = "STATUS")]
     status: Option<String>,
 
+    /// List only calls of this published version
+    #[arg(long, value_name = "N", requires = "id")]
+    version: Option<u32>,
+
     /// List only calls with this text in their path, error or invocation ID
     #[arg(long, value_name = "TEXT")]
     search: Option<String>,
@@ -57,6 +61,7 @@ pub(crate) async fn run(
     let query = query(&[
         ("function", args.id.as_ref().map(ToString::to_string)),
         ("status", args.status.clone()),
+        ("version", args.version.map(|number| number.to_string())),
         ("search", args.search.clone()),
         ("sinceMs", args.since.map(|at_ms| at_ms.to_string())),
         ("untilMs", args.until.map(|at_ms| at_ms.to_string())),

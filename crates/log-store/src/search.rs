@@ -38,6 +38,9 @@ pub struct Filter {
     pub invocation: Option<String>,
     /// Only calls with this outcome.
     pub status: Option<StatusFilter>,
+    /// Only calls of this version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<Version>,
     /// The maximum number of records.
     pub limit: usize,
 }
@@ -171,6 +174,7 @@ impl Filter {
             text: None,
             invocation: None,
             status: None,
+            version: None,
             limit,
         }
     }
@@ -234,6 +238,7 @@ impl Search<'_> {
                 let texts = [call.path, call.error, Some(call.invocation)];
                 if newest.wants(rank)
                     && (status.is_none() || call.status == status)
+                    && (filter.version.is_none() || call.version == filter.version)
                     && texts.into_iter().flatten().any(|text| matcher.is_in(text))
                 {
                     let bytes = texts.into_iter().flatten().map(str::len).sum();

@@ -7,7 +7,10 @@ use background::backlog::GroupBacklog;
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 use queue::backend::Backlog;
 
+use self::versions::VersionExporter;
 use crate::api::Placement;
+
+mod versions;
 
 /// The bounds of the exported buckets, as powers of two of microseconds: 256 µs to 67 s.
 const BOUND_POWERS: [u32; 16] = [8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 22, 24, 26];
@@ -19,7 +22,10 @@ pub fn call_duration_bounds() -> [f64; 16] {
 
 /// The series of the first [`FUNCTIONS_MAX`] functions. A series is never removed, so later functions share one with empty labels.
 #[derive(Default)]
-pub(crate) struct Exporter(HashMap<Option<FunctionKey>, Series>);
+pub(crate) struct Exporter {
+    functions: HashMap<Option<FunctionKey>, Series>,
+    versions: VersionExporter,
+}
 
 struct Series {
     calls: Counter,
@@ -49,8 +55,9 @@ struct GaugeValues {
 impl Exporter {
     pub(crate) fn count_calls(&mut self, samples: &[(Option<FunctionKey>, Sample)]) {
         for (key, sample) in samples {
+            self.versions.count(key.as_ref(), &sample.details.versions);
             let key = self.register(key.clone());
-            let series = &self.0[&key];
+            let series = &self.functions[&key];
             series.errors.increment(sample.details.errors);
             series.cold_starts.increment(sample.cold_starts);
             series
@@ -100,7 +107,7 @@ impl Exporter {
             levels.in_groups += backlog.waiting;
             levels.oldest = levels.oldest.max(age);
         }
-        for (key, series) in &self.0 {
+        for (key, series) in &self.functions {
             let levels = all.remove(key).unwrap_or_default();
             series.warm.set(levels.warm);
             series.frozen.set(levels.frozen);
@@ -112,9 +119,9 @@ impl Exporter {
 
     /// Returns the key of the series that a function is counted in.
     fn register(&mut self, key: Option<FunctionKey>) -> Option<FunctionKey> {
-        let has_room = self.0.len() < FUNCTIONS_MAX || self.0.contains_key(&key);
+        let has_room = self.functions.len() < FUNCTIONS_MAX || self.functions.contains_key(&key);
         let key = key.filter(|_| has_room);
-        self.0
+        self.functions
             .entry(key.clone())
             .or_insert_with(|| Series::new(key.as_ref()));
         key

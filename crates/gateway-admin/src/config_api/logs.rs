@@ -13,7 +13,7 @@ use monitor::api::CallList;
 use monitor::{Filter, StatusFilter};
 use protocol::api::Errors;
 use protocol::application::Application;
-use protocol::{Function, FunctionId, Space};
+use protocol::{Function, FunctionId, Space, Version};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
@@ -68,6 +68,8 @@ struct CallsQuery {
     function: Option<FunctionId>,
     /// An HTTP status, or `failed` for calls with an error or a status of 500 or above.
     status: Option<String>,
+    /// Only calls of this version.
+    version: Option<Version>,
     /// Only calls whose path, error or invocation ID contains this text, ignoring ASCII case.
     search: Option<String>,
     /// Only calls that began from this time on, in milliseconds since 1970.
@@ -218,6 +220,7 @@ async fn list_calls(
     };
     let mut filter = common.into_filter(space, query.function, CALLS_MAX)?;
     filter.status = query.status.as_deref().map(status_filter).transpose()?;
+    filter.version = query.version;
     if let Some(id) = &filter.function {
         Box::pin(require_known(&shared, &filter.space, id)).await?;
     }

@@ -51,4 +51,6 @@ pub(super) const ACTORS: &[&str] = &["registry_cache", "executor", "router"];
 /// Spaces are not known at the start, so these series appear with their first event.
 pub(super) const OF_SPACE_AND_TYPE: &[(&str, &[&str])] = &[("space", &[]), ("type", &[])];
 pub(super) const OF_FUNCTION: &[(&str, &[&str])] = &[("space", &[]), ("function", &[])];
+pub(super) const OF_VERSION: &[(&str, &[&str])] =
+    &[("space", &[]), ("function", &[]), ("version", &[])];
 pub(super) const OF_VOLUME: &[(&str, &[&str])] = &[("space", &[]), ("volume", &[])];

@@ -2,7 +2,7 @@
 
 use super::labels::{
     ACTORS, CHANGES, CLIENT_LISTENERS, DENIED, DROPPED, FREEZER_OPERATIONS, GOSSIPED, LISTENERS,
-    LOGINS, OF_FUNCTION, OF_SPACE_AND_TYPE, OF_VOLUME, RECORDS, STATUSES,
+    LOGINS, OF_FUNCTION, OF_SPACE_AND_TYPE, OF_VERSION, OF_VOLUME, RECORDS, STATUSES,
 };
 use super::{Kind, Meter, counter, gauge};
 
@@ -81,6 +81,21 @@ pub const METERS: &[Meter] = &[
         "hearth_function_errors_total",
         OF_FUNCTION,
         "calls that failed, were rejected, or returned a status of 500 or above",
+    ),
+    counter(
+        "hearth_version_calls_total",
+        OF_VERSION,
+        "calls of a published version that entered the cluster at this node. Versions after the first 5,000 share series with empty labels",
+    ),
+    counter(
+        "hearth_version_errors_total",
+        OF_VERSION,
+        "calls of a version that failed, were rejected, or returned a status of 500 or above",
+    ),
+    counter(
+        "hearth_version_duration_microseconds_total",
+        OF_VERSION,
+        "total duration of the calls of a version; divide it by their number for the mean",
     ),
     counter(
         "hearth_function_cold_starts_total",

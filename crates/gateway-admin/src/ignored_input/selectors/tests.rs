@@ -10,6 +10,7 @@ fn every_query_parameter_has_a_decision() {
         "follow",
         "etcd",
         "name",
+        "version",
         "id",
         "force",
         "graceful",

@@ -41,6 +41,7 @@ mod run;
 mod serve;
 mod session;
 mod shortage;
+mod spans;
 mod suspects;
 mod volumes;
 mod wait;

@@ -61,6 +61,21 @@ pub struct CallLogGuard<'a> {
 #[derive(Debug, Clone)]
 pub(crate) struct RegisteredFunctions(pub(crate) Reader<Registry>);
 
+impl Trigger<'_> {
+    /// The name in the call log and in spans.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Http(_) => "http",
+            Self::Invoke => "invoke",
+            Self::Execution => "execution",
+            Self::Event(_) => "event",
+            Self::Schedule => "schedule",
+            Self::Sqs => "sqs",
+            Self::Release => "release",
+        }
+    }
+}
+
 impl<'a> CallLogGuard<'a> {
     /// Starts timing a call.
     pub fn begin(disk: &'a LogStore, request: &Request, trigger: Trigger<'a>) -> Self {
@@ -98,14 +113,9 @@ impl<'a> CallLogGuard<'a> {
         let Some(function) = self.function.take() else {
             return;
         };
-        let (trigger, http) = match self.trigger {
-            Trigger::Http(http) => ("http", Some(http)),
-            Trigger::Invoke => ("invoke", None),
-            Trigger::Execution => ("execution", None),
-            Trigger::Event(_) => ("event", None),
-            Trigger::Schedule => ("schedule", None),
-            Trigger::Sqs => ("sqs", None),
-            Trigger::Release => ("release", None),
+        let http = match self.trigger {
+            Trigger::Http(http) => Some(http),
+            _ => None,
         };
         let path = match self.trigger {
             Trigger::Event(event_type) => Some(cut(event_type, PATH_BYTES_MAX)),
@@ -116,7 +126,7 @@ impl<'a> CallLogGuard<'a> {
             duration_us: now_us().saturating_sub(self.started_us),
             invocation: self.id.as_str(),
             version: self.version,
-            trigger,
+            trigger: self.trigger.name(),
             method: http.map(|http| cut(http.method, METHOD_BYTES_MAX)),
             path,
             status,

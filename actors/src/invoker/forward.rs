@@ -60,7 +60,7 @@ impl Invoker {
         let may_decline = self.may_decline(id, may_start, registered, attempt);
         let sent = route.slots_or_new(registered.key).note_sent();
         let (span, trace) = self.span(
-            || tracing::info_span!("forward", otel.kind = "client", peer = %route.peer.name),
+            || tracing::info_span!("forward", otel.kind = "client", function = %invocation.function_id, peer = %route.peer.name),
             &invocation.trace,
         );
         let begun = Instant::now();

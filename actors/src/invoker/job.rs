@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::job_tracker::StartSender;
 use super::{
     Attempt, CompletedInvocation, FailedInvocation, Invoker, Job, JobTracker, Mode, Request,
-    refusal,
+    refusal, spans,
 };
 use crate::calls::Trigger;
 
@@ -33,6 +33,11 @@ pub trait StartGate: Send + Sync {
 
     /// Whether the start is persisted, in which case it must wait until a peer has confirmed the slot.
     fn is_stored(&self) -> bool;
+
+    /// The number of this attempt, starting at 1.
+    fn attempt_number(&self) -> Option<u32> {
+        None
+    }
 
     /// Whether the job has already passed the rate and concurrency limits. Otherwise they apply as to any call.
     fn is_admitted(&self) -> bool {
@@ -84,6 +89,23 @@ impl Invoker {
     /// # Cancel safety
     /// Dropping the future stops the job; an instance that had received the payload is recycled.
     pub async fn invoke_job(
+        &self,
+        mut request: Request,
+        gate: &dyn StartGate,
+    ) -> Result<CompletedInvocation, Box<FailedInvocation>> {
+        let (span, trace) = self.span(|| spans::attempt(&request, gate), &request.trace);
+        request.trace = trace;
+        let outcome = self.invoke_through_gate(request, gate).await;
+        match &outcome {
+            // The queue repeats a job that found no capacity, without counting an attempt.
+            Err(failed) if failed.failure.code == ErrorCode::Overloaded => {}
+            Err(failed) => spans::note_failure(&span, failed.failure.code),
+            Ok(_) => {}
+        }
+        outcome
+    }
+
+    async fn invoke_through_gate(
         &self,
         request: Request,
         gate: &dyn StartGate,

@@ -4,7 +4,7 @@ use catalog::registry::RegisteredFunction;
 use protocol::invocation::StartKind;
 use protocol::{Component, ErrorCode, Invocation};
 
-use super::{Attempt, AttemptOutcome, Invoker, micros, refusal};
+use super::{Attempt, AttemptOutcome, Invoker, micros, refusal, spans};
 use crate::function_log::FailedCall;
 
 impl Invoker {
@@ -24,10 +24,7 @@ impl Invoker {
             ));
         };
         let begun = attempt.routed();
-        let (span, trace) = self.span(
-            || tracing::info_span!("call", otel.kind = "client"),
-            &invocation.trace,
-        );
+        let (span, trace) = self.span(|| spans::remote_call(invocation), &invocation.trace);
         let caller_trace = std::mem::replace(&mut invocation.trace, trace);
         let function = &*registered.function;
         let sent = &*invocation;
@@ -44,7 +41,8 @@ impl Invoker {
         } else {
             remote.invoke(function, sent)
         };
-        let result = tracing::Instrument::instrument(call, span).await;
+        let result = tracing::Instrument::instrument(call, span.clone()).await;
+        spans::note_result(&span, &result);
         invocation.trace = caller_trace;
         attempt.phases.run = Some(micros(begun.elapsed()));
         match result {

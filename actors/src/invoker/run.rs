@@ -14,7 +14,7 @@ use tracing::Instrument;
 
 use super::affinity::is_sticky;
 use super::request_stream::is_upload;
-use super::{Attempt, AttemptOutcome, Invoker, micros, refusal, transient_failure};
+use super::{Attempt, AttemptOutcome, Invoker, micros, refusal, spans, transient_failure};
 use crate::function_log;
 use crate::function_log::FailedCall;
 use crate::instances::{Checkout, Kind, Pool, PoolKind, Runs, THAW_TIMEOUT, WaitError};
@@ -91,7 +91,7 @@ impl Invoker {
             return AttemptOutcome::Failed(failure);
         }
         let (span, trace) = self.span(
-            || tracing::info_span!("run", otel.kind = "client", instance = %checkout.instance_id()),
+            || spans::run(invocation, Some(checkout.instance_id().as_str())),
             &invocation.trace,
         );
         let caller_trace = std::mem::replace(&mut invocation.trace, trace);
@@ -103,7 +103,9 @@ impl Invoker {
         }
         attempt.set_running(true);
         let call = checkout.invoke().invoke(&registered.function, invocation);
-        let result = call.instrument(span).await;
+        let result = call.instrument(span.clone()).await;
+        spans::note_result(&span, &result);
+        drop(span);
         attempt.set_running(false);
         invocation.trace = caller_trace;
         let run_us = micros(begun.elapsed());
@@ -248,10 +250,7 @@ impl Invoker {
                 "this node has no provider for the function's type",
             ));
         };
-        let (span, trace) = self.span(
-            || tracing::info_span!("run", otel.kind = "client"),
-            &invocation.trace,
-        );
+        let (span, trace) = self.span(|| spans::run(invocation, None), &invocation.trace);
         let caller_trace = std::mem::replace(&mut invocation.trace, trace);
         let start_timeout = registered.function.start_timeout(self.parts.start_timeout);
         let deadline =
@@ -277,7 +276,8 @@ impl Invoker {
             terminal: None,
             volumes,
         };
-        let (phases, result) = launch.run(spec, invocation).instrument(span).await;
+        let (phases, result) = launch.run(spec, invocation).instrument(span.clone()).await;
+        spans::note_result(&span, &result);
         invocation.trace = caller_trace;
         drop(permit);
         attempt.phases.add_start(&phases);

@@ -60,7 +60,7 @@ impl Invoker {
         let mut attempt = Attempt::new(mode);
         attempt.may_return = head.may_return;
         let (span, trace) = self.span(
-            || tracing::info_span!("serve", otel.kind = "server", invocation = %head.invocation),
+            || tracing::info_span!("serve", otel.kind = "server", function = %head.function_id, invocation = %head.invocation),
             &head.trace,
         );
         let version = head.version;

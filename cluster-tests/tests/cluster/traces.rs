@@ -20,6 +20,9 @@ struct Span {
     id: Vec<u8>,
     parent: Vec<u8>,
     name: String,
+    /// All attributes. Numbers are in decimal.
+    attributes: BTreeMap<String, String>,
+    is_error: bool,
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -68,6 +71,65 @@ async fn trace_covers_forward_cold_start_and_run() {
     assert_eq!(parent_of("invoke"), None, "its parent is the caller's span");
     assert_eq!(parent_of("forward").as_deref(), Some("invoke"));
     assert_eq!(parent_of("serve").as_deref(), Some("forward"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn trace_continues_through_the_attempts_of_jobs_and_events() {
+    let (endpoint, spans) = collector("200 OK").await;
+    let sandbox = Sandbox::builder()
+        .nodes(1)
+        .embedded()
+        .env("HEARTH_TELEMETRY__OTLP_ENDPOINT", &endpoint)
+        .env("OTEL_BSP_SCHEDULE_DELAY", "50")
+        .start()
+        .await;
+    sandbox
+        .register(&Record::command("broken", ["/bin/sh", "-c", "exit 1"]).stdio())
+        .await;
+    let node = sandbox.node(0);
+    let subscription = json!({ "event": "paid", "functionId": "broken" });
+    node.subscribe(&subscription).await;
+    let job = sandbox
+        .client()
+        .post(node.functions_url("/invoke"))
+        .header("prefer", "respond-async");
+    let event = sandbox
+        .client()
+        .post(node.events_url("/"))
+        .header("event", "paid");
+    for request in [job, event] {
+        let request = request.header(
+            "traceparent",
+            format!("00-{}-00f067aa0ba902b7-01", hex(&TRACE)),
+        );
+        let response = request
+            .json(&json!({ "function_name": "broken" }))
+            .send()
+            .await
+            .unwrap();
+        assert_eq!(response.status(), 202);
+    }
+    for trigger in ["execution", "event"] {
+        let second_attempt = eventually(
+            "the second attempt is exported",
+            Duration::from_secs(60),
+            || async {
+                let all = spans.lock().clone();
+                let has = |span: &Span, name: &str, value: &str| {
+                    span.attributes.get(name).is_some_and(|own| own == value)
+                };
+                let found = all
+                    .iter()
+                    .find(|span| has(span, "trigger", trigger) && has(span, "attempt", "2"));
+                found.cloned().ok_or_else(|| format!("{all:?}"))
+            },
+        )
+        .await;
+        assert_eq!(second_attempt.trace, TRACE, "{trigger}");
+        assert!(second_attempt.is_error, "{second_attempt:?}");
+        assert_eq!(second_attempt.attributes["function"], "broken");
+        assert_eq!(second_attempt.attributes["error"], "function_failed");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -201,7 +263,7 @@ async fn receive<T>(
     }
 }
 
-/// Span.trace_id = 1, span_id = 2, parent_span_id = 4, name = 5 of OTLP's trace.proto.
+/// Span.trace_id = 1, span_id = 2, parent_span_id = 4, name = 5, attributes = 9, status = 15 of OTLP's trace.proto.
 fn span(bytes: &[u8]) -> Span {
     let first = |number| fields(bytes, number).next().unwrap_or_default().to_vec();
     Span {
@@ -209,7 +271,22 @@ fn span(bytes: &[u8]) -> Span {
         id: first(2),
         parent: first(4),
         name: String::from_utf8(first(5)).unwrap(),
+        attributes: fields(bytes, 9).map(attribute).collect(),
+        // Status.code = 3, and STATUS_CODE_ERROR = 2.
+        is_error: first(15).ends_with(&[3 << 3, 2]),
     }
+}
+
+/// KeyValue.key = 1, value = 2, AnyValue.string_value = 1, int_value = 3.
+fn attribute(pair: &[u8]) -> (String, String) {
+    let text = |message: &[u8]| {
+        String::from_utf8_lossy(fields(message, 1).next().unwrap_or_default()).into_owned()
+    };
+    let value = match fields(pair, 2).next().unwrap_or_default() {
+        [0x18, small_number] => small_number.to_string(),
+        value => text(value),
+    };
+    (text(pair), value)
 }
 
 /// The text attributes of a log record and of its resource, and its `body`. ResourceLogs.resource = 1, Resource.attributes = 1,

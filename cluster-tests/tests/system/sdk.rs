@@ -163,7 +163,7 @@ impl Application {
         assert_eq!(self.runs("event")[0]["group"], "é 1");
         let runs = self.runs("");
         assert_eq!(runs.len(), 3, "one event and two nested calls: {runs:?}");
-        for run in self.runs("nested") {
+        for run in runs {
             assert!(run["trace"].to_string().contains(TRACE_ID), "{run}");
         }
     }

@@ -509,6 +509,10 @@ impl StartGate for EventGate<'_> {
         self.member.is_some() || self.attempt.must_store()
     }
 
+    fn attempt_number(&self) -> Option<u32> {
+        Some(self.attempt.leased.attempts + 1)
+    }
+
     fn may_repeat(&self) -> bool {
         self.attempt.allows_retries()
     }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use actors::invoker;
 use http::{HeaderMap, HeaderName, HeaderValue};
-use protocol::ErrorCode;
 use protocol::invocation::{Chain, TraceContext};
+use protocol::{ErrorCode, Event};
 use tracing::Span;
 
 use crate::shared::GatewayState;
@@ -35,6 +35,26 @@ pub fn open_span(
         ..propagate(fields, &span)
     };
     span
+}
+
+/// Lets the deliveries of an event continue the trace of the request that emitted it, unless the event names a trace itself.
+pub fn link_event(shared: &GatewayState, event: &mut Event, fields: &HeaderMap) {
+    if event.attributes.extensions.contains_key("traceparent") {
+        return;
+    }
+    let trace = match &shared.propagate {
+        Some(propagate) => {
+            let span = tracing::info_span!("emit", otel.kind = "producer", event_id = %event.id, event_type = %event.event_type);
+            propagate(fields, &span)
+        }
+        None => incoming_trace(fields, None),
+    };
+    for (name, value) in [("traceparent", trace.parent), ("tracestate", trace.state)] {
+        event
+            .attributes
+            .extensions
+            .extend(value.map(|value| (name.to_owned(), value)));
+    }
 }
 
 /// Marks the span of an invocation as failed.

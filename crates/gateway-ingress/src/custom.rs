@@ -2,7 +2,7 @@
 
 use background::emit::Emission;
 use gateway_core::access::named_space;
-use gateway_core::{AnswerBody, Error, GatewayState, warnings};
+use gateway_core::{AnswerBody, Error, GatewayState, spans, warnings};
 use http::{Method, Response, StatusCode};
 use protocol::event::cloudevents::{self, Mode};
 use protocol::event::{self, Event};
@@ -79,6 +79,7 @@ async fn answer_batch(
     let mut typed_request = TypedRequest::new(shared, id, arrival, &registry, space);
     for event in &mut *events {
         event.attributes.chain = arrival.chain();
+        spans::link_event(shared, event, &arrival.parts.headers);
         if event.event_type == event::INVOKE || typed_request.has_sync_subscriber(event) {
             let name = &event.event_type;
             let why =
@@ -128,6 +129,9 @@ pub(crate) async fn handle_event(
 ) -> Result<Response<AnswerBody>, Error> {
     check_name(&event)?;
     event.attributes.chain = arrival.chain();
+    if event.event_type != event::INVOKE {
+        spans::link_event(shared, &mut event, &arrival.parts.headers);
+    }
     arrival
         .run_received_plugins(shared, std::slice::from_mut(&mut event))
         .await?;

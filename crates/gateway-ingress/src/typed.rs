@@ -8,7 +8,7 @@ use std::sync::Arc;
 use actors::invoker::CompletedInvocation;
 use background::emit::Emission;
 use catalog::Registry;
-use gateway_core::{AnswerBody, Error, GatewayState, qualified, warnings};
+use gateway_core::{AnswerBody, Error, GatewayState, qualified, spans, warnings};
 use http::{HeaderMap, Method, Response, StatusCode};
 use protocol::event::Payload;
 use protocol::event::cloudevents::{self, Mode};
@@ -204,7 +204,8 @@ impl<'a> TypedRequest<'a> {
         subscribers: Vec<Arc<Subscription>>,
         body: &Payload,
     ) -> Result<(), Error> {
-        let event = self.request_event(body, None);
+        let mut event = self.request_event(body, None);
+        spans::link_event(self.shared, &mut event, &self.arrival.parts.headers);
         let typed = self.authorized(&event, subscribers).await;
         let emission = Emission {
             event: &event,

@@ -52,6 +52,10 @@ impl StartGate for RunGate<'_> {
         }
     }
 
+    fn attempt_number(&self) -> Option<u32> {
+        Some(self.run.attempt()?.number)
+    }
+
     fn may_repeat(&self) -> bool {
         self.attempt.allows_retries()
     }

@@ -54,7 +54,11 @@ pub async fn retry(
         payload: submitted.payload,
         content_type: submitted.content_type,
         call: None,
-        trace: TraceContext::default(),
+        // The retry continues the trace, but starts a new chain of deliveries.
+        trace: TraceContext {
+            chain: None,
+            ..submitted.trace
+        },
         begun: None,
         is_from_release: false,
         is_latest_named: false,

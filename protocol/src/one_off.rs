@@ -23,7 +23,7 @@ pub enum OneOff {
     /// Runs a command in a new instance. The request streams [`RunInput`] lines, and the response streams [`RunOutput`] lines.
     Command(RunCommand),
     /// Starts with new secret values, and must pass the function's health check. The values travel in the payload as a
-    /// JSON array of [`crate::SecretRecord`], because they may not fit in the head of a peer message.
+    /// JSON array of [`crate::SecretRecord`], because they may not fit in the head of a peer message. A `stdio` program only has to exist.
     CheckSecrets,
     /// Like [`OneOff::Command`], inside an instance that is already running.
     Exec(ExecCommand),

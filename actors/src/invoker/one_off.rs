@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use catalog::Versioned;
 use catalog::registry::RegisteredFunction;
+use protocol::function::Contract;
 use protocol::invocation::Body;
 use protocol::one_off::{CommandExit, OneOff};
 use protocol::{
@@ -234,6 +235,12 @@ impl Invoker {
             reservation,
             ..
         } = self.prepare(&candidate, Arc::clone(function), true).await?;
+        if function.contract() == Some(Contract::Stdio) {
+            return launch
+                .find_program(spec)
+                .await
+                .map_err(|error| Failure::from(&error));
+        }
         let health = HealthProbe::of(function, &self.parts.registry.load());
         let until = Instant::from_std(spec.deadline.instant());
         let never = CancellationToken::new();

@@ -95,6 +95,7 @@ fn serve() -> Option<u8> {
     };
     channel::send(io::stdout().as_fd(), &user).ok()?;
     let outcome = match prepared.first_process {
+        _ if program.is_dry_run => Ok(0),
         FirstProcess::Init => run(&mut command, program),
         FirstProcess::Program => Err(command::replace_self(&mut command, program.reads_stdin)),
     };

@@ -38,6 +38,8 @@ pub struct Program {
     pub secret_files: Vec<(String, Vec<u8>)>,
     /// With the address of a Lambda Runtime API, the programs in `/opt/extensions` are started first.
     pub extensions_api: Option<std::net::SocketAddr>,
+    /// Exits with 0 once the program is found, instead of running it.
+    pub is_dry_run: bool,
 }
 
 /// What runs as PID 1 of a container.

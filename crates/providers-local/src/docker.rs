@@ -26,6 +26,7 @@ mod name_servers;
 mod network;
 mod oom;
 mod private_names;
+mod program;
 mod reach;
 mod run;
 mod sandbox;
@@ -216,6 +217,10 @@ impl Launch for Docker {
         invocation: &Invocation,
     ) -> (Phases, Result<Reply, Error>) {
         run::run(self, spec, invocation).await
+    }
+
+    async fn find_program(&self, spec: LaunchSpec) -> Result<(), Error> {
+        program::find(self, &spec).await
     }
 
     async fn attach(

@@ -209,6 +209,10 @@ impl Launch for Native {
         (phases, outcome)
     }
 
+    async fn find_program(&self, spec: LaunchSpec) -> Result<(), Error> {
+        program::find(self, &spec).await
+    }
+
     async fn attach(
         &self,
         spec: LaunchSpec,

@@ -4,6 +4,7 @@ mod attach;
 pub mod guard;
 mod lambda;
 mod launch;
+mod program;
 mod run;
 
 use std::collections::HashMap;
@@ -151,6 +152,10 @@ impl Launch for Process {
         invocation: &Invocation,
     ) -> (Phases, Result<Reply, Error>) {
         run::run(self, &spec, invocation).await
+    }
+
+    async fn find_program(&self, spec: LaunchSpec) -> Result<(), Error> {
+        program::find(&spec).await
     }
 
     async fn attach(

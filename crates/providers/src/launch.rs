@@ -129,6 +129,14 @@ pub trait Launch: Send + Sync + fmt::Debug + 'static {
         invocation: &Invocation,
     ) -> (Phases, Result<Reply, Error>);
 
+    /// Checks that the program of a `stdio` function exists, without running it.
+    ///
+    /// # Errors
+    /// Fails if the program or its image is missing.
+    async fn find_program(&self, _spec: LaunchSpec) -> Result<(), Error> {
+        Ok(())
+    }
+
     /// Like [`Launch::run`], but connects input and output to a session until the command exits.
     ///
     /// # Errors

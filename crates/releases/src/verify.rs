@@ -358,11 +358,9 @@ pub(crate) fn skip_start_checks(release: &mut Release) -> Vec<String> {
     warnings
 }
 
-/// Whether an extra instance can start without doing any work. A `stdio` program runs as soon as it starts.
+/// Whether a node can check a version without any work being done. It only looks for a `stdio` program.
 fn can_start_idle(function: &Function) -> bool {
-    function.is_pooled()
-        && function.contract() != Some(Contract::Stdio)
-        && !Workload::of(function).is_resident()
+    function.contract().is_some() && !Workload::of(function).is_resident()
 }
 
 /// Whether the wanted version of a function is not in service, or its command or its check has changed.

@@ -42,8 +42,25 @@ pub(super) async fn start(
     spec: &LaunchSpec,
     phases: &mut Phases,
 ) -> Result<StartedProgram, Error> {
+    start_in_time(native, spec, phases, false).await
+}
+
+/// Starts a container that only looks for the program.
+pub(super) async fn find(native: &Native, spec: &LaunchSpec) -> Result<(), Error> {
+    let found = start_in_time(native, spec, &mut Phases::default(), true).await?;
+    drop(DropInBackground::new(found.started, &native.0.setup.tasks));
+    Ok(())
+}
+
+async fn start_in_time(
+    native: &Native,
+    spec: &LaunchSpec,
+    phases: &mut Phases,
+    is_dry_run: bool,
+) -> Result<StartedProgram, Error> {
     let until = Instant::from_std(spec.deadline.instant());
-    let outcome = tokio::time::timeout_at(until, create_and_start(native, spec, phases)).await;
+    let outcome =
+        tokio::time::timeout_at(until, create_and_start(native, spec, phases, is_dry_run)).await;
     outcome.unwrap_or_else(|_| Err(start_timeout_error(phases)))
 }
 
@@ -51,6 +68,7 @@ async fn create_and_start(
     native: &Native,
     spec: &LaunchSpec,
     phases: &mut Phases,
+    is_dry_run: bool,
 ) -> Result<StartedProgram, Error> {
     let setup = &native.0.setup;
     let function = &spec.function;
@@ -115,6 +133,7 @@ async fn create_and_start(
     let mut program = program(spec, &image.config, command_template.clone(), limits)?;
     let secrets = Arc::clone(&spec.secrets);
     program.extensions_api = api.as_ref().map(Server::address);
+    program.is_dry_run = is_dry_run;
     let shared = Arc::clone(&native.0);
     let started = blocking(&setup.tasks, move || {
         match spare.sandbox.into_inner().start(program, limits) {

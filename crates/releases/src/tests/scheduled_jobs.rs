@@ -93,13 +93,13 @@ async fn job_is_started_without_a_call_and_a_failed_start_fails_the_release() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn stdio_job_is_not_started() {
+async fn stdio_job_is_checked_without_a_call() {
     let shop = Shop::start();
     let mut job = job("one", &json!("starts"));
     job["function"]["provider"]["contract"] = json!("stdio");
     assert_eq!(
         plan_and_apply(&shop, deploy(json!({"job": job}))).await,
-        json!([[], []])
+        json!([[], ["start one"]])
     );
 }
 

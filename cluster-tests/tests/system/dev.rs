@@ -25,10 +25,14 @@ struct Dev {
 impl Dev {
     /// Starts it in a directory for the space `staging`, on free ports and with the engine at `docker_host`.
     fn start(dir: &Path, ports: &Ports, log: &Path, docker_host: &str) -> Self {
+        Self::start_with(dir, ports, log, &["--docker-host", docker_host])
+    }
+
+    fn start_with(dir: &Path, ports: &Ports, log: &Path, flags: &[&str]) -> Self {
         let functions = format!("127.0.0.1:{}", ports.take());
         let mut command = hearth();
         command.current_dir(dir).args(["dev", "--space", "staging"]);
-        command.args(["--docker-host", docker_host]);
+        command.args(flags);
         command.args(["--set", &format!("cluster.id={}", cluster_id(ports))]);
         command.args(["--functions-listen", &functions]);
         for flag in ["--events-listen", "--config-listen", "--peer-listen"] {
@@ -110,6 +114,61 @@ async fn dev_serves_changed_function() {
     assert!(dev.process.exited(WAIT_MAX).await.success(), "{}", log());
     assert!(dir.join(".hearth/store.redb").is_file(), "{}", log());
     assert!(dir.join(".hearth/.gitignore").is_file());
+}
+
+/// It has no `process` table, so `--process` runs its `command`.
+const GREETER: &str = r#"edition = 2
+app = "greeter"
+[defaults]
+secrets = [{ name = "greeting", env = "GREETING" }]
+[functions.greet]
+contract = "stdio"
+command = ["sh", "-c", "echo greeting someone >&2; printf $GREETING"]
+"#;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dev_continues_after_a_missing_secret_is_set_and_shows_output() {
+    let work = tempfile::tempdir().expect("make a directory");
+    let dir = work.path().join("project");
+    std::fs::create_dir(&dir).expect("make a directory");
+    std::fs::write(dir.join("hearth.toml"), GREETER).expect("write a file");
+    let ports = Ports::reserve();
+    let log = work.path().join("dev.log");
+    let dev = Dev::start_with(
+        &dir,
+        &ports,
+        &log,
+        &[
+            "--process",
+            "--docker-host",
+            "unix:///nonexistent/docker.sock",
+        ],
+    );
+    dev.logs("not deployed").await;
+    assert!(dev.process.log().contains("--dev"), "{}", dev.process.log());
+
+    let secrets = work.path().join("secrets.env");
+    std::fs::write(&secrets, "greeting=hello").expect("write a file");
+    let mut import = Command::from(hearth());
+    import
+        .args(["secret", "import", "--dev", "--space", "staging"])
+        .arg(secrets)
+        .current_dir(&dir);
+    // `--dev` must not use this address, where nothing listens.
+    import.env("HEARTH_API", format!("http://127.0.0.1:{}", ports.take()));
+    program::stdout_of("hearth secret import", import).await;
+    dev.answers(json!("hello")).await;
+    dev.logs("greeting someone").await;
+    assert!(!dev.process.log().contains("INFO"), "{}", dev.process.log());
+
+    edit(
+        &dir.join("hearth.toml"),
+        r#"["sh","#,
+        r#"["no-such-shell","#,
+    );
+    dev.logs(r#"the program "no-such-shell" was not found"#)
+        .await;
+    dev.answers(json!("hello")).await;
 }
 
 /// Its release command counts the releases in Redis, and `greet` answers with that number.

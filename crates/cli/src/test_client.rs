@@ -27,6 +27,8 @@ pub struct TestClient {
 pub struct CommandOutput {
     /// The exit code.
     pub code: u8,
+    /// Standard output.
+    pub out: String,
     /// Standard error.
     pub err: String,
 }
@@ -71,9 +73,9 @@ impl TestClient {
         options.credentials_file = Some(self.credentials_file.clone());
         options.read_local_settings = Some(self.local_settings);
         options.ci_job = self.ci_token.clone().map(CiJob::with_token);
-        let mut err = Vec::new();
+        let (mut out, mut err) = (Vec::new(), Vec::new());
         let mut console = Console {
-            out: &mut Vec::new(),
+            out: &mut out,
             err: &mut err,
             input: &mut std::io::empty(),
             is_terminal: false,
@@ -82,6 +84,7 @@ impl TestClient {
         let code = Box::pin(execute(&parsed.options, &parsed.command, &mut console)).await;
         CommandOutput {
             code,
+            out: String::from_utf8_lossy(&out).into_owned(),
             err: String::from_utf8_lossy(&err).into_owned(),
         }
     }

@@ -9,6 +9,7 @@ use reqwest::StatusCode;
 use super::each::{self, Done, Outcome, Refused, ReportLabels};
 use super::events::{self, Target};
 use super::filter::{FAILED, FilterArgs, print_dry_run};
+use super::reference::Reference;
 use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::Failure;
@@ -26,9 +27,9 @@ const LABELS: ReportLabels = ReportLabels {
 
 #[derive(Debug, Clone, Args)]
 pub struct RetryArgs {
-    /// IDs from `execution list` or `execution list --events`
+    /// IDs from `execution list` or `execution list --events`, or `FUNCTION/KEY`
     #[arg(value_name = "ID", required_unless_present_any = FilterArgs::IDS)]
-    named: Vec<Target<ExecutionId>>,
+    named: Vec<Target<Reference>>,
 
     #[command(flatten)]
     filter: FilterArgs,
@@ -48,7 +49,7 @@ pub(super) async fn run(
     let mut event_ids = Vec::new();
     for target in &args.named {
         match target {
-            Target::Execution(id) => ids.push(*id),
+            Target::Execution(named) => ids.push(named.resolve(api, options).await?),
             Target::Event(id) => event_ids.push(id.clone()),
         }
     }

@@ -3,6 +3,7 @@
 //! Each failing command runs twice: directly, and through a [`RewordingRelay`]. It must behave the same both times, which
 //! it can only do if the node sends a reason or a field. The clock is real, because the CLI starts programs.
 
+mod jobs;
 mod relay;
 
 use std::fs;

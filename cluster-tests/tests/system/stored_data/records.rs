@@ -7,7 +7,7 @@ use std::process::Command;
 
 use cluster_tests::api::send;
 use cluster_tests::stored_data::Expected;
-use cluster_tests::{Answer, Node, Reaction, Webhook, until};
+use cluster_tests::{Answer, Node, Reaction, Webhook, eventually, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -71,6 +71,8 @@ fn compare(place: &str, before: &Value, now: &Value, differences: &mut Vec<Strin
 }
 
 /// Checks that the password, the session, the API key and the access key are still valid.
+///
+/// The user has a concurrency limit. A busy node responds with 429 until it has taken its share of that from the store.
 async fn credentials_work(node: &Node, expected: &Expected) {
     let user = &expected.user;
     let login = json!({"email": user.email, "password": user.password});
@@ -90,17 +92,36 @@ async fn credentials_work(node: &Node, expected: &Expected) {
         ),
         ("/api/v1/keys", token, user.keys.clone()),
     ] {
-        let request = node
-            .client()
-            .get(node.functions_url(path))
-            .bearer_auth(credential);
-        let answer = send(request).await.expect("the node answers");
+        let answer = eventually("the limit admits the user", WAIT_MAX, || async {
+            let request = node.client().get(node.functions_url(path));
+            let answer = send(request.bearer_auth(credential)).await;
+            let answer = answer.expect("the node answers");
+            if answer.status == 429 {
+                Err(answer.body)
+            } else {
+                Ok(answer)
+            }
+        })
+        .await;
         assert_eq!(answer.status, 200, "{path}: {answer:?}");
         let mut differences = Vec::new();
         compare(path, &before, &answer.json(), &mut differences);
         assert!(differences.is_empty(), "{differences:#?}");
     }
 
+    let listed = eventually("the access key is accepted", WAIT_MAX, || async {
+        list_functions_signed(node, expected)
+    })
+    .await;
+    assert_eq!(
+        listed["Functions"][0]["FunctionName"], "parcels",
+        "{listed}"
+    );
+}
+
+/// Calls the Lambda API with the user's access key.
+fn list_functions_signed(node: &Node, expected: &Expected) -> Result<Value, String> {
+    let user = &expected.user;
     let mut curl = Command::new("curl");
     // The signature includes the time, which must agree with the node's.
     curl.envs(expected.clock_env());
@@ -112,12 +133,11 @@ async fn credentials_work(node: &Node, expected: &Expected) {
         curl.args(["--noproxy", "*", "--cacert"]).arg(file);
     }
     let signed = curl.output().expect("run curl");
-    assert!(signed.status.success(), "{signed:?}");
-    let listed: Value = serde_json::from_slice(&signed.stdout).expect("an answer is JSON");
-    assert_eq!(
-        listed["Functions"][0]["FunctionName"], "parcels",
-        "{listed}"
-    );
+    if signed.status.success() {
+        Ok(serde_json::from_slice(&signed.stdout).expect("an answer is JSON"))
+    } else {
+        Err(format!("{signed:?}"))
+    }
 }
 
 /// Checks that functions get their secrets, and that versions and aliases call the same code as before.

@@ -7,6 +7,8 @@ use std::process::Command;
 fn packages(selection: &str) -> BTreeSet<String> {
     let output = Command::new(env!("CARGO"))
         .args(["tree", "--frozen", "--prefix=none", "--format={p} [{f}]"])
+        // Without a target, the tree merges a build dependency with a normal one that has the same features.
+        .arg("--target=host-tuple")
         .args(selection.split(' '))
         .output()
         .expect("cargo starts");

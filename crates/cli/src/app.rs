@@ -561,10 +561,7 @@ mod tests {
             Vec::from_iter(statuses),
             ["STATUS", "healthy", "failing:db"]
         );
-        assert_eq!(
-            outcome.err,
-            "error [workloads]: db is down\n  remedy: start it\n"
-        );
+        insta::assert_snapshot!(outcome.transcript());
         let listing: serde_json::Value =
             serde_json::from_str(&list("app list --json").out).unwrap();
         assert_eq!(listing["applications"][1]["name"], "shop");

@@ -162,11 +162,9 @@ mod tests {
 
     #[test]
     fn only_an_error_exits_1() {
-        let text = "warning [disk] on n1: it is full\n  remedy: enlarge it\n\npassed: clock\n";
-        check_ok(
-            &Server::new(&[("200 OK", &[], WARNING)]).run("doctor"),
-            text,
-        );
+        let outcome = Server::new(&[("200 OK", &[], WARNING)]).run("doctor");
+        assert_eq!(outcome.code, 0);
+        insta::assert_snapshot!(outcome.transcript());
         let error = WARNING.replace("warning", "error");
         let outcome = Server::new(&[("200 OK", &[], error.as_str())]).run("doctor --json");
         assert_eq!((outcome.code, outcome.out.trim_end()), (1, error.as_str()));

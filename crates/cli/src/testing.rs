@@ -40,6 +40,14 @@ pub(crate) struct Outcome {
     pub(crate) err: String,
 }
 
+impl Outcome {
+    /// The exit code and both streams, for a snapshot.
+    pub(crate) fn transcript(&self) -> String {
+        let Self { code, out, err } = self;
+        format!("exit code {code}\n--- stdout\n{out}--- stderr\n{err}")
+    }
+}
+
 /// Installs the crypto provider that the binary installs in `main`.
 pub(crate) fn install_provider() {
     static PROVIDER: Once = Once::new();

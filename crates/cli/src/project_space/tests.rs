@@ -225,7 +225,7 @@ fn second_edition_is_the_default_of_every_command_with_a_space() {
                 "{line}"
             );
         }
-        let named = format!("{line} --space other");
+        let named = format!("--space other {line}");
         assert_eq!(
             select_with(SECOND_EDITION, &named, no_space).unwrap(),
             "other",

@@ -175,6 +175,21 @@ fn check(settings: &Settings, change: impl FnOnce(&mut Facts<'_>), expected: &st
     assert!(texts.join("\n").contains(text), "{findings:#?}");
 }
 
+/// Changes healthy facts, and returns the full text of the findings for a snapshot.
+fn describe(settings: &Settings, change: impl FnOnce(&mut Facts<'_>)) -> String {
+    let mut facts = healthy(settings);
+    change(&mut facts);
+    let mut text = String::new();
+    for finding in apply(&facts).findings {
+        let severity = finding.severity.as_str();
+        text += &format!(
+            "{severity} [{}]: {}\n  remedy: {}\n",
+            finding.check, finding.problem, finding.remedy
+        );
+    }
+    text
+}
+
 #[test]
 fn healthy_cluster_passes_all_checks() {
     for settings in [by_hand(), managed()] {
@@ -194,7 +209,7 @@ fn spaces_without_room_for_workflows_are_reported_once() {
     };
     let expected = "error workflow_quota -, warning workflow_quota -";
     check(&by_hand(), fill, expected, "can start in space team");
-    check(&by_hand(), fill, expected, "space other use over 90%");
+    insta::assert_snapshot!(describe(&by_hand(), fill));
 }
 
 #[test]
@@ -211,14 +226,8 @@ fn tight_room_for_waiting_work_and_evicted_keys_are_warnings() {
         });
     };
     let expected = "warning delayed_executions -, warning groups -, warning idempotency_keys -";
-    for text in [
-        "executions.delayed_bytes_max",
-        "executions.grouped_bytes_max",
-        "keys of events",
-        "in: shop",
-    ] {
-        check(&by_hand(), fill, expected, text);
-    }
+    check(&by_hand(), fill, expected, "executions.delayed_bytes_max");
+    insta::assert_snapshot!(describe(&by_hand(), fill));
 }
 
 #[test]

@@ -47,93 +47,56 @@ fn assert_any(lines: &[String], expected: &str) {
     );
 }
 
-const SHOP: &str = r#"
-x-app: &app
-  build: .
-  environment:
-    DATABASE_URL: postgres://shop:${DB_PASSWORD}@database/shop
-    SECRET_KEY: ${SECRET_KEY}
-    STRIPE_KEY: ${STRIPE_KEY}
-    VERSION: 1.10
-  volumes: [".:/app", "./uploads:/app/uploads"]
-services:
-  web:
-    <<: *app
-    ports: ["80:8000"]
-    depends_on:
-      migrate: { condition: service_completed_successfully }
-  tasks:
-    <<: *app
-    command: celery worker -Q 'a b' ${FLAGS} '#1'
-  migrate:
-    build: .
-    command: ./manage.py migrate
-    depends_on: [db]
-  db:
-    image: postgres:17
-    container_name: database
-    shm_size: 1g
-    ports: ["5432:5432"]
-    environment: ["POSTGRES_PASSWORD=${DB_PASSWORD}"]
-    volumes: ["./init.sql:/docker-entrypoint-initdb.d/init.sql:ro"]
-    healthcheck:
-      test: pg_isready -U $${POSTGRES_USER}
-"#;
+const SHOP: &str = include_str!("../../samples/shop/compose.yaml");
 
 const SHOP_FILES: [(&str, &str); 3] = [
-    ("Dockerfile", "FROM python\nEXPOSE 8000"),
-    ("init.sql", "SELECT 1;"),
-    (".env", "STRIPE_KEY=sk_live_1\n"),
+    ("Dockerfile", include_str!("../../samples/shop/Dockerfile")),
+    ("init.sql", include_str!("../../samples/shop/init.sql")),
+    (".env", include_str!("../../samples/shop/.env")),
 ];
+
+/// Converts a directory of `samples/`, and compares the manifest and the notes with the snapshots in it.
+fn convert_sample(name: &str) -> (Conversion, Value) {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("samples")
+        .join(name);
+    let conversion = convert(&Input {
+        dir: dir.clone(),
+        ..Input::default()
+    })
+    .unwrap();
+    let mut notes = String::new();
+    for (kind, lines) in [
+        ("problem", &conversion.problems),
+        ("note", &conversion.notes),
+        ("secret", &conversion.secret_commands),
+    ] {
+        notes.extend(lines.iter().map(|line| format!("{kind}: {line}\n")));
+    }
+    insta::with_settings!({snapshot_path => dir, prepend_module_to_snapshot => false, omit_expression => true}, {
+        insta::assert_snapshot!("manifest", conversion.manifest);
+        insta::assert_snapshot!("notes", notes);
+    });
+    let manifest: Value = toml::from_str(&conversion.manifest).unwrap();
+    (conversion, manifest["functions"].clone())
+}
 
 #[test]
 fn typical_application_converts_completely() {
-    let (conversion, functions) = converted(SHOP, &SHOP_FILES);
+    let (conversion, functions) = convert_sample("shop");
     assert_eq!(conversion.problems, [""; 0]);
+    assert_eq!(functions["web"]["domains"], json!(["shop.localhost"]));
+    assert_eq!(functions["web"]["needs"], json!(["migrate", "db"]));
+    assert_eq!(functions["db"]["domains"], Value::Null);
     assert_eq!(
-        functions["web"],
-        json!({
-            "domains": ["shop.localhost"], "compress": true, "port": 8000, "ports": [8000], "scaling": {"min": 1},
-            "needs": ["migrate", "db"], "limits": {"memoryMb": 512, "startTimeoutSeconds": 300},
-            "volumes": {"web-uploads": {"path": "/app/uploads", "sizeMb": 2048, "shared": true}},
-            "env": {"DATABASE_URL": {"template": "postgres://shop:${DB_PASSWORD|url}@db/shop"}, "VERSION": "1.10"},
-            "secrets": [{"name": "SECRET_KEY", "env": "SECRET_KEY"}, {"name": "STRIPE_KEY", "env": "STRIPE_KEY"}],
-        })
+        functions["db"]["volumes"]["db-data"]["path"],
+        "/var/lib/postgresql/data"
     );
-    assert_eq!(
-        functions["db"],
-        json!({
-            "image": {"from": "postgres:17"}, "worker": true, "port": 5432,
-            "health": {"command": ["/bin/sh", "-c", "pg_isready -U ${POSTGRES_USER}"]},
-            "limits": {"memoryMb": 1536, "shmMb": 1024, "startTimeoutSeconds": 300},
-            "volumes": {"db-data": {"path": "/var/lib/postgresql/data", "sizeMb": 2048}},
-            "files": {"/docker-entrypoint-initdb.d/init.sql": "init.sql"},
-            "secrets": [{"name": "DB_PASSWORD", "env": "POSTGRES_PASSWORD"}],
-        })
-    );
-    assert_eq!(
-        functions["tasks"]["command"],
-        json!(["celery", "worker", "-Q", "a b", "#1"])
-    );
-    assert_eq!(functions["tasks"]["port"], Value::Null);
     assert_eq!(
         functions["migrate"]["release"],
         json!(["./manage.py", "migrate"])
     );
-    assert!(
-        conversion.manifest.contains(
-            "secrets.DB_PASSWORD.generate = true\nsecrets.SECRET_KEY.generate = true\n\n"
-        )
-    );
-    assert_eq!(
-        conversion.secret_commands,
-        ["grep -E '^(STRIPE_KEY)=' .env | hearth secret import -"]
-    );
-    assert_any(
-        &conversion.notes,
-        "uploads becomes a volume, which starts empty",
-    );
-    assert_any(&conversion.notes, "have no value, as in Compose: FLAGS");
+    assert!(!conversion.manifest.contains("hunter2"));
 }
 
 #[test]
@@ -312,13 +275,7 @@ services:
 
 #[test]
 fn one_shot_services_keep_their_volumes_and_entry_points() {
-    let compose = r"
-services:
-  init: { image: a, entrypoint: [chown, app, /data], volumes: [data:/data] }
-  seed: { image: a, command: [--all] }
-  web: { image: a, volumes_from: [init], depends_on: [init, seed] }
-";
-    let (_, functions) = converted(compose, &[]);
+    let (_, functions) = convert_sample("one-shot");
     assert_eq!(
         functions["init"]["release"],
         json!(["chown", "app", "/data"])

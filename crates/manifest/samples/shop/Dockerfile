@@ -1,0 +1,2 @@
+FROM python
+EXPOSE 8000

@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn long_step_writes_few_lines_to_a_log() {
+    async fn slow_step_writes_few_lines_to_a_log() {
         assert_eq!(log_of(&Progress::new("saving"), 9).await, "");
         let log = log_of(&Progress::new("saving"), 11).await;
         assert_eq!(log, "still saving after 10 s\n");

@@ -145,13 +145,17 @@ async fn dev_continues_after_a_missing_secret_is_set_and_shows_output() {
         ],
     );
     dev.logs("not deployed").await;
-    assert!(dev.process.log().contains("--dev"), "{}", dev.process.log());
+    assert!(
+        dev.process.log().contains("hearth --dev secret set"),
+        "{}",
+        dev.process.log()
+    );
 
     let secrets = work.path().join("secrets.env");
     std::fs::write(&secrets, "greeting=hello").expect("write a file");
     let mut import = Command::from(hearth());
     import
-        .args(["secret", "import", "--dev", "--space", "staging"])
+        .args(["--dev", "secret", "import", "--space", "staging"])
         .arg(secrets)
         .current_dir(&dir);
     // `--dev` must not use this address, where nothing listens.

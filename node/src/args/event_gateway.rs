@@ -6,6 +6,10 @@
 use std::ffi::{OsStr, OsString};
 use std::fmt::Write;
 
+use clap::CommandFactory;
+
+use super::Arguments;
+
 #[cfg(test)]
 mod tests;
 
@@ -185,6 +189,7 @@ pub fn translate(
     if arguments
         .get(1)
         .is_none_or(|first| recognize(first).is_none())
+        || is_client_of_dev_node(&arguments)
     {
         return Ok(arguments);
     }
@@ -207,6 +212,20 @@ pub fn translate(
     }
     arguments.extend(translated.finish()?);
     Ok(arguments)
+}
+
+/// Alone, `--dev` starts a node, as in the Event Gateway. Before a command, it is Hearth's option that selects that node.
+fn is_client_of_dev_node(arguments: &[OsString]) -> bool {
+    let [_, first, second, ..] = arguments else {
+        return false;
+    };
+    let has_command = || {
+        let parsed = Arguments::command()
+            .ignore_errors(true)
+            .try_get_matches_from(arguments);
+        parsed.is_ok_and(|matches| matches.subcommand().is_some())
+    };
+    first == "--dev" && (!second.as_encoded_bytes().starts_with(b"-") || has_command())
 }
 
 /// Renders the Markdown table of flags for the documentation.

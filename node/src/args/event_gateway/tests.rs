@@ -1,7 +1,6 @@
 use clap::Parser;
 
 use super::*;
-use crate::args::Arguments;
 
 fn words(line: &str) -> Vec<OsString> {
     line.split_whitespace().map(OsString::from).collect()
@@ -36,6 +35,9 @@ fn own_arguments_stay_unchanged() {
         "hearth dev -dev",
         "hearth -developer",
         "hearth ---dev",
+        "hearth --dev secret set KEY",
+        "hearth --dev --space shop up",
+        "hearth --dev dev",
     ] {
         assert_eq!(translate(words(line)), Ok(words(line)), "{line}");
     }
@@ -47,6 +49,10 @@ fn event_gateway_flags_are_translated() {
     for (line, expected) in [
         ("hearth -dev", "hearth dev".to_owned()),
         ("hearth --dev", "hearth dev".to_owned()),
+        (
+            "hearth --dev --data-dir logs",
+            "hearth dev --data-dir logs".to_owned(),
+        ),
         ("hearth -dev=true", "hearth dev".to_owned()),
         ("hearth -dev=F", node.to_owned()),
         (

@@ -85,6 +85,8 @@ struct RunningProcess {
     created_at: SystemTime,
     stop_timeout: Duration,
     environment: Arc<Environment>,
+    /// Keeps a Runtime API open until the process has exited. Runtimes report a crash if it closes first.
+    _runtime_api: Option<Arc<dyn Invoke>>,
 }
 
 /// What an instance shares with the commands that enter it.

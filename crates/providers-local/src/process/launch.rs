@@ -267,6 +267,7 @@ impl StartingInstance {
             created_at: SystemTime::now(),
             stop_timeout: (spec.function.stop_timeout()).unwrap_or(process.shared.setup.stop_grace),
             environment: Arc::new(self.environment),
+            _runtime_api: broken.is_some().then(|| Arc::clone(&invoke)),
         };
         let id = self.id;
         let tasks = &process.shared.setup.tasks;

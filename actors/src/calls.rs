@@ -46,7 +46,7 @@ pub struct CallMeter {
     details: Mutex<CallDetails>,
 }
 
-/// Statistics about failed and forwarded calls, and about those of published versions.
+/// Statistics about failed calls, forwarded calls and the calls of each published version.
 #[derive(Debug, Default)]
 pub struct CallDetails {
     /// Failed calls.

@@ -226,7 +226,7 @@ fn in_space(options: Options, space: Space) -> Options {
     }
 }
 
-/// Whether the command handles `--environment` itself. That of `trust add` is an environment of the CI service.
+/// Whether the command handles `--environment` itself. In `trust add`, it names an environment of the CI service.
 fn has_own_environment(command: &Command) -> bool {
     matches!(
         command,

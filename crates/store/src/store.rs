@@ -399,7 +399,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// The error for a damaged record. Unlike that of [`Entry::decode`], it never quotes the value.
+    /// The error for a damaged record. It never quotes the value, unlike the error of [`Entry::decode`].
     pub fn damaged(key: &str) -> Self {
         let why = format!("record {key}");
         Self::Damaged { why }

@@ -21,7 +21,7 @@ pub struct Workload {
 /// A workload of which it is known whether a domain routes to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RoutedWorkload {
-    /// Its `kind` takes the domain into account.
+    /// The workload, with a `kind` that depends on whether the function has a domain.
     workload: Workload,
     has_domain: bool,
     has_private_name: bool,

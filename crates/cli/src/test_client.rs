@@ -73,7 +73,8 @@ impl TestClient {
         options.credentials_file = Some(self.credentials_file.clone());
         options.read_local_settings = Some(self.local_settings);
         options.ci_job = self.ci_token.clone().map(CiJob::with_token);
-        let (mut out, mut err) = (Vec::new(), Vec::new());
+        let mut out = Vec::new();
+        let mut err = Vec::new();
         let mut console = Console {
             out: &mut out,
             err: &mut err,

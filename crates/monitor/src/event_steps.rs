@@ -45,7 +45,8 @@ impl Monitor {
 }
 
 fn to_api(step: Step, node: &str) -> EventStep {
-    let (mut next_attempt_at_ms, mut payload) = (None, None);
+    let mut next_attempt_at_ms = None;
+    let mut payload = None;
     let (state, invocation, message) = match step.kind {
         StepKind::Unmatched => ("unmatched", None, None),
         StepKind::Queued => ("queued", None, None),

@@ -156,7 +156,7 @@ pub(super) async fn functions_run_as_before(node: &Node) {
     assert_eq!((answer.status, &*answer.body), (200, "two"), "{answer:?}");
 }
 
-/// Its idempotency key still names it, so that the function does not run a second time.
+/// A request with the stored idempotency key finds the same execution, so the function does not run twice.
 async fn waiting_execution_ends_once(node: &Node, (key, execution): &(String, String)) {
     wait_succeeded(node, execution).await;
     let body = json!({"function_name": "collect", "payload": {"order": 9}, "async": true});

@@ -37,7 +37,9 @@ async fn heavy_member_restores_from_s3_within_its_space_and_quota() {
             .await,
     )
     .unwrap();
-    let function = json!({"functionId": "db", "type": "container", "worker": true, "provider": {"image": Image::Redis.name()}, "volumes": {"data": {"path": "/data", "sizeMb": 16}}});
+    // Redis itself would exit at once, because this record has no capabilities to switch users.
+    let provider = json!({"image": Image::Redis.name(), "command": ["sh", "-c", "trap exit TERM; sleep 9999 & wait"]});
+    let function = json!({"functionId": "db", "type": "container", "worker": true, "provider": provider, "volumes": {"data": {"path": "/data", "sizeMb": 16}}});
     let mut earlier = function.clone();
     earlier["volumes"]["old"] = json!({"path": "/old", "sizeMb": 16});
     for (method, path, body) in [

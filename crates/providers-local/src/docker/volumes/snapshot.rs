@@ -27,7 +27,40 @@ use crate::docker::disk::cgroup_of;
 const STEP_BYTES: u64 = 4 << 20;
 const THAW_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How often a snapshot is attempted while instances start or stop, as those of a crashing function do.
+const ATTEMPTS_MAX: u32 = 3;
+
+#[derive(Debug, thiserror::Error)]
+#[error("the instance was started or stopped during the copy; try again")]
+struct InstanceChanged;
+
 pub(super) async fn take(
+    docker: &Docker,
+    states: &[DiskState],
+    cancel: CancellationToken,
+) -> io::Result<DiskSnapshot> {
+    repeat_on_change(|| Box::pin(attempt(docker, states, cancel.clone()))).await
+}
+
+async fn repeat_on_change<T, F>(attempt: impl Fn() -> F) -> io::Result<T>
+where
+    F: Future<Output = io::Result<T>>,
+{
+    let is_change = |error: &io::Error| {
+        error
+            .get_ref()
+            .is_some_and(|cause| cause.is::<InstanceChanged>())
+    };
+    for _ in 1..ATTEMPTS_MAX {
+        match attempt().await {
+            Err(error) if is_change(&error) => sleep(POLL_INTERVAL).await,
+            outcome => return outcome,
+        }
+    }
+    attempt().await
+}
+
+async fn attempt(
     docker: &Docker,
     states: &[DiskState],
     cancel: CancellationToken,
@@ -208,5 +241,27 @@ async fn cgroups(docker: &Docker, states: &[DiskState]) -> io::Result<Option<Vec
 }
 
 fn changed() -> io::Error {
-    io::Error::other("the instance was started or stopped during the copy; try again")
+    io::Error::other(InstanceChanged)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_changed_instance_repeats_a_snapshot() {
+        let attempts_of = async |failures: u32, error: fn() -> io::Error| {
+            let attempts = Cell::new(0);
+            let attempt = || async {
+                attempts.set(attempts.get() + 1);
+                (attempts.get() > failures).then_some(()).ok_or_else(error)
+            };
+            (repeat_on_change(attempt).await.is_ok(), attempts.get())
+        };
+        assert_eq!(attempts_of(2, changed).await, (true, 3));
+        assert_eq!(attempts_of(9, changed).await, (false, ATTEMPTS_MAX));
+        assert_eq!(attempts_of(1, pause_too_long).await, (false, 1));
+    }
 }

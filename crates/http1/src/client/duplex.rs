@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use crate::{Output, RemainingBody, answer};
 
 /// Size of the read buffer on the stack.
-const READ_BYTES: usize = 32 * 1024;
+const READ_BYTES: usize = 64 * 1024;
 
 /// A connection for one streamed request. Dropping it closes the connection. The owner enforces timeouts.
 #[derive(Debug)]

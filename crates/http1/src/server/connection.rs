@@ -21,7 +21,7 @@ use crate::answer::{Framing, RemainingBody};
 const INPUT_BYTES: usize = 2 * 1024;
 /// Maximum size of one body read.
 const BODY_READ_BYTES_MAX: usize = 128 * 1024;
-const CHUNKED_READ_BYTES: usize = 32 * 1024;
+const CHUNKED_READ_BYTES: usize = 64 * 1024;
 
 /// How long the unread rest of a request is discarded before the connection is closed. Closing with unread bytes resets the
 /// connection, and the client may not see its response.
@@ -243,25 +243,32 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             if !piece.is_empty() || rest.is_ended() {
                 return Poll::Ready(Ok(piece));
             }
-            let length = rest
-                .length()
-                .and_then(|length| usize::try_from(length).ok());
-            // A short read tells the runtime that the socket is drained, which saves a system call.
-            self.grow_input(
-                length
-                    .unwrap_or(CHUNKED_READ_BYTES)
-                    .min(BODY_READ_BYTES_MAX)
-                    + 1,
-            );
-            let read = self.poll_read(context);
-            if read.is_pending() && length.is_none() && self.input.is_empty() {
-                // A tunnel may be idle for hours.
-                self.input = BytesMut::new();
-            }
-            if ready!(read)? == 0 && rest.end().is_err() {
+            if ready!(self.poll_read_body(context, rest.length()))? == 0 && rest.end().is_err() {
                 return Poll::Ready(Err(broken("the connection closed before its end")));
             }
         }
+    }
+
+    /// Reads into a buffer that suits the rest of a body or a tunnel, of which `length` bytes are left if that is known.
+    fn poll_read_body(
+        &mut self,
+        context: &mut Context<'_>,
+        length: Option<u64>,
+    ) -> Poll<io::Result<usize>> {
+        let length = length.and_then(|length| usize::try_from(length).ok());
+        // A short read tells the runtime that the socket is drained, which saves a system call.
+        self.grow_input(
+            length
+                .unwrap_or(CHUNKED_READ_BYTES)
+                .min(BODY_READ_BYTES_MAX)
+                + 1,
+        );
+        let read = self.poll_read(context);
+        if read.is_pending() && self.input.is_empty() {
+            // A slow client or an idle tunnel must not hold a large buffer.
+            self.input = BytesMut::new();
+        }
+        read
     }
 
     /// Discards the unread request body. The connection stays reusable only if the remainder is small and has already
@@ -295,10 +302,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if let Err(error) = ready!(self.poll_send(context)) {
             return Poll::Ready(error);
         }
-        if self.input.is_empty()
-            && let Err(error) = ready!(self.poll_read(context))
-        {
-            return Poll::Ready(error);
+        if self.input.is_empty() {
+            // What this reads of a body becomes its next piece, so it must not be a small one.
+            let read = match self.body.as_ref().map(|body| body.0.length()) {
+                Some(length) => self.poll_read_body(context, length),
+                None => self.poll_read(context),
+            };
+            if let Err(error) = ready!(read) {
+                return Poll::Ready(error);
+            }
         }
         match &mut self.probes {
             None => Poll::Pending,

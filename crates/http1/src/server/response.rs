@@ -85,7 +85,6 @@ where
         connection: &mut Connection<S>,
         context: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
-        // Feed the body first, because the disconnect check reads into a small buffer and would split a chunk.
         connection.feed_body(context);
         while self.poll_response(connection, context)?.is_pending() {
             if !connection.feed_body(context) {

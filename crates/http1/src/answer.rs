@@ -106,8 +106,10 @@ pub struct Head {
 
 /// The largest head.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
-/// Maximum number of headers, and of trailers.
+/// Maximum number of a request's headers, and of trailers.
 pub(crate) const HEADERS_MAX: usize = 100;
+/// A response can have more, for example one for each cookie or preloaded file.
+const RESPONSE_HEADERS_MAX: usize = 256;
 
 impl Parser {
     pub fn new(options: AnswerOptions) -> Self {
@@ -228,7 +230,7 @@ fn parse_head(
     if buffer.is_empty() || !is_parsable {
         return check_head_size(buffer.len()).map(|()| None);
     }
-    let mut fields = [const { MaybeUninit::uninit() }; HEADERS_MAX];
+    let mut fields = [const { MaybeUninit::uninit() }; RESPONSE_HEADERS_MAX];
     let mut response = httparse::Response::new(&mut []);
     let parsed = httparse::ParserConfig::default().parse_response_with_uninit_headers(
         &mut response,
@@ -282,8 +284,8 @@ fn read_head(
         if is("content-length") {
             length = Some(content_length(field.value, length)?);
         } else if is("content-type") {
-            let text = std::str::from_utf8(field.value).ok();
-            head.content_type = head.content_type.or_else(|| text.map(str::to_owned));
+            // Of several, the last one counts, as in browsers.
+            head.content_type = std::str::from_utf8(field.value).ok().map(str::to_owned);
         } else if is("transfer-encoding") {
             if is_chunked || !field.value.eq_ignore_ascii_case(b"chunked") || !is_http_11 {
                 let why = "it has a transfer encoding other than chunked";
@@ -305,7 +307,7 @@ fn read_head(
         }
     }
     if options.has_headers {
-        head.headers = forwarded_headers(response.headers, options);
+        head.headers = forwarded_headers(response.headers, options, head.content_type.is_some());
     }
     head.is_kept &= !is_closed;
     if allows_upgrade && head.status == 101 {
@@ -356,7 +358,12 @@ pub fn has_no_body(status: u16) -> bool {
 }
 
 /// Returns the headers, except hop-by-hop headers and those parsed into separate fields.
-fn forwarded_headers(fields: &[httparse::Header<'_>], options: AnswerOptions) -> Headers {
+/// A media type that is not UTF-8 was not parsed, and stays among them.
+fn forwarded_headers(
+    fields: &[httparse::Header<'_>],
+    options: AnswerOptions,
+    has_content_type: bool,
+) -> Headers {
     // The other side declares in `connection` which headers are for this connection only.
     let is_connection =
         |field: &&httparse::Header<'_>| field.name.eq_ignore_ascii_case("connection");
@@ -376,7 +383,11 @@ fn forwarded_headers(fields: &[httparse::Header<'_>], options: AnswerOptions) ->
         field.name.clone_into(&mut name);
         name.make_ascii_lowercase();
         // Keep `Content-Length` for `HEAD`, where it cannot be derived from the body.
-        let is_parsed = name == "content-type" || (name == "content-length" && !options.is_of_head);
+        let is_parsed = match name.as_str() {
+            "content-length" => !options.is_of_head,
+            "content-type" => has_content_type,
+            _ => false,
+        };
         if !is_parsed && !is_hop_by_hop(&name) && !is_listed(&name) {
             headers.push(&name, field.value);
         }

@@ -86,6 +86,11 @@ fn decode_claims(token: &str) -> Result<Value, Error> {
     claims.map(Value::Object).map_err(|_| Error::MALFORMED)
 }
 
+/// Whether a claim is missing or empty. Some providers send an empty `aud` instead of none.
+fn is_absent(claim: &Value) -> bool {
+    claim.is_null() || claim == "" || claim.as_array().is_some_and(Vec::is_empty)
+}
+
 /// The values of a claim that is either a string or an array of strings.
 fn texts(claim: &Value) -> impl Iterator<Item = &str> {
     let items = claim
@@ -111,7 +116,7 @@ impl VerifiedToken {
         };
         let clients = ["client_id", "azp"]
             .into_iter()
-            .filter(|_| claims.get("aud").is_none())
+            .filter(|_| is_absent(&claims["aud"]))
             .filter_map(|name| claims[name].as_str());
         let time = |name: &str| {
             Duration::try_from_secs_f64(claims[name].as_f64()?)

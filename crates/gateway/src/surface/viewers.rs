@@ -40,11 +40,12 @@ const PROVIDER_FIELDS: [&str; 17] = [
 ];
 
 /// URL fields, whose user, path or query may be a credential. `Location` is the Lambda API's code download URL.
-const URL_FIELDS: [&str; 7] = [
+const URL_FIELDS: [&str; 8] = [
     "url",
     "queueUrl",
     "endpoint",
     "apiHost",
+    "jwksUrl",
     "callback",
     "Destination",
     "Location",

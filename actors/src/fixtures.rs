@@ -293,6 +293,7 @@ impl TestNode {
             trace: TraceContext::default(),
             begun: None,
             is_from_release: false,
+            is_rate_counted: false,
             is_latest_named: false,
         }
     }

@@ -212,7 +212,10 @@ impl Invoker {
             Ok(registered) => registered,
             Err(failure) => return Err(self.failed(*failure, attempt, None)),
         };
-        let admitted = match self.admit_call(&registered, is_admitted).await {
+        let admitted = match self
+            .admit_call(&registered, is_admitted, request.is_rate_counted)
+            .await
+        {
             Ok(admitted) => admitted,
             Err(exceeded) => {
                 let failure = Failure::from(&exceeded);
@@ -305,11 +308,12 @@ impl Invoker {
         &self,
         registered: &RegisteredFunction,
         is_admitted: bool,
+        is_rate_counted: bool,
     ) -> Result<QuotaPermit, LimitExceeded> {
         let Some(quotas) = self.parts.quotas.as_ref().filter(|_| !is_admitted) else {
             return Ok(QuotaPermit::default());
         };
-        let limits = match registered.function.version {
+        let mut limits = match registered.function.version {
             None => quotas.call_limits(&registered.function),
             Some(_) => {
                 let function = &registered.function;
@@ -318,6 +322,9 @@ impl Invoker {
                 quotas.call_limits(newest.map_or(function, |newest| &newest.function))
             }
         };
+        if is_rate_counted {
+            limits = limits.without_rates();
+        }
         if limits.is_empty() {
             Ok(QuotaPermit::default())
         } else {

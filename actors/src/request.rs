@@ -34,6 +34,8 @@ pub struct Request {
     /// Whether this is a release's own check or command. Such a call bypasses rate and concurrency limits, and may reach a
     /// worker or a version that does not own its volumes yet. Nested calls do not inherit this.
     pub is_from_release: bool,
+    /// Whether the gateway has already counted this call towards the rate limits, before it collected the body.
+    pub is_rate_counted: bool,
 }
 
 /// An invocation to which the function responded. The body may still be streaming.

@@ -107,6 +107,12 @@ pub struct InvokeError {
     /// The path of the field that the error is about.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub field: Option<FieldPath>,
+    /// The HTTP status with which the function reported its failure.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub function_status: Option<u16>,
+    /// The body of that response, as text. The middle of a body above 16 KiB is left out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub function_body: Option<String>,
 }
 
 /// The response to `GET /v1/spaces/{space}/functions`.

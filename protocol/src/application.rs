@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use utoipa::ToSchema;
 
-use crate::domain::{BasicAuth, DomainName};
+use crate::domain::{BasicAuth, DomainName, TimeoutScope};
 use crate::id::{ApplicationName, FunctionId, SecretName, Space};
 use crate::jwt::JwtRequirement;
 use crate::reason::FieldPath;
@@ -68,6 +68,12 @@ pub struct FunctionSpec {
     /// Whether the domains compress text responses.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub compress: bool,
+    /// Whether the domains shield the function from slow clients. Defaults to `true` for a new domain.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub buffer: Option<bool>,
+    /// What the function's `limits.timeoutMs` covers on the domains. Defaults to `headers` for a new domain.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeout_scope: Option<TimeoutScope>,
     /// The user and password that requests to the domains must carry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub basic_auth: Option<BasicAuth>,

@@ -53,6 +53,14 @@ pub struct Domain {
     /// Whether text responses are compressed with gzip or zstd.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub compress: bool,
+    /// Whether nodes collect a request's body before they call the function, and read its response ahead of a slow client.
+    /// Defaults to `true` for a new domain, and to the stored value in an update. A stored domain without this field counts as `false`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub buffer: Option<bool>,
+    /// What the function's `limits.timeoutMs` covers. Defaults to `headers` for a new domain, and to the stored value in an
+    /// update. A stored domain without this field counts as `response`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeout_scope: Option<TimeoutScope>,
     /// A domain of the same space to which all requests are redirected. The function is then never called.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redirect_to: Option<DomainName>,
@@ -64,6 +72,16 @@ pub struct Domain {
     /// domain's requests with 503.
     #[serde(rename = "requires", default, skip_serializing_if = "Vec::is_empty")]
     pub unmet: Vec<String>,
+}
+
+/// The part of a response to a domain's request that must arrive within the function's `limits.timeoutMs`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum TimeoutScope {
+    /// The status and headers. The body can take as long as it keeps arriving.
+    Headers,
+    /// The whole response, if the function sets `limits.timeoutMs`. Otherwise, the status and headers.
+    Response,
 }
 
 /// The user and password of HTTP basic authentication.
@@ -98,6 +116,8 @@ impl Record for Domain {
             Some(Feature::Domains),
             self.jwt.as_ref().map(JwtRequirement::feature),
             has_options.then_some(Feature::DomainOptions),
+            (self.buffer.is_some() || self.timeout_scope.is_some())
+                .then_some(Feature::DomainBuffer),
         ];
         features.into_iter().flatten().collect()
     }
@@ -154,6 +174,8 @@ impl Domain {
             basic_auth: None,
             public: Vec::new(),
             compress: false,
+            buffer: None,
+            timeout_scope: None,
             redirect_to: None,
             debug_headers: None,
             unmet: Vec::new(),
@@ -282,6 +304,28 @@ impl Domain {
     pub fn fill_debug_headers(&mut self, previous: Option<&Self>) {
         let default = previous.map_or(Some(false), |previous| previous.debug_headers);
         self.debug_headers = self.debug_headers.or(default);
+    }
+
+    /// Sets an absent `buffer` and `timeoutScope` to the values of the record that this one replaces.
+    pub fn inherit_streaming(&mut self, previous: &Self) {
+        self.buffer = self.buffer.or(previous.buffer);
+        self.timeout_scope = self.timeout_scope.or(previous.timeout_scope);
+    }
+
+    /// Sets an absent `buffer` and `timeoutScope` to the defaults of a new domain.
+    pub fn default_streaming(&mut self) {
+        self.buffer.get_or_insert(true);
+        self.timeout_scope.get_or_insert(TimeoutScope::Headers);
+    }
+
+    /// Whether nodes shield the function from slow clients.
+    pub fn is_buffered(&self) -> bool {
+        self.buffer == Some(true)
+    }
+
+    /// Whether the function's timeout never applies to the body of a response.
+    pub fn is_body_untimed(&self) -> bool {
+        self.timeout_scope == Some(TimeoutScope::Headers)
     }
 
     /// Whether responses name the node, the route and the timings.

@@ -132,11 +132,13 @@ pub enum Feature {
     Standby,
     /// A release checks a version by starting an instance without calling it.
     StartCheck,
+    /// A domain says whether it buffers, and what its function's timeout covers.
+    DomainBuffer,
 }
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 64] = [
+    pub const ALL: [Self; 65] = [
         Self::DiskLimit,
         Self::StoredImages,
         Self::LoopLimit,
@@ -201,6 +203,7 @@ impl Feature {
         Self::GroupBacklog,
         Self::Standby,
         Self::StartCheck,
+        Self::DomainBuffer,
     ];
 
     /// The name used in gossip and messages. A released name must never change.
@@ -270,6 +273,7 @@ impl Feature {
             Self::GroupBacklog => "groups.backlog",
             Self::Standby => "instances.standby",
             Self::StartCheck => "applications.startCheck",
+            Self::DomainBuffer => "domains.buffer",
         }
     }
 

@@ -268,6 +268,7 @@ mod tests {
         );
         parts.prop_map(|(method, target, headers, [may_stream, repeats])| Call {
             is_visit: repeats,
+            is_body_untimed: may_stream,
             one_off: None,
             method,
             target,

@@ -135,6 +135,7 @@ pub(crate) fn request(function_id: FunctionId, work: Work) -> Request {
         trace: TraceContext::default(),
         begun: None,
         is_from_release: false,
+        is_rate_counted: false,
         is_latest_named: false,
     }
 }

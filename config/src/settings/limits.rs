@@ -29,9 +29,10 @@ section! {
         /// bytes.
         #[serde(with = "size")]
         pub answer_max: ByteSize = ByteSize::b(6_291_556),
-        /// Maximum size of a streamed response.
-        #[serde(with = "size")]
-        pub stream_max: ByteSize = ByteSize::gib(1),
+        /// Maximum size of a streamed response. By default, web servers have no limit on domains and plain URLs, and
+        /// all other streams have 1 GiB.
+        #[serde(with = "size::option")]
+        pub stream_max: Option<ByteSize> = None,
         /// How long a function may send nothing during a streamed response.
         #[serde(with = "humantime_serde")]
         pub stream_idle_timeout: Duration = Duration::from_secs(60),
@@ -41,6 +42,10 @@ section! {
         /// How long a streamed request body may stall, or fall behind a rate of 1 kB/s.
         #[serde(with = "humantime_serde")]
         pub upload_idle_timeout: Duration = Duration::from_secs(60),
+        /// Disk space for request and response bodies that wait for slow clients. A space can use half of it, a client a
+        /// quarter, and a request an eighth. The node uses less if its disk is nearly full.
+        #[serde(with = "size")]
+        pub buffer_max: ByteSize = ByteSize::gib(8),
         /// Maximum open client WebSockets on this node, capped at 75% of `connections_max`. Further ones get 503.
         pub websockets_max: usize = 3072,
         /// Maximum open client WebSockets per space on this node. Further ones get 429.
@@ -86,7 +91,13 @@ section! {
 
 impl LimitsSettings {
     pub(super) fn check(&self) -> Result<(), Error> {
-        above_zero!("limits", self: body_max, answer_max, stream_max, stream_idle_timeout, upload_max, upload_idle_timeout, websockets_max, websockets_per_space_max, websocket_idle_timeout, in_flight_max, config_requests_per_user_max, connections_max, connections_per_address_max, streams_max, head_timeout, idle_timeout, body_timeout, write_timeout, apply_timeout);
+        above_zero!("limits", self: body_max, answer_max, stream_idle_timeout, upload_max, buffer_max, upload_idle_timeout, websockets_max, websockets_per_space_max, websocket_idle_timeout, in_flight_max, config_requests_per_user_max, connections_max, connections_per_address_max, streams_max, head_timeout, idle_timeout, body_timeout, write_timeout, apply_timeout);
+        require(
+            self.stream_max != Some(ByteSize::b(0)),
+            "limits.stream_max",
+            0,
+            "more than 0",
+        )?;
         require(
             (HEAD_MIN..=HEAD_MAX).contains(&self.head_max),
             "limits.head_max",

@@ -188,6 +188,7 @@ fn request(function: &str, payload: String) -> Result<Request> {
         trace: TraceContext::default(),
         begun: None,
         is_from_release: false,
+        is_rate_counted: false,
         is_latest_named: false,
     })
 }

@@ -178,6 +178,7 @@ impl DeliveryInvoker {
             trace: trace_of(event),
             begun: None,
             is_from_release: false,
+            is_rate_counted: false,
             is_latest_named: false,
         })
     }

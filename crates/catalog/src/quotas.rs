@@ -80,6 +80,19 @@ impl ApplicableLimits {
         }))
     }
 
+    /// Keeps only the concurrency limits, for a call that has already passed its rate limits.
+    #[must_use]
+    pub fn without_rates(self) -> Self {
+        Self(self.0.map(|limits| {
+            let SubjectLimits {
+                subject,
+                concurrent,
+                ..
+            } = limits?;
+            SubjectLimits::new(|| subject, None, concurrent)
+        }))
+    }
+
     /// The limit that a step checks, and its subject.
     fn step(&self, step: usize) -> Option<(&Subject, LimitCheck)> {
         let count = self.0.len();

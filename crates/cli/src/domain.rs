@@ -61,6 +61,10 @@ pub struct AddArgs {
     #[arg(long)]
     compress: bool,
 
+    /// Stream bodies at the client's pace, instead of shielding the server from slow clients
+    #[arg(long)]
+    no_buffer: bool,
+
     /// Add response headers that show the node, route and timings
     #[arg(long)]
     debug_headers: bool,
@@ -94,6 +98,7 @@ impl AddArgs {
                 (!self.public.is_empty()).then(|| json!(self.public)),
             ),
             ("compress", self.compress.then_some(Value::Bool(true))),
+            ("buffer", self.no_buffer.then_some(Value::Bool(false))),
             (
                 "redirectTo",
                 self.redirect_to.as_ref().map(|name| json!(name)),

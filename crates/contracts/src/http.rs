@@ -13,7 +13,7 @@ use boxed_async::boxed_async;
 use http1::{AnswerOptions, Content, ExchangeOutcome, Pool, RequestTimeouts, write_content_length};
 use protocol::invocation::{AnswerRule, Body, RequestStream, StreamKind};
 use protocol::{Function, Invocation, Reply};
-use providers::headers::{EventHeaders, status_failure, timeout_error};
+use providers::headers::{EventHeaders, call_failure, timeout_error};
 use providers::output::RunningInvocations;
 use providers::{AnswerLimits, Error, Invoke};
 use tokio::net::TcpStream;
@@ -223,7 +223,7 @@ impl Invoke for HttpInstance {
         let may_stream = is_whole && call.is_some_and(|call| call.may_stream);
         let options = AnswerOptions {
             body_bytes_max: shared.limits.whole,
-            stream_bytes_max: may_stream.then_some(shared.limits.stream),
+            stream_bytes_max: may_stream.then_some(shared.limits.stream_of(invocation)),
             has_headers: is_whole,
             is_of_head: call.is_some_and(|call| call.method == "HEAD"),
         };
@@ -251,7 +251,12 @@ impl Invoke for HttpInstance {
                 shared.pool.put(connection);
             }
             let retry_hints = answer.retry_hints.as_deref();
-            return Err(status_failure(answer.status, retry_hints, &answer.body));
+            return Err(call_failure(
+                invocation,
+                answer.status,
+                retry_hints,
+                &answer.body,
+            ));
         }
         let body = match answer.rest {
             None => {
@@ -294,7 +299,8 @@ impl Invoke for HttpInstance {
 /// Returns the extended time limit of a streamed response, if any. The default timeout must not interrupt a client's
 /// download.
 fn unlimited_stream_time(function: &Function, invocation: &Invocation) -> Option<Duration> {
-    (invocation.is_visit() && !function.has_own_timeout()).then_some(RequestStream::DURATION_MAX)
+    let call = invocation.call.as_deref().filter(|call| call.is_visit)?;
+    (call.is_body_untimed || !function.has_own_timeout()).then_some(RequestStream::DURATION_MAX)
 }
 
 fn too_large(bytes_max: usize) -> Error {

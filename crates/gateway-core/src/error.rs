@@ -70,6 +70,8 @@ enum BodyFormat {
     Spaceless,
     /// An AWS Lambda error.
     Aws(aws::Kind),
+    /// Like [`Self::Api`], but a domain's client also sees the message, which tells it what to do.
+    Public,
 }
 
 /// An error to send to a client.

@@ -164,7 +164,7 @@ fn resolve_version(
 
 impl CallerIdentity {
     /// The space of a call: from its body, else from the `Space` header, else the calling function's, else the default.
-    fn select_space(
+    pub fn select_space(
         &self,
         in_body: Option<Space>,
         fields: &HeaderMap,
@@ -186,7 +186,7 @@ impl CallerIdentity {
     }
 
     /// Checks that the caller may call functions of a space.
-    fn check(&self, shared: &GatewayState, space: &Space) -> Result<(), Error> {
+    pub fn check(&self, shared: &GatewayState, space: &Space) -> Result<(), Error> {
         match self {
             Self::Client(Some(caller)) => access::may(caller, space, Scope::Invoke),
             Self::Function(function_space, _)
@@ -278,6 +278,7 @@ fn build_request(
         trace: TraceContext::default(),
         begun: None,
         is_from_release: false,
+        is_rate_counted: false,
         is_latest_named: false,
     };
     Ok(ParsedInvokeRequest { request, qualifier })

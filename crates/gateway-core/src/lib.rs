@@ -17,6 +17,7 @@ mod answer_body;
 mod archives;
 mod audit;
 pub mod body;
+pub mod buffer;
 pub mod client;
 mod error;
 pub mod executions;

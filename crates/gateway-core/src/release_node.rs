@@ -50,6 +50,7 @@ impl releases::Node for ReleaseNode {
             },
             begun: None,
             is_from_release: true,
+            is_rate_counted: false,
             is_latest_named: false,
         };
         if request

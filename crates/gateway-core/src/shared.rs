@@ -23,6 +23,7 @@ use tokio_util::task::TaskTracker;
 use tracing::Span;
 
 use crate::body::EdgeLimits;
+use crate::buffer::Buffers;
 use crate::error::Error;
 use crate::headers;
 use crate::machines::Machines;
@@ -59,6 +60,8 @@ pub struct GatewayState {
     /// Signs people in, if the settings name an identity provider.
     pub sign_in: Option<oidc::SignIn>,
     pub limits: EdgeLimits,
+    /// Holds bodies for slow clients.
+    pub buffers: Buffers,
     /// Bounds the requests of each user and space.
     pub shares: Shares,
     /// Senders of events whose webhook handshake is accepted.

@@ -143,6 +143,7 @@ impl FunctionCall<'_> {
             },
             begun: self.begun,
             is_from_release: false,
+            is_rate_counted: false,
             is_latest_named: self.is_latest_named,
         };
         let span = spans::open_span(self.shared, &mut request, self.fields);

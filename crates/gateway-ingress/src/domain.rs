@@ -21,7 +21,7 @@ use support::clock::now_ms;
 use tokio::time::Instant;
 
 use crate::arrival::BufferedRequest;
-use crate::proxy::{self, ProxyTarget};
+use crate::proxy::{self, Entry, ProxyTarget, VersionRule};
 use crate::target::Target;
 use crate::typed::authorizer::{AuthorizedCaller, AuthorizerCall};
 use crate::{jwt, response, restrictions};
@@ -179,16 +179,18 @@ pub async fn answer_domain(
         }
     };
     let credentials = jwt::CredentialPolicy::of(jwt, &parts.headers);
-    let compression = domain.compress.then(|| Compression::of(&parts));
+    let compression = domain.compress.then(|| Compression::prepare(&mut parts));
     let mut answered = if callee.function.event_format() == EventFormat::Raw {
         let authorization = callee.admitted.json();
         let target = ProxyTarget {
+            entry: Entry::Domain(domain),
             space: &domain.space,
             function_id: &domain.function_id,
-            host: domain.name.host(),
-            alias: domain.alias.as_ref(),
             version: callee.version,
-            has_debug_headers: domain.has_debug_headers(),
+            version_rule: domain
+                .alias
+                .as_ref()
+                .map_or(VersionRule::Fixed, VersionRule::Alias),
             edits_headers: credentials.is_some() || compression.is_some(),
             begun: callee.admitted.begun,
             authorization: authorization.as_deref(),

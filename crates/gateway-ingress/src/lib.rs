@@ -5,7 +5,8 @@
 //!   `custom` passes emitted events to `background` for queueing.
 //! - `domain` looks up host and path, chooses the version, calls the authorizer and invokes the function (ADR 0068). Its
 //!   submodules redirect, check passwords and compress responses (ADR 0104).
-//!   `proxy` streams uploads and WebSockets instead of buffering them (ADR 0070).
+//!   `proxy` passes requests to web servers, with uploads and WebSockets (ADR 0070), and shields them from slow clients (ADR 0109).
+//! - `plain_url` serves `/function/NAME/PATH` through `proxy`.
 //! - `function_url` finds a function URL by its host, and invokes the function once `gateway` has admitted the request.
 //! - `jwt` verifies identity providers' tokens for routes and domains (ADR 0084).
 //!
@@ -29,6 +30,7 @@ mod jwt;
 mod jwt_route;
 mod lambda_request;
 mod names;
+pub mod plain_url;
 mod plugins;
 mod precedence;
 mod proxy;

@@ -1,4 +1,4 @@
-//! The warm path of domains: sends a request to a function as the client sent it, without an event.
+//! The warm path of domains and plain URLs: sends a request to a function as the client sent it, without an event.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -6,15 +6,15 @@ use std::sync::Arc;
 use actors::calls::HttpRequest;
 use actors::invoker::{self, CompletedInvocation};
 use bytes::Bytes;
+use gateway_core::buffer::BufferOwner;
+use gateway_core::client::Client;
 use gateway_core::{AnswerBody, Error, GatewayState, body, headers, spans};
 use http::request::Parts;
-use http::{HeaderMap, Method, Response, header};
+use http::{HeaderMap, HeaderName, Method, Response, header};
 use http1::server::{FieldLines, Incoming};
 use protocol::function::Contract;
-use protocol::id::AliasName;
 use protocol::invocation::{AnswerRule, Call, RequestStream, TraceContext};
-use protocol::{Function, FunctionId, InvocationId, Space, Version};
-use tokio::time::Instant;
+use protocol::{Function, InvocationId, Space};
 use tracing::Instrument;
 
 use crate::call::streamed;
@@ -22,40 +22,31 @@ use crate::request_headers::passed_headers;
 
 mod answer;
 mod close_frame;
+mod read_ahead;
+mod target;
 mod upload;
 mod visitor;
 mod websocket;
 
+pub(crate) use read_ahead::read_ahead;
+pub(crate) use target::{Entry, ProxyTarget, VersionRule};
 pub(crate) use websocket::is_handshake;
 
 /// Bodies with a known length up to this size are buffered, because they arrive quickly and buffering allows retries.
 const BUFFERED_BYTES_MAX: u64 = 64 * 1024;
 
-/// The function that gets a request.
-pub(crate) struct ProxyTarget<'a> {
-    pub(crate) space: &'a Space,
-    pub(crate) function_id: &'a FunctionId,
-    /// The host of the domain.
-    pub(crate) host: &'a str,
-    /// The alias that led to the version.
-    pub(crate) alias: Option<&'a AliasName>,
-    pub(crate) version: Option<Version>,
-    /// Whether the response names the node, the route and the timings.
-    pub(crate) has_debug_headers: bool,
-    /// Whether the caller reads or changes the response's headers, which must then be in its map.
-    pub(crate) edits_headers: bool,
-    /// When the client's request began, if an authorizer was called.
-    pub(crate) begun: Option<Instant>,
-    /// The value of `x-hearth-authorization`, if an authorizer or a token allowed the request.
-    pub(crate) authorization: Option<&'a str>,
-}
+static REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
+static FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
 /// A request without its body.
+#[derive(Clone, Copy)]
 struct ProxyRequest<'a> {
     shared: &'a Arc<GatewayState>,
     id: &'a InvocationId,
     parts: &'a Parts,
     target: &'a ProxyTarget<'a>,
+    /// Whether the request has already passed the function's rate limits.
+    is_rate_counted: bool,
 }
 
 /// Proxies a request to a function. Acquires the in-flight permit, and discards the body if none is free.
@@ -78,6 +69,7 @@ pub(crate) async fn forward(
         id,
         parts,
         target: &target,
+        is_rate_counted: false,
     };
     let length = body.length();
     let response = if length == Some(0) && is_handshake(parts) {
@@ -111,13 +103,23 @@ impl ProxyRequest<'_> {
 
     /// Returns the headers that the node adds. Rate limit headers go into `fields` instead.
     fn description(&self, fields: &mut HeaderMap, completed: &CompletedInvocation) -> FieldLines {
-        (self.shared).description_for_visitor(fields, completed, self.target.has_debug_headers)
+        (self.shared).description_for_visitor(fields, completed, self.target.has_debug_headers())
+    }
+
+    /// The space and the client that this request's buffers count against.
+    fn buffer_owner(&self) -> BufferOwner {
+        buffer_owner(self.target.space, self.parts)
+    }
+
+    /// The largest body that is sent as a payload.
+    fn payload_bytes_max(&self) -> u64 {
+        BUFFERED_BYTES_MAX.min(self.shared.limits.body_max.as_u64())
     }
 
     /// The function, if a body of this length is streamed to it.
     fn upload_target(&self, length: Option<u64>) -> Option<Arc<Function>> {
-        let buffered_max = BUFFERED_BYTES_MAX.min(self.shared.limits.body_max.as_u64());
-        if length.is_some_and(|length| length <= buffered_max) || self.parts.method == Method::HEAD
+        if length.is_some_and(|length| length <= self.payload_bytes_max())
+            || self.parts.method == Method::HEAD
         {
             return None;
         }
@@ -129,7 +131,7 @@ impl ProxyRequest<'_> {
         let fields = &self.parts.headers;
         let is_kept = payload.is_empty()
             || !fields.contains_key(header::CONTENT_ENCODING)
-            || (self.function()).is_none_or(|function| function.takes_compressed_data());
+            || (self.function()).is_none_or(|function| function.gets_headers());
         if is_kept {
             return Ok(payload);
         }
@@ -155,9 +157,13 @@ impl ProxyRequest<'_> {
             payload,
             content_type: content_type.unwrap_or_default().to_owned(),
             call: Some(Arc::new(self.call(stream))),
-            trace: TraceContext::default(),
+            trace: TraceContext {
+                chain: target.chain(),
+                ..TraceContext::default()
+            },
             begun: target.begun,
             is_from_release: false,
+            is_rate_counted: self.is_rate_counted,
             is_latest_named: false,
         };
         let span = spans::open_span(shared, &mut request, fields);
@@ -182,7 +188,7 @@ impl ProxyRequest<'_> {
             let component = failure.component;
             spans::note_failure(&span, code);
             tracing::info!(%space, %function, %invocation, %code, %component, error = %failure, "function call failed");
-            Error::function_call(*failed)
+            target.error(*failed)
         })
     }
 
@@ -194,6 +200,13 @@ impl ProxyRequest<'_> {
             None => (fields.get(header::HOST).map(headers::lossy)).unwrap_or_default(),
         };
         let mut passed = passed_headers(fields, &host);
+        // Only a request that already has this header gets it from the listener, because events show all headers.
+        if !fields.contains_key(&REAL_IP)
+            && let Some(chain) = fields.get(&FORWARDED_FOR)
+        {
+            let client = chain.as_bytes().split(|byte| *byte == b',').next();
+            passed.push(REAL_IP.as_str(), client.unwrap_or_default());
+        }
         if let Some(authorization) = self.target.authorization {
             passed.push("x-hearth-authorization", authorization);
         }
@@ -212,9 +225,16 @@ impl ProxyRequest<'_> {
             redirects: None,
             stream,
             is_visit: true,
+            is_body_untimed: self.target.is_body_untimed(),
             one_off: None,
         }
     }
+}
+
+/// The owner of the buffers of a request to a function of this space.
+pub(crate) fn buffer_owner(space: &Space, parts: &Parts) -> BufferOwner {
+    let client = parts.extensions.get::<Client>();
+    BufferOwner::new(space.clone(), client.map(|client| client.address))
 }
 
 /// Whether a function is a web server that a node runs.

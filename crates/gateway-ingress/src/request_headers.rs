@@ -58,10 +58,12 @@ pub(crate) fn is_event_header(name: &HeaderName, dropped: &[String]) -> bool {
 pub(crate) fn passed_headers(fields: &HeaderMap, host: &str) -> Headers {
     let dropped = connection_options(fields);
     let is_passed = |name: &HeaderName| {
-        let is_separate = matches!(
-            name.as_str(),
-            "content-length" | "content-type" | "expect" | "host" | "traceparent" | "tracestate"
-        );
+        let is_separate = match name.as_str() {
+            "content-length" | "expect" | "host" | "traceparent" | "tracestate" => true,
+            // A media type that is not ASCII cannot be forwarded as text.
+            "content-type" => fields.get(name).is_some_and(|value| value.to_str().is_ok()),
+            _ => false,
+        };
         !is_separate
             && !is_hop_by_hop(name.as_str())
             && !name.as_str().starts_with("x-hearth-")

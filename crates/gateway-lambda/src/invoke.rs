@@ -312,6 +312,7 @@ pub(crate) fn request(
         },
         begun: None,
         is_from_release: false,
+        is_rate_counted: false,
         is_latest_named: false,
     })
 }

@@ -4,6 +4,7 @@
 //! | entry point | credential | checks, in this order |
 //! |---|---|---|
 //! | client | bearer token | Origin, Host, token, access, drain, quota, share |
+//! | plain URL | bearer token | the page that sent it, and then those of a client |
 //! | instance | its token and address | token, address, space, share |
 //! | endpoint of a durable instance | the key in its path, and its address | key, address, operation, in flight, share, body |
 //! | Lambda's API | signature or bearer token | Origin, in flight, Host, key, body, signature, access, share, quota |
@@ -24,7 +25,7 @@ use config::settings::Secret;
 use gateway_core::invoke::{self, CallerIdentity, batch};
 use gateway_core::shares::{ShareOwner, SharePermit};
 use gateway_core::{AnswerBody, Error, GatewayState, InFlight, body, headers};
-use gateway_ingress::{DomainLookup, JwtRoute, Target, UrlCall, UrlLookup};
+use gateway_ingress::{DomainLookup, JwtRoute, Target, UrlCall, UrlLookup, plain_url};
 use gateway_lambda::{self, DurableOperation, LambdaCaller};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Response, header};
@@ -66,6 +67,8 @@ pub struct Access {
 pub(crate) enum EntryPoint<'a> {
     /// `POST /invoke` on the functions listener.
     Invoke,
+    /// `/function/NAME` on the functions listener.
+    PlainUrl,
     /// Any other request to a listener for clients.
     Client(Listener),
     /// The inner listener, from this address.
@@ -89,6 +92,7 @@ pub(crate) enum Destination<'a> {
     Preflight,
     Invoke(CallerIdentity),
     Batch(CallerIdentity),
+    PlainUrl(CallerIdentity),
     /// The events API. A request that is not trusted may run no function.
     Events {
         is_trusted: bool,
@@ -138,6 +142,7 @@ impl<'a> EntryPoint<'a> {
             (Listener::Functions, _) if method == Method::POST && path == invoke::PATH => {
                 Self::Invoke
             }
+            (Listener::Functions, _) if plain_url::is_path(path) => Self::PlainUrl,
             (Listener::Functions, _) if gateway_lambda::is_download(path) => Self::Download,
             (Listener::Functions, _) if gateway_lambda::is_path(path) => Self::Lambda,
             (Listener::Functions, _) if gateway_lambda::is_logs_call(parts) => Self::Logs,
@@ -174,6 +179,7 @@ impl Guard {
                 self.admit_client(Listener::Functions, true, parts, admission)
                     .await
             }
+            EntryPoint::PlainUrl => Box::pin(self.admit_plain_url(parts, admission)).await,
             EntryPoint::Client(listener) => {
                 self.admit_client(*listener, false, parts, admission).await
             }
@@ -265,6 +271,30 @@ impl Guard {
         })
     }
 
+    /// The function sees an `Authorization` header only if that is not Hearth's.
+    async fn admit_plain_url(
+        &self,
+        parts: &mut Parts,
+        admission: &mut Admission,
+    ) -> Result<Destination<'_>, Error> {
+        let listener = Listener::Functions;
+        plain_url::reject_pages(&parts.headers)?;
+        self.origin(listener, &parts.headers)?;
+        let caller = self
+            .authorize(listener, parts, Some(&mut admission.grant))
+            .await?;
+        if self.shared.requires_token {
+            parts.headers.remove(header::AUTHORIZATION);
+        } else {
+            self.remove_credential(&mut parts.headers);
+        }
+        if let Some(caller) = &caller {
+            admission.quota = self.count(caller).await?;
+        }
+        admission.share = self.enter_share(listener, caller.as_ref(), &parts.headers)?;
+        Ok(Destination::PlainUrl(CallerIdentity::Client(caller)))
+    }
+
     /// With auth, an instance may call functions and emit events of its own space only.
     async fn admit_instance(
         &self,
@@ -295,6 +325,11 @@ impl Guard {
         }
         if api == InnerApi::Functions && parts.uri.path() == batch::PATH {
             return Ok(Destination::Batch(CallerIdentity::Function(space, chain)));
+        }
+        if api == InnerApi::Events && plain_url::is_requested_inside(&self.shared, parts) {
+            return Ok(Destination::PlainUrl(CallerIdentity::Function(
+                space, chain,
+            )));
         }
         // The other handlers find the chain in the request's extensions.
         if let Some(chain) = chain {

@@ -15,6 +15,7 @@ use config::settings::{AuthMode, CertificateFiles};
 use gateway_admin::config_api::send_alerts;
 use gateway_admin::{deletion, join_tokens};
 use gateway_core::body::EdgeLimits;
+use gateway_core::buffer::Buffers;
 use gateway_core::meters::{EventMeters, InvocationMeters};
 use gateway_core::shares::Shares;
 use gateway_core::{
@@ -329,6 +330,7 @@ impl Edge {
             sign_in: access.sign_in,
             in_flight: Semaphore::new(settings.limits.in_flight_max.min(Semaphore::MAX_PERMITS)),
             limits: EdgeLimits::new(settings.limits.clone()),
+            buffers: Buffers::new(settings),
             shares: Shares::new(&settings.limits),
             webhook_origins: settings.listen.webhook_origins.clone(),
             lambda: settings.lambda.clone(),

@@ -11,7 +11,7 @@ use config::Settings;
 use gateway_core::{
     AnswerBody, Error, ErrorFormat, GatewayState, OtherService, body, headers, invoke,
 };
-use gateway_ingress::DomainLookup;
+use gateway_ingress::{DomainLookup, plain_url};
 use gateway_lambda::LambdaCaller;
 use http::request::Parts;
 use http::{HeaderValue, Request, Response, StatusCode, header};
@@ -137,6 +137,7 @@ impl Surface {
         if is_domain || matches!(entry_point, EntryPoint::FunctionUrl(_)) {
             sender.forward_client(&mut parts);
         } else if !matches!(entry_point, EntryPoint::Invoke)
+            && !self.is_plain_url(&parts)
             && let Some(response) = self.answer_head(&parts, &id)
         {
             Box::pin(body::discard(&parts.headers, &mut body)).await;
@@ -155,6 +156,11 @@ impl Surface {
                     shared, &id, &parts, &mut body, caller,
                 ))
                 .await
+            }
+            Ok(Destination::PlainUrl(caller)) => {
+                sender.forward_client(&mut parts);
+                let answered = boxed(|| plain_url::answer(shared, &id, parts, body, caller)).await;
+                answered.unwrap_or_else(|error| self.render(&error, &id, ErrorFormat::Functions))
             }
             Ok(Destination::Events { is_trusted }) => {
                 sender.forward_client(&mut parts);
@@ -257,6 +263,12 @@ impl Surface {
             _ => {}
         }
         self.complete(response, &id, admission.origin, is_domain)
+    }
+
+    /// Whether the request may be for a function's plain URL, which leaves upgrades and the headers of AWS to the function.
+    fn is_plain_url(&self, parts: &Parts) -> bool {
+        matches!(self.listener, Listener::Functions | Listener::Inner)
+            && plain_url::is_path(parts.uri.path())
     }
 
     /// Handles requests that need neither a credential nor a body: calls for other AWS services, upgrades, and webhook

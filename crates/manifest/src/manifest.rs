@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use protocol::application::VersionCheck;
-use protocol::domain::BasicAuth;
+use protocol::domain::{BasicAuth, TimeoutScope};
 use protocol::function::IN_DIRECTORY;
 use protocol::function::{
     Affinity, BackoffSpec, DeliverySpec, DurableSpec, LimitsSpec, SandboxSpec, ScalingSpec, Text,
@@ -41,7 +41,7 @@ pub use self::secrets::RequiredSecret;
 pub const FILE: &str = "hearth.toml";
 
 /// The fields that only the functions of an application have.
-const APPLICATION_FIELDS: [&str; 18] = [
+const APPLICATION_FIELDS: [&str; 20] = [
     "dir",
     "worker",
     "affinity",
@@ -57,6 +57,8 @@ const APPLICATION_FIELDS: [&str; 18] = [
     "ports",
     "redirects",
     "compress",
+    "buffer",
+    "timeoutScope",
     "basicAuth",
     "public",
     "logOutput",
@@ -169,6 +171,8 @@ struct File {
     redirects: Vec<DomainName>,
     #[serde(default)]
     compress: bool,
+    buffer: Option<bool>,
+    timeout_scope: Option<TimeoutScope>,
     #[serde(default, deserialize_with = "server::basic_auth_or_false")]
     basic_auth: Option<BasicAuth>,
     #[serde(default)]

@@ -24,6 +24,8 @@ use http1::{AnswerOptions, RequestTimeouts, RetryHints};
 use protocol::function::Provider;
 use protocol::invocation::{AnswerRule, Body, Call, Headers, RedirectRule};
 use protocol::{Function, FunctionId, Invocation, Reply, Space, shown_origin};
+use providers::headers::{EventHeaders, call_failure, timeout_error};
+use providers::{HeaderSecrets, RemoteStartGate};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use url::Url;
@@ -36,8 +38,6 @@ use self::stream::{Rest, Streaming};
 use self::target::Target;
 use crate::cloud::RetryPolicy;
 use crate::{AnswerLimits, Error, Remote};
-use providers::headers::{EventHeaders, status_failure, timeout_error};
-use providers::{HeaderSecrets, RemoteStartGate};
 
 pub use self::client::BuildError;
 pub use self::post::{Notification, NotificationClient};
@@ -241,7 +241,7 @@ impl Webhook {
         let may_stream = is_whole && call.is_some_and(|call| call.may_stream);
         let options = AnswerOptions {
             body_bytes_max: self.limits.whole,
-            stream_bytes_max: may_stream.then_some(self.limits.stream),
+            stream_bytes_max: may_stream.then_some(self.limits.stream_of(invocation)),
             has_headers: is_whole,
             is_of_head: call.is_some_and(|call| call.method == "HEAD"),
         };
@@ -290,7 +290,7 @@ impl Webhook {
                 Content::Rest(_) => &Bytes::new(),
             };
             let retry_hints = answer.retry_hints.as_deref();
-            return Err(status_failure(answer.status, retry_hints, body));
+            return Err(call_failure(invocation, answer.status, retry_hints, body));
         }
         let (body, rest) = match answer.body {
             Content::Whole(body) => (body, None),

@@ -161,7 +161,9 @@ pub enum Error {
         why: String,
     },
     /// The response exceeds `limits.answer_max`, or `limits.stream_max` if it is streamed.
-    #[error("the function's answer is larger than {bytes_max} bytes")]
+    #[error(
+        "the function's answer is larger than {bytes_max} bytes (limits.answer_max, or limits.stream_max for a stream)"
+    )]
     AnswerTooLarge {
         /// The limit.
         bytes_max: u64,

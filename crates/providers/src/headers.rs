@@ -162,6 +162,32 @@ pub fn answer_headers(headers: &HeaderMap, is_of_head: bool) -> Headers {
         .collect()
 }
 
+/// Like [`status_failure`], but keeps more of the body for a caller of `POST /invoke`, whose error is not stored.
+pub fn call_failure(
+    invocation: &Invocation,
+    status: u16,
+    retry_hints: Option<&RetryHints>,
+    body: &[u8],
+) -> crate::Error {
+    let mut error = status_failure(status, retry_hints, body);
+    if invocation.call.is_none()
+        && invocation.job().is_none()
+        && let crate::Error::Failed {
+            answered: Some(response),
+            ..
+        } = &mut error
+    {
+        response.said = if body.len() <= BODY_BYTES_MAX {
+            String::from_utf8_lossy(body).into_owned()
+        } else {
+            let head = String::from_utf8_lossy(&body[..BODY_BYTES_MAX / 2]);
+            let tail = String::from_utf8_lossy(&body[body.len() - BODY_BYTES_MAX / 2..]);
+            format!("{head} … {tail}")
+        };
+    }
+    error
+}
+
 /// Builds the error of an answer with an unaccepted status: the status, the origin that a redirect leads to, and both ends of the body.
 pub fn status_failure(status: u16, retry_hints: Option<&RetryHints>, body: &[u8]) -> crate::Error {
     // The body may be large, so only its ends are decoded.
@@ -216,6 +242,8 @@ pub fn timeout_error(limit: Duration) -> crate::Error {
 
 /// How many characters of a failed answer an error quotes.
 const MESSAGE_CHARS_MAX: usize = 512;
+/// How much of a failed answer a synchronous caller gets. It must fit into the header of a reply between nodes.
+const BODY_BYTES_MAX: usize = 16 * 1024;
 
 #[cfg(test)]
 mod tests {

@@ -59,6 +59,9 @@ pub(crate) trait Trigger: Rules {
     /// Copies the fields that an update preserves from the stored record.
     fn inherit(&mut self, _stored: &Self) {}
 
+    /// Fills in the defaults of a new record, or those of the fields that only the previous release set.
+    fn fill_new_defaults(&mut self, _catalog: &Catalog, _released: Option<&Self>) {}
+
     /// Keeps the authentication of `stored` that somebody added by hand, and that `released` therefore lacks.
     fn keep_manual_guards(&mut self, _stored: &Self, _released: &Self) {}
 }
@@ -76,6 +79,18 @@ impl Trigger for Domain {
 
     fn inherit(&mut self, stored: &Self) {
         self.debug_headers = Some(stored.has_debug_headers());
+        self.inherit_streaming(stored);
+    }
+
+    fn fill_new_defaults(&mut self, catalog: &Catalog, released: Option<&Self>) {
+        let mut new = self.clone();
+        catalog.default_streaming(&mut new);
+        if released.is_none_or(|released| released.buffer.is_some()) {
+            self.buffer = new.buffer;
+        }
+        if released.is_none_or(|released| released.timeout_scope.is_some()) {
+            self.timeout_scope = new.timeout_scope;
+        }
     }
 
     fn keep_manual_guards(&mut self, stored: &Self, released: &Self) {
@@ -391,12 +406,16 @@ impl Planner {
         let is_own = owners.require_free::<R>(&label, stored.is_some(), |application| {
             R::owned(application).contains(id)
         })?;
+        let mut wanted = wanted.clone();
         let Some(stored) = stored else {
-            self.catalog.create(wanted.clone()).boxed().await?;
+            wanted.fill_new_defaults(&self.catalog, None);
+            self.catalog.create(wanted).boxed().await?;
             return Ok(Some(record_change("create", R::KIND, &label, Vec::new())));
         };
+        if released.is_some() {
+            wanted.fill_new_defaults(&self.catalog, released);
+        }
         let mut before = stored.clone();
-        let mut wanted = wanted.clone();
         before.inherit(&stored);
         wanted.inherit(&stored);
         if let Some(released) = released {

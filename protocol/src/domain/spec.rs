@@ -18,6 +18,8 @@ impl Domain {
             let options = [
                 ("redirects", !spec.redirects.is_empty()),
                 ("compress", spec.compress),
+                ("buffer", spec.buffer.is_some()),
+                ("timeoutScope", spec.timeout_scope.is_some()),
                 ("basicAuth", spec.basic_auth.is_some()),
                 ("public", !spec.public.is_empty()),
             ];
@@ -47,6 +49,8 @@ impl Domain {
                 basic_auth: spec.basic_auth.clone(),
                 public: own.cloned().collect(),
                 compress: spec.compress,
+                buffer: spec.buffer,
+                timeout_scope: spec.timeout_scope,
                 ..plain(name)
             }
         });

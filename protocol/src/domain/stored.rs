@@ -3,7 +3,7 @@
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{BasicAuth, Domain, DomainName, PublicPath, restriction};
+use super::{BasicAuth, Domain, DomainName, PublicPath, TimeoutScope, restriction};
 use crate::id::{AliasName, FunctionId, Space};
 use crate::jwt::JwtRequirement;
 
@@ -24,6 +24,8 @@ pub(super) struct RawDomain {
     public: Vec<PublicPath>,
     #[serde(default)]
     compress: bool,
+    buffer: Option<bool>,
+    timeout_scope: Option<TimeoutScope>,
     redirect_to: Option<DomainName>,
     debug_headers: Option<bool>,
     #[serde(default)]
@@ -43,6 +45,8 @@ impl From<RawDomain> for Domain {
             basic_auth: raw.basic_auth,
             public: raw.public,
             compress: raw.compress,
+            buffer: raw.buffer,
+            timeout_scope: raw.timeout_scope,
             redirect_to: raw.redirect_to,
             debug_headers: raw.debug_headers,
             unmet: Vec::new(),

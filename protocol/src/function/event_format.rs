@@ -69,7 +69,7 @@ impl Function {
     }
 
     /// Whether the function receives headers in addition to the payload.
-    fn gets_headers(&self) -> bool {
+    pub fn gets_headers(&self) -> bool {
         match &self.provider {
             Provider::Container(_) | Provider::Process(_) => {
                 self.contract() == Some(Contract::Http)

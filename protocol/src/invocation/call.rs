@@ -30,10 +30,13 @@ pub struct Call {
     /// The stream that the client sends instead of a payload. Only instances with the `http` contract accept one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stream: Option<RequestStream>,
-    /// Whether this is a client request to a domain. A timeout then does not replace the instance, and only an explicit
+    /// Whether this is a client request to a domain or a plain URL. A timeout then does not replace the instance, and only an explicit
     /// `timeoutMs` limits a streamed response.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_visit: bool,
+    /// Whether even an explicit `timeoutMs` limits only the wait for the response's headers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_body_untimed: bool,
     /// Requests a dedicated one-off instance instead of an ordinary call.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub one_off: Option<Box<OneOff>>,
@@ -89,6 +92,7 @@ impl Default for Call {
             redirects: None,
             stream: None,
             is_visit: false,
+            is_body_untimed: false,
             one_off: None,
         }
     }

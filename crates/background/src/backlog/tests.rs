@@ -121,6 +121,7 @@ impl Cluster {
             trace: TraceContext::default(),
             begun: None,
             is_from_release: false,
+            is_rate_counted: false,
             is_latest_named: false,
         };
         let options = Options {

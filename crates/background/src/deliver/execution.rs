@@ -182,6 +182,7 @@ fn request(
         trace: submitted.trace.clone(),
         begun: None,
         is_from_release: false,
+        is_rate_counted: false,
         is_latest_named: submitted.qualifier == Some(Qualifier::Latest),
     })
 }

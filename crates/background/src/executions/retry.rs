@@ -61,6 +61,7 @@ pub async fn retry(
         },
         begun: None,
         is_from_release: false,
+        is_rate_counted: false,
         is_latest_named: false,
     };
     let options = Options {

@@ -116,6 +116,7 @@ async fn send_with(
         trace: TraceContext::default(),
         begun: None,
         is_from_release: false,
+        is_rate_counted: false,
         is_latest_named: false,
     };
     let options = Options {

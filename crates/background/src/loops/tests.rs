@@ -137,6 +137,7 @@ async fn execution_beyond_the_limit_fails_unless_it_is_delayed() {
             },
             begun: None,
             is_from_release: false,
+            is_rate_counted: false,
             is_latest_named: false,
         };
         let options = Options {

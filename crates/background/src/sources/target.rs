@@ -128,6 +128,7 @@ impl Target {
             trace: TraceContext::default(),
             begun: None,
             is_from_release: false,
+            is_rate_counted: false,
             is_latest_named: false,
         }
     }

@@ -321,6 +321,7 @@ impl<'a> Client<'a> {
             trace: TraceContext::default(),
             begun: None,
             is_from_release: false,
+            is_rate_counted: false,
             is_latest_named: false,
         }
     }

@@ -62,7 +62,7 @@ const DECISIONS: &[(&str, Decision, &str)] = &[
     ("destination::Destination", Harmless, "Function Event"),
     ("domain::BasicAuth", Harmless, "user secret"),
     ("domain::Domain", HOST, "name redirect_to"),
-    ("domain::Domain", Harmless, "space function_id alias authorizer_id jwt debug_headers basic_auth public compress unmet"),
+    ("domain::Domain", Harmless, "space function_id alias authorizer_id jwt debug_headers basic_auth public compress buffer timeout_scope unmet"),
     ("durable::DurableSpec", Harmless, "execution_timeout_seconds retention_days"),
     ("event_source::EventSourceMapping", AWS, "queue"),
     ("event_source::EventSourceMapping", Harmless, "space uuid function_id qualifier enabled batch_size window_seconds"),

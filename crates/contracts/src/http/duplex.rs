@@ -46,7 +46,7 @@ pub(super) async fn invoke(
     let mut exchange = Exchange::begin(shared, function, invocation).await?;
     let mut parser = Parser::new(AnswerOptions {
         body_bytes_max: shared.limits.whole,
-        stream_bytes_max: Some(shared.limits.stream),
+        stream_bytes_max: Some(shared.limits.stream_of(invocation)),
         has_headers: true,
         is_of_head: false,
     });

@@ -50,6 +50,7 @@ pub(super) async fn check(
         trace: TraceContext::default(),
         begun: None,
         is_from_release: false,
+        is_rate_counted: false,
         is_latest_named: false,
     };
     let registered = shared

@@ -230,6 +230,7 @@ pub(super) fn one_off_request(
         trace: TraceContext::default(),
         begun: None,
         is_from_release: false,
+        is_rate_counted: false,
         is_latest_named: false,
     }
 }

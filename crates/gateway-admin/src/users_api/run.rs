@@ -247,6 +247,7 @@ async fn invoke(
         trace: TraceContext::default(),
         begun: None,
         is_from_release: false,
+        is_rate_counted: false,
         is_latest_named: false,
     };
     let span = open_span(shared, &mut request, fields);

@@ -7,6 +7,12 @@ use protocol::{ErrorCode, Failure, Reason, Space};
 use super::Error;
 
 impl Error {
+    /// A browser requested a function's plain URL for a page or a script.
+    pub fn browser_request() -> Self {
+        let message = "/function/ is for programs, so web pages cannot request it: give the function a domain";
+        Self::refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message)
+    }
+
     /// The Host header does not name this machine.
     pub fn host(host: &str) -> Self {
         let message = format!(

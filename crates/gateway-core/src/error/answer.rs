@@ -18,9 +18,11 @@ impl Error {
         let node = self.failure.node.as_deref().unwrap_or(node_name);
         let content_type = match self.body_format {
             BodyFormat::Plain => HeaderValue::from_static("text/plain; charset=utf-8"),
-            BodyFormat::Api | BodyFormat::NotReady | BodyFormat::Spaceless | BodyFormat::Aws(_) => {
-                headers::JSON
-            }
+            BodyFormat::Api
+            | BodyFormat::Public
+            | BodyFormat::NotReady
+            | BodyFormat::Spaceless
+            | BodyFormat::Aws(_) => headers::JSON,
         };
         let mut response = Response::new(AnswerBody::full(self.body(shape, invocation, node)));
         *response.status_mut() = self.status;
@@ -75,7 +77,9 @@ impl Error {
             (BodyFormat::Spaceless, _) => {
                 serde_json::to_vec(&serde_json::json!({ "error": self.failure.message }))
             }
-            (BodyFormat::Api | BodyFormat::Aws(_), ErrorFormat::Functions) => {
+            (BodyFormat::Api | BodyFormat::Public | BodyFormat::Aws(_), ErrorFormat::Functions) => {
+                let response = self.failure.answered.as_deref();
+                let response = response.filter(|_| self.failure.code == ErrorCode::FunctionFailed);
                 serde_json::to_vec(&api::InvokeError {
                     error: self.functions_message(),
                     code: self.failure.code.to_string(),
@@ -84,11 +88,14 @@ impl Error {
                     invocation: invocation.to_string(),
                     reason: self.failure.reason,
                     field: self.failure.field.as_deref().cloned(),
+                    function_status: response.map(|response| response.status),
+                    function_body: response.map(|response| response.said.clone()),
                 })
             }
-            (BodyFormat::Api | BodyFormat::Aws(_), ErrorFormat::EventGateway) => {
-                serde_json::to_vec(&api::Errors::one(&self.failure.message))
-            }
+            (
+                BodyFormat::Api | BodyFormat::Public | BodyFormat::Aws(_),
+                ErrorFormat::EventGateway,
+            ) => serde_json::to_vec(&api::Errors::one(&self.failure.message)),
         };
         let mut body = encoded.expect("strings and lists of strings can be written as JSON");
         if shape == ErrorFormat::EventGateway {

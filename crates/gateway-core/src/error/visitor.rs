@@ -6,7 +6,7 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use protocol::time::duration_ms;
 use protocol::{ErrorCode, InvocationId};
 
-use super::Error;
+use super::{BodyFormat, Error};
 use crate::answer_body::AnswerBody;
 use crate::headers;
 
@@ -58,7 +58,12 @@ impl Error {
             (status, _) => status,
         };
         tracing::debug!(request = %id, %status, error = %self.failure, "request to a domain failed");
-        let mut response = Response::new(AnswerBody::full(format!("{status}\n")));
+        let body = if self.body_format == BodyFormat::Public {
+            format!("{status}\n{}\n", self.failure.message)
+        } else {
+            format!("{status}\n")
+        };
+        let mut response = Response::new(AnswerBody::full(body));
         *response.status_mut() = status;
         let fields = response.headers_mut();
         if let Some(more) = &self.fields {

@@ -123,6 +123,7 @@ fn check(
             trace: trace.clone(),
             begun: None,
             is_from_release: false,
+            is_rate_counted: false,
             is_latest_named: false,
         };
         if let Some(qualifier) = &qualifier {

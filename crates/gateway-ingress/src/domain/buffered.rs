@@ -8,7 +8,7 @@ use http::{HeaderMap, Method, Response};
 use http1::server::Incoming;
 use protocol::event::{EncodedEvent, Payload};
 use protocol::function::EventFormat;
-use protocol::invocation::{AnswerRule, Call};
+use protocol::invocation::{AnswerRule, Body, Call};
 use protocol::{Event, InvocationId};
 use support::clock::now_ms;
 
@@ -16,9 +16,9 @@ use super::Callee;
 use crate::arrival::{BufferedRequest, CompressedBody};
 use crate::call::{Cause, FunctionCall, streamed};
 use crate::dispatch::Kind;
-use crate::plugins;
 use crate::response::{self, ResponseFormat};
 use crate::target::Target;
+use crate::{plugins, proxy};
 
 /// Reads the body, and calls the function.
 pub(super) async fn answer(
@@ -90,13 +90,22 @@ async fn run(
     let is_head = arrival.parts.method == Method::HEAD;
     let mut encoded = encode(shared, callee, arrival, event)?;
     encoded.call.is_visit = true;
+    encoded.call.is_body_untimed = callee.domain.is_body_untimed();
     if format == ResponseFormat::Http {
         encoded.call.answer = AnswerRule::Whole;
         encoded.call.may_stream = !is_head;
     }
     let http_summary = arrival.http_summary(format != ResponseFormat::Http);
     let mut completed = call.run_for(encoded, Some(http_summary)).await?;
-    let reply = std::mem::take(&mut completed.reply);
+    let mut reply = std::mem::take(&mut completed.reply);
+    reply.body = match reply.body {
+        Body::Stream(stream) if callee.domain.is_buffered() => Body::Stream(proxy::read_ahead(
+            shared,
+            proxy::buffer_owner(space, &arrival.parts),
+            stream,
+        )),
+        body => body,
+    };
     let mut fields = HeaderMap::new();
     let has_debug_headers = callee.domain.has_debug_headers();
     let lines = shared.description_for_visitor(&mut fields, &completed, has_debug_headers);

@@ -14,6 +14,7 @@ use encoder::Coding;
 
 mod body;
 mod encoder;
+mod tags;
 #[cfg(test)]
 mod tests;
 
@@ -28,16 +29,19 @@ pub(super) struct Compression {
     coding: Option<Coding>,
     is_head: bool,
     /// The entity tags of the client's cached copies.
-    cached_tags: Option<HeaderValue>,
+    cached_tags: Vec<HeaderValue>,
 }
 
 impl Compression {
-    pub(super) fn of(parts: &Parts) -> Self {
-        let fields = &parts.headers;
+    /// Reads a request, and restores the function's own entity tags in its conditions.
+    pub(super) fn prepare(parts: &mut Parts) -> Self {
+        let fields = &mut parts.headers;
+        let cached_tags = fields.get_all(IF_NONE_MATCH).iter().cloned().collect();
+        tags::restore(fields);
         Self {
             coding: negotiate(fields).filter(|_| !forbids_transform(fields)),
             is_head: parts.method == Method::HEAD,
-            cached_tags: fields.get(IF_NONE_MATCH).cloned(),
+            cached_tags,
         }
     }
 
@@ -66,7 +70,10 @@ impl Compression {
         for name in DIGESTS {
             fields.remove(name);
         }
-        if let Some(tag) = weakened_tag(fields) {
+        if let Some(tag) = fields
+            .get(ETAG)
+            .and_then(|tag| tags::of_compressed(tag, coding))
+        {
             fields.insert(ETAG, tag);
         }
     }
@@ -93,14 +100,9 @@ impl Compression {
             return;
         }
         add_vary(fields);
-        let cached = self
-            .cached_tags
-            .as_ref()
-            .and_then(|tags| tags.to_str().ok());
-        if let Some(tag) = weakened_tag(fields)
-            && cached
-                .zip(tag.to_str().ok())
-                .is_some_and(|(cached, tag)| cached.contains(tag))
+        if let Some(tag) = fields
+            .get(ETAG)
+            .and_then(|tag| tags::as_cached(tag, &self.cached_tags))
         {
             fields.insert(ETAG, tag);
         }
@@ -137,14 +139,17 @@ fn weight(parameter: &str) -> Option<f32> {
     (name.eq_ignore_ascii_case("q") && (0.0..=1.0).contains(&weight)).then_some(weight)
 }
 
-/// Whether a media type is text. Event streams are excluded, because proxies and clients tend to buffer compressed ones.
+/// Whether a media type is text, or compresses as well as text. Event streams are excluded, because proxies and clients tend to buffer compressed ones.
 fn is_text(content_type: &HeaderValue) -> bool {
     let value = content_type.to_str().unwrap_or_default();
     let media_type = value.split(';').next().unwrap_or(value);
     let media_type = media_type.trim().to_ascii_lowercase();
     match media_type.split_once('/') {
         Some(("text", subtype)) => subtype != "event-stream",
-        Some(("application", "json" | "x-ndjson" | "javascript" | "x-javascript" | "xml")) => true,
+        Some(
+            ("application", "json" | "x-ndjson" | "javascript" | "x-javascript" | "xml" | "wasm")
+            | ("font", "ttf" | "otf"),
+        ) => true,
         Some((_, subtype)) => subtype.ends_with("+json") || subtype.ends_with("+xml"),
         None => false,
     }
@@ -159,16 +164,6 @@ fn add_vary(fields: &mut HeaderMap) {
     if !list(fields, VARY).any(covers) {
         fields.append(VARY, HeaderValue::from_static("Accept-Encoding"));
     }
-}
-
-/// The weak form of a strong `ETag`, which promises identical bytes. `If-None-Match` ignores the difference, so the
-/// function still recognizes its tag.
-fn weakened_tag(fields: &HeaderMap) -> Option<HeaderValue> {
-    let tag = fields.get(ETAG)?.as_bytes();
-    if tag.starts_with(b"W/") {
-        return None;
-    }
-    HeaderValue::from_bytes(&[b"W/", tag].concat()).ok()
 }
 
 /// The items of a header that is a comma-separated list.

@@ -49,13 +49,21 @@ pub(super) fn remove(required: &BasicAuth, fields: &mut HeaderMap) {
     }
 }
 
-/// Decodes `USER:PASSWORD` from an `Authorization` header.
+/// Decodes `USER:PASSWORD` from an `Authorization` header, as UTF-8. Some clients, such as Python's requests, send Latin-1.
 fn credentials(value: &HeaderValue) -> Option<Vec<u8>> {
     let (scheme, encoded) = value.as_bytes().split_at_checked("basic ".len())?;
     if !scheme.eq_ignore_ascii_case(b"basic ") {
         return None;
     }
-    STANDARD.decode(encoded.trim_ascii()).ok()
+    let decoded = STANDARD.decode(encoded.trim_ascii()).ok()?;
+    let text = String::from_utf8(decoded).unwrap_or_else(|error| {
+        error
+            .as_bytes()
+            .iter()
+            .map(|byte| char::from(*byte))
+            .collect()
+    });
+    Some(text.into_bytes())
 }
 
 /// Compares digests, so that the time reveals neither the password's content nor its length.

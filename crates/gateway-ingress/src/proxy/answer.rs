@@ -8,8 +8,9 @@ use http1::server::FieldLines;
 use protocol::invocation::{Body, BodyStream, Headers};
 use protocol::{Failure, Reply};
 
-use super::ProxyRequest;
+use super::{ProxyRequest, ProxyTarget, read_ahead};
 use crate::call::streamed::count;
+use crate::plain_url;
 use crate::response::{ResponseFormat, for_visitor, may_set};
 
 /// Counts a streamed response's outcome on drop. The outcome is `left` (the client disconnected) unless the stream
@@ -24,7 +25,16 @@ pub(super) fn response(
     mut completed: CompletedInvocation,
 ) -> Result<Response<AnswerBody>, Error> {
     let mut reply = std::mem::take(&mut completed.reply);
-    if let Body::Stream(stream) = reply.body {
+    remove_unsafe_headers(request.target, &mut reply.headers);
+    if let Body::Stream(mut stream) = reply.body {
+        // Applications that are written for nginx ask for backpressure with this header.
+        let is_declined = reply
+            .headers
+            .get("x-accel-buffering")
+            .is_some_and(|value| value.eq_ignore_ascii_case(b"no"));
+        if request.target.is_buffered() && !is_declined {
+            stream = read_ahead(request.shared, request.buffer_owner(), stream);
+        }
         reply.body = Body::Stream(report_end(request, stream));
     }
     let is_of_head = request.parts.method == Method::HEAD;
@@ -36,8 +46,10 @@ pub(super) fn response(
         request
             .description(&mut fields, &completed)
             .insert_into(&mut fields);
-        return for_visitor(ResponseFormat::Http, reply, fields, is_of_head)
-            .map_err(|why| Error::malformed_answer(&why, &completed.node));
+        let mut response = for_visitor(ResponseFormat::Http, reply, fields, is_of_head)
+            .map_err(|why| Error::malformed_answer(&why, &completed.node))?;
+        response.headers_mut().remove(DATE);
+        return Ok(response);
     };
     let mut response = Response::new(AnswerBody::from(reply.body));
     *response.status_mut() = status;
@@ -48,6 +60,16 @@ pub(super) fn response(
     push_headers(&mut lines, &reply.headers);
     response.extensions_mut().insert(lines);
     Ok(response)
+}
+
+/// Removes the headers with which the response at a plain URL could act on the API's origin.
+pub(super) fn remove_unsafe_headers(target: &ProxyTarget<'_>, headers: &mut Headers) {
+    if target.domain().is_none() {
+        let kept = headers
+            .iter()
+            .filter(|(name, _)| !plain_url::affects_origin(name));
+        *headers = kept.collect();
+    }
 }
 
 /// Adds the valid headers that a function may set. The server writes the date.

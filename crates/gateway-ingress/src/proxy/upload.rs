@@ -1,158 +1,245 @@
-//! Streams the body of a request to a function, under the limits of uploads.
+//! Sends a body that is large or has no length to a web server: after collecting it, or at the client's pace.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use gateway_core::{AnswerBody, Error, body};
+use gateway_core::buffer::{Buffer, BufferFull};
+use gateway_core::shares::SharePermit;
+use gateway_core::{AnswerBody, Error, body, headers};
 use http::{Response, header};
 use http1::server::{FullDuplex, Incoming};
+use limits::RateLimitStatus;
 use protocol::Function;
 use protocol::invocation::{RequestChunks, RequestStream, StreamKind};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
+use super::read_ahead::unreadable;
 use super::{ProxyRequest, answer, visitor};
 
-/// Each byte gives its sender this much more time, so an upload with 1 kB/s is never too slow.
-const TIME_PER_BYTE: Duration = Duration::from_millis(1);
+mod reader;
+
+use reader::{SizeLimit, Upload};
 
 /// How long an unused body is drained, so that the client can read the error response.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a domain that does not buffer waits for the end of a small body without a length. Clients send the headers,
+/// the data and the last chunk in separate packets.
+const END_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// The maximum body size in bytes, and the name of the setting.
-#[derive(Clone, Copy)]
-struct SizeLimit(u64, &'static str);
+/// A request body, of which a first part has been read.
+struct Transfer {
+    received: Buffer,
+    upload: Upload,
+    /// The length that the client declared.
+    length: Option<u64>,
+    /// Whether `received` has the whole body.
+    is_complete: bool,
+    /// `None` until the request has passed the function's rate limits.
+    admission: Option<Admission>,
+}
 
-/// A request body with a size limit and an idle timeout.
-struct Upload {
-    body: Incoming,
-    size_limit: SizeLimit,
-    idle_timeout: Duration,
-    read_bytes: u64,
-    /// The time left for the client to send its next chunk. Time spent waiting for the function does not count.
-    time_left: Duration,
+struct Admission {
+    rate_limit_status: Option<RateLimitStatus>,
 }
 
 pub(super) async fn forward(
     request: &ProxyRequest<'_>,
-    mut body: Incoming,
+    body: Incoming,
     function: &Function,
 ) -> Result<Response<AnswerBody>, Error> {
-    let limits = &request.shared.limits;
-    let fields = &request.parts.headers;
+    let shared = request.shared;
+    let limits = &shared.limits;
     let upload_max = limits.upload_max.as_u64();
     let size_limit = match function.limits().body_bytes.map(u64::from) {
         Some(bytes) if bytes < upload_max => SizeLimit(bytes, "limits.bodyBytes of the function"),
         _ => SizeLimit(upload_max, "limits.upload_max"),
     };
-    let length = body.length();
-    let checked = size_limit.check(length.unwrap_or(0));
-    let entered = checked.and_then(|()| visitor::enter(request, function, limits.in_flight_max));
-    let share = match entered {
+    let mut transfer = Transfer {
+        received: shared.buffers.open(request.buffer_owner()),
+        length: body.length(),
+        upload: Upload::new(body, size_limit, limits.upload_idle_timeout),
+        is_complete: false,
+        admission: None,
+    };
+    let preparing = async {
+        size_limit.check(transfer.length.unwrap_or(0))?;
+        transfer.receive(request).await?;
+        if transfer.is_complete {
+            return Ok(SharePermit::default());
+        }
+        visitor::enter(request, function, limits.in_flight_max)
+    };
+    let share = match preparing.await {
         Ok(share) => share,
         Err(error) => {
-            body::discard(fields, &mut body).await;
+            transfer.discard(request).await;
             return Err(error);
         }
     };
-    let refusal = Arc::new(OnceLock::new());
-    let upload = Upload::new(body, size_limit, limits.upload_idle_timeout);
-    let kind = length.map_or(StreamKind::Chunked, StreamKind::Length);
-    let sent = RequestStream::new(kind, upload.into_pieces(Arc::clone(&refusal)));
-    let outcome = request.invoke(Bytes::new(), Some(sent.clone())).await;
-    let error = match outcome {
-        Ok(completed) => {
-            let mut response = answer::response(request, completed)?;
-            if matches!(response.body(), AnswerBody::Stream(_)) {
-                response.extensions_mut().insert(FullDuplex);
-            }
-            return Ok(response.map(|body| share.hold(body)));
-        }
-        // Prefer the upload's error, because the call knows only that the body was interrupted.
-        Err(error) => refusal.get().cloned().unwrap_or(error),
+    let is_collected = request.target.is_buffered();
+    let renewed = is_collected.then(|| {
+        request
+            .target
+            .renewed(&shared.node.registry(), &request.parts.headers)
+    });
+    let request = ProxyRequest {
+        target: renewed.as_ref().unwrap_or(request.target),
+        is_rate_counted: transfer.admission.is_some(),
+        ..*request
     };
-    // A client that waits for `100 Continue` has sent nothing.
-    if !fields.contains_key(header::EXPECT)
-        && let Some(mut pieces) = sent.take()
-    {
-        let discarding = async move { while let Some(Ok(_)) = pieces.next().await {} };
-        let _ = timeout(DISCARD_TIMEOUT, discarding).await;
+    let admission = transfer.admission.take();
+    let mut response = transfer.send(&request).await?;
+    if let Some(status) = admission.and_then(|admission| admission.rate_limit_status) {
+        headers::rate_limit(response.headers_mut(), &status);
     }
-    Err(error)
+    Ok(response.map(|body| share.hold(body)))
 }
 
-impl SizeLimit {
-    fn check(self, bytes: u64) -> Result<(), Error> {
-        let Self(bytes_max, name) = self;
-        if bytes > bytes_max {
-            return Err(Error::upload_too_large(bytes_max, name));
+impl Transfer {
+    /// Reads as much of the body as the function should not wait for.
+    async fn receive(&mut self, request: &ProxyRequest<'_>) -> Result<(), Error> {
+        let shared = request.shared;
+        let bytes_max = shared.buffers.request_bytes_max();
+        if !request.target.is_buffered() {
+            let start = timeout(END_TIMEOUT, self.receive_start(request)).await;
+            return start.unwrap_or(Ok(()));
+        }
+        if self.length.is_some_and(|length| length > bytes_max) {
+            return Ok(());
+        }
+        // The request has no slot yet, so only the node's limit bounds the client's share.
+        let _share = visitor::enter_share_of(request, shared.limits.in_flight_max)?;
+        self.receive_start(request).await?;
+        if self.is_complete {
+            return Ok(());
+        }
+        self.admission = Some(admit(request).await?);
+        let mut stored = self.received.spill().await;
+        while stored.is_ok() {
+            let Some(piece) = self.upload.read().await? else {
+                self.is_complete = true;
+                return Ok(());
+            };
+            self.received.append(&piece);
+            stored = self.received.spill().await;
+        }
+        match stored {
+            // Streaming such a body would give some servers an empty one.
+            Err(BufferFull::Request) if self.length.is_none() => {
+                Err(Error::too_large_to_buffer(bytes_max))
+            }
+            Err(_) if self.length.is_none() => Err(Error::buffer_full()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Reads a body without a length into memory, until it ends or is too large for a payload. Nothing is lost if this is
+    /// cancelled.
+    async fn receive_start(&mut self, request: &ProxyRequest<'_>) -> Result<(), Error> {
+        while self.length.is_none()
+            && !self.is_complete
+            && self.received.len() <= request.payload_bytes_max()
+        {
+            match self.upload.read().await? {
+                Some(piece) => self.received.append(&piece),
+                None => self.is_complete = true,
+            }
         }
         Ok(())
     }
-}
 
-impl Upload {
-    fn new(body: Incoming, size_limit: SizeLimit, idle_timeout: Duration) -> Self {
-        Self {
-            body,
-            size_limit,
-            idle_timeout,
-            read_bytes: 0,
-            time_left: idle_timeout,
-        }
+    /// Drains the rest of the body, so that the client can read the error response.
+    async fn discard(self, request: &ProxyRequest<'_>) {
+        let Self {
+            received,
+            mut upload,
+            ..
+        } = self;
+        // A client that was told to continue is sending, whatever its `Expect` header says.
+        let is_sending = !received.is_empty();
+        drop(received);
+        let fields = if is_sending {
+            &http::HeaderMap::new()
+        } else {
+            &request.parts.headers
+        };
+        body::discard(fields, &mut upload.body).await;
     }
 
-    /// Stores the error for the client in `refusal` when the body fails.
-    fn into_pieces(self, refusal: Arc<OnceLock<Error>>) -> RequestChunks {
-        let pieces = stream::try_unfold((self, refusal), |(mut upload, refusal)| async move {
-            let next = upload.read().await;
-            match next {
-                Ok(piece) => Ok(piece.map(|piece| (piece, (upload, refusal)))),
-                Err(error) => Err(refusal.get_or_init(|| error).clone().into_failure()),
+    async fn send(mut self, request: &ProxyRequest<'_>) -> Result<Response<AnswerBody>, Error> {
+        let received_bytes = self.received.len();
+        if self.is_complete && received_bytes <= request.payload_bytes_max() {
+            let payload = self
+                .received
+                .pop()
+                .await
+                .map_err(|error| unreadable(&error))?;
+            let completed = request.invoke(payload.unwrap_or_default(), None).await?;
+            return answer::response(request, completed);
+        }
+        let received = into_pieces(self.received);
+        if self.is_complete {
+            let sent = RequestStream::new(StreamKind::Length(received_bytes), received);
+            let completed = request.invoke(Bytes::new(), Some(sent)).await?;
+            return answer::response(request, completed);
+        }
+        let refusal = Arc::new(OnceLock::new());
+        let pieces = received.chain(self.upload.into_pieces(Arc::clone(&refusal)));
+        let kind = self.length.map_or(StreamKind::Chunked, StreamKind::Length);
+        let sent = RequestStream::new(kind, pieces.boxed());
+        let error = match request.invoke(Bytes::new(), Some(sent.clone())).await {
+            Ok(completed) => {
+                let mut response = answer::response(request, completed)?;
+                if matches!(response.body(), AnswerBody::Stream(_)) {
+                    response.extensions_mut().insert(FullDuplex);
+                }
+                return Ok(response);
             }
-        });
-        pieces.boxed()
-    }
-
-    async fn read(&mut self) -> Result<Option<Bytes>, Error> {
-        let begun = Instant::now();
-        let idle_timeout = self.idle_timeout;
-        let piece = timeout(self.time_left, self.body.next_piece())
-            .await
-            .map_err(|_| Error::upload_slow(idle_timeout))?
-            .map_err(|error| Error::body_broken(&error))?;
-        let bytes = piece.as_ref().map_or(0, Bytes::len);
-        self.read_bytes += bytes as u64;
-        self.size_limit.check(self.read_bytes)?;
-        let earned = TIME_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
-        let time_left = self.time_left.saturating_sub(begun.elapsed());
-        self.time_left = time_left.saturating_add(earned).min(idle_timeout);
-        Ok(piece)
+            // Prefer the upload's error, because the call knows only that the body was interrupted.
+            Err(error) => refusal.get().cloned().unwrap_or(error),
+        };
+        // A client that waits for `100 Continue` has sent nothing.
+        if (received_bytes > 0 || !request.parts.headers.contains_key(header::EXPECT))
+            && let Some(mut pieces) = sent.take()
+        {
+            let discarding = async move { while let Some(Ok(_)) = pieces.next().await {} };
+            let _ = timeout(DISCARD_TIMEOUT, discarding).await;
+        }
+        Err(error)
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use http1::server::Tunnel;
-    use protocol::ErrorCode;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn body_over_a_limit_fails_with_the_error_for_the_client() {
-        // The body of a tunnel without a connection never has a piece.
-        let (_tunnel, silent) = Tunnel::new();
-        let large = Incoming::from(Bytes::from_static(b"12345"));
-        for (body, code) in [
-            (large, ErrorCode::PayloadTooLarge),
-            (silent, ErrorCode::DeadlineExceeded),
-        ] {
-            let refusal = Arc::new(OnceLock::new());
-            let upload = Upload::new(body, SizeLimit(4, "limit"), Duration::from_millis(10));
-            let mut pieces = upload.into_pieces(Arc::clone(&refusal));
-            assert_eq!(pieces.next().await.unwrap().unwrap_err().code, code);
-            assert_eq!(refusal.get().map(Error::code), Some(code));
-        }
+/// Checks the limits of the function and its space, before anything is stored. The concurrency permit is given back, because
+/// slow clients would otherwise hold all of them.
+async fn admit(request: &ProxyRequest<'_>) -> Result<Admission, Error> {
+    let node = &request.shared.node;
+    let target = request.target;
+    // All versions share the limits of the current record.
+    let current = node
+        .registry()
+        .function(target.space, target.function_id)
+        .cloned();
+    let Some((quotas, current)) = node.quotas().zip(current) else {
+        return Ok(Admission {
+            rate_limit_status: None,
+        });
+    };
+    match quotas.admit(quotas.call_limits(&current.function)).await {
+        Ok(permit) => Ok(Admission {
+            rate_limit_status: permit.rate_limit_status,
+        }),
+        Err(exceeded) => Err(Error::exceeded(&exceeded)),
     }
+}
+
+fn into_pieces(buffer: Buffer) -> RequestChunks {
+    let pieces = stream::try_unfold(buffer, |mut buffer| async move {
+        match buffer.pop().await {
+            Ok(piece) => Ok(piece.map(|piece| (piece, buffer))),
+            Err(error) => Err(unreadable(&error)),
+        }
+    });
+    pieces.boxed()
 }

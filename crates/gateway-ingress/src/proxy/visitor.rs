@@ -15,17 +15,28 @@ pub(super) fn enter(
     function: &Function,
     node_max: usize,
 ) -> Result<SharePermit, Error> {
-    let Some(client) = request.parts.extensions.get::<Client>() else {
-        return Ok(SharePermit::default());
-    };
     let slots = function
         .limits()
         .concurrency
         .saturating_mul(function.scaling().max);
     let concurrent = function.limits.as_ref().and_then(|spec| spec.concurrent);
     let slots = concurrent.map_or(slots, |concurrent| concurrent.min(slots));
-    let shares = &request.shared.shares;
+    enter_share_of(request, node_max.min(slots as usize))
+}
+
+/// Counts a request against its client's share of `capacity` such requests.
+pub(super) fn enter_share_of(
+    request: &ProxyRequest<'_>,
+    capacity: usize,
+) -> Result<SharePermit, Error> {
+    let Some(client) = request.parts.extensions.get::<Client>() else {
+        return Ok(SharePermit::default());
+    };
     let target = request.target;
-    let capacity = node_max.min(slots as usize);
-    shares.enter_visitor(client.address, target.space, target.function_id, capacity)
+    (request.shared.shares).enter_visitor(
+        client.address,
+        target.space,
+        target.function_id,
+        capacity,
+    )
 }

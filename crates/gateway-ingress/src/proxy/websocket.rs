@@ -18,10 +18,11 @@ use http1::server::{Incoming, Tunnel};
 use protocol::id::AliasName;
 use protocol::invocation::{Body, BodyStream, RequestChunks, RequestStream, StreamKind};
 use protocol::time::duration_ms;
-use protocol::{Alias, FunctionId, Space, Version};
+use protocol::{FunctionId, Space, Version};
 use tokio::time::{Instant, sleep};
 
 use super::close_frame::end_with_close_frame;
+use super::target::leads_to;
 use super::{ProxyRequest, ProxyTarget, answer, takes_streams, visitor};
 
 /// When a byte last passed in either direction.
@@ -90,7 +91,9 @@ pub(super) async fn forward(request: &ProxyRequest<'_>) -> Result<Response<Answe
     let node = Arc::clone(&shared.node);
     let is_retired = move || {
         matches!(node.readiness(), Readiness::Draining | Readiness::Drained)
-            || route.has_moved(&node.registry())
+            || route
+                .as_ref()
+                .is_some_and(|route| route.has_moved(&node.registry()))
     };
     let body = close_when_idle(from_function, traffic, limits.websocket_idle_timeout);
     let body = close_when_retired(body, limits.websocket_grace, is_retired);
@@ -107,6 +110,7 @@ pub(super) async fn forward(request: &ProxyRequest<'_>) -> Result<Response<Answe
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     let mut lines = request.description(response.headers_mut(), &completed);
     lines.push(&UPGRADE, &HeaderValue::from_static("websocket"));
+    answer::remove_unsafe_headers(request.target, &mut completed.reply.headers);
     answer::push_headers(&mut lines, &completed.reply.headers);
     response.extensions_mut().insert(lines);
     response.extensions_mut().insert(tunnel);
@@ -159,15 +163,17 @@ impl Traffic {
 }
 
 impl Route {
-    fn new(target: &ProxyTarget<'_>, path: &str) -> Self {
-        Self {
-            host: target.host.to_owned(),
+    /// `None` for a plain URL, whose WebSockets end with their instance.
+    fn new(target: &ProxyTarget<'_>, path: &str) -> Option<Self> {
+        let domain = target.domain()?;
+        Some(Self {
+            host: domain.name.host().to_owned(),
             path: path.to_owned(),
             space: target.space.clone(),
             function_id: target.function_id.clone(),
             version: target.version,
-            alias: target.alias.cloned(),
-        }
+            alias: domain.alias.clone(),
+        })
     }
 
     /// Whether the domain was deleted or retargeted, or its alias no longer routes to the version.
@@ -187,18 +193,6 @@ impl Route {
             let alias = registry.alias(&self.space, &self.function_id, name);
             alias.is_none_or(|alias| !leads_to(&alias.record, self.version))
         })
-    }
-}
-
-/// Whether an alias sends any calls to a version. `None` stands for `$LATEST`.
-fn leads_to(alias: &Alias, version: Option<Version>) -> bool {
-    match (&alias.target, version) {
-        (Some(target), Some(version)) => {
-            target.version == version
-                || target.weights.contains_key(&version)
-                || (target.canary.as_ref()).is_some_and(|canary| canary.version == version)
-        }
-        (target, version) => target.is_none() && version.is_none(),
     }
 }
 

@@ -14,6 +14,7 @@ use base64::engine::general_purpose::STANDARD;
 use config::settings::{AuthSettings, Secret};
 use gateway_core::access::{bearer, may, named_space};
 use gateway_core::{Error, GatewayState, headers};
+use gateway_ingress::plain_url;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, header};
 use protocol::{Failure, Space};
@@ -113,6 +114,10 @@ impl Guard {
         }
         let access = match listener {
             Listener::Events => self.required_access_of_event(&mut parts.headers)?,
+            Listener::Functions if plain_url::is_path(parts.uri.path()) => {
+                let space = named_space(&parts.headers)?.unwrap_or_else(Space::default_space);
+                RequiredAccess::Space(space, Scope::Invoke)
+            }
             _ => RequiredAccess::of(listener, &parts.method, parts.uri.path()),
         };
         // These requests concern the caller's own account, which its token names, with auth and without.

@@ -6,7 +6,7 @@ use utoipa::{OpenApi, ToSchema};
 
 /// The invocations of the functions API.
 #[derive(OpenApi)]
-#[openapi(paths(invoke, invoke_batch))]
+#[openapi(paths(invoke, invoke_batch, function_get, function_post))]
 pub(super) struct Functions;
 
 /// The events API.
@@ -74,6 +74,55 @@ fn invoke() {}
 )]
 #[expect(dead_code, reason = "it carries the description")]
 fn invoke_batch() {}
+
+/// Send a request to a function, and get its own response.
+///
+/// Hearth's own errors have the header `x-hearth-error`.
+#[utoipa::path(
+    get,
+    path = "/function/{name}/{path}",
+    operation_id = "function_get",
+    tag = "functions",
+    params(
+        ("name" = String, Path, description = "The function's ID, optionally with a version or alias"),
+        ("path" = String, Path, description = "The path that the function receives, of any number of segments"),
+        ("space" = Option<String>, Header, description = "The function's space"),
+    ),
+    responses(
+        (status = 200, description = "The function's response, which can also have another status"),
+        (status = 400, description = "The name is invalid, or the function is a worker or a workflow", body = InvokeError),
+        (status = 404, description = "There is no such function", body = InvokeError),
+        (status = 502, description = "The function could not be started or reached", body = InvokeError),
+        (status = 504, description = "The deadline passed", body = InvokeError),
+    ),
+)]
+#[expect(dead_code, reason = "it carries the description")]
+fn function_get() {}
+
+/// Send a request to a function, and get its own response.
+///
+/// `PUT`, `PATCH`, `DELETE`, `HEAD` and `OPTIONS` work the same way. Hearth's own errors have the header `x-hearth-error`.
+#[utoipa::path(
+    post,
+    path = "/function/{name}/{path}",
+    operation_id = "function_post",
+    tag = "functions",
+    params(
+        ("name" = String, Path, description = "The function's ID, optionally with a version or alias"),
+        ("path" = String, Path, description = "The path that the function receives, of any number of segments"),
+        ("space" = Option<String>, Header, description = "The function's space"),
+    ),
+    request_body(content = Value, description = "The request body for the function, of any media type"),
+    responses(
+        (status = 200, description = "The function's response, which can also have another status"),
+        (status = 400, description = "The name is invalid, or the function is a worker or a workflow", body = InvokeError),
+        (status = 404, description = "There is no such function", body = InvokeError),
+        (status = 502, description = "The function could not be started or reached", body = InvokeError),
+        (status = 504, description = "The deadline passed", body = InvokeError),
+    ),
+)]
+#[expect(dead_code, reason = "it carries the description")]
+fn function_post() {}
 
 /// Emit an event, or call the function that subscribed to this path.
 ///

@@ -20,7 +20,7 @@ pub(crate) fn web_server(build: &str) -> Value {
 }
 
 /// Changes a record of the default space.
-async fn change(sandbox: &Sandbox, method: &str, path: &str, record: &Value) {
+pub(crate) async fn change(sandbox: &Sandbox, method: &str, path: &str, record: &Value) {
     let call = Call::new(method, &format!("/v1/spaces/default/{path}"));
     let answer = sandbox.admin(call.body(record.to_string())).await;
     assert!(matches!(answer.status, 200 | 201), "{path}: {answer:?}");

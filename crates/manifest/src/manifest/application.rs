@@ -286,6 +286,8 @@ impl Manifest {
             jwt: file.jwt.clone(),
             redirects: file.redirects.clone(),
             compress: file.compress,
+            buffer: file.buffer,
+            timeout_scope: file.timeout_scope,
             basic_auth: file.basic_auth.clone(),
             public: file.public.clone(),
             subscriptions: self.subscriptions()?,

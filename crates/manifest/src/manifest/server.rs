@@ -92,6 +92,8 @@ impl Manifest {
         let of_domains = [
             ("redirects", !file.redirects.is_empty()),
             ("compress", file.compress),
+            ("buffer", file.buffer.is_some()),
+            ("timeoutScope", file.timeout_scope.is_some()),
             ("basicAuth", file.basic_auth.is_some()),
             ("public", !file.public.is_empty()),
         ];

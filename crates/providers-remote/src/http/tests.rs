@@ -19,6 +19,7 @@ pub(crate) fn limits() -> AnswerLimits {
     AnswerLimits {
         whole: 1_000,
         stream: 200_000,
+        download: 200_000,
         stream_idle_timeout: Duration::from_secs(10),
     }
 }

@@ -355,6 +355,7 @@ impl Run<'_> {
                 trace: trace_of(state),
                 begun: None,
                 is_from_release: false,
+                is_rate_counted: false,
                 is_latest_named: false,
             },
             invocation,

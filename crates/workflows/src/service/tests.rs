@@ -90,6 +90,7 @@ impl Node {
             trace: TraceContext::default(),
             begun: None,
             is_from_release: false,
+            is_rate_counted: false,
             is_latest_named: false,
         };
         let start = StartOptions {

@@ -135,6 +135,7 @@ async fn call_child(invoker: &Invoker, parent: &Invocation) -> Result<(), Failur
         },
         begun: None,
         is_from_release: false,
+        is_rate_counted: false,
         is_latest_named: false,
     };
     let outcome = Box::pin(invoker.invoke(request)).await;

@@ -161,6 +161,16 @@ pub const METERS: &[Meter] = &[
         &[],
         "open WebSockets of this node's clients",
     ),
+    gauge(
+        "hearth_buffer_bytes",
+        &[],
+        "disk space used by request and response bodies that wait for slow clients",
+    ),
+    counter(
+        "hearth_buffer_full_total",
+        &[("limit", &["request", "client", "space", "node", "disk"])],
+        "times that a body could not be buffered, by the part of `limits.buffer_max` that it reached; `disk` means that writing failed",
+    ),
     counter(
         "hearth_instances_lost_total",
         &[],

@@ -86,6 +86,7 @@ async fn send(
         trace: TraceContext::default(),
         begun: None,
         is_from_release: false,
+        is_rate_counted: false,
         is_latest_named: false,
     };
     let submitted = Box::pin(submit(node.jobs(), request.into(), &options, WEEK));

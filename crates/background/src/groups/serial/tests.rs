@@ -216,6 +216,7 @@ fn call(function: &str, number: u32) -> Request {
         trace: TraceContext::default(),
         begun: None,
         is_from_release: false,
+        is_rate_counted: false,
         is_latest_named: false,
     }
 }

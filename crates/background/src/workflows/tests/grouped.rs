@@ -249,6 +249,7 @@ async fn event_that_is_cancelled_after_its_admission_starts_no_workflow() {
         trace: TraceContext::default(),
         begun: None,
         is_from_release: false,
+        is_rate_counted: false,
         is_latest_named: false,
     };
     let started = start(

@@ -48,7 +48,9 @@ async fn respond(
         builder.header(*name, *value)
     });
     let mut response = builder.body(body).unwrap();
-    Compression::of(request).apply(&mut response).await;
+    Compression::prepare(&mut request.clone())
+        .apply(&mut response)
+        .await;
     response
 }
 
@@ -162,7 +164,7 @@ async fn get_head_and_not_modified_agree_on_their_headers() {
         |response: Response<AnswerBody>| names.map(|name| joined(&response, name)).join("|");
     let page = || AnswerBody::full(text(2000));
     let empty = || AnswerBody::full("");
-    let compressed = "gzip|W/\"a\"|Cookie, Accept-Encoding|||";
+    let compressed = "gzip|\"a-hearth-gzip\"|Cookie, Accept-Encoding|||";
 
     let get = respond(&request("GET", &[GZIP]), 200, &sent, page()).await;
     assert_eq!(shown(get), compressed);
@@ -178,7 +180,7 @@ async fn get_head_and_not_modified_agree_on_their_headers() {
     let get = respond(&request("GET", &[GZIP]), 200, &weak, page()).await;
     assert_eq!(shown(get), "gzip|W/\"a\"|accept-encoding|||");
 
-    for cached in ["W/\"a\"", "\"a\""] {
+    for cached in ["\"a-hearth-gzip\"", "\"a-hearth-zstd\"", "\"a\""] {
         let conditional = request("GET", &[GZIP, ("if-none-match", cached)]);
         let confirmed = respond(&conditional, 304, &[strong], empty()).await;
         assert_eq!(shown(confirmed), format!("|{cached}|Accept-Encoding|||"));

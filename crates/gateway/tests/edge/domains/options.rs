@@ -242,7 +242,7 @@ async fn only_a_domain_that_opts_in_compresses() {
         [answer.body.len().to_string()]
     );
     assert_eq!(answer.all("set-cookie"), ["a=1", "b=2"]);
-    assert_eq!(answer.all("etag"), ["W/\"a\""]);
+    assert_eq!(answer.all("etag"), ["\"a-hearth-gzip\""]);
     let head = request("HEAD", "/").await;
     assert_eq!(
         (

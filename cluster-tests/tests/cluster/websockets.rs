@@ -197,6 +197,50 @@ async fn visitor_gets_a_share_of_websockets_and_uploads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn upload_counts_once_towards_a_rate_limit_and_is_rejected_before_it_is_stored() {
+    let scene = Scene::start(&[]).await;
+    let rate = json!({"perSecond": 1, "burst": 1});
+    let limited = scene.record.clone().limit("rate", rate);
+    scene.entry.update(&scene.sandbox.record(&limited)).await;
+    scene.upload(1).await;
+    let fields = "expect: 100-continue\r\ncontent-length: 1000000\r\n";
+    until(
+        "an upload is rejected instead of told to continue",
+        WAIT_MAX,
+        || async {
+            scene.send("PUT", fields).await;
+            scene
+                .send("PUT", fields)
+                .await
+                .1
+                .starts_with("HTTP/1.1 429 ")
+        },
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn upload_that_is_being_collected_survives_the_shutdown_of_its_node() {
+    let scene = Scene::start(&[]).await;
+    let fields = "expect: 100-continue\r\ncontent-length: 200000\r\n";
+    let (mut stream, _) = scene.send("PUT", fields).await;
+    within(stream.write_all(&vec![7; 199_999])).await.unwrap();
+    let is_stored = || async { scene.entry.metric("hearth_buffer_bytes", "").await > 0.0 };
+    until("the body is on disk", WAIT_MAX, is_stored).await;
+    scene.entry.term();
+    let is_closed = || async {
+        TcpStream::connect(scene.entry.events_address())
+            .await
+            .is_err()
+    };
+    until("the node accepts no more clients", WAIT_MAX, is_closed).await;
+    stream.write_all(&[7]).await.unwrap();
+    let head = read_until(&mut stream, "\r\n\r\n").await;
+    assert!(head.starts_with("HTTP/1.1 200 "), "{head}");
+    read_until(&mut stream, "200000").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn long_upload_of_one_gib_adds_under_20_mib_to_each_node() {
     let scene = Scene::start(&[]).await;
     scene.upload(1).await;

@@ -12,6 +12,9 @@ use test_servers::ports::Ports;
 use test_servers::process::Process;
 use tokio::net::TcpStream;
 
+mod differential;
+mod other_platforms;
+
 /// How long a server may take to start on a busy machine.
 const STARTED: Duration = Duration::from_secs(60);
 
@@ -81,7 +84,8 @@ async fn differences(server: &str) -> Vec<String> {
     command.args(["-c", &script]).envs(variables.clone());
     command.env("PORT", upstream.to_string());
     let _server = Process::spawn("server", command, &sandbox.dir().join("server.log"));
-    let _nginx = nginx(sandbox.dir(), front, upstream);
+    let listen = format!("listen 127.0.0.1:{front};");
+    let _nginx = nginx(sandbox.dir(), &listen, upstream);
 
     let mut record = Record::command("web", ["sh", "-c", &script]);
     for (name, value) in &variables {
@@ -125,8 +129,8 @@ async fn differences(server: &str) -> Vec<String> {
     lines
 }
 
-/// Starts nginx as a reverse proxy with its defaults, except for the size of a body.
-fn nginx(directory: &Path, port: u16, upstream: u16) -> Process {
+/// Starts nginx as a reverse proxy with its defaults, except for the size of a body and the `server` directives.
+fn nginx(directory: &Path, server: &str, upstream: u16) -> Process {
     let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
     let temporary = temporary.map(|name| format!("{name}_temp_path nginx-{name};"));
     let temporary = temporary.concat();
@@ -135,7 +139,7 @@ fn nginx(directory: &Path, port: u16, upstream: u16) -> Process {
         http {{
             access_log off; client_max_body_size 8m; {temporary}
             server {{
-                listen 127.0.0.1:{port};
+                {server}
                 location / {{ proxy_pass http://127.0.0.1:{upstream}; proxy_http_version 1.1; }}
             }}
         }}"

@@ -149,6 +149,7 @@ async fn connection(stream: TcpStream, work: Option<Duration>) {
     // The error is ignored: every connection ends when the client closes it.
     let _ = builder
         .serve_connection(TokioIo::new(stream), service)
+        .with_upgrades()
         .await;
 }
 
@@ -157,6 +158,9 @@ async fn answer(
     address: SocketAddr,
     work: Option<Duration>,
 ) -> Response<RepeatedChunk> {
+    if request.headers().contains_key(http::header::UPGRADE) {
+        return super::transfers::accept_websocket(request).map(|()| RepeatedChunk::default());
+    }
     let (head, mut body) = request.into_parts();
     let mut wants_address = false;
     while let Some(frame) = body.frame().await {

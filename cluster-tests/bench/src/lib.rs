@@ -52,6 +52,7 @@ mod statistics;
 mod stream;
 mod tls;
 mod traces;
+mod transfers;
 mod turns;
 mod users;
 mod variants;
@@ -105,6 +106,10 @@ pub async fn run(selection: &Selection) -> anyhow::Result<Report> {
     }
     run.part(&domain::NAMES, async |report| {
         domain::measure(cores, report).await
+    })
+    .await?;
+    run.part(&transfers::NAMES, async |report| {
+        transfers::measure(selection, cores, report).await
     })
     .await?;
     run.part(&variants::names(), async |report| {

@@ -11,6 +11,7 @@ use cluster_tests::proxy::{daemon, wait_listening};
 
 use super::cell::CallPath;
 use super::site::HOST;
+use super::transfers::WEBSOCKET_PATH;
 
 /// The headers that a web server gets from a node too.
 const PROXY_HEADERS: &str = "proxy_set_header Host $host;
@@ -150,6 +151,27 @@ pub(super) fn spawn_single(
     }
     let configuration = configuration(&listen, NextHop::Function(function), &directives);
     spawn("nginx", &dir, &configuration, &[])
+}
+
+/// Starts one nginx that buffers bodies as by default, and passes WebSockets with large buffers.
+pub(super) fn spawn_buffering(
+    dir: &Path,
+    address: SocketAddr,
+    function: SocketAddr,
+) -> anyhow::Result<Process> {
+    let server = format!(
+        "listen {address};
+        location {WEBSOCKET_PATH} {{
+            proxy_http_version 1.1; proxy_pass http://up; {LARGE_BUFFERS}
+            proxy_set_header Connection upgrade; proxy_set_header Upgrade websocket;
+        }}"
+    );
+    spawn(
+        "nginx",
+        dir,
+        &configuration(&server, NextHop::Function(function), PROXY_HEADERS),
+        &[],
+    )
 }
 
 /// Starts one nginx that accepts HTTPS, with its files in `dir`.

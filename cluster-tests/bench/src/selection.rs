@@ -212,6 +212,7 @@ fn names() -> Vec<String> {
     let fixed = emit::NAMES
         .iter()
         .chain(&domain::NAMES)
+        .chain(&super::transfers::NAMES)
         .chain(&aws::NAMES)
         .chain(&scale::NAMES)
         .chain(&checks::NAMES)

@@ -92,7 +92,32 @@ async fn allocations(stream: &mut TcpStream, request: &str) -> usize {
     counts[RANK]
 }
 
-async fn system_calls(stream: &mut TcpStream, request: &str) -> Vec<String> {
+/// Sends a head and then `length` bytes, twice, and counts the system calls of the second time, including the client's.
+/// Work on the threads that wait for the disk counts only by its hand-over.
+pub(super) async fn count_transfer(address: SocketAddr, head: String, length: usize) -> usize {
+    let task = TaskTracker::new().spawn(async move {
+        let bytes = vec![0; length];
+        let transfer = async || {
+            let mut stream = TcpStream::connect(address).await.unwrap();
+            stream.write_all(head.as_bytes()).await.unwrap();
+            stream.write_all(&bytes).await.unwrap();
+            let mut received = Vec::new();
+            while !received.ends_with(b"{}")
+                && !received.windows(4).any(|part| part == b"\x81\x02{}")
+            {
+                let count = stream.read_buf(&mut received).await.unwrap();
+                assert_ne!(count, 0, "{}", String::from_utf8_lossy(&received));
+            }
+        };
+        // The first transfer starts the instance.
+        tokio::time::timeout(WITHIN, transfer()).await.unwrap();
+        trace(transfer()).await.lines().count()
+    });
+    task.await.unwrap()
+}
+
+/// Returns the system calls that this thread makes during `work`, one on each line.
+async fn trace(work: impl Future<Output = ()>) -> String {
     let dir = tempfile::tempdir().unwrap();
     let mut command = Command::new("strace");
     command.args([TRACED, &format!("--attach={}", nix::unistd::gettid())]);
@@ -105,15 +130,19 @@ async fn system_calls(stream: &mut TcpStream, request: &str) -> Vec<String> {
         log.contains(" attached").then_some(()).ok_or(log)
     })
     .await;
-    without_timers(async {
+    without_timers(work).await;
+    strace.signal(Signal::SIGINT);
+    strace.exited(WITHIN).await;
+    std::fs::read_to_string(trace).unwrap()
+}
+
+async fn system_calls(stream: &mut TcpStream, request: &str) -> Vec<String> {
+    let trace = trace(async {
         for _ in 0..=CALLS {
             call(stream, request).await.unwrap();
         }
     })
     .await;
-    strace.signal(Signal::SIGINT);
-    strace.exited(WITHIN).await;
-    let trace = std::fs::read_to_string(trace).unwrap();
     let mut calls = split_trace(&trace, stream.as_raw_fd());
     assert_eq!(calls.len(), CALLS, "requests in the trace");
     calls.sort_by_key(Vec::len);
@@ -131,7 +160,7 @@ async fn without_timers(calls: impl Future<Output = ()>) {
     let hold = TaskTracker::new().spawn_blocking(move || released.recv_timeout(WITHIN));
     tokio::select! {
         () = calls => {}
-        _ = hold => panic!("{CALLS} calls took more than {WITHIN:?}"),
+        _ = hold => panic!("the calls took more than {WITHIN:?}"),
     }
     tokio::time::resume();
     drop(release);

@@ -16,9 +16,26 @@ use crate::{Node, NodeHandle};
 
 /// The domain of the site. It is only sent as `Host`.
 pub(super) const HOST: &str = "site.example.com";
+/// The domains of [`SINK`].
+pub(super) const BUFFERED_HOST: &str = "buffered.example.com";
+pub(super) const STREAMED_HOST: &str = "streamed.example.com";
 pub(super) const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 
 const HELLO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/examples/bin/hello");
+
+/// Reads as many MiB as the path says, from a body or a WebSocket, and then sends `{}`.
+const SINK: &str = r#"
+import os, socket
+server = socket.create_server(("127.0.0.1", int(os.environ["PORT"])))
+while True:
+    with server.accept()[0] as client, client.makefile("rb") as reader:
+        line = reader.readline().split()
+        while reader.readline().strip(): pass
+        if not line: continue
+        if line[0] == b"GET": client.sendall(b"HTTP/1.1 101 OK\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n")
+        reader.read(int(line[1][1:]) << 20)
+        client.sendall(b"\x81\x02{}" if line[0] == b"GET" else b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 2\r\n\r\n{}")
+"#;
 
 pub(super) struct Nodes {
     /// Runs the functions.
@@ -79,7 +96,7 @@ impl Nodes {
         Box::pin(self.home.stop()).await;
     }
 
-    /// Registers both functions, and publishes the site with a version and an alias as `hearth up` does.
+    /// Registers the functions, and publishes the site with a version and an alias as `hearth up` does.
     async fn deploy(&self) {
         assert!(Path::new(HELLO).exists(), "run scripts/examples.sh");
         let function = |id: &str| {
@@ -89,6 +106,10 @@ impl Nodes {
         };
         let mut site = function("site");
         site["eventFormat"] = json!("raw");
+        let mut sink = site.clone();
+        sink["functionId"] = json!("sink");
+        sink["provider"] = json!({"command": ["python3", "-c", SINK]});
+        let of_sink = |host: &str| json!({"name": host, "functionId": "sink", "buffer": host == BUFFERED_HOST});
         let alias = json!({"version": 1});
         let domain = json!({"name": HOST, "functionId": "site", "alias": "live"});
         let route =
@@ -102,6 +123,9 @@ impl Nodes {
             (Method::PUT, "functions/site/aliases/live", alias),
             (Method::POST, "domains", domain),
             (Method::POST, "subscriptions", route),
+            (Method::POST, "functions", sink),
+            (Method::POST, "domains", of_sink(BUFFERED_HOST)),
+            (Method::POST, "domains", of_sink(STREAMED_HOST)),
         ] {
             // A node rejects changes until it has read the store.
             eventually(path, Duration::from_secs(30), || async {

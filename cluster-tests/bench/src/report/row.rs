@@ -106,7 +106,7 @@ impl Row {
     }
 
     /// Sets the target, and the verdict on it.
-    pub(super) fn with_target(self, target: Target) -> Self {
+    pub(crate) fn with_target(self, target: Target) -> Self {
         let range = match (self.reference, self.runs) {
             (None, _) => Some([self.ours; 2]),
             (Some(_), 1) => self.ratio.map(|ratio| [ratio; 2]),

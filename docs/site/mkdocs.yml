@@ -57,6 +57,7 @@ nav:
       - Functions:
           - guides/write-a-function.md
           - guides/invocations.md
+          - guides/plain-urls.md
           - guides/functions.md
           - guides/http-requests.md
           - guides/versions.md
@@ -75,6 +76,7 @@ nav:
           - guides/jwt.md
       - Integrations:
           - guides/cloud-providers.md
+          - guides/openfaas-knative.md
           - guides/plugins.md
   - Concepts:
       - concepts/guarantees.md
@@ -111,6 +113,7 @@ nav:
       - reference/http-api.md
       - reference/function-record.md
       - reference/limits.md
+      - reference/nginx.md
       - reference/errors.md
       - reference/metrics.md
   - Compatibility:

@@ -206,7 +206,9 @@ impl Error {
 
     /// The functions API has no such path.
     pub fn no_such_path(path: &str) -> Self {
-        let message = format!("there is nothing at {path}; functions are run with POST /invoke");
+        let message = format!(
+            "there is nothing at {path}; functions are run with POST /invoke, or at /function/NAME"
+        );
         Self::refused(StatusCode::NOT_FOUND, ErrorCode::NotFound, message)
     }
 

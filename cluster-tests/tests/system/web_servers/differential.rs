@@ -42,6 +42,10 @@ async fn heavy_fastify_differs_from_nginx_only_as_documented() {
 }
 
 /// Runs a server, given as a shell command, behind nginx and on the first of two nodes.
+#[expect(
+    clippy::print_stdout,
+    reason = "it prints how often each difference occurs"
+)]
 async fn compare(name: &str, server: &str) {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let generated = rcgen::generate_simple_self_signed([HOST.to_owned()]).expect("a certificate");

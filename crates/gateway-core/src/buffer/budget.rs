@@ -67,6 +67,8 @@ pub(super) struct Reservation {
     budget: Arc<Budget>,
     owner: BufferOwner,
     bytes: u64,
+    /// Whether the buffer has reached a limit, which is reported only once.
+    was_full: bool,
 }
 
 impl BufferOwner {
@@ -111,6 +113,7 @@ impl Budget {
             budget: Arc::clone(self),
             owner,
             bytes: 0,
+            was_full: false,
         }
     }
 
@@ -145,10 +148,8 @@ impl Budget {
 impl Reservation {
     /// Reserves more bytes. This may block while it measures the disk.
     pub(super) fn grow(&mut self, bytes: u64) -> Result<(), BufferFull> {
-        let capacity = self
-            .budget
-            .capacity()
-            .map_err(|error| self.disk_failed(&error))?;
+        let capacity = self.budget.capacity();
+        let capacity = capacity.map_err(|error| self.disk_failed(&error))?;
         let BufferOwner { space, client } = &self.owner;
         let mut usage = self.budget.usage.lock();
         let of_client = client.map(|client| usage.clients.get(&client).copied().unwrap_or(0));
@@ -191,11 +192,14 @@ impl Reservation {
         metrics::gauge!("hearth_buffer_bytes").set(usage.total as f64);
     }
 
-    pub(super) fn disk_failed(&self, error: &io::Error) -> BufferFull {
+    pub(super) fn disk_failed(&mut self, error: &io::Error) -> BufferFull {
         self.report(BufferFull::Disk, error)
     }
 
-    fn report(&self, full: BufferFull, why: &dyn std::fmt::Display) -> BufferFull {
+    fn report(&mut self, full: BufferFull, why: &dyn std::fmt::Display) -> BufferFull {
+        if std::mem::replace(&mut self.was_full, true) {
+            return full;
+        }
         let limit = full.label();
         metrics::counter!("hearth_buffer_full_total", "limit" => limit).increment(1);
         // One large body is no reason to call the operator.

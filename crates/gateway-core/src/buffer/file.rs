@@ -27,7 +27,7 @@ pub(super) struct BufferFile {
 }
 
 impl BufferFile {
-    pub(super) fn create(dir: &Path, reservation: Reservation) -> Result<Self, BufferFull> {
+    pub(super) fn create(dir: &Path, mut reservation: Reservation) -> Result<Self, BufferFull> {
         let file = tempfile::tempfile_in(dir).map_err(|error| reservation.disk_failed(&error))?;
         Ok(Self {
             file,

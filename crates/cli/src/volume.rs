@@ -15,9 +15,11 @@ use crate::password::read_secret;
 use crate::records;
 use crate::records::fetch_or_print;
 
+mod evacuate;
 mod list;
 mod operation;
 
+pub(crate) use evacuate::{move_off, used_on};
 pub(crate) use list::list_all;
 pub(crate) use operation::wait_for_backups;
 
@@ -44,7 +46,7 @@ pub enum VolumeCommand {
     },
     /// Restore a volume and its functions' other volumes; the replaced data is kept under another name
     Restore(RestoreArgs),
-    /// Move a volume and its functions' other volumes to another node; the functions are unavailable during the copy
+    /// Move a volume and its functions' other volumes to another node; the functions stop briefly at the end of the copy
     Move {
         /// Name of the volume
         name: VolumeName,
@@ -122,7 +124,9 @@ pub(crate) async fn run(
                 console.err,
                 "moving volume {name} in space {space} to node {node}"
             )?;
-            let body = protocol::api::VolumeMove { node: node.clone() };
+            let body = protocol::api::VolumeMove {
+                node: Some(node.clone()),
+            };
             let call = paths::move_volume(space, name).post().json(&body);
             operation::run(options, space, call, console).await
         }

@@ -5,6 +5,7 @@ use std::{fmt, io};
 
 use boxed_async::boxed_async;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use protocol::{DiskId, Function, FunctionId, Volume};
 use serde::{Deserialize, Serialize};
@@ -91,6 +92,27 @@ pub trait Disks: Send + Sync + fmt::Debug + 'static {
     /// # Errors
     /// Fails if a disk is missing, or the node lacks the disk space for a copy.
     async fn snapshot(&self, disks: &[DiskId]) -> Result<DiskSnapshot, Error>;
+
+    /// Copies a disk while containers write to it. Returns a stream for [`Self::import`], or `None` if this node cannot
+    /// detect changes, or lacks the disk space for that.
+    ///
+    /// Once its reader has caught up, the stream awaits `stopped`, which must stop all writers, and then ends with the
+    /// remaining changes. After an empty piece, the reader must process all that it has before it reads on.
+    ///
+    /// # Errors
+    /// Fails if the disk is missing.
+    async fn copy_live(
+        &self,
+        _disk: &DiskId,
+        _stopped: BoxFuture<'static, io::Result<()>>,
+    ) -> Result<Option<DiskArchive>, Error> {
+        Ok(None)
+    }
+
+    /// Whether [`Self::import`] accepts the stream of [`Self::copy_live`].
+    fn imports_live_copies(&self) -> bool {
+        false
+    }
 
     /// Replaces the record that is kept with the disk `volume.disk`, also while a container has it.
     ///

@@ -6,6 +6,7 @@ use protocol::{NodeId, Record, Space, Volume, VolumeName};
 use crate::operations::node_of;
 use crate::peers::{Request, Task};
 use crate::records::Records;
+use crate::switch::Purpose;
 use crate::{Error, Volumes};
 
 impl Volumes {
@@ -37,14 +38,22 @@ impl Volumes {
     /// Starts to move a volume and the rest of its [group](Volume::group).
     ///
     /// # Errors
-    /// Fails if the volume is unknown or its node is down.
+    /// Fails if the volume is unknown, its node is down, or no `node` is named and none is suitable.
     pub async fn begin_move(
         &self,
         space: Space,
         name: VolumeName,
-        node: String,
+        node: Option<String>,
     ) -> Result<VolumeOperation, Error> {
         let owner = self.require_owner(&space, &name).await?;
+        let node = match node {
+            Some(node) => node,
+            None => {
+                let records = Records::read(&*self.args.store).await?;
+                let group = records.group(records.require(&space, &name)?);
+                self.choose_node(None, &group, Purpose::Move).await?.name
+            }
+        };
         self.ask(
             &owner,
             &Request::Start {

@@ -87,6 +87,7 @@ impl Volumes {
             idle_available_bytes,
             operations,
             fetches_images: true,
+            imports_live_copies: self.disks().is_ok_and(|disks| disks.imports_live_copies()),
         })
     }
 

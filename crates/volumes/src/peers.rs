@@ -96,6 +96,9 @@ pub(crate) struct NodeReport {
     /// Whether the node supports [`Request::FetchImage`].
     #[serde(default)]
     pub(crate) fetches_images: bool,
+    /// Whether the node can import a disk that is copied while its function runs.
+    #[serde(default)]
+    pub(crate) imports_live_copies: bool,
 }
 
 impl Request {

@@ -2,10 +2,17 @@
 
 use std::sync::Arc;
 
+use actors::volumes::VolumeHold;
+use futures_util::future::{try_join, try_join_all};
+use tokio::sync::Barrier;
+use tokio_util::sync::CancellationToken;
+
 use crate::operations::Operation;
 use crate::service::{disk_of, sized_for_content};
 use crate::switch::{Disposal, Purpose, Switch, with_new_disk};
 use crate::{Error, Volumes};
+
+const STOP_REASON: &str = "its volume is being moved";
 
 impl Volumes {
     pub(crate) async fn run_move(
@@ -43,8 +50,13 @@ impl Volumes {
         let mut holds = Vec::new();
         let prepare = async {
             self.fetch_image_on_target(operation, &switch).await?;
+            if target.imports_live_copies
+                && self.copy_live(operation, &mut switch, &mut holds).await?
+            {
+                return Ok(());
+            }
             holds = self
-                .stop_writers(operation, &switch.before, "its volume is being moved")
+                .stop_writers(operation, &switch.before, STOP_REASON)
                 .await?;
             self.copy_disks(operation, &mut switch).await
         };
@@ -59,6 +71,68 @@ impl Volumes {
             ));
         }
         Ok(())
+    }
+
+    /// Copies the disks while their functions run, and stops these only for the last changes. Returns false, without any
+    /// effect, if that is impossible or nothing is running.
+    async fn copy_live(
+        &self,
+        operation: &Arc<Operation>,
+        switch: &mut Switch,
+        holds: &mut Vec<VolumeHold>,
+    ) -> Result<bool, Error> {
+        let disks = self.local_disks().await?;
+        let found: Option<Vec<_>> = switch
+            .before
+            .iter()
+            .map(|old| disk_of(&disks, old))
+            .collect();
+        let Some(found) = found.filter(|found| found.iter().any(|disk| disk.is_in_use)) else {
+            return Ok(false);
+        };
+        // Each copy waits here once the other node has caught up with it, and so does the stop.
+        let caught_up = Arc::new(Barrier::new(found.len() + 1));
+        let stopped = CancellationToken::new();
+        let mut archives = Vec::new();
+        for old in &switch.before {
+            let caught_up = Arc::clone(&caught_up);
+            let stopped = stopped.clone();
+            let until_stopped = Box::pin(async move {
+                caught_up.wait().await;
+                stopped.cancelled().await;
+                Ok(())
+            });
+            match self.disks()?.copy_live(&old.disk, until_stopped).await? {
+                Some(archive) => archives.push(archive),
+                None => return Ok(false),
+            }
+        }
+        for (old, new) in switch.before.iter().zip(&mut switch.after) {
+            new.size_mb = sized_for_content(old, &disks).size_mb;
+        }
+        let Switch { before, after, .. } = &*switch;
+        let node = &after[0].node_name;
+        let used_bytes = found.iter().map(|disk| disk.used_bytes).sum();
+        operation.step(
+            format!(
+                "copying {} to node {node} while it is in use",
+                before[0].name
+            ),
+            used_bytes,
+        );
+        let mut transfers = Vec::new();
+        for (archive, new) in archives.into_iter().zip(after) {
+            transfers.push(self.transfer(operation, archive, new));
+        }
+        let stop = async {
+            caught_up.wait().await;
+            *holds = self.stop_writers(operation, before, STOP_REASON).await?;
+            operation.step(format!("copying the last changes to node {node}"), 0);
+            stopped.cancel();
+            Ok(())
+        };
+        try_join(try_join_all(transfers), stop).await?;
+        Ok(true)
     }
 
     async fn copy_disks(

@@ -160,6 +160,9 @@ impl Volumes {
                         function.placement, function.function_id
                     )
                 }
+                _ if !is_other && name.is_none() && matches!(purpose, Purpose::Move) => {
+                    "has it now".to_owned()
+                }
                 _ if is_other && drained.contains(&report.name) => "is drained".to_owned(),
                 _ => return Ok(report),
             };

@@ -62,6 +62,10 @@ impl Transfers {
         while chunk.len() < CHUNK_BYTES
             && let Some(bytes) = outgoing.archive.try_next().await?
         {
+            // An empty piece asks that the receiver gets what there is.
+            if bytes.is_empty() && !chunk.is_empty() {
+                break;
+            }
             chunk.extend_from_slice(&bytes);
         }
         outgoing.offset = offset + chunk.len() as u64;

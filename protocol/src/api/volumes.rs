@@ -162,8 +162,9 @@ pub struct VolumeRestore {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct VolumeMove {
-    /// The name of the destination node.
-    pub node: String,
+    /// The name of the destination node. Defaults to the other node with the most free disk space that can run the volume's functions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
 }
 
 /// A backup, restore, move or deletion. The operation continues if its client disconnects.

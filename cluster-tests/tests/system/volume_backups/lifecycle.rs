@@ -59,7 +59,11 @@ async fn heavy_volumes_are_restored_and_moved_and_survive_their_machine() {
     write(n1, "third").await;
     let drained = ok(n1, "cluster drain n2 --json").await;
     assert!(drained.contains("default/data"), "{drained}");
-    ok(n1, "volume move data n3").await;
+    ok(n1, "volume move data n1").await;
+    assert_content(n1, "n1", "third").await;
+    // Only n3 is left, because n2 is drained. It takes --force to have two of three machines drained.
+    ok(n1, "cluster drain n1 --move-volumes --force").await;
+    ok(n1, "cluster undrain n1").await;
     assert_content(n1, "n3", "third").await;
 
     n3.destroy().await;

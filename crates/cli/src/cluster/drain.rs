@@ -1,9 +1,11 @@
 //! `hearth cluster drain` and `undrain`: takes a node out of service for maintenance, and puts it back.
 
+use std::collections::BTreeSet;
+use std::io::{self, BufRead, BufReader, IsTerminal, Read};
 use std::time::Duration;
 
 use clap::Args;
-use protocol::api::{Cluster, DrainRequested};
+use protocol::api::{Cluster, DrainRequested, VolumeView};
 use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 
@@ -11,13 +13,15 @@ use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::{Options, duration};
+use crate::volume;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const ANSWER_BYTES_MAX: u64 = 1024;
 
 pub(super) const AFTER_HELP: &str = "The node and its etcd member keep running. Other nodes take over its instances, schedules and SQS mappings, \
  and replicate its code. The node fails its readiness check and forwards any calls that still arrive. It stays \
  drained, even across restarts, until you run `hearth cluster undrain`. Functions with a volume on the node are \
- unavailable until then.\n\nIf the drain takes longer than --wait, the command exits with code 1 and the drain \
+ unavailable until then, unless you pass --move-volumes.\n\nIf the drain takes longer than --wait, the command exits with code 1 and the drain \
  continues.";
 
 #[derive(Debug, Clone, Args)]
@@ -32,6 +36,14 @@ pub(super) struct DrainArgs {
     /// Drain the node even if it is the last one, or etcd needs it for its quorum
     #[arg(long)]
     force: bool,
+
+    /// First move the node's volumes to other nodes, and do not drain it if that fails
+    #[arg(long)]
+    move_volumes: bool,
+
+    /// Stop functions with a volume on the node without asking
+    #[arg(long)]
+    yes: bool,
 }
 
 #[derive(Debug, Clone, Args)]
@@ -51,6 +63,15 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let api = Api::config(options)?;
     let node = &args.node;
+    if args.move_volumes {
+        volume::move_off(&api, node, console).await?;
+    } else if !args.yes
+        && console.is_watched
+        && io::stdin().is_terminal()
+        && !is_drained(&api, node).await?
+    {
+        confirm_stop(node, &volume::used_on(&api, node).await?, console)?;
+    }
     let drained = drain_and_wait(&api, node, args.force, args.wait, console).await?;
     if options.json {
         return Ok(console.json(&json!(drained).to_string())?);
@@ -59,6 +80,41 @@ pub(super) async fn run(
         None => format!("node {node} is drained; its machine may be switched off"),
         Some(warning) => format!("node {node} is drained, but {warning}"),
     })?)
+}
+
+/// Asks whether the functions of these volumes may stop.
+fn confirm_stop(
+    node: &str,
+    volumes: &[VolumeView],
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let mut functions = BTreeSet::new();
+    for volume in volumes {
+        let users = volume.function_id.iter().chain(&volume.shared_with);
+        functions.extend(users.map(|function| format!("{}/{function}", volume.space)));
+    }
+    if functions.is_empty() {
+        return Ok(());
+    }
+    let functions = Vec::from_iter(functions).join(", ");
+    writeln!(
+        console.err,
+        "These functions have a volume on node {node}, and will be down until you undrain it: {functions}"
+    )?;
+    write!(console.err, "Stop them? [y/N] ")?;
+    console.err.flush()?;
+    let mut answer = String::new();
+    BufReader::new(&mut *console.input)
+        .take(ANSWER_BYTES_MAX)
+        .read_line(&mut answer)?;
+    if matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes") {
+        return Ok(());
+    }
+    Err(
+        Failure::new(Exit::Failed, format!("node {node} was not drained")).hint(format!(
+            "to keep the functions running, use `hearth cluster drain {node} --move-volumes`"
+        )),
+    )
 }
 
 /// Deletes the drain mark of a node.
@@ -112,7 +168,7 @@ pub(crate) async fn drain_and_wait(
     for volume in &requested.volumes {
         writeln!(
             console.err,
-            "volume {volume} is down until you undrain the node or run `hearth volume move`"
+            "warning: volume {volume} is down until you undrain the node or run `hearth volume move`"
         )?;
     }
     let until = Instant::now() + wait;
@@ -185,6 +241,44 @@ mod tests {
         let requests = server.requests();
         assert_eq!(requests[0].line, "PUT /v1/cluster/nodes/n2/drain");
         assert_eq!(requests.len(), 3);
+    }
+
+    #[test]
+    fn node_is_drained_only_after_all_of_its_used_volumes_have_moved() {
+        let volume = |name: &str, function: Option<&str>, node: &str| json!({"space": "shop", "name": name, "functionId": function, "node": node, "state": "mounted", "sizeMb": 16, "backupsServed": 0, "problems": []});
+        let volumes = [
+            volume("data", Some("db"), "n2"),
+            volume("log", Some("db"), "n2"),
+            volume("old", None, "n2"),
+            volume("files", Some("web"), "n3"),
+        ];
+        let volumes = json!({"volumes": volumes}).to_string();
+        let empty = cluster("drained", &json!({"revision": 9}));
+        for (error, code, last) in [
+            (None, 0, "GET /v1/cluster"),
+            (
+                Some("no space"),
+                1,
+                "POST /v1/spaces/shop/volumes/data/move",
+            ),
+        ] {
+            let moved = json!({"id": "a.1", "step": "", "doneBytes": 0, "totalBytes": 0, "hasEnded": true, "error": error, "notes": []}).to_string();
+            let server = Server::new(&[
+                ("200 OK", &[], &volumes),
+                ("202 Accepted", &[], &moved),
+                ("200 OK", &[], MARKED),
+                ("200 OK", &[], &empty),
+            ]);
+            let outcome = server.run("cluster drain n2 --move-volumes");
+            assert_eq!(outcome.code, code, "{outcome:?}");
+            assert_eq!(
+                outcome.err.contains(
+                    "n2 was not drained, because volume shop/data was not moved: no space"
+                ),
+                error.is_some()
+            );
+            assert_eq!(server.requests().last().unwrap().line, last);
+        }
     }
 
     #[test]

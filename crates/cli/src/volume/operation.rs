@@ -33,7 +33,24 @@ pub(super) async fn run(
     call: Call<VolumeOperation>,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let api = Api::config(options)?;
+    let operation = wait(&Api::config(options)?, space, call, console).await?;
+    if options.json {
+        console.json(&json!(operation).to_string())?;
+    } else {
+        console.text(&operation.notes.join("\n"))?;
+    }
+    operation
+        .error
+        .map_or(Ok(()), |error| Err(Failure::new(Exit::Failed, error)))
+}
+
+/// Starts an operation, and shows its progress until it has ended.
+pub(super) async fn wait(
+    api: &Api,
+    space: &Space,
+    call: Call<VolumeOperation>,
+    console: &mut Console<'_>,
+) -> Result<VolumeOperation, Failure> {
     let mut operation = api.fetch(call).await?;
     let mut progress = Progress::default();
     let mut answered_at = Instant::now();
@@ -55,14 +72,7 @@ pub(super) async fn run(
             Err(_) => {}
         }
     }
-    if options.json {
-        console.json(&json!(operation).to_string())?;
-    } else {
-        console.text(&operation.notes.join("\n"))?;
-    }
-    operation
-        .error
-        .map_or(Ok(()), |error| Err(Failure::new(Exit::Failed, error)))
+    Ok(operation)
 }
 
 /// Waits until every volume has been backed up for the given cluster backup request.

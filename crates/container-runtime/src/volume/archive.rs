@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::FileType;
 use tar::{EntryType, GnuExtSparseHeader, GnuSparseHeader, Header};
@@ -20,16 +20,21 @@ const READ_BYTES: usize = 256 << 10;
 const RANGES_IN_HEADER: usize = 4;
 const RANGES_IN_BLOCK: usize = 21;
 
+/// The content of a regular file.
+pub(super) enum Content {
+    /// A file, and its ranges that are not holes.
+    Data(Vec<Range<u64>>, File),
+    /// The file that the reader already has at this path.
+    Existing(PathBuf),
+}
+
 /// Writes the archive of a tree that does not change.
 pub fn write_archive(tree: &Tree, out: &mut dyn Write) -> io::Result<()> {
-    write_listed(
-        &Listing::read(tree, false, &|| Ok(()))?,
-        out,
-        |entry, path| {
-            let file = tree.file(path)?;
-            Ok((data_ranges(&file, entry.size)?, file))
-        },
-    )
+    let listing = Listing::read(tree, false, &|| Ok(()))?;
+    write_listed(&listing, out, |entry, path| {
+        let file = tree.file(path)?;
+        Ok(Content::Data(data_ranges(&file, entry.size)?, file))
+    })
 }
 
 /// Writes the header of an entry. Unlike `tar::Builder`, it keeps the target of a link byte for byte.
@@ -60,11 +65,10 @@ pub fn append_header(
     out.write_all(header.as_bytes())
 }
 
-/// `open` gives the content of a file, and the ranges that are not holes.
 pub(super) fn write_listed(
     listing: &Listing,
     out: &mut dyn Write,
-    open: impl Fn(&Entry, &Path) -> io::Result<(Vec<Range<u64>>, File)>,
+    open: impl Fn(&Entry, &Path) -> io::Result<Content>,
 ) -> io::Result<()> {
     let mut first_names = HashMap::new();
     let mut buffer = vec![0; READ_BYTES];
@@ -80,7 +84,14 @@ pub(super) fn write_listed(
             header.set_entry_type(EntryType::Link);
             append_header(out, header, &path, &listing.path(first))?;
         } else if entry.kind().is_file() {
-            let (ranges, file) = open(entry, &path)?;
+            let (ranges, file) = match open(entry, &path)? {
+                Content::Data(ranges, file) => (ranges, file),
+                Content::Existing(existing) => {
+                    header.set_entry_type(EntryType::Link);
+                    append_header(out, header, &path, &existing)?;
+                    continue;
+                }
+            };
             let stored_bytes = append_file_header(out, header, &path, &ranges, entry.size)?;
             for (offset, length) in ranges.iter().flat_map(|range| pieces(range, READ_BYTES)) {
                 file.read_exact_at(&mut buffer[..length], offset)?;

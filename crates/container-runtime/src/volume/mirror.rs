@@ -8,13 +8,15 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
 use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, FsType, fstatfs};
+use parking_lot::Mutex;
 
-use super::archive::{pieces, write_listed};
+use super::archive::{Content, pieces, write_listed};
+use super::changes;
 use super::listing::{Check, Listing, data_ranges};
 use super::tree::Tree;
 
@@ -24,6 +26,8 @@ pub struct Mirror {
     dir: PathBuf,
     listing: Listing,
     files: HashMap<u64, CopiedFile>,
+    /// What has changed in each copied file since the last [`Self::write_changes`]; `None` unless another node follows the copy.
+    unsent: Option<Mutex<HashMap<u64, Vec<Range<u64>>>>>,
 }
 
 #[derive(Debug, Default)]
@@ -60,6 +64,15 @@ impl Mirror {
             dir,
             listing: Listing::default(),
             files: HashMap::new(),
+            unsent: None,
+        }
+    }
+
+    /// Like [`Self::new`], for a copy that is sent to another node with [`Self::write_changes`] after each update.
+    pub fn followed(dir: PathBuf) -> Self {
+        Self {
+            unsent: Some(Mutex::default()),
+            ..Self::new(dir)
         }
     }
 
@@ -101,6 +114,7 @@ impl Mirror {
         // Removing these files only frees disk space, which is not worth a longer pause.
         for inode in earlier.keys().filter(|_| is_changing) {
             let _ = fs::remove_file(self.path_of(*inode));
+            self.note_change(*inode, 0..0);
         }
         Ok(())
     }
@@ -108,11 +122,65 @@ impl Mirror {
     /// Writes the copy as an archive.
     pub fn write_archive(&self, out: &mut dyn Write) -> io::Result<()> {
         write_listed(&self.listing, out, |entry, _| {
-            Ok((
-                self.files[&entry.inode].ranges.clone(),
+            let ranges = self.files[&entry.inode].ranges.clone();
+            Ok(Content::Data(
+                ranges,
                 File::open(self.path_of(entry.inode))?,
             ))
         })
+    }
+
+    /// Writes what the last update has changed in the content of files.
+    pub fn write_changes(&self, out: &mut dyn Write) -> io::Result<()> {
+        let unsent = self
+            .unsent
+            .as_ref()
+            .map(|unsent| std::mem::take(&mut *unsent.lock()));
+        let unsent = unsent.unwrap_or_default();
+        // Sizes come first, so that deleted and truncated files free their disk space before others need it.
+        for inode in unsent.keys() {
+            let size = match self.path_of(*inode).metadata() {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+                metadata => Some(metadata?.len()),
+            };
+            changes::write_size(out, *inode, size)?;
+        }
+        for (inode, ranges) in unsent.iter().filter(|(_, ranges)| !ranges.is_empty()) {
+            changes::write_data(out, *inode, &File::open(self.path_of(*inode))?, ranges)?;
+        }
+        changes::write_sync(out)
+    }
+
+    /// Writes the names and attributes of all files, which complete the changes of the last update.
+    pub fn write_names(&self, out: &mut dyn Write, staging: &str) -> io::Result<()> {
+        for entry in self.listing.0.iter().filter(|entry| entry.kind().is_file()) {
+            changes::write_holes(
+                out,
+                entry.inode,
+                &self.files[&entry.inode].ranges,
+                entry.size,
+            )?;
+        }
+        changes::write_end(out)?;
+        write_listed(&self.listing, out, |entry, _| {
+            Ok(Content::Existing(
+                Path::new(staging).join(entry.inode.to_string()),
+            ))
+        })
+    }
+
+    /// Remembers a changed range for [`Self::write_changes`]. An empty one stands for a change of the size.
+    fn note_change(&self, inode: u64, range: Range<u64>) {
+        let Some(unsent) = &self.unsent else {
+            return;
+        };
+        let mut unsent = unsent.lock();
+        let ranges = unsent.entry(inode).or_default();
+        match ranges.last_mut() {
+            _ if range.is_empty() => {}
+            Some(last) if last.end == range.start => last.end = range.end,
+            _ => ranges.push(range),
+        }
     }
 
     /// Clones a file, or adds the jobs that copy it. Returns its ranges.
@@ -125,9 +193,11 @@ impl Mirror {
     ) -> io::Result<Vec<Range<u64>>> {
         let (original, copy) = self.open(tree, index)?;
         let size = self.listing.0[index].size;
+        self.note_change(self.listing.0[index].inode, 0..0);
         let ranges = data_ranges(&original, size)?;
         copy.set_len(size)?;
-        if rustix::fs::ioctl_ficlone(&copy, &original).is_err() {
+        // A clone does not tell what has changed.
+        if self.unsent.is_some() || rustix::fs::ioctl_ficlone(&copy, &original).is_err() {
             let parts = ranges.iter().flat_map(|range| pieces(range, JOB_BYTES));
             jobs.extend(parts.map(|(start, length)| Job {
                 index,
@@ -180,11 +250,18 @@ impl Mirror {
 
     fn run(&self, tree: &Tree, job: &Job, is_changing: bool, buffer: &mut [u8]) -> io::Result<()> {
         let (original, copy) = self.open(tree, job.index)?;
+        let write = |bytes: &[u8], offset: u64| {
+            self.note_change(
+                self.listing.0[job.index].inode,
+                offset..offset + bytes.len() as u64,
+            );
+            copy.write_all_at(bytes, offset)
+        };
         for (offset, length) in pieces(&job.range, READ_BYTES) {
             let (new, old) = buffer[..2 * length].split_at_mut(length);
             original.read_exact_at(new, offset)?;
             if job.is_new {
-                copy.write_all_at(new, offset)?;
+                write(new, offset)?;
                 continue;
             }
             copy.read_exact_at(old, offset)?;
@@ -194,7 +271,7 @@ impl Mirror {
             for start in (0..length).step_by(WRITE_BYTES) {
                 let end = length.min(start + WRITE_BYTES);
                 if new[start..end] != old[start..end] {
-                    copy.write_all_at(&new[start..end], offset + start as u64)?;
+                    write(&new[start..end], offset + start as u64)?;
                 }
             }
         }

@@ -2,12 +2,13 @@
 
 use std::fs;
 use std::io::{self, ErrorKind, Read};
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Component, Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, Mode, Timespec, Timestamps, mkfifoat, utimensat};
 use tar::{Archive, Entry, EntryType};
 
+use super::changes;
 use super::listing::set_access;
 use super::tree::{Owners, Tree};
 
@@ -45,8 +46,34 @@ pub fn read_archive<R: Read>(
     Ok(())
 }
 
-/// Unpacks up to `bytes_max` of content into an empty tree and flushes it. No container may be using the tree.
-pub fn unpack(input: impl Read, tree: &Tree, owners: Owners, mut bytes_max: u64) -> io::Result<()> {
+/// Unpacks an archive with up to `bytes_max` of content, or the stream of a move, into an empty tree and flushes it. No
+/// container may be using the tree.
+pub fn unpack(mut input: impl Read, tree: &Tree, owners: Owners, bytes_max: u64) -> io::Result<()> {
+    let mut start = Vec::new();
+    input
+        .by_ref()
+        .take(changes::MAGIC.len() as u64)
+        .read_to_end(&mut start)?;
+    if start != changes::MAGIC {
+        unpack_entries(start.as_slice().chain(input), tree, owners, bytes_max, None)?;
+        return tree.sync();
+    }
+    let staging = relative(Path::new(&changes::receive(&mut input, tree)?))?;
+    unpack_entries(input, tree, owners, bytes_max, Some(&staging))?;
+    let root_mtime = tree.path().metadata()?.mtime();
+    fs::remove_dir_all(tree.locate(&staging)?.1)?;
+    set_time(&tree.path(), root_mtime.try_into().unwrap_or(0))?;
+    tree.sync()
+}
+
+/// A link into the directory `staging` is the first name of a file, and so has its attributes.
+fn unpack_entries(
+    input: impl Read,
+    tree: &Tree,
+    owners: Owners,
+    mut bytes_max: u64,
+    staging: Option<&Path>,
+) -> io::Result<()> {
     // The directories above the current entry. Each gets its time after its last entry.
     let mut open_dirs: Vec<(PathBuf, u64)> = Vec::new();
     let close = |(dir, mtime): (PathBuf, u64)| set_time(&tree.dir(&dir)?.path(), mtime);
@@ -65,7 +92,10 @@ pub fn unpack(input: impl Read, tree: &Tree, owners: Owners, mut bytes_max: u64)
             }
             EntryType::Link => {
                 let (_parent, original) = tree.locate(target)?;
-                return fs::hard_link(original, located);
+                fs::hard_link(original, &located)?;
+                if staging.is_none_or(|staging| !target.starts_with(staging)) {
+                    return Ok(());
+                }
             }
             EntryType::Symlink => symlink(target, &located)?,
             EntryType::Fifo => mkfifoat(CWD, &located, Mode::empty())?,
@@ -88,8 +118,7 @@ pub fn unpack(input: impl Read, tree: &Tree, owners: Owners, mut bytes_max: u64)
         )?;
         set_time(&located, header.mtime()?)
     })?;
-    open_dirs.into_iter().try_for_each(close)?;
-    tree.sync()
+    open_dirs.into_iter().try_for_each(close)
 }
 
 fn relative(path: &Path) -> io::Result<PathBuf> {

@@ -1,6 +1,7 @@
 //! Disk management for volumes, shared by both runtimes. See docs/adr/0086.
 
 mod hostname;
+mod live_copy;
 pub(crate) mod snapshot;
 pub(crate) mod store;
 pub(crate) mod stream;
@@ -9,6 +10,8 @@ use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use boxed_async::boxed_async;
+use container::volume::Tree;
+use futures_util::future::BoxFuture;
 use protocol::{DiskId, Function, FunctionId, Volume};
 use providers::{
     DiskArchive, DiskDamage, DiskSnapshot, DiskStatus, Disks, InodeUsage, VolumeMount,
@@ -58,6 +61,12 @@ pub(crate) trait Storage: Clone + std::fmt::Debug + Send + Sync + 'static {
     fn damage(&self, disk: &DiskId) -> Option<DiskDamage>;
 
     async fn available_bytes(&self) -> io::Result<u64>;
+
+    /// Whether this node reads and writes the files of disks itself.
+    fn has_access_to_files(&self) -> bool;
+
+    /// Opens the files of a disk, if this node can. The token is cancelled when they must be closed again.
+    async fn open(&self, disk: &DiskId) -> io::Result<Option<(Tree, CancellationToken)>>;
 
     /// Runs in a task of its own, and ends soon after `cancel`.
     async fn snapshot(
@@ -274,6 +283,20 @@ impl<S: Storage> Disks for NodeDisks<S> {
         task.await
             .map_err(volume_error)?
             .map_err(failed(&volume, "copied"))
+    }
+
+    async fn copy_live(
+        &self,
+        disk: &DiskId,
+        stopped: BoxFuture<'static, io::Result<()>>,
+    ) -> Result<Option<DiskArchive>, Error> {
+        let state = self.0.store().load_own(disk).map_err(volume_error)?;
+        let copy = live_copy::begin(&self.0, &state, stopped).await;
+        copy.map_err(failed(&state.volume, "copied"))
+    }
+
+    fn imports_live_copies(&self) -> bool {
+        self.0.has_access_to_files()
     }
 
     async fn relabel(&self, volume: &Volume) -> Result<(), Error> {

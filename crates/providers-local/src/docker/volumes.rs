@@ -11,6 +11,7 @@ use std::io;
 use std::path::Path;
 
 use boxed_async::boxed_async;
+use container::volume::Tree;
 use protocol::function::Contract;
 use protocol::{DiskId, Function, FunctionId, InstanceId};
 use providers::{DiskDamage, DiskSnapshot, InodeUsage};
@@ -204,6 +205,15 @@ impl Storage for Docker {
             room = room.saturating_sub(unused);
         }
         Ok(room)
+    }
+
+    fn has_access_to_files(&self) -> bool {
+        self.shared.engine.has_plain_volumes() && Tree::has_access_to_all()
+    }
+
+    async fn open(&self, disk: &DiskId) -> io::Result<Option<(Tree, CancellationToken)>> {
+        let tree = named::locate(self, disk).await?;
+        Ok(tree.map(|tree| (tree, CancellationToken::new())))
     }
 
     async fn snapshot(

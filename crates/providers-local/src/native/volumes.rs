@@ -158,6 +158,15 @@ impl Storage for Native {
         Ok(FileSystem::size_within(self.store().room_bytes()?))
     }
 
+    fn has_access_to_files(&self) -> bool {
+        true
+    }
+
+    async fn open(&self, disk: &DiskId) -> io::Result<Option<(Tree, CancellationToken)>> {
+        let mounted = mount(self, &self.store().lock(disk).await?).await?;
+        Ok(Some((mounted.file_system.data()?, mounted.released)))
+    }
+
     async fn snapshot(
         &self,
         states: &[DiskState],

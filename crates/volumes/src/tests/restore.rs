@@ -19,8 +19,11 @@ async fn restore_needs_disk_space_only_for_its_volumes_and_a_move_keeps_the_rese
     cluster.table.lock().available_mb = Some(32);
     assert!(cluster.problems("data").await.is_empty());
     cluster.restore("data", json!({}), true).await.unwrap();
-    let begin =
-        cluster.nodes[0].begin_move(Space::default_space(), "data".parse().unwrap(), "n2".into());
+    let begin = cluster.nodes[0].begin_move(
+        Space::default_space(),
+        "data".parse().unwrap(),
+        Some("n2".into()),
+    );
     let error = cluster.wait_for(begin.await.unwrap()).await.unwrap_err();
     assert!(error.contains("expected at least 64"), "{error}");
 }

@@ -56,8 +56,11 @@ impl Cluster {
     }
 
     async fn move_to(&self, name: &str, node: &str) {
-        let begin =
-            self.nodes[0].begin_move(Space::default_space(), name.parse().unwrap(), node.into());
+        let begin = self.nodes[0].begin_move(
+            Space::default_space(),
+            name.parse().unwrap(),
+            Some(node.into()),
+        );
         self.wait_for(begin.await.unwrap()).await.unwrap();
     }
 

@@ -182,7 +182,7 @@ async fn perform(cluster: &Cluster, scenario: Scenario, fault: Fault) -> Result<
             let begin = cluster.nodes[1].begin_move(
                 Space::default_space(),
                 "data".parse().unwrap(),
-                scenario.target.into(),
+                Some(scenario.target.into()),
             );
             cluster.wait_for(begin.await.unwrap()).await
         }

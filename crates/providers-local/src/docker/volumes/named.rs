@@ -12,7 +12,7 @@ use container::volume::Tree;
 use protocol::{DiskId, FunctionId, InstanceId, Volume};
 use tokio::time::{Instant, sleep};
 
-use crate::containers::volumes::POLL_INTERVAL;
+use crate::containers::volumes::{POLL_INTERVAL, Storage};
 use crate::docker::Docker;
 use crate::docker::engine::CallError;
 use crate::docker::name::labels;
@@ -95,7 +95,7 @@ pub(super) async fn locate(docker: &Docker, disk: &DiskId) -> io::Result<Option<
             name(disk)
         )));
     };
-    let is_usable = docker.shared.engine.has_plain_volumes() && Tree::has_access_to_all();
+    let is_usable = docker.has_access_to_files();
     Ok(is_usable.then(|| Tree::open(dir.as_ref()).ok()).flatten())
 }
 

@@ -1,6 +1,7 @@
 //! One conformance suite for the disks of both runtimes.
 
 mod fixture;
+mod live_copy;
 mod sharing;
 
 use std::time::Duration;

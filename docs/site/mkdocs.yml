@@ -50,6 +50,7 @@ nav:
           - guides/websockets.md
           - guides/secrets.md
           - guides/databases.md
+          - guides/postgres-standby.md
           - guides/volumes.md
           - guides/private-names.md
           - guides/scaling.md

@@ -260,14 +260,27 @@ impl Machine {
         }
     }
 
-    /// Kills the node and removes its files. A machine in a namespace is disconnected first, so that no peer sees a
-    /// connection close.
-    pub async fn destroy(&self) {
+    /// Kills the node and its containers, and keeps its files. Peers see no connection close.
+    pub fn power_off(&self) {
         if let Some((network, index)) = &self.0.link {
             network.cut(*index);
         }
         self.kill9();
         self.remove_containers();
+    }
+
+    /// Starts the machine again after [`Self::power_off`], without waiting for its node.
+    pub fn power_on(&self) {
+        if let Some((network, index)) = &self.0.link {
+            network.heal(*index);
+        }
+        self.spawn();
+    }
+
+    /// Kills the node and removes its files. A machine in a namespace is disconnected first, so that no peer sees a
+    /// connection close.
+    pub async fn destroy(&self) {
+        self.power_off();
         // etcd may still write for a moment.
         eventually("the files are removed", WAIT_MAX, || async {
             fs::remove_dir_all(&self.0.dir)

@@ -2,6 +2,7 @@
 
 mod client_examples;
 mod databases;
+mod postgres;
 
 use std::fmt::Write;
 use std::path::Path;

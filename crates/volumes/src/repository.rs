@@ -102,13 +102,15 @@ impl Repository {
     /// Prepares a backup: creates the repository, or removes the locks of dead processes.
     pub(crate) async fn open(&self, password: &Secret) -> Result<Restic, Error> {
         let restic = Restic::new(&self.location, password).await?;
-        let files = self.location.list().await?;
-        if files.iter().any(|(name, _)| name == "config") {
+        let Some(defect) = self.find_defect().await? else {
             self.unlock(&restic).await?;
             return Ok(restic);
-        }
+        };
         if !self.location.join("snapshots").list().await?.is_empty() {
-            return Err(Error::Damaged("its file `config` is missing".to_owned()));
+            return Err(Error::Damaged(defect.to_owned()));
+        }
+        if self.config_size().await?.is_some() {
+            self.location.join("config").remove().await?;
         }
         // A key left by an interrupted `restic init` would make the next one fail.
         let keys = self.location.join("keys");
@@ -201,19 +203,38 @@ impl Repository {
         Ok(Some(serde_json::from_slice(&json).unwrap_or_default()))
     }
 
+    /// Says why no password could open the repository. restic would blame the password or the destination.
+    async fn find_defect(&self) -> Result<Option<&'static str>, Error> {
+        match self.config_size().await? {
+            None => return Ok(Some("its file `config` is missing")),
+            Some(0) => return Ok(Some("its file `config` is empty")),
+            Some(_) => {}
+        }
+        let directory = self.location.join("keys");
+        for (name, size) in directory.list().await? {
+            if !is_corrupt(&directory, &name, size).await {
+                return Ok(None);
+            }
+        }
+        Ok(Some("its directory `keys` has no intact key"))
+    }
+
+    async fn config_size(&self) -> Result<Option<u64>, Error> {
+        let files = self.location.list().await?;
+        Ok(files
+            .into_iter()
+            .find(|(name, _)| name == "config")
+            .and_then(|(_, size)| size))
+    }
+
     /// Removes stale and unreadable locks. A live lock stays, because an operator may be running restic.
     async fn unlock(&self, restic: &Restic) -> Result<(), Error> {
         let directory = self.location.join("locks");
         let locks = directory.list().await?;
         for (name, size) in &locks {
-            // `restic unlock` skips a lock that it cannot read, and restic 0.18 then waits for it. restic names each file
-            // after its hash, and gives it a longer name while writing it.
-            let lock = directory.join(name);
-            if name.len() == 64
-                && let Ok(content) = read_file(&lock, size.unwrap_or(0)).await
-                && hex::encode(Sha256::digest(content)) != *name
-            {
-                lock.remove().await?;
+            // `restic unlock` skips a lock that it cannot read, and restic 0.18 then waits for it.
+            if is_corrupt(&directory, name, *size).await {
+                directory.join(name).remove().await?;
             }
         }
         if !locks.is_empty() {
@@ -287,6 +308,14 @@ pub(crate) async fn find_markers(
         }
     }
     Ok(found)
+}
+
+/// Whether a small file of restic differs from the hash that it is named after. While restic writes it, its name is longer.
+async fn is_corrupt(directory: &Location, name: &str, size: Option<u64>) -> bool {
+    name.len() == 64
+        && read_file(&directory.join(name), size.unwrap_or(0))
+            .await
+            .is_ok_and(|content| hex::encode(Sha256::digest(content)) != name)
 }
 
 async fn read_file(file: &Location, size: u64) -> Result<Vec<u8>, Error> {

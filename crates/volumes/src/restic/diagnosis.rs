@@ -26,7 +26,8 @@ const REMEDIES: [(&str, &str); 3] = [
     ),
     (
         "already locked",
-        "wait until the other restic process has finished; the next backup removes stale locks",
+        "wait until the other restic process has finished. If its machine has died, a backup removes the lock once it is 30 minutes \
+         old; to continue sooner, delete the files in the repository's directory `locks`",
     ),
     (
         "wrong password",
@@ -172,7 +173,7 @@ mod tests {
             ),
             (
                 r#"{"code":11,"message":"repository is already locked\nby PID 7"}"#,
-                "removes stale locks",
+                "directory `locks`",
             ),
             (
                 "Fatal: unable to open config file: stat\nIs there a repository?",

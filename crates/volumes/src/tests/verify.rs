@@ -54,6 +54,30 @@ async fn destination_that_damages_every_repository_does_not_fill_up() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn repository_that_no_password_can_open_is_replaced() {
+    for defect in ["empty config", "lost key", "corrupt key"] {
+        let cluster = Cluster::start().await;
+        cluster.back_up("dropped").await.unwrap();
+        let first = cluster.repository("dropped").await;
+        if defect == "empty config" {
+            fs::write(first.join("config"), "").unwrap();
+        } else {
+            fs::remove_file(first.join("keys/key")).unwrap();
+        }
+        if defect == "corrupt key" {
+            fs::write(first.join("keys").join("0".repeat(64)), "garbage").unwrap();
+        }
+        cluster.back_up("dropped").await.unwrap();
+        assert_eq!(
+            cluster.repository("dropped").await,
+            first.with_extension("2"),
+            "{defect}"
+        );
+        assert_eq!(cluster.problems("dropped").await, ["damaged"], "{defect}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn damaged_marker_stops_neither_backups_nor_restores_for_long() {
     let cluster = Cluster::start().await;
     cluster.back_up("data").await.unwrap();

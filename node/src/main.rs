@@ -182,13 +182,14 @@ async fn serve(
     let removed = OptionFuture::from(agent.map(RunningAgent::removed));
     let ousted = OptionFuture::from(agent.map(RunningAgent::ousted));
     let (has_failed, finishes_jobs, is_member) = tokio::select! {
-        () = std::future::ready(()), if is_requested => (false, true, true),
-        () = signals.next() => (false, true, true),
-        Some(()) = removed => (false, true, false),
-        Some(()) = ousted => (false, false, false),
-        () = handle.failed() => (true, false, true),
-        never = dev::report_readiness(&handle) => match never {},
-    };
+            () = std::future::ready(()), if is_requested => (false, true, true),
+            () = signals.next() => (false, true, true),
+            Some(()) = removed => (false, true, false),
+            Some(()) = ousted => (false, false, false),
+            () = handle.failed() => (true, false, true),
+            never = dev::report_readiness(&handle) => match never {},
+    never = ping_watchdog() => match never {},
+        };
     notify_systemd(NotifyState::Stopping);
     let mut work_deadline = handle.work_deadline().filter(|_| finishes_jobs);
     if let Some(until) = work_deadline {
@@ -249,6 +250,19 @@ async fn extend_stop_timeout(until: Instant, extra: Duration) -> Infallible {
 fn notify_systemd(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[state]) {
         tracing::warn!(%error, "cannot report the state to systemd");
+    }
+}
+
+/// Tells systemd that the node still runs its tasks, if the service has `WatchdogSec=`. systemd watches only between the
+/// states `Ready` and `Stopping`.
+async fn ping_watchdog() -> Infallible {
+    let Some(timeout) = sd_notify::watchdog_enabled() else {
+        return std::future::pending().await;
+    };
+    loop {
+        notify_systemd(NotifyState::Watchdog);
+        // The workers of the runtime drive this timer, so it does not fire while they all hang.
+        tokio::time::sleep(timeout / 4).await;
     }
 }
 

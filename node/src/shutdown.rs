@@ -91,13 +91,20 @@ async fn is_service_stopping() -> bool {
         .args(["list-jobs", "--no-legend", "--full", unit])
         .env_remove("NOTIFY_SOCKET")
         .kill_on_drop(true);
-    match tokio::time::timeout(SYSTEMCTL_TIMEOUT, command.output()).await {
+    let cause = match tokio::time::timeout(SYSTEMCTL_TIMEOUT, command.output()).await {
         Ok(Ok(output)) if output.status.success() => {
-            has_stop_job(&String::from_utf8_lossy(&output.stdout))
+            return has_stop_job(&String::from_utf8_lossy(&output.stdout));
         }
-        // During system shutdown, D-Bus may already be gone.
-        _ => true,
-    }
+        Ok(Ok(output)) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => format!("no response within {SYSTEMCTL_TIMEOUT:?}"),
+    };
+    // During system shutdown, D-Bus may already be gone.
+    tracing::warn!(
+        cause,
+        "cannot ask systemd whether this is a restart, so sockets close and functions with volumes stop; `systemctl list-jobs` needs D-Bus"
+    );
+    true
 }
 
 /// Reads the mask of ignored signals in `/proc/self/status`, whose lowest bit is SIGHUP.

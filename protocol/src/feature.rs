@@ -134,11 +134,13 @@ pub enum Feature {
     StartCheck,
     /// A domain says whether it buffers, and what its function's timeout covers.
     DomainBuffer,
+    /// A function says when its failures become a finding.
+    Alerting,
 }
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 65] = [
+    pub const ALL: [Self; 66] = [
         Self::DiskLimit,
         Self::StoredImages,
         Self::LoopLimit,
@@ -204,6 +206,7 @@ impl Feature {
         Self::Standby,
         Self::StartCheck,
         Self::DomainBuffer,
+        Self::Alerting,
     ];
 
     /// The name used in gossip and messages. A released name must never change.
@@ -274,6 +277,7 @@ impl Feature {
             Self::Standby => "instances.standby",
             Self::StartCheck => "applications.startCheck",
             Self::DomainBuffer => "domains.buffer",
+            Self::Alerting => "alerting",
         }
     }
 

@@ -13,6 +13,7 @@ use crate::record::Record;
 use crate::secret::SecretUse;
 use crate::version::Version;
 
+mod alerting;
 mod attached_delivery;
 mod aws;
 mod backoff;
@@ -41,6 +42,7 @@ mod user_namespace;
 mod variables;
 mod volumes;
 
+pub use alerting::AlertingSpec;
 pub use attached_delivery::QualifiedDelivery;
 pub use aws::{
     AwsCredentials, AwsFirehoseProvider, AwsKinesisProvider, AwsLambdaProvider, AwsSqsProvider,
@@ -121,6 +123,9 @@ pub struct Function {
     /// Whether the standard output of a `stdio` function also goes to its logs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log_output: Option<bool>,
+    /// When failures become a finding.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub alerting: Option<AlertingSpec>,
     /// Enables sticky sessions for the function's domains.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub affinity: Option<Affinity>,
@@ -301,6 +306,7 @@ impl Record for Function {
             .chain(self.stop_timeout().map(|_| Feature::StopTimeout))
             .chain(self.health.as_ref().map(|_| Feature::Health))
             .chain(self.affinity.map(|_| Feature::Affinity))
+            .chain(self.alerting.map(|_| Feature::Alerting))
             .chain(self.worker.then_some(Feature::Workers))
             .chain(
                 delivery

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 
 use protocol::application::VersionCheck;
 use protocol::domain::{BasicAuth, TimeoutScope};
-use protocol::function::IN_DIRECTORY;
 use protocol::function::{
-    Affinity, BackoffSpec, DeliverySpec, DurableSpec, LimitsSpec, SandboxSpec, ScalingSpec, Text,
+    Affinity, AlertingSpec, BackoffSpec, DeliverySpec, DurableSpec, IN_DIRECTORY, LimitsSpec,
+    SandboxSpec, ScalingSpec, Text,
 };
 use protocol::json::fields;
 use protocol::{
@@ -121,6 +121,7 @@ struct File {
     function_id: Option<FunctionId>,
     contract: Option<String>,
     durable: Option<Value>,
+    alerting: Option<Value>,
     port: Option<u16>,
     payload: Option<Value>,
     entrypoint: Option<Vec<Text>>,
@@ -355,13 +356,15 @@ impl Manifest {
     fn check(&self) -> Result<(), Error> {
         let file = &self.file;
         let space = Space::default_space();
-        if let Some(value) = &file.durable
-            && !value.is_boolean()
-            && !value.is_object()
-        {
-            return Err(self.error(&format!(
-                "durable is {value}, expected true, false or a table"
-            )));
+        for (field, value) in [("durable", &file.durable), ("alerting", &file.alerting)] {
+            if let Some(value) = value
+                && !value.is_boolean()
+                && !value.is_object()
+            {
+                return Err(self.error(&format!(
+                    "{field} is {value}, expected true, false or a table"
+                )));
+            }
         }
         self.check_image()?;
         self.check_scaling()?;
@@ -594,6 +597,12 @@ impl Manifest {
         if let Some(durable) = file.durable.as_ref().filter(|_| file.is_durable()) {
             record.insert("durable".to_owned(), durable.clone());
         }
+        let alerting = file.alerting.as_ref().and_then(|value| match value {
+            Value::Bool(true) => None,
+            Value::Bool(false) => Some(json!({"enabled": false})),
+            table => Some(table.clone()),
+        });
+        record.extend(alerting.map(|table| ("alerting".to_owned(), table)));
         self.add_server_fields(&mut record);
         let sections = [
             ("limits", &file.limits),
@@ -727,6 +736,7 @@ fn describe_unknown(message: &str) -> Option<String> {
         "delivery" => fields::<DeliverySpec>(),
         "delivery.backoff" => fields::<BackoffSpec>(),
         "durable" => fields::<DurableSpec>(),
+        "alerting" => fields::<AlertingSpec>(),
         "sandbox" => fields::<SandboxSpec>(),
         _ => {
             let path = format!("secrets[{}].{name}", table.strip_prefix("secrets.")?);

@@ -46,6 +46,7 @@ impl Function {
             health_host: None,
             health_command: Vec::new(),
             log_output: None,
+            alerting: None,
             affinity: None,
             ..self.clone()
         };

@@ -94,6 +94,8 @@ struct RawFunction {
     #[serde(default)]
     log_output: Option<bool>,
     #[serde(default)]
+    alerting: Option<super::AlertingSpec>,
+    #[serde(default)]
     affinity: Option<super::Affinity>,
     #[serde(default)]
     volumes: Option<BTreeMap<crate::VolumeName, super::VolumeSpec>>,
@@ -164,6 +166,7 @@ impl Function {
             health_host: sent.health_host,
             health_command: sent.health_command.unwrap_or_default(),
             log_output: sent.log_output,
+            alerting: sent.alerting,
             affinity: sent.affinity,
             volumes: sent.volumes.unwrap_or_default(),
             needs: sent.needs.unwrap_or_default(),
@@ -182,6 +185,7 @@ impl Function {
         function.check_server()?;
         function.check_container_settings()?;
         function.check_log_output()?;
+        function.alerting.unwrap_or_default().check()?;
         function.check_templates()?;
         Ok((function, unknown))
     }
@@ -583,6 +587,7 @@ fn parse_object(body: &[u8]) -> Result<Value, Invalid> {
         "sandbox",
         "placement",
         "volumes",
+        "alerting",
         "metadata",
     ];
     let record =

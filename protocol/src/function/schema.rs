@@ -60,6 +60,8 @@ struct Record {
     health_command: Option<Vec<super::Text>>,
     /// Whether the standard output of a `stdio` function also goes to its logs.
     log_output: Option<bool>,
+    /// When failures become a finding of `hearth doctor`, and so an alert.
+    alerting: Option<super::AlertingSpec>,
     /// Enables sticky sessions for the function's domains.
     affinity: Option<super::Affinity>,
     /// The volumes to mount, by their names in the space. A function with volumes has a single instance.

@@ -35,6 +35,7 @@ const KEY: Decision = Checked("scopes and spaces");
 /// Each row lists `FILE::TYPE`, a decision, and the fields or variants that it covers.
 #[rustfmt::skip]
 const DECISIONS: &[(&str, Decision, &str)] = &[
+    ("alerting::AlertingSpec", Harmless, "enabled failed_percent failures_min"),
     ("application::RecordChange", Harmless, "action kind name fields"),
     ("application::VersionCheck", Harmless, "Health Responds Invoke"),
     ("aws::AwsCredentials", Harmless, "aws_access_key_id aws_secret_access_key aws_session_token"),
@@ -72,7 +73,7 @@ const DECISIONS: &[(&str, Decision, &str)] = &[
     ("function::ContainerProvider", ARCHIVE, "package"),
     ("function::ContainerProvider", Harmless, "contract port ports entrypoint command working_directory env secrets"),
     ("function::Function", Harmless, "space function_id version provider limits scaling delivery sandbox placement event_format metadata"),
-    ("function::Function", Harmless, "durable worker health health_host health_command log_output affinity needs paused_at_ms resumed_at_ms"),
+    ("function::Function", Harmless, "durable worker health health_host health_command log_output alerting affinity needs paused_at_ms resumed_at_ms"),
     ("function::Function", VOLUMES, "volumes"),
     ("function::HttpProvider", URL, "url headers"),
     ("function::ProcessProvider", PROCESS, "command contract env secrets"),

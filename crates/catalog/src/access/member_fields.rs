@@ -8,6 +8,9 @@ use crate::diff::changed_fields;
 /// code or files of an instance, the machines that it runs on (`placement`), or whether it accepts calls at all (`worker`).
 const MEMBER_FIELDS: &[&str] = &[
     "affinity",
+    "alerting.enabled",
+    "alerting.failedPercent",
+    "alerting.failuresMin",
     "delivery.attempts",
     "delivery.backoff",
     "delivery.concurrentPerGroup",
@@ -63,6 +66,7 @@ fn comparable(function: &Function) -> Function {
     for volume in record.volumes.values_mut() {
         volume.size_mb = 0;
     }
+    record.alerting.get_or_insert_default();
     record.delivery.get_or_insert_default();
     record.durable.get_or_insert_default();
     record.limits.get_or_insert_default();

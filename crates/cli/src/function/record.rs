@@ -51,6 +51,7 @@ fn from_options(
         health_host: args.health_host.clone(),
         health_command: health_command.unwrap_or_default(),
         log_output: None,
+        alerting: None,
         volumes: [].into(),
         needs: Vec::new(),
         affinity: None,

@@ -8,8 +8,8 @@ mod tests {
     use std::collections::BTreeSet;
 
     use protocol::function::{
-        BackoffSpec, Contract, DeliverySpec, DurableSpec, EventFormat, LimitsSpec, SandboxSpec,
-        ScalingSpec,
+        AlertingSpec, BackoffSpec, Contract, DeliverySpec, DurableSpec, EventFormat, LimitsSpec,
+        SandboxSpec, ScalingSpec,
     };
     use protocol::json::fields;
     use protocol::{RateSpec, SecretUse};
@@ -62,6 +62,7 @@ mod tests {
         check("delivery", fields::<DeliverySpec>());
         check("backoff", fields::<BackoffSpec>());
         check("durable", fields::<DurableSpec>());
+        check("alerting", fields::<AlertingSpec>());
         check("sandbox", fields::<SandboxSpec>());
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use store::{Transaction, Write};
 use support::clock::retention_ms;
 use support::failure_log::{FailureLog, FailureSummary};
+use support::maintenance::{Task, TaskStatus};
 use tokio::time::Instant;
 
 use crate::follow::SyncProgress;
@@ -25,6 +26,7 @@ pub(crate) async fn run_maintenance(accounts: Accounts) {
         return;
     }
     let mut failures = FailureLog::default();
+    let status = TaskStatus::new(Task::AccountSweep);
     let mut has_logged_token = false;
     let history = accounts.inner.store.history();
     let mut epoch = history.epoch();
@@ -32,7 +34,9 @@ pub(crate) async fn run_maintenance(accounts: Accounts) {
         let listings = progress.borrow().listings;
         // A restored or wiped store may lack the token that was logged.
         has_logged_token &= std::mem::replace(&mut epoch, history.epoch()) == epoch;
-        let pause = match accounts.sweep(&mut has_logged_token).await {
+        let result = accounts.sweep(&mut has_logged_token).await;
+        status.observe(&result);
+        let pause = match result {
             Ok(()) => {
                 failures.reset(Instant::now());
                 accounts.sweep_pause()

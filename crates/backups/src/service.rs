@@ -1,5 +1,6 @@
 //! The schedule of backups and their status, which are one record in the store.
 
+mod probe;
 mod runner;
 #[cfg(test)]
 mod tests;

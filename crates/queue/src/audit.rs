@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use metrics::{Counter, Gauge};
+use support::maintenance::{Task, TaskStatus};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::backend::{Audit, Queue};
@@ -69,6 +70,8 @@ pub async fn run(args: Args) {
     } = args;
     let mut drift_log = DriftLog::default();
     let mut reported = ReportedGauges::default();
+    let status = TaskStatus::new(Task::QueueAudit);
+    let drift_status = TaskStatus::new(Task::QueueDrift);
     let mut tick = interval(every);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -77,11 +80,15 @@ pub async fn run(args: Args) {
             Ok(Ok(audit)) => audit,
             Ok(Err(error)) => {
                 meters.failed.increment(1);
+                status.fail(&error);
                 tracing::debug!(%node, backend, %error, "queue audit failed");
                 continue;
             }
             Err(_) => {
                 meters.failed.increment(1);
+                status.fail(format_args!(
+                    "it timed out after {every:?} (queue.audit_interval)"
+                ));
                 tracing::warn!(%node, backend, ?every, "queue audit timed out (queue.audit_interval)");
                 continue;
             }
@@ -89,6 +96,12 @@ pub async fn run(args: Args) {
         meters.update(&audit, &mut reported);
         let drift = audit.drift();
         let held = audit.held;
+        status.clear();
+        if drift == 0 {
+            drift_status.clear();
+        } else {
+            drift_status.fail(advice(drift));
+        }
         let pending = audit.counts.pending();
         match drift_log.observe(drift) {
             Some(DriftChange::Drifted) => tracing::error!(

@@ -27,6 +27,15 @@ pub fn report_damage(key: &str, cause: impl Display) {
     }
 }
 
+/// Lists the keys that were logged as damaged in the last ten minutes.
+pub fn damaged_keys() -> Vec<String> {
+    let logged_at = LOGGED_AT.lock();
+    let recent = logged_at
+        .iter()
+        .filter(|(_, at)| at.elapsed() < LOG_INTERVAL);
+    recent.map(|(key, _)| key.clone()).collect()
+}
+
 fn is_log_due(logged_at: &mut BTreeMap<String, Instant>, key: &str, now: Instant) -> bool {
     logged_at.retain(|_, at| now.duration_since(*at) < LOG_INTERVAL);
     let is_due = logged_at.len() < LOGGED_KEYS_MAX && !logged_at.contains_key(key);

@@ -39,7 +39,7 @@ mod store;
 #[cfg(any(test, feature = "test-util"))]
 pub use backend::FaultyStore;
 pub use backend::{EmbeddedStore, EtcdStore, MemoryStore};
-pub use damage::report_damage;
+pub use damage::{damaged_keys, report_damage};
 pub use follower::Follower;
 pub use group_commit::GroupCommit;
 pub use group_read::GroupRead;

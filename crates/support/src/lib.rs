@@ -15,6 +15,7 @@ mod error;
 pub mod failure_log;
 pub mod files;
 pub mod input;
+pub mod maintenance;
 mod periodic;
 pub mod printable;
 pub mod terminal;

@@ -1,10 +1,12 @@
-//! Repeats a maintenance step, and throttles the logs of its failures.
+//! Repeats a maintenance step, throttles the logs of its failures, and reports them to `hearth doctor`.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use crate::failure_log::{FailureLog, FailureSummary};
+use crate::maintenance::{Task, TaskStatus};
 use crate::with_jitter;
 
 /// When [`periodic`] runs the next step. The first one runs at once.
@@ -20,12 +22,14 @@ pub enum Pace {
 
 /// Repeats `step` until the future is dropped. Calls `log` for a failure when a [`FailureLog`] has a line due.
 ///
-/// A step cannot borrow state mutably. Such a loop uses [`FailureLog::observe`] instead.
-pub async fn periodic<T, E, F: Future<Output = Result<T, E>>>(
+/// A step cannot borrow state mutably. Such a loop uses [`FailureLog::observe`] and a [`TaskStatus`] instead.
+pub async fn periodic<T, E: Display, F: Future<Output = Result<T, E>>>(
+    task: Task,
     pace: Pace,
     mut step: impl FnMut() -> F,
     mut log: impl FnMut(E, FailureSummary),
 ) {
+    let status = TaskStatus::new(task);
     let mut failures = FailureLog::default();
     let mut ticks = None;
     loop {
@@ -34,7 +38,9 @@ pub async fn periodic<T, E, F: Future<Output = Result<T, E>>>(
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             ticks.tick().await;
         }
-        if let Some((error, summary)) = failures.observe(step().await) {
+        let result = step().await;
+        status.observe(&result);
+        if let Some((error, summary)) = failures.observe(result) {
             log(error, summary);
         }
         match pace {
@@ -63,13 +69,15 @@ mod tests {
             let mut logged = Vec::new();
             let step = || {
                 steps += 1;
-                let result = if steps == 3 { Ok(()) } else { Err(()) };
+                let result = if steps == 3 { Ok(()) } else { Err("failed") };
                 async move {
                     sleep(second).await;
                     result
                 }
             };
-            let running = periodic(pace, step, |(), _| logged.push(start.elapsed().as_secs()));
+            let running = periodic(Task::Volumes, pace, step, |_, _| {
+                logged.push(start.elapsed().as_secs());
+            });
             timeout(second * 30, running).await.unwrap_err();
             assert_eq!(logged, expected);
         }

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use protocol::Volume;
 use support::clock::now_ms;
 use support::failure_log::FailureSummary;
+use support::maintenance::{Task, TaskStatus};
 use support::{Pace, periodic};
 use tokio::time::{Instant, timeout};
 
@@ -29,12 +30,13 @@ impl Volumes {
     pub async fn run(self: Arc<Self>) {
         let meters = Meters::default();
         let audited_at = Mutex::new(Instant::now());
+        let audit_status = TaskStatus::new(Task::BackupAudit);
         tokio::join!(
             repeat("reconcile", INTERVAL, || Box::pin(
                 self.reconcile_if_needed()
             )),
             repeat("backup", INTERVAL, || Box::pin(
-                self.take_due_backups(&audited_at)
+                self.take_due_backups(&audited_at, &audit_status)
             )),
             repeat("metrics", METERS_INTERVAL, || Box::pin(
                 self.refresh(&meters)
@@ -51,13 +53,19 @@ impl Volumes {
         self.reconcile().await
     }
 
-    async fn take_due_backups(&self, audited_at: &Mutex<Instant>) -> Result<(), Error> {
+    async fn take_due_backups(
+        &self,
+        audited_at: &Mutex<Instant>,
+        audit_status: &TaskStatus,
+    ) -> Result<(), Error> {
         let mut own = self.registered();
         own.retain(|volume| volume.node_id == self.args.node_id);
         if own.is_empty() {
+            audit_status.clear();
             return Ok(());
         }
         let Some(schedule) = self.backups()?.status().await? else {
+            audit_status.clear();
             return Ok(());
         };
         let disks = self.local_disks().await?;
@@ -65,9 +73,18 @@ impl Volumes {
         let mut incomplete = Vec::new();
         if audited_at.lock().elapsed() >= AUDIT_INTERVAL {
             *audited_at.lock() = Instant::now();
-            // If the destination is unavailable, the next backup reports that.
             let audit = self.find_incomplete(&own, &statuses, &mut incomplete);
-            let _ = timeout(PROBE_TIMEOUT, Box::pin(audit)).await;
+            let result = timeout(PROBE_TIMEOUT, Box::pin(audit))
+                .await
+                .unwrap_or_else(|_| {
+                    Err(Error::Unreachable(format!(
+                        "the backup destination did not respond within {PROBE_TIMEOUT:?}"
+                    )))
+                });
+            audit_status.observe(&result);
+            if let Err(error) = result {
+                tracing::warn!(%error, "audit of volume backups failed, retrying");
+            }
         }
         own.sort_by_key(|volume| self.functions_of(std::slice::from_ref(volume)).is_empty());
         for volume in own {
@@ -140,6 +157,7 @@ async fn repeat<F: Future<Output = Result<(), Error>>>(
     step: impl Fn() -> F,
 ) {
     periodic(
+        Task::Volumes,
         Pace::Pause(interval),
         step,
         |error, FailureSummary { times, seconds }| {

@@ -8,6 +8,7 @@ use store::{Entry, Error as StoreError, Precondition, Store};
 use support::Pace;
 use support::clock::{now_ms, retention_lag_ms};
 use support::failure_log::FailureSummary;
+use support::maintenance::Task;
 
 use super::{KeyRecord, PREFIX};
 use crate::emit::Emitter;
@@ -26,6 +27,7 @@ impl Emitter {
         let store = executions.store();
         let settings = executions.settings();
         support::periodic(
+            Task::EventKeySweep,
             Pace::Every(settings.sweep_interval),
             || sweep_if_due(store, settings),
             |error, FailureSummary { seconds, .. }| {

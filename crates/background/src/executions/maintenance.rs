@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use support::Pace;
 use support::failure_log::FailureSummary;
+use support::maintenance::Task;
 
 use super::{CompletionNotifier, Error, Executions};
 use crate::key_retention::{self, KeyEviction};
@@ -46,6 +47,7 @@ impl Executions {
 
     async fn sweep_periodically(&self, notifier: &dyn CompletionNotifier) {
         support::periodic(
+            Task::ExecutionSweep,
             Pace::Every(self.settings.sweep_interval),
             || self.sweep_if_due(notifier),
             |error, FailureSummary { seconds, .. }| {

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use futures_util::future::join3;
+use futures_util::future::join4;
 use protocol::api::BackupStatus;
-use store::Follower;
 use store::claim::{ClaimTimer, RENEW_INTERVAL};
+use store::{Entry, Follower};
 use support::clock::now_ms;
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::sync::{Notify, watch};
@@ -34,16 +34,22 @@ impl Backups {
     pub async fn run(self) {
         let (_, follower) = Follower::start(&self.0.store, STATUS_KEY).await;
         let changed = Notify::new();
-        let work = Box::pin(self.take_due_backups(&changed));
+        let destination = watch::Sender::new(None);
+        let probes = Box::pin(self.probe_periodically(destination.subscribe()));
+        let work = Box::pin(self.take_due_backups(&changed, &destination));
         let machines = notify_machine_changes(self.0.machines.clone(), &changed);
-        join3(notify_changes(follower, &changed), machines, work).await;
+        join4(notify_changes(follower, &changed), machines, work, probes).await;
     }
 
-    async fn take_due_backups(&self, changed: &Notify) {
+    async fn take_due_backups(
+        &self,
+        changed: &Notify,
+        destination: &watch::Sender<Option<String>>,
+    ) {
         let mut due = None;
         let mut failing = FailureLog::default();
         loop {
-            let pause = match self.step(&mut due).await {
+            let pause = match self.step(&mut due, destination).await {
                 Ok(pause) => {
                     failing.reset(Instant::now());
                     pause
@@ -65,12 +71,23 @@ impl Backups {
     }
 
     /// Takes a backup if it is this node's turn. Returns when to look again if the record does not change.
-    async fn step(&self, due: &mut Option<ClaimTimer>) -> Result<Option<Duration>, Error> {
+    async fn step(
+        &self,
+        due: &mut Option<ClaimTimer>,
+        destination: &watch::Sender<Option<String>>,
+    ) -> Result<Option<Duration>, Error> {
         let known = due.take();
-        let Some(entry) = self.0.store.get(STATUS_KEY).await? else {
+        let entry = self.0.store.get(STATUS_KEY).await?;
+        let record = entry.as_ref().map(Entry::decode::<Record>).transpose()?;
+        let scheduled = record
+            .as_ref()
+            .map(|record| record.status.destination.clone());
+        if *destination.borrow() != scheduled {
+            destination.send_replace(scheduled);
+        }
+        let Some((entry, mut record)) = entry.zip(record) else {
             return Ok(None);
         };
-        let mut record: Record = entry.decode()?;
         let left = due_in(&record, now_ms());
         let machines = Machines::clone(&self.0.machines.borrow());
         // Back up after a rotation, because restoring an earlier backup would bring back the old CA and the keys of

@@ -10,6 +10,7 @@ use protocol::{Function, PublishedVersion, Record, Space};
 use store::{Error as StoreError, Precondition, Revision, Transaction, Write};
 use support::clock::retention_ms;
 use support::failure_log::{FailureLog, FailureSummary};
+use support::maintenance::{Task, TaskStatus};
 use tokio::time::Instant;
 
 use super::images::ImageSweep;
@@ -48,10 +49,12 @@ impl Packages {
         let mut failing = FailureLog::default();
         let mut uses = KnownUses::default();
         let mut keeping = FailureLog::every(KEPT_LOG_INTERVAL);
+        let status = TaskStatus::new(Task::ArchiveSweep);
         loop {
             tokio::time::sleep(self.settings().sweep_interval).await;
             self.log_keeping(&mut keeping);
             let result = self.sweep(&mut unused, &mut uses).await;
+            status.observe(&result);
             if let Some((error, FailureSummary { times, seconds })) = failing.observe(result) {
                 tracing::warn!(%error, times, seconds, "sweep of archives failed, retrying");
             }
@@ -60,10 +63,12 @@ impl Packages {
 
     async fn maintain_images(&self) {
         let mut state = ImageSweep::default();
+        let status = TaskStatus::new(Task::ImageSweep);
         let mut failing = FailureLog::default();
         loop {
             tokio::time::sleep(self.settings().sweep_interval).await;
             let result = self.sweep_images(&mut state).await;
+            status.observe(&result);
             if let Some((error, FailureSummary { times, seconds })) = failing.observe(result) {
                 tracing::warn!(%error, times, seconds, "sweep of images failed, retrying");
             }

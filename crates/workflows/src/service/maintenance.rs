@@ -12,6 +12,7 @@ use protocol::{ExecutionId, Space};
 use store::{Error as StoreError, Precondition, Revision, Transaction, Write};
 use support::clock::{now_ms, retention_lag_ms};
 use support::failure_log::FailureSummary;
+use support::maintenance::Task;
 use support::{Pace, periodic};
 use tokio::sync::watch;
 
@@ -316,5 +317,5 @@ async fn repeat<F: Future<Output = Result<(), Error>>>(task: &str, mut run: impl
     let log = |error: Error, FailureSummary { times, seconds }| {
         tracing::warn!(task, %error, times, seconds, "maintenance of workflows failed, retrying");
     };
-    periodic(Pace::Jittered(SCAN_INTERVAL), step, log).await;
+    periodic(Task::Workflows, Pace::Jittered(SCAN_INTERVAL), step, log).await;
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use store::etcd::{CompactionSchedule, StorageUsage};
 use support::failure_log::{FailureLog, FailureSummary};
+use support::maintenance::{Task, TaskStatus};
 use tokio::time::Instant;
 
 use super::cluster_view::View;
@@ -21,6 +22,8 @@ pub(super) struct Maintenance {
     compaction: CompactionSchedule,
     fullness: FailureLog,
     dead_spaces: DeadSpaces,
+    /// Present while this node is the one that drops old dead letters.
+    trim_status: Option<TaskStatus>,
 }
 
 impl Maintenance {
@@ -35,9 +38,15 @@ impl Maintenance {
         let after = shared.options.compact_after;
         let compactable = self.compaction.advance(now, view.revision, after);
         if !view.is_oldest(session) {
+            self.trim_status = None;
             return;
         }
-        if let Err(error) = shared.trim_dead(view.dead, &mut self.dead_spaces).await {
+        let trimmed = shared.trim_dead(view.dead, &mut self.dead_spaces).await;
+        let status = self
+            .trim_status
+            .get_or_insert_with(|| TaskStatus::new(Task::DeadLetterSweep));
+        status.observe(&trimmed);
+        if let Err(error) = trimmed {
             tracing::debug!(%error, "dropping old dead letters failed");
         }
         if let Some(revision) = compactable {

@@ -56,6 +56,12 @@ pub struct FunctionAvailability {
     pub crashes: Vec<Duration>,
     /// The cause of the last crash.
     pub crash_cause: String,
+    /// The ages of the recent lapses on this node, oldest first. In a lapse, an instance becomes unhealthy or exits with code 0.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub lapses: Vec<Duration>,
+    /// The cause of the last lapse.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub lapse_cause: String,
 }
 
 /// Why a node lacks an instance.
@@ -113,6 +119,7 @@ impl Availability {
         let failures = pool_failures.recent(|key| pools.get(key).is_some());
         let mut tallies = tally_pools(&registry, &pools, &failures);
         self.add_crashes(&registry, &mut tallies);
+        self.add_lapses(&registry, &mut tallies);
         tallies.retain(|_, tally| tally.record.is_some());
         if !tallies.is_empty() {
             self.add_peers(&pools, &mut tallies);
@@ -136,7 +143,7 @@ impl Availability {
                     // The function runs, so the failure must not return when its instances stop as idle.
                     pool_failures.clear(record.key);
                 }
-                if report.crashes.is_empty() {
+                if report.crashes.is_empty() && report.lapses.is_empty() {
                     continue;
                 }
             }
@@ -173,6 +180,26 @@ impl Availability {
             tally.record.get_or_insert(&**record);
             tally.report.crashes = crashes.times.iter().map(Instant::elapsed).collect();
             tally.report.crash_cause = crashes.cause;
+        }
+    }
+
+    fn add_lapses<'a>(
+        &self,
+        registry: &'a Registry,
+        tallies: &mut BTreeMap<FunctionKey, Tally<'a>>,
+    ) {
+        let mut all = Vec::from_iter(self.outputs.recent_lapses());
+        all.sort_by_key(|(_, lapses)| lapses.times.back().copied());
+        for ((space, id, version), lapses) in all {
+            let record = registry.at(&space, &id, version);
+            let record = record.filter(|record| {
+                must_stay_in_service(&record.function) && is_monitored(registry, record)
+            });
+            let Some(record) = record else { continue };
+            let tally = tallies.entry((space, id)).or_default();
+            tally.record.get_or_insert(&**record);
+            tally.report.lapses = lapses.times.iter().map(Instant::elapsed).collect();
+            tally.report.lapse_cause = lapses.cause;
         }
     }
 
@@ -311,6 +338,14 @@ fn is_monitored(registry: &Registry, registered: &RegisteredFunction) -> bool {
                 WorkloadKind::Server | WorkloadKind::Worker => true,
             }
         }
+    }
+}
+
+/// Other functions may exit between calls, as some Lambda runtimes do.
+fn must_stay_in_service(function: &Function) -> bool {
+    match Workload::of(function).kind {
+        WorkloadKind::Function => function.health.is_some() || !function.health_command.is_empty(),
+        WorkloadKind::Server | WorkloadKind::Worker => true,
     }
 }
 

@@ -56,6 +56,7 @@ impl Incarnation {
                         tracing::warn!(%space, %function, %instance, cause = why, "instance is unhealthy");
                         let text = format!("the instance is unhealthy: {why}");
                         failures.add(registered.key, FailureKind::HealthCheck, why);
+outputs.report_lapse((space.clone(), function.clone(), record.version), text.clone());
                         text
                     }
                 };

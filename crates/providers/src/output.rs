@@ -66,6 +66,8 @@ struct Shared {
     paces: Paces,
     store: Mutex<OutputStore>,
     crashes: Mutex<CrashTable>,
+    /// The instances that left service without a crash: they became unhealthy, or exited with code 0.
+    lapses: Mutex<CrashTable>,
     disk: LogStore,
 }
 
@@ -106,6 +108,7 @@ impl Outputs {
                     bytes(settings.total_max),
                 )),
                 crashes: Mutex::default(),
+                lapses: Mutex::default(),
                 disk,
             }),
         }
@@ -214,9 +217,20 @@ impl Outputs {
         self.shared.crashes.lock().recent()
     }
 
+    /// Records that an instance has left service without a crash.
+    pub fn report_lapse(&self, key: VersionKey, cause: String) {
+        self.shared.lapses.lock().add(key, cause);
+    }
+
+    /// Returns the lapses on this node within the last [`CRASH_WINDOW`].
+    pub fn recent_lapses(&self) -> HashMap<VersionKey, Crashes> {
+        self.shared.lapses.lock().recent()
+    }
+
     /// Drops the stored output and calls of a function, and all that its instances write from now on; followers end.
     pub fn forget(&self, space: &Space, function_id: &FunctionId) {
         self.shared.crashes.lock().forget(space, function_id);
+        self.shared.lapses.lock().forget(space, function_id);
         let mut store = self.shared.store.lock();
         store.forget(space, function_id);
         self.shared.disk.forget(space, function_id);
@@ -225,6 +239,7 @@ impl Outputs {
     /// Like [`Self::forget`], but leaves what is on the disk.
     pub fn forget_in_memory(&self, space: &Space, function_id: &FunctionId) {
         self.shared.crashes.lock().forget(space, function_id);
+        self.shared.lapses.lock().forget(space, function_id);
         self.shared.store.lock().forget(space, function_id);
     }
 

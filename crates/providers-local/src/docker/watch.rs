@@ -261,8 +261,7 @@ fn handle_loss(docker: &Docker, id: InstanceId, name: Option<&String>, loss: Los
         // Leaves time to read the last lines of its output.
         tokio::time::sleep(OUTPUT_GRACE).await;
         if let (false, Some(log), Some(why)) = (is_regular, &log, end.why()) {
-            log.report_crash(at_us, why);
-        }
+            log.report_crash(at_us, why); } else if let (true, Some(log)) = (is_regular, &log) { log.report_clean_exit(); }
         if let Err(error) = docker.remove_by_force(id.as_str()).await {
             tracing::debug!(instance = %id, %error, "an instance that exited could not be removed yet");
         }

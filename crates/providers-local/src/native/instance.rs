@@ -323,8 +323,11 @@ impl Instance {
             .watchers
             .notify(ProviderEvent::Gone(self.id.clone()));
         let is_regular = exit.code == 0 && was_idle;
-        if let (false, Some(log), Some((why, at_us))) = (is_regular, log, self.end.why_and_when()) {
+        if let (false, Some(log), Some((why, at_us))) = (is_regular, &log, self.end.why_and_when())
+        {
             log.report_crash(at_us, why);
+        } else if let (true, Some(log)) = (is_regular, &log) {
+            log.report_clean_exit();
         }
     }
 }

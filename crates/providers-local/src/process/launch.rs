@@ -323,6 +323,8 @@ async fn watch_exit(
         // The instance's own last lines come first.
         tail(output).await;
         log.report_crash(at_us, why);
+    } else if code == 0 && was_idle {
+        log.report_clean_exit();
     }
 }
 

@@ -86,6 +86,13 @@ impl InstanceLog {
         self.add_notice(at_us, why);
     }
 
+    /// Reports that an idle instance exited with code 0, which `hearth doctor` objects to only if it keeps happening.
+    pub fn report_clean_exit(&self) {
+        let key = (self.space.clone(), self.function_id.clone(), self.version);
+        self.outputs
+            .report_lapse(key, "the instance exited with code 0".to_owned());
+    }
+
     fn last_output(&self) -> String {
         let key = (self.space.clone(), self.function_id.clone());
         // Other instances of the function write to the same log.

@@ -13,6 +13,7 @@ use protocol::{ErrorCode, FunctionId, InvocationId, Phases, Space, Version};
 use support::clock::now_ms;
 
 use crate::request::{CompletedInvocation, FailedInvocation};
+use crate::results::{ResultCounts, ResultLog, WorkKind};
 
 pub mod buckets;
 mod list;
@@ -36,6 +37,7 @@ pub struct CallMeters {
     registry: Reader<Registry>,
     meters: RwLock<HashMap<FunctionKey, Arc<CallMeter>>>,
     overflow: Arc<CallMeter>,
+    results: ResultLog,
 }
 
 /// The calls of one function. A successful local call without a version takes no lock here.
@@ -56,6 +58,11 @@ pub struct CallDetails {
     /// Forwarded calls, by the name of the peer.
     pub forwards: BTreeMap<Arc<str>, u64>,
     pub versions: BTreeMap<Version, VersionCalls>,
+    /// The calls that no client waits for: attempts of queued work, and the checks of releases.
+    background_calls: u64,
+    /// The calls of clients that failed through no fault of the client.
+    server_errors: u64,
+    last_server_error: Option<String>,
 }
 
 /// The calls of one published version.
@@ -99,6 +106,7 @@ impl CallMeters {
             registry,
             meters: RwLock::default(),
             overflow: Arc::default(),
+            results: ResultLog::default(),
         }
     }
 
@@ -119,15 +127,28 @@ impl CallMeters {
         Some(Arc::clone(meters.entry(key).or_default()))
     }
 
+    /// The recent results of calls and queued work. Those of calls are added by [`Self::take`].
+    pub fn results(&self) -> &ResultLog {
+        &self.results
+    }
+
     /// Returns and resets the counts of all called functions. Functions beyond [`FUNCTIONS_MAX`] share a sample without
     /// a key.
     pub fn take(&self) -> Vec<(Option<FunctionKey>, Sample)> {
         let meters = self.meters.read();
         let named = meters.iter().map(|(key, meter)| (Some(key), meter));
-        named
+        let samples: Vec<_> = named
             .chain([(None, &self.overflow)])
             .filter_map(|(key, meter)| meter.take().map(|sample| (key.cloned(), sample)))
-            .collect()
+            .collect();
+        for (key, sample) in &samples {
+            if let Some(key) = key {
+                let error = sample.details.last_server_error.as_deref();
+                self.results
+                    .add(key.clone(), WorkKind::Call, sample.client_results(), error);
+            }
+        }
+        samples
     }
 
     /// Removes the meters that are not wanted, unless a call uses them or their counts were not taken yet.
@@ -136,6 +157,18 @@ impl CallMeters {
         meters.retain(|key, meter| {
             is_wanted(key) || Arc::strong_count(meter) > 1 || meter.has_calls()
         });
+    }
+}
+
+impl Sample {
+    fn client_results(&self) -> ResultCounts {
+        let calls: u64 = self.durations.iter().map(|(_, count)| count).sum();
+        let failed = self.details.server_errors;
+        ResultCounts {
+            succeeded: calls.saturating_sub(self.details.background_calls + failed),
+            failed,
+            dead_letters: 0,
+        }
     }
 }
 
@@ -197,6 +230,18 @@ impl CallMeter {
         }
     }
 
+    /// Marks the next call to [`Self::record`] as one that no client waits for.
+    pub fn count_background_call(&self) {
+        self.details.lock().background_calls += 1;
+    }
+
+    /// Marks the next call to [`Self::record`] as a client's call that failed through no fault of the client.
+    pub fn count_server_error(&self, error: String) {
+        let mut details = self.details.lock();
+        details.server_errors += 1;
+        details.last_server_error = Some(error);
+    }
+
     fn count_duration(&self, phases: &Phases) {
         let micros = phases.total();
         self.durations[usize::from(buckets::of(micros))].fetch_add(1, Relaxed);
@@ -239,5 +284,25 @@ impl Default for CallMeter {
             cold_starts: AtomicU32::new(0),
             details: Mutex::default(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn results_of_clients_leave_out_background_calls() {
+        let meter = CallMeter::default();
+        meter.count_background_call();
+        meter.count_server_error("status 500".to_owned());
+        for _ in 0..5 {
+            meter.count_duration(&Phases::default());
+        }
+        let expected = ResultCounts {
+            succeeded: 3,
+            ..ResultCounts::FAILURE
+        };
+        assert_eq!(meter.take().unwrap().client_results(), expected);
     }
 }

@@ -69,6 +69,7 @@ mod registry_cache;
 mod remotes;
 pub mod replacement;
 mod request;
+pub mod results;
 pub mod router;
 pub mod scaling_report;
 mod secrets;

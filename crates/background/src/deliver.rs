@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use actors::calls::Trigger;
 use actors::invoker::{CompletedInvocation, Request, StartGate};
+use actors::results::ResultCounts;
 use boxed_async::boxed_async;
 use protocol::invocation::{AnswerRule, Chain, RedirectRule, TraceContext};
 use protocol::text::truncate_middle;
@@ -28,7 +29,7 @@ use crate::emit::Emitter;
 use crate::event_log::StepKind;
 use crate::groups::{self, EventMember, GroupAdmission, requeue};
 use crate::scheduler::overlap;
-use crate::{content, loops, node, pause, workflows};
+use crate::{content, loops, node, pause, results, workflows};
 
 mod execution;
 mod notify;
@@ -239,6 +240,91 @@ impl DeliveryInvoker {
         }
     }
 
+    /// Records a failed attempt in its execution or group, and returns what the queue should do with the delivery.
+    async fn settle_failure(
+        &self,
+        leased: &LeasedDelivery,
+        failure: &Failure,
+        outcome: Outcome,
+    ) -> Outcome {
+        let delivery = &leased.delivery;
+        if let Some(after) = groups::postponement(failure) {
+            let counts = false;
+            return Outcome::Retry { after, counts };
+        }
+        if is_call(delivery) {
+            Box::pin(self.record_failure(leased, &outcome)).await;
+        }
+        if let Origin::Execution(id) = delivery.origin {
+            return execution::failed(&self.emitter, delivery, id, failure, outcome).await;
+        }
+        if let Origin::Workflow(_) = delivery.origin {
+            // The workflow's timer queues it again.
+            let is_given_up = matches!(outcome, Outcome::DeadLetter { .. });
+            return if is_given_up {
+                Outcome::Failed
+            } else {
+                outcome
+            };
+        }
+        let event = match delivery.origin {
+            Origin::End(_) => CompletionNotice::read(delivery).map(|notice| notice.event),
+            _ => read(delivery),
+        };
+        if let Ok(event) = event {
+            let step = StepKind::of_failure(&event, failure, &outcome);
+            self.emitter.event_log().record(&event, delivery, step);
+        }
+        if let Outcome::Retry {
+            after,
+            counts: true,
+        } = outcome
+        {
+            let groups = self.emitter.jobs().groups();
+            if let Err(error) = Box::pin(groups.record_backoff(delivery, failure, after)).await {
+                tracing::debug!(delivery = %delivery.id, %error, "cannot record the failed attempt of a grouped event");
+            }
+        }
+        // Overflowed deliveries send no notifications, which would fill the queue in their place.
+        let given_up = match &outcome {
+            Outcome::DeadLetter { reason, .. } if !leased.handling.is_overflow => {
+                self.give_up(leased, failure, reason).await
+            }
+            _ => return outcome,
+        };
+        match given_up {
+            Ok(true) => outcome,
+            Ok(false) => Outcome::Void,
+            Err(error) => {
+                tracing::warn!(
+                    delivery = %delivery.id, space = %delivery.space, function = %delivery.function_id, %error,
+                    "cannot queue the onFailure notification of a failed delivery, or remove it from its group, retrying"
+                );
+                Outcome::Retry {
+                    after: NOTIFY_RETRY_PAUSE,
+                    counts: false,
+                }
+            }
+        }
+    }
+
+    fn record_result(&self, delivery: &Delivery, counts: ResultCounts, failure: Option<&Failure>) {
+        if let Some((log, kind)) = self
+            .emitter
+            .node()
+            .results()
+            .zip(results::kind_of(delivery))
+        {
+            let function = (delivery.space.clone(), delivery.function_id.clone());
+            log.add(
+                function,
+                kind,
+                counts,
+                failure.map(|failure| &*failure.message),
+            );
+        }
+    }
+
     /// Delivers an event to a subscriber, if its group allows that.
     async fn deliver_event(&self, attempt: &Attempt<'_>) -> Result<Settled, Failure> {
         let delivery = &attempt.leased.delivery;
@@ -261,8 +347,12 @@ impl DeliveryInvoker {
         if let Some(member) = &member {
             member.check_attempts(attempt)?;
         }
+        let timer = overlap::time_run(self.emitter.jobs(), delivery);
         self.call_and_notify(attempt, event, member.as_deref())
             .await?;
+        if let Some(timer) = timer {
+            timer.succeed();
+        }
         overlap::end_run(self.emitter.jobs(), delivery, overlap::RunEnd::Succeeded).await;
         if let Some(member) = member {
             let retry_for = self.emitter.executions().settings().record_timeout;
@@ -398,65 +488,16 @@ impl Deliver for DeliveryInvoker {
         failure: &Failure,
         outcome: Outcome,
     ) -> Outcome {
-        let delivery = &leased.delivery;
-        if let Some(after) = groups::postponement(failure) {
-            let counts = false;
-            return Outcome::Retry { after, counts };
-        }
-        if is_call(delivery) {
-            Box::pin(self.record_failure(leased, &outcome)).await;
-        }
-        if let Origin::Execution(id) = delivery.origin {
-            return execution::failed(&self.emitter, delivery, id, failure, outcome).await;
-        }
-        if let Origin::Workflow(_) = delivery.origin {
-            // The workflow's timer queues it again.
-            let is_given_up = matches!(outcome, Outcome::DeadLetter { .. });
-            return if is_given_up {
-                Outcome::Failed
-            } else {
-                outcome
-            };
-        }
-        let event = match delivery.origin {
-            Origin::End(_) => CompletionNotice::read(delivery).map(|notice| notice.event),
-            _ => read(delivery),
-        };
-        if let Ok(event) = event {
-            let step = StepKind::of_failure(&event, failure, &outcome);
-            self.emitter.event_log().record(&event, delivery, step);
-        }
-        if let Outcome::Retry {
-            after,
-            counts: true,
-        } = outcome
-        {
-            let groups = self.emitter.jobs().groups();
-            if let Err(error) = Box::pin(groups.record_backoff(delivery, failure, after)).await {
-                tracing::debug!(delivery = %delivery.id, %error, "cannot record the failed attempt of a grouped event");
+        let outcome = self.settle_failure(leased, failure, outcome).await;
+        if let Some(counts) = results::count_failed_attempt(leased.attempts, &outcome) {
+            let delivery = &leased.delivery;
+            self.record_result(delivery, counts, Some(failure));
+            if matches!(outcome, Outcome::Retry { .. } | Outcome::Wait { .. }) {
+                let end = overlap::RunEnd::Retrying(failure);
+                Box::pin(overlap::end_run(self.emitter.jobs(), delivery, end)).await;
             }
         }
-        // Overflowed deliveries send no notifications, which would fill the queue in their place.
-        let given_up = match &outcome {
-            Outcome::DeadLetter { reason, .. } if !leased.handling.is_overflow => {
-                self.give_up(leased, failure, reason).await
-            }
-            _ => return outcome,
-        };
-        match given_up {
-            Ok(true) => outcome,
-            Ok(false) => Outcome::Void,
-            Err(error) => {
-                tracing::warn!(
-                    delivery = %delivery.id, space = %delivery.space, function = %delivery.function_id, %error,
-                    "cannot queue the onFailure notification of a failed delivery, or remove it from its group, retrying"
-                );
-                Outcome::Retry {
-                    after: NOTIFY_RETRY_PAUSE,
-                    counts: false,
-                }
-            }
-        }
+        outcome
     }
 
     async fn dead_letter_stored(&self, delivery: &Delivery) {
@@ -474,6 +515,9 @@ impl Deliver for DeliveryInvoker {
     async fn deliver(&self, attempt: &Attempt<'_>) -> Result<Settled, Failure> {
         let delivery = &attempt.leased.delivery;
         let mut outcome = self.dispatch(attempt).await;
+        if matches!(outcome, Ok(Settled::Delivered)) {
+            self.record_result(delivery, ResultCounts::SUCCESS, None);
+        }
         match &mut outcome {
             Ok(Settled::Delivered) if is_call(delivery) => {
                 let failing = &self.emitter.jobs().groups().failing;

@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actors::invoker::{CompletedInvocation, FailedInvocation, Request};
+use actors::results::ResultLog;
 use boxed_async::boxed_async;
 use catalog::{Quotas, Registry};
 use config::Settings;
 use parking_lot::Mutex;
 use protocol::invocation::{Body, StartKind};
-use protocol::{Phases, Reply};
+use protocol::{Failure, Phases, Reply};
 use queue::MemoryQueue;
 use queue::backend::memory;
 use store::Store;
@@ -24,6 +25,9 @@ pub(crate) struct TestNode {
     pub(crate) registry: Mutex<Arc<Registry>>,
     /// The requests to its functions.
     pub(crate) requests: Mutex<Vec<Request>>,
+    /// A stack of failures for the next requests.
+    pub(crate) failures: Mutex<Vec<Failure>>,
+    pub(crate) results: ResultLog,
 }
 
 #[boxed_async]
@@ -35,6 +39,9 @@ impl Node for TestNode {
     async fn invoke(&self, request: Request) -> Result<CompletedInvocation, Box<FailedInvocation>> {
         let body = Body::Whole(request.payload.clone());
         self.requests.lock().push(request);
+        if let Some(failure) = self.failures.lock().pop() {
+            return Err(Box::new(crate::node::failed_before_call(failure)));
+        }
         Ok(CompletedInvocation {
             reply: Reply {
                 status: 200,
@@ -48,6 +55,10 @@ impl Node for TestNode {
             phases: Phases::default(),
             rate_limit_status: None,
         })
+    }
+
+    fn results(&self) -> Option<&ResultLog> {
+        Some(&self.results)
     }
 
     fn quotas(&self) -> Option<&Quotas> {

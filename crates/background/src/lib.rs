@@ -65,6 +65,8 @@ mod parked;
 mod pause;
 pub mod plugins;
 mod quota_queue;
+mod results;
+pub mod run_times;
 pub mod scheduler;
 mod senders;
 pub mod sources;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use actors::Control;
 use actors::calls::{CallLogGuard, HttpRequest, Trigger};
 use actors::invoker::{CompletedInvocation, FailedInvocation, Request, StartGate};
+use actors::results::ResultLog;
 use boxed_async::boxed_async;
 use catalog::quotas::QuotaPermit;
 use catalog::{Quotas, Registry};
@@ -15,6 +16,8 @@ use protocol::{Component, Effect, ErrorCode, Failure, Feature, Function, Phases,
 use queue::LeasedDelivery;
 use serde::Deserialize;
 use tokio::time::Instant;
+
+use crate::results::is_server_error;
 
 /// How long a job waits for a limit before it returns to the front of the queue, where its age and function are checked
 /// again.
@@ -75,6 +78,11 @@ pub trait Node: Send + Sync + fmt::Debug + 'static {
         self.invoke(request).await
     }
 
+    /// Returns the log of recent results, or `None` if the node keeps none.
+    fn results(&self) -> Option<&ResultLog> {
+        None
+    }
+
     /// Returns the quotas, or `None` if no limits apply.
     fn quotas(&self) -> Option<&Quotas>;
 
@@ -129,12 +137,17 @@ impl Node for Control {
         match meter {
             Some((_, call_log)) if is_waiting => call_log.discard(),
             Some((meter, call_log)) => {
+                meter.count_background_call();
                 meter.record(id, version, &outcome);
                 log_call(call_log, &outcome, false);
             }
             None => {}
         }
         outcome
+    }
+
+    fn results(&self) -> Option<&ResultLog> {
+        Some(self.calls.results())
     }
 
     fn quotas(&self) -> Option<&Quotas> {
@@ -159,28 +172,39 @@ async fn invoke_counted(
     let version = request.version;
     let outcome = control.invoker.invoke(request).await;
     if let Some((meter, call_log)) = meter {
-        meter.record(id, version, &outcome);
         let is_in_body = matches!(trigger, Trigger::Http(http) if http.has_status_in_body);
-        log_call(call_log, &outcome, is_in_body);
+        let server_error = log_call(call_log, &outcome, is_in_body);
+        if matches!(trigger, Trigger::Release) {
+            meter.count_background_call();
+        } else if let Some(error) = server_error {
+            meter.count_server_error(error);
+        }
+        meter.record(id, version, &outcome);
     }
     outcome
 }
 
+/// Completes the record of a call. Returns the error if the call failed through no fault of its caller.
 fn log_call(
     call_log: CallLogGuard<'_>,
     outcome: &Result<CompletedInvocation, Box<FailedInvocation>>,
     has_status_in_body: bool,
-) {
+) -> Option<String> {
     match outcome {
         Ok(CompletedInvocation { reply, node, .. }) => {
             if let Some(failure) = run_failure(reply, node) {
                 call_log.failed(&failure);
-                return;
+                return Some(failure.message);
             }
             let in_body = has_status_in_body.then(|| status_in_body(reply)).flatten();
-            call_log.answered(in_body.unwrap_or(reply.status), node);
+            let status = in_body.unwrap_or(reply.status);
+            call_log.answered(status, node);
+            (status >= 500).then(|| format!("the function responded with status {status}"))
         }
-        Err(failed) => call_log.failed(&failed.failure),
+        Err(failed) => {
+            call_log.failed(&failed.failure);
+            is_server_error(&failed.failure).then(|| failed.failure.message.clone())
+        }
     }
 }
 

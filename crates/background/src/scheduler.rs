@@ -27,6 +27,7 @@ pub(crate) mod overlap;
 mod state;
 
 use fire::{AttemptRunner, Meters};
+pub use overlap::{LastRun, last_run};
 use state::{AttemptResult, Key, State, VersionedProgress};
 
 /// The maximum sleep, which bounds how late a jump in the cluster time is noticed.

@@ -93,7 +93,7 @@ pub(crate) fn progress_key(space: &str, id: &str) -> String {
 /// The prefix of the keys from [`run_key`].
 pub const RUNS_PREFIX: &str = "scheduleruns/";
 
-/// The key of the unfinished or failed run of a schedule that skips overlapping slots. No node watches these keys.
+/// The key of a schedule's unfinished or failed run. No node watches these keys.
 pub fn run_key(space: &str, id: &str) -> String {
     format!("{RUNS_PREFIX}{space}/{id}")
 }

@@ -51,8 +51,9 @@ impl Rules for ScheduleRecord {
         if !keeps_progress {
             change.delete(progress_key(space, id));
         }
-        // The end of a run is recorded only while the schedule skips slots.
-        if !self.skips_overlap() {
+        // An unfinished run must not block the schedule if it skips slots again later. Other edits keep the last failure.
+        let before = previous.and_then(Previous::record);
+        if !self.skips_overlap() && before.is_none_or(ScheduleRecord::skips_overlap) {
             change.delete(run_key(space, id));
         }
         if let Some(function_id) = &self.function_id {

@@ -143,6 +143,10 @@ impl Monitor {
                 let registry = self.control.registry.get();
                 let is_registered = |key: &FunctionKey| registry.function(&key.0, &key.1).is_some();
                 sampled.unsaved.retain(is_registered);
+                self.control.calls.results().sweep(is_registered);
+                if let Ok(workflows) = self.emitter.workflows() {
+                    workflows.results().sweep(is_registered);
+                }
                 let history = &mut sampled.history;
                 history.sweep(is_registered);
                 self.control.calls.retain(|key| history.has(key));

@@ -167,6 +167,26 @@ pub(crate) struct Log {
 }
 
 impl Head {
+    /// Why a failed or timed-out execution has ended. The text may come from the function.
+    pub fn failure_text(&self) -> String {
+        let error = self
+            .error
+            .as_ref()
+            .filter(|_| self.status != Status::TimedOut);
+        let message =
+            error.and_then(|error| error.error_message.as_ref().or(error.error_type.as_ref()));
+        match message {
+            Some(message) => message.clone(),
+            None if self.status == Status::TimedOut => "the workflow timed out".to_owned(),
+            None => "the workflow failed without an error message".to_owned(),
+        }
+    }
+
+    /// When the execution started, and when it ended if it has, in milliseconds since 1970.
+    pub fn period_ms(&self) -> (u64, Option<u64>) {
+        (self.started_at_ms, self.ended_at_ms)
+    }
+
     /// The execution's name, or its ID if it is unnamed.
     pub fn name(&self) -> String {
         self.name.clone().unwrap_or_else(|| self.id.to_string())

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use actors::calls::FunctionKey;
+use actors::results::ResultLog;
 use blob_store::Packages;
 use catalog::{Catalog, Reader, Registry};
 use config::settings::{LambdaSettings, WorkflowsSettings};
@@ -93,6 +94,7 @@ pub struct Workflows {
     end_hook: OnceLock<Weak<dyn EndHook>>,
     usage: Usage,
     failures: Failures,
+    results: ResultLog,
     unreadable: unreadable::Unreadable,
     checkpoints: Counter,
 }
@@ -109,6 +111,7 @@ impl Workflows {
             end_hook: OnceLock::new(),
             usage: Usage::new(args.bytes_max),
             failures: Failures::default(),
+            results: ResultLog::default(),
             unreadable: unreadable::Unreadable::default(),
             checkpoints: metrics::counter!("hearth_workflow_checkpoints_total"),
             args,
@@ -128,6 +131,11 @@ impl Workflows {
     /// Some of the workflows whose history this node has recently failed to read, since no live node has an archive of it.
     pub fn lacking_archives(&self) -> Vec<(Space, ExecutionId)> {
         self.unreadable.list()
+    }
+
+    /// The recent results of the workflows that this node has ended.
+    pub fn results(&self) -> &ResultLog {
+        &self.results
     }
 
     /// How many workflows of each function this node has ended as failed or timed out in the last hour.

@@ -10,6 +10,7 @@ use super::{DelayTimers, Executions};
 use crate::groups::{GroupDispatcher, Groups};
 use crate::node::Node;
 use crate::quota_queue::QuotaQueue;
+use crate::run_times::RunTimes;
 
 /// The dependencies for submitting a job: the node, its queue, the execution records and the workflows. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -18,6 +19,7 @@ pub struct JobContext {
     queue: QuotaQueue,
     executions: Executions,
     workflows: Option<Arc<Workflows>>,
+    run_times: Arc<RunTimes>,
 }
 
 impl JobContext {
@@ -27,6 +29,7 @@ impl JobContext {
             queue: QuotaQueue::new(Arc::clone(&node), queue),
             node,
             workflows: None,
+            run_times: Arc::default(),
         }
     }
 
@@ -44,6 +47,11 @@ impl JobContext {
 
     pub(crate) fn executions(&self) -> &Executions {
         &self.executions
+    }
+
+    /// The durations of scheduled runs on this node.
+    pub fn run_times(&self) -> &RunTimes {
+        &self.run_times
     }
 
     pub(crate) fn groups(&self) -> &Groups {

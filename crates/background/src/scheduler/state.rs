@@ -34,6 +34,8 @@ const BEGIN_LEAD_MS: u64 = 10_000;
 /// would continue to queue its slot.
 const DEAD_GRACE: Duration = Duration::from_secs(6);
 
+/// A missed slot is logged at once if the next one is further away than this.
+const MISSED_LOG_DELAY_MAX_MS: u64 = 5 * 60_000;
 /// How long to wait for the watch after losing a race to another node.
 const LOST_PAUSE: Duration = Duration::from_millis(250);
 
@@ -405,6 +407,11 @@ impl State {
             && let Some(entry) = self.entries.get_mut(key)
         {
             entry.passed_ms = now_ms;
+            // The next slot that fires logs this too, which is soon enough for a frequent schedule.
+            let next = entry.registered.plan.next_after(now_ms);
+            if next.is_none_or(|next_ms| next_ms > now_ms + MISSED_LOG_DELAY_MAX_MS) {
+                tracing::warn!(schedule = %key, slot_ms = first, "slot missed: no node could fire it in time");
+            }
         }
     }
 

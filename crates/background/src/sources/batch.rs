@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use actors::calls::Trigger;
 use actors::invoker::StartGate;
+use actors::results::ResultCounts;
 use boxed_async::boxed_async;
 use futures_util::{StreamExt, future, stream};
 use protocol::{Effect, ErrorCode, Failure};
@@ -182,6 +183,13 @@ impl Batch {
     async fn process_part(&self, mut part: Vec<Message>, retry_until: Instant) -> Option<usize> {
         let meters = &self.consumer.meters;
         let len = part.len();
+        let count_repeated = |messages: &[Message]| {
+            messages
+                .iter()
+                .filter(|message| message.is_repeated)
+                .count()
+        };
+        let repeated = count_repeated(&part);
         let outcome = self.invoke(&part, retry_until).await;
         match &outcome {
             Ok(failed) => part.retain(|message| !failed.contains(&message.id)),
@@ -190,6 +198,17 @@ impl Batch {
                 part.clear();
             }
         }
+        // As with jobs, a failed first attempt does not count.
+        let counts = ResultCounts {
+            succeeded: part.len() as u64,
+            failed: (repeated - count_repeated(&part)) as u64,
+            dead_letters: 0,
+        };
+        let error = outcome.as_ref().err().map(ToString::to_string);
+        let error = error
+            .as_deref()
+            .unwrap_or("the function reported the message as failed");
+        meters.record_results(counts, (counts.failed > 0).then_some(error));
         self.consumer.delete(&part, "succeeded").await;
         let failed = len - part.len();
         meters.count("failed", failed);

@@ -17,6 +17,8 @@ pub(super) const ENVELOPE_BYTES: usize = r#"{"Records":[]}"#.len();
 pub(super) struct Message {
     pub(super) id: String,
     pub(super) receipt_handle: String,
+    /// Whether the queue has delivered the message before.
+    pub(super) is_repeated: bool,
     /// The message's JSON record in the event.
     record: String,
 }
@@ -26,6 +28,7 @@ impl Message {
     pub(super) fn read(message: &Value, queue: &QueueArn) -> Option<Self> {
         let id = message["MessageId"].as_str()?.to_owned();
         let receipt_handle = message["ReceiptHandle"].as_str()?.to_owned();
+        let receive_count = message["Attributes"]["ApproximateReceiveCount"].as_str();
         let attributes = message["MessageAttributes"]
             .as_object()
             .into_iter()
@@ -50,6 +53,7 @@ impl Message {
         Some(Self {
             id,
             receipt_handle,
+            is_repeated: receive_count.is_some_and(|count| count != "1"),
             record: record.to_string(),
         })
     }

@@ -4,22 +4,35 @@ use std::collections::HashMap;
 use std::fmt::Display;
 use std::sync::Arc;
 
+use actors::results::{ResultCounts, WorkKind};
 use parking_lot::Mutex;
 use protocol::EventSourceMapping;
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;
 
+use crate::node::Node;
+
 /// Counts what happens to the messages of one mapping.
 pub(super) struct Meters {
+    node: Arc<dyn Node>,
     mapping: Arc<EventSourceMapping>,
     logs: Mutex<HashMap<&'static str, FailureLog>>,
 }
 
 impl Meters {
-    pub(super) fn new(mapping: Arc<EventSourceMapping>) -> Self {
+    pub(super) fn new(node: Arc<dyn Node>, mapping: Arc<EventSourceMapping>) -> Self {
         Self {
+            node,
             mapping,
             logs: Mutex::default(),
+        }
+    }
+
+    /// Adds to the function's results, which `hearth doctor` reads.
+    pub(super) fn record_results(&self, counts: ResultCounts, error: Option<&str>) {
+        if let Some(log) = self.node.results() {
+            let function = (self.mapping.space.clone(), self.mapping.function_id.clone());
+            log.add(function, WorkKind::Message, counts, error);
         }
     }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use actors::results::ResultCounts;
 use config::Settings;
 use protocol::EventSourceMapping;
 use support::Backoff;
@@ -51,6 +52,8 @@ struct Poller {
     concurrency: usize,
     backoff: Backoff,
     paused_until: Option<Instant>,
+    /// Whether the last attempt to receive failed.
+    has_failed: bool,
 }
 
 /// Polls until the source is stopped and all received messages are processed.
@@ -59,7 +62,7 @@ pub(super) async fn run(source: Source) {
     let mapping = Arc::clone(&source.mapping);
     tracing::info!(space = %mapping.space, mapping = %mapping.uuid, queue = %mapping.queue, "polling started");
     let mut poller = Poller {
-        meters: Arc::new(Meters::new(Arc::clone(&mapping))),
+        meters: Arc::new(Meters::new(Arc::clone(&source.node), Arc::clone(&mapping))),
         source: Arc::new(source),
         consumer: None,
         receiving: JoinSet::new(),
@@ -68,6 +71,7 @@ pub(super) async fn run(source: Source) {
         concurrency: usize::MAX,
         backoff: BACKOFF,
         paused_until: None,
+        has_failed: false,
     };
     while stop.run_until_cancelled(poller.step()).await.is_some() {}
     while let Some(received) = poller.receiving.join_next().await {
@@ -140,6 +144,10 @@ impl Poller {
 
     fn on_batch(&mut self, batch: Batch) {
         self.backoff.reset();
+        // An empty queue has no other success that could show the recovery.
+        if std::mem::take(&mut self.has_failed) {
+            self.meters.record_results(ResultCounts::SUCCESS, None);
+        }
         self.receivers = if batch.has_backlog {
             (self.receivers + 1).min(RECEIVERS_MAX)
         } else {
@@ -152,6 +160,9 @@ impl Poller {
 
     fn back_off(&mut self, error: &str) {
         self.meters.report_failure("receive", &error);
+        self.meters
+            .record_results(ResultCounts::FAILURE, Some(error));
+        self.has_failed = true;
         self.receivers = 1;
         if self.paused_until.is_none() {
             self.paused_until = Some(Instant::now() + self.backoff.next_pause());

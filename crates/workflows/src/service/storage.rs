@@ -1,5 +1,6 @@
 //! Loads executions from the store, and commits their changes: the head at the revision that was read, and one new entry of the log.
 
+use actors::results::{ResultCounts, ResultLog, WorkKind};
 use bytes::Bytes;
 use protocol::package::Archive;
 use protocol::{ExecutionId, Space};
@@ -285,7 +286,7 @@ impl Workflows {
         self.usage
             .resize(&head.space, bytes_before, head.stored_bytes());
         if head.durable.is_some() && before.is_none_or(|(before, _)| before.status != head.status) {
-            report(head, &self.failures);
+            report(head, &self.failures, &self.results);
         }
         Ok(revision)
     }
@@ -396,12 +397,21 @@ pub(super) fn damaged(key: &str) -> StoreError {
 }
 
 /// Counts a workflow that has entered a status.
-fn report(head: &Head, failures: &Failures) {
+fn report(head: &Head, failures: &Failures, results: &ResultLog) {
+    let function = (head.space.clone(), head.function_id.clone());
     let status = head.status.to_string().to_lowercase();
     if head.status.is_failure() {
         // Omit the error, because its text comes from the function.
         tracing::info!(execution = %head.id, space = %head.space, function = %head.function_id, status, "workflow failed");
-        failures.add((head.space.clone(), head.function_id.clone()), now_ms());
+        failures.add(function.clone(), now_ms());
+        results.add(
+            function,
+            WorkKind::Workflow,
+            ResultCounts::FAILURE,
+            Some(&head.failure_text()),
+        );
+    } else if head.status == crate::Status::Succeeded {
+        results.add(function, WorkKind::Workflow, ResultCounts::SUCCESS, None);
     }
     metrics::counter!("hearth_workflows_total", "status" => status).increment(1);
 }

@@ -129,6 +129,44 @@ async fn schedule_slot_emits_event_to_subscribers() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn results_of_events_are_recorded_from_the_second_attempt_on() {
+    use actors::results::{ResultCounts, WorkKind};
+
+    let tick = slot(&json!({"eventType": "tick"}));
+    let direct = slot(&json!({"functionId": "f"}));
+    let both = ResultCounts {
+        failed: 1,
+        ..ResultCounts::SUCCESS
+    };
+    for (slot, failures, expected) in [
+        (&tick, 1, ResultCounts::SUCCESS),
+        (&tick, 2, both),
+        (&direct, 2, ResultCounts::default()),
+    ] {
+        let (node, queues) = start(&Settings::default());
+        register(&node, &[json!({"event": "tick", "functionId": "f"})]);
+        let failure = Failure::new(
+            ErrorCode::StartFailed,
+            protocol::Component::Provider,
+            Effect::Refused,
+            "exit 3",
+        );
+        *node.failures.lock() = vec![failure; failures];
+        queues.emitter.fire(slot).await.unwrap();
+        tokio::time::sleep(std::time::Duration::from_secs(60)).await;
+        assert_eq!(node.requests.lock().len(), failures + 1);
+        let mut sum = ResultCounts::default();
+        for series in node.results.series(|_| true) {
+            assert_eq!(series.kind, WorkKind::Event);
+            for (_, counts) in series.steps {
+                sum.add(counts);
+            }
+        }
+        assert_eq!(sum, expected, "{failures} failures");
+    }
+}
+
 /// Without loaded subscriptions, or with a full queue, the slot is not fired.
 #[tokio::test(start_paused = true)]
 async fn slot_refused_by_queue_is_not_fired() {
@@ -210,6 +248,57 @@ async fn failure_is_stored_until_a_later_run_succeeds() {
     assert_eq!(stored().await.as_deref(), Some("exit 3"));
     overlap::end_run(emitter.jobs(), &run, RunEnd::Succeeded).await;
     assert_eq!(stored().await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn failure_is_stored_with_and_without_overlap() {
+    use overlap::RunEnd;
+
+    for overlap in ["allow", "skip"] {
+        let (node, queues) = start(&Settings::default());
+        register(&node, &[]);
+        let slot = slot(&json!({"functionId": "f", "overlap": overlap}));
+        let mut registry = catalog::Registry::clone(&node.registry.lock());
+        let schedule = catalog::registry::RegisteredSchedule {
+            plan: slot.schedule.plan().unwrap(),
+            schedule: Arc::clone(&slot.schedule),
+            revision: Revision(1),
+        };
+        registry.insert::<ScheduleRecord>(Arc::new(schedule));
+        *node.registry.lock() = Arc::new(registry);
+        let emitter = &queues.emitter;
+        let jobs = emitter.jobs();
+        let stored = async || {
+            let key = catalog::progress::run_key("default", "a");
+            let entry = emitter.executions().store().get(&key).await.unwrap()?;
+            let last = overlap::last_run(jobs, &slot.schedule.space, &entry)
+                .await
+                .unwrap();
+            Some((last.failed?.error, last.running_since_ms.is_some()))
+        };
+        let run = if overlap == "skip" {
+            mark_remote_run(emitter, &slot, now_ms()).await
+        } else {
+            emitter.deliveries(&slot).unwrap().remove(0)
+        };
+        let failure = |text| {
+            Failure::new(
+                ErrorCode::Internal,
+                protocol::Component::Provider,
+                Effect::Finished,
+                text,
+            )
+        };
+        overlap::end_run(jobs, &run, RunEnd::Retrying(&failure("exit 2"))).await;
+        assert_eq!(
+            stored().await,
+            Some(("exit 2".to_owned(), overlap == "skip"))
+        );
+        overlap::end_run(jobs, &run, RunEnd::Failed(&failure("exit 3"))).await;
+        assert_eq!(stored().await, Some(("exit 3".to_owned(), false)));
+        assert_eq!(called(&node, &queues, &slot).await, ["f"]);
+        assert_eq!(stored().await, None);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -16,8 +16,8 @@ use config::Settings;
 use monitor::query::{NodeResponses, TIMEOUT, ask_nodes, encode};
 use monitor::{Monitor, TickCache};
 use parking_lot::Mutex;
-use protocol::NodeId;
 use protocol::api::{Finding, Findings, Severity};
+use protocol::{NodeId, Space};
 use serde::{Deserialize, Serialize};
 use store::Store;
 use tokio::sync::watch;
@@ -25,10 +25,11 @@ use tokio::time::Instant;
 
 use crate::containers::{self, ContainerProbe};
 use crate::log::FindingLog;
-use crate::rules::{self, CHECKS, WORKLOADS};
+use crate::results::{BacklogBaselines, Selection};
+use crate::rules::{self, CLUSTER_CHECKS, NODE_CHECKS, SCHEDULES, WORKLOADS};
 
 /// How often a node runs its checks for the metrics.
-const INTERVAL: Duration = Duration::from_secs(60);
+pub(crate) const INTERVAL: Duration = Duration::from_secs(60);
 /// The time limit of a probe.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time limit for gathering facts, which runs at most two probes in sequence.
@@ -80,6 +81,10 @@ pub struct Doctor {
     pub(crate) probed: containers::ProbeCache,
     merged: TickCache<(), Findings>,
     pub(crate) workloads: TickCache<(), Arc<[Finding]>>,
+    results: TickCache<(), Findings>,
+    pub(crate) backlog_baselines: Mutex<BacklogBaselines>,
+    /// When the checks last found the store unreachable.
+    pub(crate) store_outage_seen_at: Mutex<Option<Instant>>,
     log: Mutex<FindingLog>,
     pub(crate) started_at: Instant,
 }
@@ -90,6 +95,8 @@ pub(crate) enum Query {
     Findings,
     Probe,
     Workloads,
+    Suspects,
+    Results(Selection),
 }
 
 impl Doctor {
@@ -101,6 +108,9 @@ impl Doctor {
             probed: containers::ProbeCache::default(),
             merged: TickCache::default(),
             workloads: TickCache::default(),
+            results: TickCache::default(),
+            backlog_baselines: Mutex::default(),
+            store_outage_seen_at: Mutex::default(),
             log: Mutex::default(),
             started_at: Instant::now(),
         });
@@ -119,25 +129,54 @@ impl Doctor {
     /// Runs the checks on all nodes. Callers of the same tick share one run.
     pub async fn findings(&self) -> Findings {
         let run = async {
-            let (parts, workloads) = tokio::join!(
+            let (parts, shared) = tokio::join!(
                 ask_nodes(
                     &self.args.control,
                     encode(&Query::Findings),
                     TIME_MAX + TIMEOUT,
                     self.findings_here()
                 ),
-                self.workload_findings(),
+                self.cluster_findings(),
             );
             let mut report = merge(parts);
-            if let Some(findings) = workloads {
-                report.checks.push(WORKLOADS.to_owned());
-                report.findings.extend_from_slice(&findings);
-                report.findings.sort();
+            // Nodes of earlier versions check the schedules themselves.
+            if shared.checks.iter().any(|check| check == SCHEDULES) {
+                report.checks.retain(|check| check != SCHEDULES);
+                report.findings.retain(|finding| finding.check != SCHEDULES);
             }
+            report.checks.extend(shared.checks);
+            report.checks.sort();
+            report.findings.extend(shared.findings);
+            report.findings.sort();
             report
         };
         let tick = self.args.monitor.tick();
         self.merged.get(tick, (), Box::pin(run)).await
+    }
+
+    /// Lists the functions and schedules of a space that are not doing their work. It probes nothing, so members may call it.
+    pub async fn space_findings(&self, space: &Space) -> Findings {
+        let mut report = self.cluster_findings().await;
+        report
+            .findings
+            .retain(|finding| finding.space.as_deref() == Some(space.as_str()));
+        report
+    }
+
+    /// Runs the [`CLUSTER_CHECKS`] for all spaces, except in a recovery drill, which runs no functions.
+    async fn cluster_findings(&self) -> Findings {
+        if self.args.is_drill {
+            return Findings::default();
+        }
+        let tick = self.args.monitor.tick();
+        let results = self.results.get(tick, (), Box::pin(self.result_findings()));
+        let (mut report, workloads) = tokio::join!(results, self.workload_findings());
+        if let Some(findings) = workloads {
+            report.checks.push(WORKLOADS.to_owned());
+            report.findings.extend_from_slice(&findings);
+        }
+        report.findings.sort();
+        report
     }
 
     /// Keeps the gauge of this node's findings current, until the future is dropped.
@@ -146,13 +185,13 @@ impl Doctor {
             // Sleep first, because a node that has just started has not reached its peers or the store yet.
             tokio::time::sleep(INTERVAL).await;
             self.findings_here().await;
-            // This check asks every node, so only one node runs it for the gauge.
-            let workloads = if self.is_first_node() {
-                self.workload_findings().await
+            // These checks ask every node, so only one node runs them for the gauge.
+            let shared = if self.is_first_node() {
+                self.cluster_findings().await
             } else {
-                None
+                Findings::default()
             };
-            export([WORKLOADS], workloads.as_deref().unwrap_or_default());
+            export(CLUSTER_CHECKS.iter().copied(), &shared.findings);
         }
     }
 
@@ -172,8 +211,7 @@ impl Doctor {
         facts.containers = probed;
         facts.groups = monitor.group_backlogs();
         let report = rules::apply(&facts);
-        let checks = CHECKS.iter().copied().filter(|check| *check != WORKLOADS);
-        export(checks, &report.findings);
+        export(NODE_CHECKS.iter().copied(), &report.findings);
         self.log.lock().update(&report.findings);
         report
     }
@@ -186,6 +224,8 @@ impl QueryHandler for Doctor {
             Query::Findings => encode(&self.findings_here().await),
             Query::Probe => encode(&self.answer_probe()),
             Query::Workloads => encode(&self.workload_report()),
+            Query::Suspects => encode(&self.suspects()),
+            Query::Results(selection) => encode(&self.results(&selection)),
         })
     }
 }

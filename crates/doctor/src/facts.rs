@@ -8,16 +8,21 @@ use std::time::Duration;
 
 use actors::availability::FunctionAvailability;
 use actors::calls::FunctionKey;
+use actors::results::ResultSeries;
 use background::PausedFunction;
 use background::backlog::GroupBacklog;
+use background::run_times::ScheduleKey;
 use catalog::progress::FailedRun;
 use config::Settings;
 use protocol::certificate::CertificateStatus;
+use protocol::function::AlertingSpec;
+use protocol::schedule::Plan;
 use protocol::{ExecutionId, FunctionId, ScheduleRecord, Space};
 use queue::backend::{Backlog, Stats};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use store::etcd::MemberHealth;
 use support::Disk;
+use support::maintenance::FailingTask;
 
 #[derive(Debug)]
 pub(crate) struct Facts<'a> {
@@ -74,8 +79,12 @@ pub(crate) struct Facts<'a> {
     /// The work that waits in the groups of the whole cluster. Empty on all nodes but one.
     pub(crate) groups: Vec<GroupBacklog>,
     pub(crate) paused_functions: Vec<PausedFunction>,
-    /// The enabled schedules whose last run failed; `None` if the store was not queried or did not respond.
-    pub(crate) failed_runs: Option<Vec<(Arc<ScheduleRecord>, FailedRun)>>,
+    /// The periodic tasks that are failing; `None` while an outage of the store would explain that.
+    pub(crate) failing_tasks: Option<Vec<FailingTask>>,
+    /// The keys of the records that this node recently failed to read.
+    pub(crate) damaged_keys: Vec<String>,
+    /// Why this node cannot deliver queued work.
+    pub(crate) delivery_problem: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -111,6 +120,47 @@ pub(crate) struct NodeView<'a> {
     /// Whether the node is one of [`WorkloadFacts::witnesses`].
     pub(crate) is_witness: bool,
     pub(crate) availability: &'a FunctionAvailability,
+}
+
+/// What the nodes report about a function that has failures or a backlog.
+#[derive(Debug, Default)]
+pub(crate) struct ResultFacts {
+    pub(crate) application: Option<String>,
+    pub(crate) alerting: AlertingSpec,
+    /// One series for each node and kind of work.
+    pub(crate) series: Vec<ResultSeries>,
+    pub(crate) backlogs: Vec<GrowingBacklog>,
+}
+
+/// A function's old and growing backlog on one node.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct GrowingBacklog {
+    pub(crate) waiting: usize,
+    pub(crate) oldest_at_ms: u64,
+}
+
+/// The state of an enabled schedule.
+#[derive(Debug)]
+pub(crate) struct ScheduleFacts {
+    pub(crate) schedule: Arc<ScheduleRecord>,
+    pub(crate) plan: Plan,
+    pub(crate) now_ms: u64,
+    /// The last slot, if no node has fired it.
+    pub(crate) missed_slot_ms: Option<u64>,
+    pub(crate) failed: Option<FailedRun>,
+    /// The age of the oldest unfinished run.
+    pub(crate) running_for: Option<Duration>,
+    /// The longest of the recent successful runs.
+    pub(crate) usual_duration: Option<Duration>,
+}
+
+impl ScheduleFacts {
+    pub(crate) fn key(&self) -> ScheduleKey {
+        (
+            self.schedule.space.clone(),
+            self.schedule.schedule_id.to_string(),
+        )
+    }
 }
 
 /// The spaces that are at or near their storage quota for workflows.

@@ -13,19 +13,19 @@ use actors::view::Readiness;
 use background::Emitter;
 use background::executions::Capacity;
 use catalog::Registry;
-use catalog::progress::{FailedRun, RUNS_PREFIX};
 use cluster::{Member, Members};
 use futures_util::future::{join, join_all};
 use monitor::query::encode;
-use protocol::{FunctionId, NodeId, ScheduleRecord, Space};
+use protocol::{FunctionId, NodeId, Space};
 use queue::backend::Backlog;
 use serde::{Deserialize, Serialize};
 use store::etcd::MemberHealth;
 use support::clock::{self, local_ms, now_ms};
+use support::maintenance::{self, FailingTask};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{Instant, timeout};
 
-use crate::doctor::{Doctor, PROBE_TIMEOUT, Query};
+use crate::doctor::{Doctor, INTERVAL, PROBE_TIMEOUT, Query};
 use crate::facts::{
     Backup, DeadPeer, Etcd, Facts, LivePeer, Reachability, WorkflowQuota, manages_etcd,
 };
@@ -119,7 +119,6 @@ impl Doctor {
             etcd,
             backup,
             executions,
-            failed_runs,
         ) = tokio::join!(
             join(join_all(peers), ask_each(unprobed, queries)),
             join_all(dead),
@@ -129,13 +128,15 @@ impl Doctor {
             Box::pin(self.query_etcd(checks_store)),
             self.read_backup(checks_store && !args.is_drill),
             Box::pin(read_capacity(emitter, checks_store)),
-            Box::pin(self.read_failed_runs(control, checks_store && !args.is_drill)),
         );
         dead.extend(unheard);
         let mut versions = BTreeSet::from([args.version.clone()]);
         versions.extend(live.iter().map(|member| member.state.version.clone()));
         let mut hosts: BTreeSet<IpAddr> = BTreeSet::from([args.address.ip()]);
         hosts.extend(members.values().map(|member| member.peer.address.ip()));
+        let failing_tasks = self.failing_tasks(&etcd);
+        let mut entries = control.view.cluster().nodes.into_iter();
+        let own_entry = entries.find(|node| node.id == args.node_id.to_string());
         let firewall_failure = args.firewall_failures.borrow().values().next().cloned();
         let drained = live.iter().filter(|member| member.state.drain.is_some());
         let mut drained: Vec<String> = drained.map(|member| member.state.name.clone()).collect();
@@ -188,7 +189,9 @@ impl Doctor {
             largest_backlog: backlogs.into_iter().max_by_key(|backlog| backlog.waiting),
             groups: Vec::new(),
             paused_functions: emitter.paused_functions(),
-            failed_runs,
+            failing_tasks,
+            damaged_keys: store::damaged_keys(),
+            delivery_problem: own_entry.and_then(|node| node.delivery_problem),
         }
     }
 
@@ -289,24 +292,19 @@ impl Doctor {
         timed.collect()
     }
 
-    async fn read_failed_runs(
-        &self,
-        control: &Control,
-        checks_store: bool,
-    ) -> Option<Vec<(Arc<ScheduleRecord>, FailedRun)>> {
-        if !checks_store {
+    /// Leaves out the failures during an outage of the store, which other checks report.
+    fn failing_tasks(&self, etcd: &Etcd) -> Option<Vec<FailingTask>> {
+        let mut outage_seen_at = self.store_outage_seen_at.lock();
+        if matches!(etcd, Etcd::Unreachable) || self.args.store.staleness() > STALENESS_MAX {
+            *outage_seen_at = Some(Instant::now());
             return None;
         }
-        let listing = timeout(PROBE_TIMEOUT, self.args.store.list(RUNS_PREFIX)).await;
-        let entries = listing.ok()?.ok()?.entries;
-        let registry = control.registry.get();
-        let failed = entries.iter().filter_map(|entry| {
-            let (space, id) = entry.key.strip_prefix(RUNS_PREFIX)?.split_once('/')?;
-            let schedule = &registry.table::<ScheduleRecord>().get(space, id)?.schedule;
-            let run = FailedRun::read(entry).filter(|_| schedule.enabled)?;
-            Some((Arc::clone(schedule), run))
+        let mut tasks = maintenance::failing_tasks();
+        // The outage may have lasted until the next run of the checks.
+        tasks.retain(|failing| {
+            outage_seen_at.is_none_or(|at| failing.last_failed_at > at + INTERVAL)
         });
-        Some(failed.collect())
+        (!self.args.is_drill).then_some(tasks)
     }
 
     async fn read_backup(&self, checks_store: bool) -> Backup {

@@ -7,7 +7,7 @@
 //!
 //! - `rules.rs` does no I/O, so every finding can be tested without a cluster.
 //! - A node only probes a fixed number of peers each minute, so its idle traffic does not grow with the cluster. One
-//!   node also asks the others about their workloads.
+//!   node also asks the others about their workloads and results.
 //! - A node that does not report is a finding, so that partial results are not mistaken for complete ones.
 
 mod containers;
@@ -16,7 +16,9 @@ mod facts;
 mod gather;
 mod log;
 mod machine;
+mod results;
 mod rules;
+mod schedules;
 mod workloads;
 
 pub use containers::{ContainerProbe, ContainerProblem, ProbeStep};

@@ -1,19 +1,26 @@
 //! Turns facts into findings, without I/O. The text of a finding about the cluster is the same on every node, so that it is listed once.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
+use actors::calls::FunctionKey;
 use monitor::api::MissingNode;
 use protocol::api::{Finding, Findings, Severity};
 
-use crate::facts::{Facts, WorkloadFacts};
+pub(crate) use self::schedules::LONG_RUN_MIN;
+use crate::facts::{Facts, ResultFacts, ScheduleFacts, WorkloadFacts};
 
 mod containers;
 mod domains;
 mod executions;
 mod functions;
 mod machine;
+mod maintenance;
 mod peers;
+#[cfg(test)]
+mod prometheus;
 mod queue;
+mod results;
 mod schedules;
 mod store;
 #[cfg(test)]
@@ -21,8 +28,19 @@ mod tests;
 mod workflows;
 mod workloads;
 
-/// The check that needs the facts of all nodes together. It comes last in [`CHECKS`], and [`workload`] is its rule.
+const BACKGROUND_WORK: &str = "background_work";
+const CALLS: &str = "calls";
+pub(crate) const SCHEDULES: &str = "schedules";
 pub(crate) const WORKLOADS: &str = "workloads";
+
+/// The checks that each node runs by itself.
+pub(crate) const NODE_CHECKS: &[&str] = CHECKS.split_at(CHECKS.len() - 4).0;
+/// The checks that need the facts of all nodes together. Their rules are [`apply_to_results`] and [`workload`].
+pub(crate) const CLUSTER_CHECKS: &[&str] = CHECKS.split_at(NODE_CHECKS.len()).1;
+
+/// The maximum number of functions or schedules that a check reports per space, so that one space cannot hide the failures
+/// of another.
+const LISTED_PER_SPACE_MAX: usize = 20;
 
 /// The names of all checks.
 pub const CHECKS: &[&str] = &[
@@ -43,18 +61,22 @@ pub const CHECKS: &[&str] = &[
     "firewall",
     "groups",
     "idempotency_keys",
+    "maintenance",
     "memory",
     "nodes",
     "paused_functions",
     "ports",
     "queue",
-    "schedules",
+    "records",
     "settings",
     "sign_up",
     "user_namespaces",
     "versions",
     "workflow_archives",
     "workflow_quota",
+    BACKGROUND_WORK,
+    CALLS,
+    SCHEDULES,
     WORKLOADS,
 ];
 
@@ -62,8 +84,8 @@ pub const CHECKS: &[&str] = &[
 type Outcome = Option<Vec<Problem>>;
 type Rule = fn(&Facts<'_>) -> Outcome;
 
-/// The rule of each of [`CHECKS`] except [`WORKLOADS`].
-const RULES: [Rule; CHECKS.len() - 1] = [
+/// The rule of each of [`NODE_CHECKS`].
+const RULES: [Rule; NODE_CHECKS.len()] = [
     store::backup,
     machine::certificates,
     machine::client_tls,
@@ -81,12 +103,13 @@ const RULES: [Rule; CHECKS.len() - 1] = [
     machine::firewall,
     executions::groups,
     executions::idempotency_keys,
+    maintenance::tasks,
     machine::memory,
     peers::nodes,
     functions::paused,
     peers::ports,
     queue::limits,
-    schedules::failed_runs,
+    maintenance::records,
     peers::settings,
     machine::sign_up,
     functions::user_namespaces,
@@ -111,7 +134,7 @@ struct Problem {
 
 pub(crate) fn apply(facts: &Facts<'_>) -> Findings {
     let mut report = Findings::default();
-    for (&check, rule) in CHECKS.iter().zip(RULES) {
+    for (&check, rule) in NODE_CHECKS.iter().zip(RULES) {
         let Some(problems) = rule(facts) else {
             continue;
         };
@@ -127,6 +150,46 @@ pub(crate) fn apply(facts: &Facts<'_>) -> Findings {
 /// Returns the finding for a function that is down or keeps crashing.
 pub(crate) fn workload(facts: &WorkloadFacts<'_>) -> Option<Finding> {
     workloads::find(facts).map(|problem| problem.into_finding(WORKLOADS))
+}
+
+/// Judges the results of functions, and the schedules if they are known.
+pub(crate) fn apply_to_results(
+    functions: &BTreeMap<FunctionKey, ResultFacts>,
+    schedules: Option<&[ScheduleFacts]>,
+) -> Findings {
+    let mut report = Findings::default();
+    let mut add = |check: &str, problems: Vec<Problem>| {
+        let mut counts = BTreeMap::<Option<String>, usize>::new();
+        for problem in problems {
+            let count = counts.entry(problem.space.clone()).or_default();
+            *count += 1;
+            if *count <= LISTED_PER_SPACE_MAX {
+                report.findings.push(problem.into_finding(check));
+            }
+        }
+        report.checks.push(check.to_owned());
+    };
+    let watched = || {
+        functions
+            .iter()
+            .filter(|(_, facts)| facts.alerting.is_enabled())
+    };
+    add(
+        BACKGROUND_WORK,
+        watched()
+            .filter_map(|(name, facts)| results::background_work(name, facts))
+            .collect(),
+    );
+    add(
+        CALLS,
+        watched()
+            .filter_map(|(name, facts)| results::calls(name, facts))
+            .collect(),
+    );
+    if let Some(all) = schedules {
+        add(SCHEDULES, all.iter().filter_map(schedules::find).collect());
+    }
+    report
 }
 
 /// Returns the finding for a live node that did not report its checks.
@@ -190,6 +253,16 @@ impl Problem {
 fn format_time(ms: u64) -> String {
     let time = UNIX_EPOCH + Duration::from_millis(ms.min(TIME_MS_MAX));
     humantime::format_rfc3339_seconds(time).to_string()
+}
+
+/// Puts an error on one line. It may contain a function's output.
+fn format_error(error: &str) -> String {
+    support::printable::line(error)
+}
+
+/// Formats a duration in whole seconds.
+fn format_duration(duration: Duration) -> String {
+    humantime::format_duration(Duration::from_secs(duration.as_secs())).to_string()
 }
 
 /// How to replace a managed machine.

@@ -9,14 +9,14 @@ use actors::calls::FunctionKey;
 use actors::view::Readiness;
 use catalog::Registry;
 use monitor::query::{NodeResponses, TIMEOUT, ask_nodes, encode};
-use protocol::api::{Finding, Findings};
+use protocol::Workload;
+use protocol::api::Finding;
 use protocol::workload::Kind;
-use protocol::{Space, Workload};
 use serde::{Deserialize, Serialize};
 
 use crate::doctor::{Doctor, Query};
 use crate::facts::{NodeView, WorkloadFacts};
-use crate::rules::{self, WORKLOADS};
+use crate::rules;
 
 /// A node that has started more recently has not watched for long enough to time an outage.
 const UPTIME_MIN: Duration = Duration::from_secs(60);
@@ -33,19 +33,6 @@ pub(crate) struct WorkloadReport {
 }
 
 impl Doctor {
-    /// Lists the workloads of a space that are down or keep crashing. It probes nothing, so members may call it.
-    pub async fn space_findings(&self, space: &Space) -> Findings {
-        let mut report = Findings::default();
-        if let Some(findings) = self.workload_findings().await {
-            let own = findings
-                .iter()
-                .filter(|finding| finding.space.as_deref() == Some(space.as_str()));
-            report.findings.extend(own.cloned());
-            report.checks.push(WORKLOADS.to_owned());
-        }
-        report
-    }
-
     /// Runs the check for all spaces; `None` in a recovery drill, which runs no functions.
     pub(crate) async fn workload_findings(&self) -> Option<Arc<[Finding]>> {
         if self.args.is_drill {

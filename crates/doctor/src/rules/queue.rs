@@ -1,4 +1,4 @@
-//! The rule about the queue of events and jobs: whether it rejects work, or soon will.
+//! The rule about the queue of events and jobs: whether it delivers work, and whether it rejects work or soon will.
 
 use bytesize::ByteSize;
 use config::settings::QueueBackend;
@@ -13,8 +13,24 @@ const WARNING_SHARE: f64 = 0.8;
 const ERROR_SHARE: f64 = 0.98;
 
 pub(super) fn limits(facts: &Facts<'_>) -> Outcome {
-    let problems = [overflow(facts), backlog(facts), etcd_storage(facts)];
+    let problems = [
+        overflow(facts),
+        backlog(facts),
+        etcd_storage(facts),
+        stall(facts),
+    ];
     Some(problems.into_iter().flatten().collect())
+}
+
+fn stall(facts: &Facts<'_>) -> Option<Problem> {
+    let why = facts.delivery_problem.as_ref()?;
+    let text = format!("the node cannot deliver events and jobs: {why}");
+    let remedy = "read the node's log, and check its disk or its connection to the queue's backend";
+    Some(
+        Problem::new(Error, text, remedy)
+            .here(facts)
+            .about("delivery"),
+    )
 }
 
 fn overflow(facts: &Facts<'_>) -> Option<Problem> {

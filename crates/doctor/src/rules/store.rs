@@ -251,7 +251,13 @@ pub(super) fn backup(facts: &Facts<'_>) -> Outcome {
         Problem::new(Warning, text, remedy).about(format!("warning/{}", index + 1))
     });
     let late = late_or_failed_backup(facts, status);
-    Some(late.into_iter().chain(warnings).collect())
+    let unavailable = super::maintenance::backup_destination(facts, destination);
+    Some(
+        late.into_iter()
+            .chain(unavailable)
+            .chain(warnings)
+            .collect(),
+    )
 }
 
 fn late_or_failed_backup(facts: &Facts<'_>, status: &BackupStatus) -> Option<Problem> {

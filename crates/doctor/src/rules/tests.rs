@@ -128,7 +128,9 @@ pub(super) fn healthy(settings: &Settings) -> Facts<'_> {
         closed_records: Vec::new(),
         groups: Vec::new(),
         paused_functions: Vec::new(),
-        failed_runs: Some(Vec::new()),
+        failing_tasks: Some(Vec::new()),
+        damaged_keys: Vec::new(),
+        delivery_problem: None,
     }
 }
 
@@ -195,7 +197,7 @@ fn healthy_cluster_passes_all_checks() {
     for settings in [by_hand(), managed()] {
         let report = apply(&healthy(&settings));
         assert!(report.findings.is_empty(), "{report:#?}");
-        assert_eq!(report.checks, CHECKS.strip_suffix(&[WORKLOADS]).unwrap());
+        assert_eq!(report.checks, NODE_CHECKS);
     }
 }
 
@@ -240,11 +242,11 @@ fn checks_without_facts_do_not_count_as_passed() {
         etcd: Etcd::Unused,
         backup: Backup::Unscheduled,
         executions: None,
-        failed_runs: None,
+        failing_tasks: None,
         containers: None,
         ..healthy(&settings)
     };
-    let expected = "client_tls cluster_secret disk drains firewall memory nodes paused_functions queue settings sign_up user_namespaces versions workflow_archives workflow_quota";
+    let expected = "client_tls cluster_secret disk drains firewall memory nodes paused_functions queue records settings sign_up user_namespaces versions workflow_archives workflow_quota";
     assert_eq!(apply(&facts).checks.join(" "), expected);
 }
 
@@ -336,19 +338,51 @@ fn full_stream_and_lost_archive_are_errors_with_a_remedy() {
 }
 
 #[test]
-fn failed_run_of_a_schedule_is_a_warning_with_its_error() {
-    let fail = |facts: &mut Facts<'_>| {
-        let body = br#"{"every": "1h", "functionId": "mail"}"#;
-        let schedule = protocol::ScheduleRecord::parse("shop", Some("hourly"), body).unwrap();
-        let run = catalog::progress::FailedRun {
-            at_ms: NOW_MS,
-            error: "exit code 3".to_owned(),
+fn task_is_reported_once_its_failures_have_lasted() {
+    use support::maintenance::{FailingTask, Task};
+
+    let cases: [(&[Task], u64, &str); 6] = [
+        (&[Task::ExecutionSweep], 44, ""),
+        (&[Task::ExecutionSweep], 45, "warning maintenance a"),
+        (&[Task::Volumes, Task::Volumes], 45, "warning maintenance a"),
+        (&[Task::QueueDrift], 60, "error maintenance a"),
+        (&[Task::BackupProbe], 0, ""),
+        (
+            &[Task::BackupAudit, Task::BackupProbe],
+            60,
+            "warning backup a",
+        ),
+    ];
+    for (tasks, seconds, expected) in cases {
+        let failing = tasks.iter().map(|&task| FailingTask {
+            task,
+            error: "no space left".to_owned(),
+            lasted: Duration::from_secs(seconds),
+            last_failed_at: tokio::time::Instant::now(),
+        });
+        let fail = |facts: &mut Facts<'_>| facts.failing_tasks = Some(failing.collect());
+        let text = if expected.is_empty() {
+            ""
+        } else {
+            "no space left"
         };
-        facts.failed_runs = Some(vec![(schedule.into(), run)]);
-    };
-    for text in ["exit code 3", "hearth logs mail --space shop"] {
-        check(&by_hand(), fail, "warning schedules -", text);
+        check(&by_hand(), fail, expected, text);
     }
+}
+
+#[test]
+fn damaged_records_and_stalled_deliveries_are_reported() {
+    let damage =
+        |facts: &mut Facts<'_>| facts.damaged_keys = vec!["functions/shop/web".to_owned(); 7];
+    check(
+        &by_hand(),
+        damage,
+        "warning records a",
+        "functions/shop/web and 2 more",
+    );
+    let stall =
+        |facts: &mut Facts<'_>| facts.delivery_problem = Some("the disk is full".to_owned());
+    check(&by_hand(), stall, "error queue a", "the disk is full");
 }
 
 #[test]

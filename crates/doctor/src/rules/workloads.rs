@@ -1,4 +1,4 @@
-//! The rule about workers, databases and servers that are down or keep crashing. See docs/adr/0091.
+//! The rule about workers, databases and servers that are down or do not stay in service. See docs/adr/0091.
 
 use std::time::Duration;
 
@@ -18,6 +18,10 @@ const LOOP_CRASHES: usize = 3;
 const CRASH_GAP_MIN: Duration = Duration::from_secs(5);
 /// A crash loop is over after this time without a crash, or after twice the time between its crashes if that is longer.
 const LOOP_QUIET_MIN: Duration = Duration::from_secs(60);
+/// The same as [`CRASH_GAP_MIN`] for lapses. Replicas notice a common cause only at their next health checks.
+const LAPSE_GAP_MIN: Duration = Duration::from_secs(12);
+/// Older lapses do not count, because restarts of a dependency cause some now and then.
+const LAPSE_WINDOW: Duration = Duration::from_secs(5 * 60);
 /// Limits text that functions control.
 const CAUSE_CHARS_MAX: usize = 800;
 
@@ -30,7 +34,9 @@ struct Diagnosis {
 }
 
 pub(super) fn find(facts: &WorkloadFacts<'_>) -> Option<Problem> {
-    let (severity, state, diagnosis) = outage(facts).or_else(|| crash_loop(facts))?;
+    let (severity, state, diagnosis) = outage(facts)
+        .or_else(|| crash_loop(facts))
+        .or_else(|| lapse_loop(facts))?;
     let (space, id) = facts.name;
     let noun = facts.noun;
     let application = facts.application.as_ref();
@@ -168,12 +174,42 @@ fn crash_loop(facts: &WorkloadFacts<'_>) -> Option<(Severity, String, Diagnosis)
     Some((severity, state, describe_crash(facts, view)))
 }
 
+/// Finds instances that keep becoming unhealthy or exiting with code 0, but return before that counts as an outage.
+fn lapse_loop(facts: &WorkloadFacts<'_>) -> Option<(Severity, String, Diagnosis)> {
+    let ages = facts
+        .views
+        .iter()
+        .flat_map(|view| view.availability.lapses.iter().copied());
+    let count = count_repeats(
+        ages.filter(|age| *age < LAPSE_WINDOW).collect(),
+        LAPSE_GAP_MIN,
+    )?;
+    let last = facts
+        .views
+        .iter()
+        .filter_map(|view| Some((view.availability.lapses.last()?, view)));
+    let (_, view) = last.min_by_key(|(age, _)| **age)?;
+    let minutes = LAPSE_WINDOW.as_secs() / 60;
+    let state = format!("does not stay in service ({count} times in {minutes} minutes)");
+    let diagnosis = Diagnosis {
+        cause: format!("on node {}, {}", view.node, view.availability.lapse_cause),
+        remedy: read_logs(facts),
+        is_planned: false,
+    };
+    Some((Warning, state, diagnosis))
+}
+
 /// Counts the crashes of a crash loop; `None` if there is none, or it is over.
 fn count_loop(facts: &WorkloadFacts<'_>) -> Option<usize> {
     let all = facts.views.iter();
-    let mut ages = Vec::from_iter(all.flat_map(|view| view.availability.crashes.iter().copied()));
+    let ages = all.flat_map(|view| view.availability.crashes.iter().copied());
+    count_repeats(ages.collect(), CRASH_GAP_MIN)
+}
+
+/// Counts events that are at least `gap_min` apart; `None` if they are too few, or have stopped.
+fn count_repeats(mut ages: Vec<Duration>, gap_min: Duration) -> Option<usize> {
     ages.sort();
-    ages.dedup_by(|older, newer| *older - *newer < CRASH_GAP_MIN);
+    ages.dedup_by(|older, newer| *older - *newer < gap_min);
     let last = ages.get(..LOOP_CRASHES)?;
     let gap = last.windows(2).map(|pair| pair[1] - pair[0]).max()?;
     (last[0] < LOOP_QUIET_MIN.max(gap.saturating_mul(2))).then_some(ages.len())

@@ -58,14 +58,14 @@ async fn collect(shared: &GatewayState) -> Result<Findings, Error> {
     Ok(report)
 }
 
-/// List the workers, databases and servers of a space that are down or keep crashing.
+/// List the functions and schedules of a space that are down or keep failing.
 #[utoipa::path(
     get,
     path = "/v1/spaces/{space}/findings",
     operation_id = "list_space_findings",
     tag = "config",
     params(("space" = Space, Path, description = "The space")),
-    responses((status = 200, description = "The findings of the check `workloads`", body = Findings)),
+    responses((status = 200, description = "The findings of the checks `workloads`, `calls`, `background_work` and `schedules`", body = Findings)),
 )]
 pub(super) async fn list_of_space(
     State(shared): State<Arc<GatewayState>>,

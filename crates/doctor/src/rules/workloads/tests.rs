@@ -129,6 +129,23 @@ fn crash_loop_is_reported_while_the_instance_runs_and_ends_after_a_quiet_time() 
 }
 
 #[test]
+fn instances_that_keep_leaving_service_without_a_crash_are_reported() {
+    let lapsed = |ages: &[u64]| FunctionAvailability {
+        lapses: ages.iter().copied().map(Duration::from_secs).collect(),
+        lapse_cause: "the instance is unhealthy".to_owned(),
+        ..crashed(&[])
+    };
+    let expected = "warning does not stay in service (3 times in 5 minutes): on node n2, the instance is unhealthy";
+    check(&[lapsed(&[50, 30]), lapsed(&[10])], expected);
+    check(&[lapsed(&[100, 80, 60])], "");
+    // Three replicas notice two restarts of their database.
+    check(
+        &[lapsed(&[110, 10]), lapsed(&[115, 15]), lapsed(&[120, 20])],
+        "",
+    );
+}
+
+#[test]
 fn output_of_a_function_stays_one_short_line() {
     let report = FunctionAvailability {
         crash_cause: format!("a\n\u{1b}[2J{}", "ü".repeat(10_000)),

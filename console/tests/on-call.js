@@ -44,6 +44,14 @@ await step('an application is as well as its worst function', () => {
   const findings = [{ severity: 'error', subject: 'function/jobs', problem: 'jobs keeps crashing' }];
   const { state, faults } = applicationHealth({ ...application, findings }, { functions: [entry('jobs', {})] });
   assert.deepEqual([state, faults[0].detail], ['failing', 'jobs keeps crashing']);
+  for (const [check, subject, expected] of [
+    ['background_work', 'function/web', 'degraded'],
+    ['schedules', 'schedule/nightly', 'degraded'],
+    ['schedules', 'schedule/other', 'healthy'],
+  ]) {
+    const found = { schedules: ['nightly'], findings: [{ severity: 'warning', check, subject, problem: '' }] };
+    assert.equal(applicationHealth({ ...application, ...found }, { functions: [entry('jobs', {})] }).state, expected);
+  }
 });
 
 await step('histories are added by time, and a pause does not end a failure', () => {

@@ -133,6 +133,9 @@ pub struct ApplicationView {
     /// The application's domains.
     #[serde(default)]
     pub domains: Vec<DomainName>,
+    /// The IDs of the application's schedules.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub schedules: Vec<String>,
 }
 
 /// One deploy or rollback, as the API shows it.

@@ -7,7 +7,7 @@ import { countInstances, errorShare, functionState, hasFailedLately, isFailing }
 
 /**
  * What is wrong with a function, if anything. The live data shows a problem sooner, but a finding of `hearth doctor` also
- * covers crash loops and failed starts, and has the cause.
+ * covers crash loops, failed starts and background work, and has the cause.
  * @param {string} name
  * @param {FunctionRow} row
  * @returns {Fault | undefined}
@@ -16,10 +16,22 @@ export function findFault(name, { activity, copies, finding }) {
   const live = findLiveFault(name, activity, copies);
   if (!finding) return live;
   const detail = finding.problem;
-  if (live?.level === 'critical') return { ...live, detail };
+  const symptom = ['calls', 'background_work'].includes(finding.check) ? 'calls' : 'instances';
+  // The live data has the current error rate, and the page reads the cause of failed calls itself.
+  if (live?.level === 'critical') return symptom === 'calls' ? live : { ...live, detail };
   const isError = finding.severity === 'error';
   const text = `${name} is ${isError ? 'failing' : 'degraded'}`;
-  return { level: isError ? 'critical' : 'warning', text, detail, symptom: 'instances' };
+  return { level: isError ? 'critical' : 'warning', text, detail, symptom };
+}
+
+/**
+ * A finding of the check `schedules`.
+ * @param {Api['Finding']} finding
+ * @returns {Fault}
+ */
+export function scheduleFault({ subject, problem }) {
+  const text = `Schedule ${subject?.replace('schedule/', '')} needs attention`;
+  return { level: 'warning', text, detail: problem, symptom: 'calls' };
 }
 
 /**
@@ -75,11 +87,14 @@ export function functionsOf({ space, functions = {}, workers, findings = [] }, a
 export function applicationHealth(application, activity) {
   if (!application.release) return { state: 'not deployed', faults: [] };
   if (!activity) return { state: 'unknown', faults: [] };
+  const { schedules = [], findings = [] } = application;
+  const ofSchedules = findings.filter(({ subject }) => schedules.some((id) => subject === `schedule/${id}`));
   const faults = functionsOf(application, activity)
     .flatMap((row) => findFault(row.functionId, row) ?? [])
+    .concat(ofSchedules.map(scheduleFault))
     .sort((left, right) => left.level.localeCompare(right.level));
   if (faults.some(({ level }) => level === 'critical')) return { state: 'failing', faults };
-  if (faults.some(({ symptom }) => symptom === 'instances')) return { state: 'degraded', faults };
+  if (faults.some(({ symptom }) => symptom !== 'earlier calls')) return { state: 'degraded', faults };
   return { state: faults.length > 0 ? 'recent errors' : 'healthy', faults };
 }
 

@@ -1,5 +1,6 @@
 //! `hearth app …`, `hearth releases` and `hearth rollback`: the applications that `hearth up` has deployed.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use clap::{Args, Subcommand};
@@ -348,7 +349,7 @@ fn mention_space(space: &Space, mut failure: Failure) -> Failure {
     failure
 }
 
-/// Summarizes the findings about an application's functions in one word, followed by the affected functions.
+/// Summarizes the findings about an application in one word, followed by the affected functions and schedules.
 fn application_status(application: &ApplicationView, findings: Option<&[Finding]>) -> String {
     if application.release.is_none() {
         return String::new();
@@ -357,11 +358,16 @@ fn application_status(application: &ApplicationView, findings: Option<&[Finding]
         return "unknown".to_owned();
     };
     let own = findings.iter().filter_map(|finding| {
-        let id = finding.subject.as_ref()?.strip_prefix("function/")?;
-        let is_own = application.functions.keys().any(|own| own.as_str() == id);
+        let (kind, id) = finding.subject.as_ref()?.split_once('/')?;
+        let is_own = match kind {
+            "function" => application.functions.keys().any(|own| own.as_str() == id),
+            "schedule" => application.schedules.iter().any(|own| own == id),
+            _ => false,
+        };
         is_own.then_some((finding.severity, id))
     });
-    let (severities, ids): (Vec<_>, Vec<_>) = own.unzip();
+    let (severities, ids): (Vec<_>, BTreeSet<_>) = own.unzip();
+    let ids = Vec::from_iter(ids);
     match severities.into_iter().min() {
         None => "healthy".to_owned(),
         Some(Severity::Error) => format!("failing:{}", ids.join(",")),
@@ -566,6 +572,23 @@ mod tests {
             serde_json::from_str(&list("app list --json").out).unwrap();
         assert_eq!(listing["applications"][1]["name"], "shop");
         assert_eq!(listing["findings"][0]["subject"], "function/db");
+    }
+
+    #[test]
+    fn status_names_each_failing_function_and_schedule_once() {
+        let view = serde_json::json!({"space": "default", "name": "shop", "release": 3, "functions": {"web": 2}, "schedules": ["nightly"]});
+        let finding = |check: &str, subject: &str| serde_json::json!({"severity": "warning", "check": check, "subject": subject, "problem": "", "remedy": ""});
+        let findings = serde_json::json!([
+            finding("calls", "function/web"),
+            finding("schedules", "schedule/nightly"),
+            finding("schedules", "schedule/web"),
+            finding("schedules", "schedule/other"),
+            finding("background_work", "function/web"),
+        ]);
+        let findings: Vec<super::Finding> = serde_json::from_value(findings).unwrap();
+        let status =
+            super::application_status(&serde_json::from_value(view).unwrap(), Some(&findings));
+        assert_eq!(status, "degraded:nightly,web");
     }
 
     #[test]

@@ -277,6 +277,7 @@ impl Application {
             deploying: self.deploying(),
             functions: self.functions.clone(),
             domains: domains.collect(),
+            schedules: self.schedules.iter().cloned().collect(),
         }
     }
 }

@@ -1,5 +1,5 @@
 import { formatCount, formatDuration, plain } from '../../lib/format.js';
-import { functionsOf } from '../../lib/health.js';
+import { functionsOf, scheduleFault } from '../../lib/health.js';
 import { html } from '../../lib/html.js';
 import { hasLostStore } from '../../lib/nodes.js';
 import { pageUrl } from '../../lib/paths.js';
@@ -8,6 +8,7 @@ import { functionProblem, releaseProblem } from './application-problems.js';
 
 const QUEUE_AGE_MS_MAX = 300_000;
 const MEMORY_SHARE_MAX = 0.9;
+const FUNCTION_CHECKS = ['workloads', 'calls', 'background_work'];
 
 /** @typedef {{ space: string, activity: Api['Activity'], applications: Resource<Application[]> }} AttentionProps */
 
@@ -39,7 +40,8 @@ function findApplicationProblems(space, activity, { data = [], error }, findings
   );
   /** @type {Map<string, FunctionRow>} */
   const others = new Map(activity.functions.map((it) => [`${it.space}/${it.functionId}`, { ...it, activity: it }]));
-  for (const finding of findings.filter(({ check }) => check === 'workloads')) {
+  // Errors come first, and a function's row keeps the finding that is set last.
+  for (const finding of findings.filter(({ check }) => FUNCTION_CHECKS.includes(check)).reverse()) {
     const row = { space: finding.space ?? '', functionId: finding.subject?.replace('function/', '') ?? '', finding };
     const name = `${row.space}/${row.functionId}`;
     others.set(name, { ...others.get(name), ...row });
@@ -48,6 +50,9 @@ function findApplicationProblems(space, activity, { data = [], error }, findings
   const problems = [
     ...owned.map((row) => functionProblem(space, row, row.application.name)),
     ...[...others.values()].map((row) => functionProblem(space, row)),
+    ...findings
+      .filter(({ check }) => check === 'schedules')
+      .map((finding) => ({ ...scheduleFault(finding), url: pageUrl(finding.space ?? space, ['schedules']) })),
     ...data.map((application) => releaseProblem(space, application)),
   ].flatMap((problem) => problem ?? []);
   if (error) {

@@ -17,9 +17,11 @@ export function functionProblem(shownSpace, row, application) {
   const { space, functionId } = row;
   const fault = findFault(space === shownSpace ? functionId : `${space}/${functionId}`, row);
   if (!fault) return undefined;
+  // A finding names the application itself.
+  const isFinding = fault.detail === row.finding?.problem;
   return {
     ...fault,
-    detail: application && !row.finding ? `${fault.detail}, in the application ${application}` : fault.detail,
+    detail: application && !isFinding ? `${fault.detail}, in the application ${application}` : fault.detail,
     url: pageUrl(space, ['functions', functionId]),
     subject: { space, functionId, symptom: fault.symptom },
   };

@@ -12,7 +12,7 @@ use crate::options::Options;
 
 /// The end of the help.
 pub(crate) const AFTER_HELP: &str = "\
-With --space, check only the workloads of that space. Its members can do this too.
+With --space, check only the functions and schedules of that space. Its members can do this too.
 
 Exit codes:
   0   No check found an error; there may be warnings
@@ -104,6 +104,8 @@ fn print(
     let errors = findings.filter(|finding| finding.severity == Severity::Error);
     match errors.count() {
         0 => Ok(()),
+        // The JSON says it all, and stays parsable if a script merges both outputs.
+        _ if options.json => Err(Failure::new(Exit::Failed, "")),
         1 => Err(Failure::new(Exit::Failed, "found 1 error")),
         count => Err(Failure::new(Exit::Failed, format!("found {count} errors"))),
     }
@@ -168,6 +170,8 @@ mod tests {
         let error = WARNING.replace("warning", "error");
         let outcome = Server::new(&[("200 OK", &[], error.as_str())]).run("doctor --json");
         assert_eq!((outcome.code, outcome.out.trim_end()), (1, error.as_str()));
+        assert_eq!(outcome.err, "");
+        let outcome = Server::new(&[("200 OK", &[], error.as_str())]).run("doctor");
         assert_eq!(outcome.err, "hearth: found 1 error\n");
     }
 

@@ -78,6 +78,8 @@ enum CallerKind {
 pub(crate) struct Account {
     pub(crate) user: UserId,
     pub(crate) email: String,
+    /// The name and login that the identity provider reported.
+    pub(crate) label: Option<String>,
     pub(crate) own_space: Space,
     pub(crate) role: Role,
     /// The spaces that the user is a member of, besides their own.
@@ -254,6 +256,10 @@ impl Caller {
             kind,
             user_id: self.user_id().cloned(),
             email: self.email().map(str::to_owned),
+            label: self
+                .map_account(|account| &account.label)
+                .cloned()
+                .flatten(),
             key_id: key.map(|(id, _)| id.clone()),
             key_name: key.map(|(_, name)| name.clone()),
         }
@@ -315,6 +321,7 @@ mod tests {
             own_space: user.own_space(),
             user,
             email: "a@b.example".to_owned(),
+            label: None,
             role,
             spaces: BTreeSet::from([space("team")]),
             viewer_spaces: BTreeSet::from([space("viewed")]),

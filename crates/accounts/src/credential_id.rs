@@ -46,6 +46,7 @@ fn without_permissions(credential_id: &str) -> Option<Caller> {
         own_space: user.own_space(),
         user,
         email: String::new(),
+        label: None,
         role: Role::Member,
         spaces: BTreeSet::new(),
         viewer_spaces: BTreeSet::new(),

@@ -59,6 +59,8 @@ impl Kind {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Member {
     pub(crate) email: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) label: Option<String>,
     pub(crate) role: Role,
     pub(crate) spaces: BTreeSet<Space>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
@@ -72,6 +74,7 @@ impl From<user::Record> for Member {
     fn from(record: user::Record) -> Self {
         Self {
             email: record.email,
+            label: record.label,
             role: record.role,
             spaces: record.spaces,
             viewer_spaces: record.viewer_spaces,

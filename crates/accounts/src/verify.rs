@@ -397,6 +397,7 @@ fn caller(user: &UserId, member: &Member, credential: Credential) -> Caller {
     Caller::account(Account {
         user: user.clone(),
         email: member.email.clone(),
+        label: member.label.clone(),
         own_space: user.own_space(),
         role: member.role,
         spaces: member.spaces.clone(),

@@ -91,6 +91,15 @@ async fn read(options: &Options, args: &AuditArgs) -> Result<Vec<Value>, Failure
     Ok(entries)
 }
 
+/// Users can often choose their label, so it follows the identity instead of replacing it.
+fn describe_actor(actor: &Value) -> String {
+    let identity = text(actor.get("email").unwrap_or_else(|| &actor["kind"]));
+    match actor["label"].as_str() {
+        Some(label) if label != identity => format!("{identity} {label:?}"),
+        _ => identity,
+    }
+}
+
 fn row(entry: &Value) -> [String; 10] {
     let actor = &entry["actor"];
     let status = entry["status"].as_u64();
@@ -100,7 +109,7 @@ fn row(entry: &Value) -> [String; 10] {
         .collect();
     [
         format_time(entry["atMs"].as_u64().unwrap_or_default()),
-        text(actor.get("email").unwrap_or_else(|| &actor["kind"])),
+        describe_actor(actor),
         text(&actor["keyName"]),
         text(&entry["address"]),
         status.map(|status| status.to_string()).unwrap_or_default(),
@@ -115,6 +124,15 @@ fn row(entry: &Value) -> [String; 10] {
 #[cfg(test)]
 mod tests {
     use crate::testing::Server;
+
+    #[test]
+    fn label_follows_the_identity() {
+        let describe = |label: &str| {
+            super::describe_actor(&serde_json::json!({"email": "3f2a", "label": label}))
+        };
+        assert_eq!(describe("Ada (ada)"), r#"3f2a "Ada (ada)""#);
+        assert_eq!(describe("3f2a"), "3f2a");
+    }
 
     #[test]
     fn audit_takes_times_and_ages() {

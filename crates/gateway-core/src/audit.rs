@@ -19,7 +19,12 @@ pub struct AuditNote(Arc<Mutex<Annotation>>);
 impl AuditNote {
     /// Identifies a sender that authenticated in the request body. From then on, a rejection is recorded too.
     pub fn actor(&self, mut actor: AuditActor) {
-        for text in [&mut actor.email, &mut actor.key_id, &mut actor.key_name] {
+        for text in [
+            &mut actor.email,
+            &mut actor.label,
+            &mut actor.key_id,
+            &mut actor.key_name,
+        ] {
             *text = text.as_deref().map(shortened);
         }
         self.0.lock().actor = Some(actor);

@@ -61,8 +61,11 @@ export function AuditPage({ space, query: { all, after } }) {
 }
 
 /** @param {Api['AuditActor']} actor */
-function describeActor({ kind, email, userId, keyName, keyId }) {
-  const [user, key] = [email ?? userId, keyName ?? keyId];
+function describeActor({ kind, email, label, userId, keyName, keyId }) {
+  const identity = email ?? userId;
+  // Users can often choose their label, so it follows the identity instead of replacing it.
+  const user = identity && label && label !== identity ? `${identity} "${label}"` : identity;
+  const key = keyName ?? keyId;
   if (kind === 'ci') return key ? `CI (${key})` : 'CI';
   if (user) return key ? `${user} (key ${key})` : user;
   return kind === 'adminToken' ? 'admin token' : kind;

@@ -95,6 +95,9 @@ pub struct AuditActor {
     /// The user's email.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub email: Option<String>,
+    /// The name and login that the user's identity provider reported. Users can often choose them, so they prove nothing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub label: Option<String>,
     /// The key's ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_id: Option<String>,

@@ -31,6 +31,7 @@ fn member() -> Caller {
         own_space: user.own_space(),
         user,
         email: "a@b.example".to_owned(),
+        label: None,
         role: Role::Member,
         spaces: BTreeSet::from([team()]),
         viewer_spaces: BTreeSet::new(),

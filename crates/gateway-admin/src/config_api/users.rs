@@ -294,5 +294,9 @@ pub(super) async fn leave(
 async fn note_user(shared: &GatewayState, note: &AuditNote, id: &UserId) -> Result<User, Error> {
     let user = shared.accounts()?.user(id).await?;
     note.target(&user.email);
+    note.detail(
+        "label",
+        Some(&user.label).filter(|label| **label != user.email),
+    );
     Ok(user)
 }

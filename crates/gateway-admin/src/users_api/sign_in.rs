@@ -193,6 +193,7 @@ async fn finish(
     let actor = AuditActor {
         kind: ActorKind::Session,
         email: person.email.as_deref().map(accounts::audit::shortened),
+        label: person.label.clone(),
         ..AuditActor::default()
     };
     note.actor(actor.clone());

@@ -18,6 +18,15 @@ pub fn parse_rfc3339_ms(text: &str) -> Option<u64> {
     Some(u64::try_from(time.as_millisecond()).unwrap_or(0))
 }
 
+/// Formats a number of milliseconds for people, rounded down, such as `53 min`.
+pub fn format_age(age_ms: u64) -> String {
+    match age_ms / 1000 {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ 120..7200 => format!("{} min", seconds / 60),
+        seconds => format!("{} h", seconds / 3600),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

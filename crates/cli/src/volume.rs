@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use protocol::VolumeName;
 use protocol::api::{VolumeList, VolumePassword, VolumeRestore, VolumeState, VolumeView};
+use protocol::time::format_age;
 use serde_json::json;
 
 use crate::api::{Api, paths};
@@ -173,19 +174,22 @@ async fn restore(
     });
     if let Some(name) = &name {
         let space = &options.space;
-        match &args.new_name {
-            Some(copy) => writeln!(
-                console.err,
-                "restoring volume {name} in space {space} as {copy}"
-            )?,
-            None => {
-                let others = describe_group(options, name).await?;
-                writeln!(
-                    console.err,
-                    "restoring volume {name} in space {space}{others}"
-                )?;
-            }
-        }
+        let group = list_group(options, name).await?;
+        let others = group.iter().filter(|other| other.name != *name);
+        let others = Vec::from_iter(others.map(|other| other.name.as_str()));
+        let scope = match &args.new_name {
+            Some(copy) => format!(" as {copy}"),
+            None if others.is_empty() => String::new(),
+            None => format!(", together with {}", others.join(", ")),
+        };
+        writeln!(
+            console.err,
+            "restoring volume {name} in space {space}{scope}"
+        )?;
+        let restored = group
+            .iter()
+            .filter(|volume| args.new_name.is_none() || volume.name == *name);
+        print_backup_ages(args, restored, console)?;
         let call = paths::restore_volume(space, name).post().json(&body);
         return operation::run(options, space, call, console).await;
     }
@@ -214,6 +218,7 @@ async fn restore(
             volume.function_id.clone(),
         )
     });
+    print_backup_ages(args, lost.iter(), console)?;
     let mut failed = Vec::new();
     let mut restored: Vec<&VolumeView> = Vec::new();
     for volume in &lost {
@@ -242,22 +247,43 @@ async fn restore(
     ))
 }
 
-/// Names the other volumes that a restore replaces, as the end of a sentence.
-async fn describe_group(options: &Options, name: &VolumeName) -> Result<String, Failure> {
+/// Lists a volume and the others that a restore replaces with it. The list is empty if the volume does not exist.
+async fn list_group(options: &Options, name: &VolumeName) -> Result<Vec<VolumeView>, Failure> {
     let call = paths::volumes(&options.space).get();
-    let VolumeList { volumes } = Api::config(options)?.fetch(call).await?;
-    let Some(named) = volumes.iter().find(|volume| volume.name == *name) else {
-        return Ok(String::new());
+    let VolumeList { mut volumes } = Api::config(options)?.fetch(call).await?;
+    let Some(named) = volumes.iter().find(|volume| volume.name == *name).cloned() else {
+        return Ok(Vec::new());
     };
-    let others: Vec<_> = volumes
-        .iter()
-        .filter(|other| other.name != *name && is_same_group(named, other))
-        .map(|other| other.name.as_str())
-        .collect();
-    if others.is_empty() {
-        return Ok(String::new());
+    volumes.retain(|other| other.name == *name || is_same_group(&named, other));
+    Ok(volumes)
+}
+
+/// Says how old the restored data will be, unless the user has chosen another backup than the cluster's last one.
+fn print_backup_ages<'a>(
+    args: &RestoreArgs,
+    volumes: impl Iterator<Item = &'a VolumeView>,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    if args.backup.is_some() || args.from.is_some() {
+        return Ok(());
     }
-    Ok(format!(", together with {}", others.join(", ")))
+    for volume in volumes {
+        let name = format!("{}/{}", volume.space, volume.name);
+        match &volume.last_backup {
+            Some(backup) => {
+                let age = format_age(support::clock::local_ms().saturating_sub(backup.taken_at));
+                writeln!(
+                    console.err,
+                    "the last backup of volume {name} is {age} old; later writes are not restored"
+                )?;
+            }
+            None => writeln!(
+                console.err,
+                "the cluster knows of no backup of volume {name}"
+            )?,
+        }
+    }
+    Ok(())
 }
 
 /// Whether two volumes are restored together. Older nodes do not report groups, and have no shared volumes.
@@ -292,4 +318,34 @@ async fn set_password(
         console.err,
         "set the password for volume backups"
     )?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Server;
+
+    #[test]
+    fn restore_prints_the_age_of_each_backup_before_it_acts() {
+        let volume = |name: &str, backup| {
+            json!({"space": "default", "name": name, "functionId": "db", "node": "n2", "state": "away", "sizeMb": 1,
+                "lastBackup": backup, "backupsServed": 0, "problems": []})
+        };
+        let backup = json!({"number": 1, "takenAt": support::clock::local_ms() - 5 * 3_600_000, "bytes": 1, "pauseMs": 1,
+            "isManual": false, "repository": "r", "snapshot": "s"});
+        let list =
+            json!({"volumes": [volume("data", backup), volume("log", json!(null))]}).to_string();
+        for line in [
+            "volume restore data",
+            "volume restore --all --node-is-off n2",
+        ] {
+            let server = Server::new(&[("200 OK", &[], &list), ("409 Conflict", &[], "{}")]);
+            let printed = server.run(line).err;
+            assert!(printed.contains("default/data is 5 h old"), "{printed}");
+            assert!(
+                printed.contains("no backup of volume default/log"),
+                "{printed}"
+            );
+        }
+    }
 }

@@ -4,6 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bytesize::ByteSize;
 use protocol::api::{VolumeBackups, VolumeList, VolumeView};
+use protocol::time::format_age;
 use protocol::{FunctionId, VolumeName};
 use reqwest::StatusCode;
 use url::form_urlencoded;
@@ -160,9 +161,6 @@ pub(super) async fn backups(
 }
 
 fn age(at_ms: u64) -> String {
-    match support::clock::local_ms().saturating_sub(at_ms) / 1000 {
-        seconds @ ..120 => format!("{seconds} s ago"),
-        seconds @ 120..7200 => format!("{} min ago", seconds / 60),
-        seconds => format!("{} h ago", seconds / 3600),
-    }
+    let age_ms = support::clock::local_ms().saturating_sub(at_ms);
+    format!("{} ago", format_age(age_ms))
 }

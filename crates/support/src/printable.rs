@@ -31,6 +31,28 @@ pub fn line(text: &str) -> String {
     escape(text, &[])
 }
 
+/// Like [`line`], for an error that may quote a traceback. The cause is the last line, so that line comes first, where it
+/// survives truncation. Stack frames after it, which some languages print, are skipped.
+pub fn last_line_first(text: &str) -> String {
+    /// What Node.js and Rust print after a traceback.
+    const TRAILERS: [&str; 2] = ["Node.js v", "note: run with `RUST_BACKTRACE"];
+    let is_cause = |line: &&str| {
+        !line.starts_with(char::is_whitespace)
+            && !TRAILERS.iter().any(|trailer| line.starts_with(trailer))
+    };
+    // The other lines are blank, or only underline the one above.
+    let mut lines = Vec::from_iter(
+        text.lines()
+            .filter(|line| line.contains(char::is_alphanumeric)),
+    );
+    if lines.len() < 2 {
+        return line(text.trim());
+    }
+    let cause = lines.remove(lines.iter().rposition(is_cause).unwrap_or(0));
+    let others = Vec::from_iter(lines.into_iter().map(str::trim)).join(" | ");
+    line(&format!("{} (context: {others})", cause.trim()))
+}
+
 fn escape(text: &str, kept: &[char]) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
@@ -48,6 +70,20 @@ fn escape(text: &str, kept: &[char]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[rustfmt::skip]
+    fn traceback_starts_with_its_cause() {
+        for (text, expected) in [
+            ("exit code 1\n", "exit code 1"),
+            ("exit code 1: Traceback:\r\n  File \"a.py\"\r\n    ^^^\r\nKeyError: 'id'\r\n", "KeyError: 'id' (context: exit code 1: Traceback: | File \"a.py\")"),
+            ("a.js:1\n\nError: boom\n    at f (a.js:1)\n\nNode.js v22.1.0", "Error: boom (context: a.js:1 | at f (a.js:1) | Node.js v22.1.0)"),
+            ("Exception: boom\n\tat A.main", "Exception: boom (context: at A.main)"),
+            ("a\n\u{1b}[2J", r"\u001b[2J (context: a)"),
+        ] {
+            assert_eq!(last_line_first(text), expected);
+        }
+    }
 
     #[test]
     fn only_controls_are_escaped() {

@@ -68,6 +68,8 @@ impl Notification {
                 subject: None,
                 problem: "this is a sample from `hearth alert test`".to_owned(),
                 remedy: "no action is needed".to_owned(),
+                caused_by: None,
+                silenced_until_ms: None,
             },
             started_at_ms: now_ms,
             resolved_at_ms: None,

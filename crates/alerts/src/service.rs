@@ -350,5 +350,7 @@ fn own_finding(subject: String, problem: String, remedy: String) -> Finding {
         subject: Some(subject),
         problem,
         remedy,
+        caused_by: None,
+        silenced_until_ms: None,
     }
 }

@@ -310,5 +310,7 @@ fn overflow(space: Option<String>, severities: &[Severity]) -> Finding {
             severities.len()
         ),
         remedy: "run `hearth doctor` to see all findings".to_owned(),
+        caused_by: None,
+        silenced_until_ms: None,
     }
 }

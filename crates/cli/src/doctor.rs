@@ -7,6 +7,7 @@ use reqwest::StatusCode;
 
 use crate::api::{Api, ApiResponse, paths};
 use crate::console::Console;
+use crate::execution::format_time;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
 
@@ -67,6 +68,8 @@ pub(crate) fn report_failure(
             subject: None,
             problem: failure.message,
             remedy: remedy.join("; "),
+            caused_by: None,
+            silenced_until_ms: None,
         }],
     };
     let json = serde_json::to_string(&report).expect("findings have no maps");
@@ -128,13 +131,17 @@ fn describe(report: &Findings) -> String {
 /// Formats a finding and its remedy.
 pub(crate) fn describe_finding(finding: &Finding) -> String {
     let node = finding.node.as_ref().map(|node| format!(" on {node}"));
+    let silence = finding
+        .silenced_until_ms
+        .map(|at_ms| format!("\n  its alert is silenced until {}", format_time(at_ms)));
     format!(
-        "{} [{}]{}: {}\n  remedy: {}",
+        "{} [{}]{}: {}\n  remedy: {}{}",
         finding.severity.as_str(),
         finding.check,
         node.unwrap_or_default(),
         finding.problem,
-        finding.remedy
+        finding.remedy,
+        silence.unwrap_or_default()
     )
 }
 
@@ -173,6 +180,17 @@ mod tests {
         assert_eq!(outcome.err, "");
         let outcome = Server::new(&[("200 OK", &[], error.as_str())]).run("doctor");
         assert_eq!(outcome.err, "hearth: found 1 error\n");
+    }
+
+    #[test]
+    fn silenced_error_is_shown_and_exits_1() {
+        let body = WARNING.replace(r#""warning""#, r#""error","silencedUntilMs":1000"#);
+        let outcome = Server::new(&[("200 OK", &[], body.as_str())]).run("doctor");
+        assert_eq!(outcome.code, 1);
+        assert!(
+            outcome.out.contains("silenced until 1970-01-01"),
+            "{outcome:?}"
+        );
     }
 
     #[test]

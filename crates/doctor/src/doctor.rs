@@ -269,6 +269,19 @@ fn merge(parts: NodeResponses<Findings>) -> Findings {
         }
     }
     findings.sort();
+    // A node of an earlier version reports the same finding without its cause, which sorts first.
+    findings.dedup_by(|later, earlier| {
+        let caused_by = later.caused_by.clone();
+        let is_same = *later
+            == Finding {
+                caused_by,
+                ..earlier.clone()
+            };
+        if is_same {
+            std::mem::swap(later, earlier);
+        }
+        is_same
+    });
     Findings {
         checks: checks.into_iter().collect(),
         findings,
@@ -291,6 +304,8 @@ mod tests {
             subject: None,
             problem: "problem".to_owned(),
             remedy: "remedy".to_owned(),
+            caused_by: None,
+            silenced_until_ms: None,
         }
     }
 
@@ -327,6 +342,30 @@ mod tests {
             ("nodes", Some("c")),
         ];
         assert_eq!(listed, expected);
+    }
+
+    #[test]
+    fn merge_keeps_the_cause_that_an_older_node_omits() {
+        let old = finding("nodes", Some("dead"));
+        let new = Finding {
+            caused_by: Some("dead".to_owned()),
+            ..old.clone()
+        };
+        let report = |node: &str, finding| {
+            (
+                node.to_owned(),
+                Findings {
+                    checks: Vec::new(),
+                    findings: vec![finding],
+                },
+            )
+        };
+        let answers = vec![report("a", new.clone()), report("b", old)];
+        let merged = merge(NodeResponses {
+            answers,
+            missing: Vec::new(),
+        });
+        assert_eq!(merged.findings, [new]);
     }
 
     #[test]

@@ -39,6 +39,8 @@ pub(crate) struct Facts<'a> {
     pub(crate) dead: Vec<DeadPeer>,
     /// The names of the live nodes that an admin has drained, this one included.
     pub(crate) drained: Vec<String>,
+    /// The names of the drained nodes among [`Self::dead`], which are expected to be down.
+    pub(crate) drained_dead: BTreeSet<String>,
     /// Whether any live node is neither drained nor shutting down.
     pub(crate) has_working_node: bool,
     pub(crate) is_drill: bool,
@@ -111,6 +113,8 @@ pub(crate) struct WorkloadFacts<'a> {
     pub(crate) witnesses: usize,
     /// The nodes that are dead or did not respond.
     pub(crate) down_nodes: &'a [String],
+    /// The nodes that an admin has drained, whether they run or not.
+    pub(crate) drained_nodes: &'a BTreeSet<String>,
 }
 
 /// One node's view of a function.

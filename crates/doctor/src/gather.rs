@@ -109,11 +109,12 @@ impl Doctor {
             }
         }
         let listed_count = machines.as_ref().map(Vec::len);
+        let has_dead = !dead.is_empty() || listed_count.is_some_and(|count| count > live.len() + 1);
         let unheard = self.machines_unknown_to_gossip(&members, machines.unwrap_or_default());
         let (
             (peers, further),
             mut dead,
-            unheard,
+            (unheard, mut drained_dead),
             seeds,
             (disk, certificates),
             etcd,
@@ -122,7 +123,7 @@ impl Doctor {
         ) = tokio::join!(
             join(join_all(peers), ask_each(unprobed, queries)),
             join_all(dead),
-            unheard,
+            join(unheard, Box::pin(self.drained_nodes(has_dead))),
             self.probe_seeds(members.is_empty()),
             machine::read(Arc::clone(&args.settings)),
             Box::pin(self.query_etcd(checks_store)),
@@ -130,6 +131,7 @@ impl Doctor {
             Box::pin(read_capacity(emitter, checks_store)),
         );
         dead.extend(unheard);
+        drained_dead.retain(|name| dead.iter().any(|peer| peer.name == *name));
         let mut versions = BTreeSet::from([args.version.clone()]);
         versions.extend(live.iter().map(|member| member.state.version.clone()));
         let mut hosts: BTreeSet<IpAddr> = BTreeSet::from([args.address.ip()]);
@@ -161,6 +163,7 @@ impl Doctor {
             peers,
             dead,
             drained,
+            drained_dead,
             has_working_node,
             is_drill: args.is_drill,
             seeds,
@@ -193,6 +196,25 @@ impl Doctor {
             damaged_keys: store::damaged_keys(),
             delivery_problem: own_entry.and_then(|node| node.delivery_problem),
         }
+    }
+
+    /// The names of the drained nodes. Gossip forgets a node that stays down, so ask the store if one may be missing.
+    pub(crate) async fn drained_nodes(&self, asks_store: bool) -> BTreeSet<String> {
+        let control = &self.args.control;
+        if asks_store
+            && let Ok(Ok(marks)) = timeout(PROBE_TIMEOUT, control.catalog.drains().marks()).await
+        {
+            return marks.names;
+        }
+        let members = self.args.members.borrow();
+        let drained = members
+            .values()
+            .filter(|member| member.state.drain.is_some());
+        let names = drained.map(|member| member.state.name.clone());
+        let is_drained = matches!(control.view.readiness(), Readiness::Drained);
+        names
+            .chain(is_drained.then(|| self.args.settings.node.name.clone()))
+            .collect()
     }
 
     /// The listed machines that gossip has forgotten, or has never heard of.

@@ -130,6 +130,7 @@ struct Problem {
     subject: Option<String>,
     text: String,
     remedy: String,
+    caused_by: Option<String>,
 }
 
 pub(crate) fn apply(facts: &Facts<'_>) -> Findings {
@@ -211,6 +212,7 @@ impl Problem {
             subject: None,
             text: text.into(),
             remedy: remedy.into(),
+            caused_by: None,
         }
     }
 
@@ -237,6 +239,12 @@ impl Problem {
         self
     }
 
+    /// Names the dead or drained node that causes the problem.
+    fn caused_by(mut self, node: Option<&str>) -> Self {
+        self.caused_by = node.map(str::to_owned);
+        self
+    }
+
     fn into_finding(self, check: &str) -> Finding {
         Finding {
             severity: self.severity,
@@ -246,6 +254,8 @@ impl Problem {
             subject: self.subject,
             problem: self.text,
             remedy: self.remedy,
+            caused_by: self.caused_by,
+            silenced_until_ms: None,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Gathers the facts of the check `workloads`, which needs the reports of all nodes together. See docs/adr/0091.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -44,7 +44,17 @@ impl Doctor {
             let reports = ask_nodes(control, encode(&Query::Workloads), TIMEOUT, own).await;
             let mut down_nodes = control.queries.dead_nodes();
             down_nodes.extend(reports.missing.iter().map(|missing| missing.node.clone()));
-            let all = collect_facts(&control.registry.get(), &reports, &down_nodes);
+            let has_problems = reports
+                .answers
+                .iter()
+                .any(|(_, report)| !report.functions.is_empty());
+            let drained_nodes = self.drained_nodes(has_problems).await;
+            let all = collect_facts(
+                &control.registry.get(),
+                &reports,
+                &down_nodes,
+                &drained_nodes,
+            );
             let mut findings = Vec::from_iter(all.iter().filter_map(rules::workload));
             findings.sort();
             Arc::from(findings)
@@ -69,6 +79,7 @@ fn collect_facts<'a>(
     registry: &Registry,
     reports: &'a NodeResponses<WorkloadReport>,
     down_nodes: &'a [String],
+    drained_nodes: &'a BTreeSet<String>,
 ) -> Vec<WorkloadFacts<'a>> {
     let answers = &reports.answers;
     let has_reliable = answers.iter().any(|(_, report)| report.is_reliable);
@@ -107,6 +118,7 @@ fn collect_facts<'a>(
             views,
             witnesses,
             down_nodes,
+            drained_nodes,
         })
     });
     facts.collect()

@@ -4,6 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use protocol::api::Severity::{self, Error, Warning};
 use protocol::api::{Finding, VolumeState, VolumeView};
+use protocol::time::format_age;
 use providers::{DiskDamage, InodeUsage};
 
 use crate::records::BackupState;
@@ -12,6 +13,8 @@ use crate::scan::WEEK_MS;
 const BACKUPS: &str = "volume_backups";
 const NODES: &str = "volume_nodes";
 const USE: &str = "volume_use";
+/// The kind of problem of a volume whose node is down.
+const AWAY: &str = "away";
 /// The names of the checks.
 pub const CHECKS: &[&str] = &[BACKUPS, NODES, USE];
 
@@ -37,6 +40,8 @@ pub(crate) struct Facts {
     /// The disk space that a restore needs, and how much the node has.
     pub(crate) restore_mb: u64,
     pub(crate) available_bytes: Option<u64>,
+    /// Whether an admin has drained the volume's node, which is then expected to be down.
+    pub(crate) is_node_drained: bool,
     pub(crate) now_ms: u64,
 }
 
@@ -49,7 +54,7 @@ struct Problems<'a> {
 pub(crate) fn find(view: &VolumeView, status: &BackupState, facts: &Facts) -> Vec<Finding> {
     let mut problems = Problems::of(view);
     if view.state != VolumeState::New {
-        problems.check_node();
+        problems.check_node(facts);
         problems.check_disk(facts);
         problems.check_usage(facts);
         problems.check_last_backup(status, facts);
@@ -81,6 +86,8 @@ pub(crate) fn unsaved_password() -> Finding {
         subject: Some("password".to_owned()),
         problem: "nobody has saved the password for volume backups; it is not part of any backup, and volumes cannot be restored without it".to_owned(),
         remedy: "run `hearth volume password`, and store the output outside the cluster and its backups".to_owned(),
+        caused_by: None,
+        silenced_until_ms: None,
     }
 }
 
@@ -97,20 +104,13 @@ impl<'a> Problems<'a> {
         }
     }
 
-    fn check_node(&mut self) {
+    fn check_node(&mut self, facts: &Facts) {
         let VolumeView {
             space, name, node, ..
         } = self.view;
         let restore = format!("hearth volume restore {name} --space {space}");
         match self.view.state {
-            VolumeState::Away => self.add(
-                (NODES, "away"),
-                Error,
-                &format!("is on node {node}, which is not responding"),
-                &format!(
-                    "start that node; if its machine is lost, switch it off and run `{restore} --node-is-off {node}`"
-                ),
-            ),
+            VolumeState::Away => self.report_unavailable_node(facts, &restore),
             VolumeState::Missing => self.add(
                 (NODES, "missing"),
                 Error,
@@ -119,6 +119,26 @@ impl<'a> Problems<'a> {
             ),
             VolumeState::New | VolumeState::Mounted | VolumeState::Idle => {}
         }
+    }
+
+    fn report_unavailable_node(&mut self, facts: &Facts, restore: &str) {
+        let node = &self.view.node;
+        let backup = match &self.view.last_backup {
+            Some(backup) => format!(
+                "its last backup is {} old",
+                format_age(facts.now_ms.saturating_sub(backup.taken_at))
+            ),
+            None => "it has no backup".to_owned(),
+        };
+        self.add(
+            (NODES, AWAY),
+            if facts.is_node_drained { Warning } else { Error },
+            &format!("is on node {node}, which is not responding; {backup}"),
+            &format!(
+                "start that node; if its machine is lost, switch it off and run `{restore} --node-is-off {node}`, which discards \
+                 the writes since the last backup and removes the machine from the cluster"
+            ),
+        );
     }
 
     fn check_disk(&mut self, facts: &Facts) {
@@ -312,6 +332,8 @@ impl<'a> Problems<'a> {
             subject: Some(format!("volume/{name}/{kind}")),
             problem: format!("volume {space}/{name} {problem}"),
             remedy: remedy.to_owned(),
+            caused_by: (kind == AWAY).then(|| node.clone()),
+            silenced_until_ms: None,
         });
     }
 }
@@ -368,6 +390,32 @@ mod tests {
             subjects(79, &status, &facts).join(" "),
             "deleted failed unverified unshared unpruned"
         );
+    }
+
+    #[test]
+    fn volume_of_a_node_that_is_down_names_the_age_of_its_backup() {
+        let backup = json!({"number": 1, "takenAt": 0, "bytes": 1, "pauseMs": 1, "isManual": false, "repository": "/r", "snapshot": "s"});
+        let view = json!({
+            "space": "shop", "name": "data", "node": "n1", "state": "away", "sizeMb": 100,
+            "lastBackup": backup, "backupsServed": 0, "problems": [],
+        });
+        let view = from_value(view).unwrap();
+        for (is_node_drained, severity) in [(false, Error), (true, Warning)] {
+            let facts = Facts {
+                is_node_drained,
+                now_ms: 53 * 60_000,
+                ..Facts::default()
+            };
+            let found = find(&view, &BackupState::default(), &facts).remove(0);
+            assert_eq!(
+                (found.severity, found.caused_by.as_deref()),
+                (severity, Some("n1"))
+            );
+            assert!(
+                found.problem.ends_with("last backup is 53 min old"),
+                "{found:?}"
+            );
+        }
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Joins the records of volumes with what their nodes report, for lists and for `hearth doctor`.
 
+use std::collections::BTreeSet;
+
 use protocol::api::{Findings, VolumeState, VolumeView};
 use protocol::{Space, Volume};
 use support::clock::now_ms;
@@ -54,6 +56,12 @@ impl Volumes {
         let mut nodes = self.live_nodes();
         nodes.retain(|node| volumes.iter().any(|volume| volume.node_id == *node));
         let reports: Vec<NodeReport> = self.ask_each(&nodes, &Request::Report).await;
+        let is_away = |volume: &Volume| reports.iter().all(|report| report.id != volume.node_id);
+        let drained = if volumes.iter().any(is_away) {
+            self.args.control.catalog.drains().marks().await?.names
+        } else {
+            BTreeSet::new()
+        };
         for volume in &mut volumes {
             let functions = self.functions_of(std::slice::from_ref(volume));
             let ids = functions
@@ -77,6 +85,7 @@ impl Volumes {
                     damage: disk.and_then(|disk| disk.damage),
                     restore_mb: group.iter().map(|member| u64::from(member.size_mb)).sum(),
                     available_bytes: report.and_then(|report| report.idle_available_bytes),
+                    is_node_drained: drained.contains(&volume.node_name),
                     now_ms: now_ms(),
                 };
                 problems::find(&view, &status, &facts)

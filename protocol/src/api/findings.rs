@@ -14,6 +14,7 @@ pub struct Findings {
 
 /// A problem of a node or of the cluster, with its remedy.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
 pub struct Finding {
     /// How urgent the problem is.
     pub severity: Severity,
@@ -31,6 +32,12 @@ pub struct Finding {
     pub problem: String,
     /// The command or setting that fixes the problem.
     pub remedy: String,
+    /// The dead or drained node that causes the problem. Chat messages group the findings of one such node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub caused_by: Option<String>,
+    /// When the silence that mutes this finding's alert expires, in milliseconds since 1970; absent if there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub silenced_until_ms: Option<u64>,
 }
 
 /// How urgent a finding is.

@@ -27,11 +27,12 @@ export function Findings() {
 }
 
 /** @param {Api['Finding']} finding */
-function renderFinding({ severity, check, node, problem, remedy }) {
+function renderFinding({ severity, check, node, problem, remedy, silencedUntilMs }) {
   return html`
     <li>
       <div class="row">
         <${Badge} state=${severity} /><strong>${plain(node ? `${check} on ${node}` : check)}</strong>
+        ${silencedUntilMs && html`<span class="muted">alert silenced</span>`}
       </div>
       <p>${plain(problem, TEXT_LENGTH_MAX)}</p>
       <p class="muted">Suggested fix: ${plain(remedy, TEXT_LENGTH_MAX)}</p>

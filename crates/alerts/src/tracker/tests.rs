@@ -38,6 +38,8 @@ fn error(subject: &str) -> Finding {
         subject: Some(subject.to_owned()),
         problem: subject.to_owned(),
         remedy: String::new(),
+        caused_by: None,
+        silenced_until_ms: None,
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use protocol::api::Severity::{Error, Warning};
 
 use super::{Outcome, Problem, replace_machine};
-use crate::facts::{Etcd, Facts, LivePeer, Reachability, manages_etcd};
+use crate::facts::{DeadPeer, Etcd, Facts, LivePeer, Reachability, manages_etcd};
 
 /// Schedules may fire this much early or late.
 const CLOCK_WARNING_MS: u64 = 1_000;
@@ -19,8 +19,15 @@ const RULE_OUT_OVERLOAD: &str =
     "if `uptime` shows that either machine is overloaded, reduce its load";
 
 pub(super) fn nodes(facts: &Facts<'_>) -> Outcome {
-    let dead = facts.dead.iter().filter(|peer| !peer.accepts_tcp);
+    // A drained node that accepts connections is probably starting or stopping.
+    let dead = facts
+        .dead
+        .iter()
+        .filter(|peer| !peer.accepts_tcp || facts.drained_dead.contains(&peer.name));
     let problems = dead.map(|peer| {
+        if facts.drained_dead.contains(&peer.name) {
+            return drained_and_down(peer);
+        }
         let (severity, state) = if peer.has_drained {
             (Warning, "was stopped")
         } else {
@@ -37,9 +44,20 @@ pub(super) fn nodes(facts: &Facts<'_>) -> Outcome {
              permanently lost, {replace}. The node stays listed until cluster.dead_node_grace has passed"
         );
         let text = format!("the node at {} {state}", peer.address);
-        Problem::new(severity, text, remedy).on(&peer.name)
+        Problem::new(severity, text, remedy).on(&peer.name).caused_by(Some(&peer.name))
     });
     Some(problems.collect())
+}
+
+fn drained_and_down(peer: &DeadPeer) -> Problem {
+    let name = &peer.name;
+    let text = format!("the node at {} is drained and down", peer.address);
+    let remedy = format!(
+        "when you have finished maintenance, start its machine and run `hearth cluster undrain {name}`"
+    );
+    Problem::new(Warning, text, remedy)
+        .on(name)
+        .caused_by(Some(name))
 }
 
 pub(super) fn drains(facts: &Facts<'_>) -> Outcome {
@@ -60,7 +78,9 @@ pub(super) fn drains(facts: &Facts<'_>) -> Outcome {
     let problems = facts.drained.iter().map(|name| {
         let remedy =
             format!("when you have finished maintenance, run `hearth cluster undrain {name}`");
-        Problem::new(severity, text, remedy).on(name)
+        Problem::new(severity, text, remedy)
+            .on(name)
+            .caused_by(Some(name))
     });
     Some(problems.collect())
 }
@@ -73,8 +93,9 @@ pub(super) fn ports(facts: &Facts<'_>) -> Outcome {
     for peer in &facts.peers {
         problems.extend(closed_ports(facts, peer));
     }
-    for peer in facts.dead.iter().filter(|peer| peer.accepts_tcp) {
-        let problem = no_gossip(facts, peer.address);
+    let unheard = facts.dead.iter().filter(|peer| peer.accepts_tcp);
+    for peer in unheard.filter(|peer| !facts.drained_dead.contains(&peer.name)) {
+        let problem = no_gossip(facts, peer.address).caused_by(Some(&peer.name));
         problems.push(problem.on(&peer.name).about("gossip"));
     }
     for &(address, reach) in &facts.seeds {

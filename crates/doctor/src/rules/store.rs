@@ -1,6 +1,6 @@
 //! The rules about the store and its backups.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use bytesize::ByteSize;
@@ -116,7 +116,13 @@ fn member_problem(
         } else {
             repair
         };
-        found(Error, "is not responding", remedy)
+        let node = unavailable_node_of(facts, member);
+        let is_drained = node
+            .is_some_and(|node| facts.drained.contains(node) || facts.drained_dead.contains(node));
+        // If the quorum is lost, that is an error of its own.
+        let severity = if is_drained { Warning } else { Error };
+        let problem = found(severity, "is not responding", remedy)?;
+        Some(problem.caused_by(node.map(String::as_str)))
     } else if let Some(error) = errors.next() {
         found(Error, &format!("reports: {}", error.trim()), repair)
     } else if member.is_unasked {
@@ -130,6 +136,25 @@ fn member_problem(
     } else {
         None
     }
+}
+
+/// The dead or drained node on whose machine a member runs, by its name or address.
+fn unavailable_node_of<'a>(facts: &'a Facts<'_>, member: &MemberHealth) -> Option<&'a String> {
+    let mut addresses = member.peer_urls.iter().filter_map(|url| {
+        let (_, address) = url.split_once("://")?;
+        address.parse::<SocketAddr>().ok()
+    });
+    // Nodes that share one machine for a test all have the loopback address.
+    let host = addresses
+        .next()
+        .map(|address| address.ip())
+        .filter(|ip| !ip.is_loopback());
+    let dead = facts
+        .dead
+        .iter()
+        .find(|peer| peer.name == member.name || Some(peer.address.ip()) == host);
+    dead.map(|peer| &peer.name)
+        .or_else(|| facts.drained.iter().find(|name| **name == member.name))
 }
 
 fn few_voters(facts: &Facts<'_>, voters: usize) -> Problem {

@@ -84,6 +84,7 @@ pub(super) fn healthy(settings: &Settings) -> Facts<'_> {
         peers: vec![peer("b"), peer("c")],
         dead: Vec::new(),
         drained: Vec::new(),
+        drained_dead: BTreeSet::new(),
         has_working_node: true,
         is_drill: false,
         seeds: Vec::new(),
@@ -308,6 +309,27 @@ fn dead_nodes_and_closed_ports_are_told_apart() {
     let without_etcd = |reach| LivePeer { etcd_ports: vec![(7403, reach)], ..peer("d") };
     check(managed, |f| f.peers.push(without_etcd(Refused)), "", "");
     check(managed, |f| f.peers.push(without_etcd(Silent)), "warning ports d", "TCP port 7403");
+}
+
+#[test]
+#[rustfmt::skip]
+fn drained_machine_that_reboots_is_a_warning_unless_the_quorum_is_lost() {
+    let settings = &managed();
+    let stop = |facts: &mut Facts<'_>| {
+        facts.dead = vec![DeadPeer { name: "b".into(), address: address(), has_drained: false, accepts_tcp: false }];
+        members(facts)[1].0.status = None;
+    };
+    let reboot = |facts: &mut Facts<'_>| { stop(facts); facts.drained_dead.insert("b".into()); };
+    check(settings, stop, "error etcd_members -, error nodes b", "is dead");
+    let warnings = "warning etcd_members -, warning nodes b";
+    check(settings, reboot, warnings, "hearth cluster undrain b");
+    check(settings, |f| { reboot(f); f.dead[0].accepts_tcp = true; }, warnings, "is drained and down");
+    let mut facts = healthy(settings);
+    reboot(&mut facts);
+    members(&mut facts)[2].0.status = None;
+    let findings = apply(&facts).findings;
+    let causes = findings.iter().map(|found| (found.severity.as_str(), found.caused_by.as_deref()));
+    assert_eq!(Vec::from_iter(causes), [("error", None), ("warning", Some("b")), ("error", None), ("warning", Some("b"))]);
 }
 
 #[test]

@@ -12,6 +12,8 @@ use crate::facts::{NodeView, WorkloadFacts};
 const GRACE: Duration = Duration::from_secs(30);
 /// The same during a release, a first attempt to start, or an operation on a volume.
 const PLANNED_GRACE: Duration = Duration::from_secs(50);
+/// A function that has no instance for this long is an error, even if the outage was planned.
+const PLANNED_OUTAGE_MAX: Duration = Duration::from_secs(15 * 60);
 /// This many crashes within [`CRASH_WINDOW`] are a crash loop.
 const LOOP_CRASHES: usize = 3;
 /// Crashes within this time count as one, because replicas often fail together.
@@ -42,11 +44,11 @@ pub(super) fn find(facts: &WorkloadFacts<'_>) -> Option<Problem> {
     let application = facts.application.as_ref();
     let application = application.map(|name| format!(" of application {name}"));
     let application = application.unwrap_or_default();
-    let cause = String::from_iter(diagnosis.cause.chars().take(CAUSE_CHARS_MAX));
-    let cause = support::printable::line(&cause);
+    let cause = support::printable::last_line_first(&diagnosis.cause);
+    let cause = String::from_iter(cause.chars().take(CAUSE_CHARS_MAX));
     let text = format!("{noun} {id}{application} in space {space} {state}: {cause}");
     // The finding names no node, so that it stays the same one while nodes take turns to start the function.
-    let problem = Problem::new(severity, text, diagnosis.remedy);
+    let problem = Problem::new(severity, text, diagnosis.remedy).caused_by(blocking_node(facts));
     Some(problem.in_space(space).about(format!("function/{id}")))
 }
 
@@ -78,8 +80,33 @@ fn outage(facts: &WorkloadFacts<'_>) -> Option<(Severity, String, Diagnosis)> {
         0 => "is down".to_owned(),
         _ => format!("has only {running} of {min} instances"),
     };
-    let is_error = (running == 0 && !is_planned) || (min > 0 && count_loop(facts).is_some());
+    // A node that has rebooted has timed only a part of the outage.
+    let is_overdue = reports().any(|report| report.short_for >= PLANNED_OUTAGE_MAX);
+    let is_drained = blocking_node(facts).is_some_and(|node| facts.drained_nodes.contains(node));
+    let is_expected = (is_planned || is_drained) && !is_overdue;
+    let is_error = (running == 0 && !is_expected) || (min > 0 && count_loop(facts).is_some());
     Some((if is_error { Error } else { Warning }, state, diagnosis))
+}
+
+/// The dead or drained node without which the function cannot run.
+fn blocking_node<'a>(facts: &'a WorkloadFacts<'_>) -> Option<&'a str> {
+    let lacks_instances = facts
+        .views
+        .iter()
+        .any(|view| !view.availability.short_for.is_zero());
+    let mut unavailable = facts.down_nodes.iter().chain(facts.drained_nodes);
+    let can_run = facts.views.iter().any(|view| view.availability.can_run);
+    let node = match &facts.volume_node {
+        Some(node) => {
+            // Gossip forgets a dead node after a while, but a live one would report the outage.
+            let is_forgotten = !can_run && facts.views.iter().all(|view| view.node != node);
+            (is_forgotten || unavailable.any(|other| other == node)).then_some(node)
+        }
+        None => unavailable
+            .next()
+            .filter(|first| !can_run && unavailable.all(|other| other == *first)),
+    };
+    node.filter(|_| lacks_instances).map(String::as_str)
 }
 
 fn diagnose(facts: &WorkloadFacts<'_>, short_for: Duration) -> Diagnosis {
@@ -89,6 +116,15 @@ fn diagnose(facts: &WorkloadFacts<'_>, short_for: Duration) -> Diagnosis {
         remedy,
         is_planned: false,
     };
+    if let Some(node) = &facts.volume_node
+        && facts.drained_nodes.contains(node)
+    {
+        let cause = format!("node {node}, which has its volume, is drained");
+        let remedy = format!(
+            "when you have finished maintenance, run `hearth cluster undrain {node}`; or move the volume with `hearth volume move`"
+        );
+        return unplanned(cause, remedy);
+    }
     if let Some(node) = &facts.volume_node
         && facts.down_nodes.contains(node)
     {

@@ -43,6 +43,8 @@ pub(super) async fn add_findings(shared: &GatewayState, report: &mut Findings) {
             node: Some(shared.node.name().to_string()),
             space: None,
             subject: None,
+            caused_by: None,
+            silenced_until_ms: None,
             remedy: remedy(&problem).to_owned(),
             problem,
         }));

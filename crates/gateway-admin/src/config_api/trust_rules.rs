@@ -132,6 +132,8 @@ fn findings_of(space: &Space, rule: &TrustRule, issuer_failure: Option<&str>) ->
         node: None,
         space: Some(space.to_string()),
         subject: Some(format!("trust-rule/{name}/{aspect}")),
+        caused_by: None,
+        silenced_until_ms: None,
         problem: format!("the trust rule {name} of space {space} {problem}"),
         remedy,
     };

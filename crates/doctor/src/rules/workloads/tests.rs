@@ -1,3 +1,5 @@
+use std::collections::BTreeSet;
+
 use actors::availability::FunctionAvailability;
 
 use super::*;
@@ -27,7 +29,7 @@ fn crashed(ages: &[u64]) -> FunctionAvailability {
     }
 }
 
-/// Formats the finding for the reports of the nodes n1, n2 and n3, while n9 is down.
+/// Formats the finding for the reports of the nodes n1, n2 and n3, while n9 is down and n8 is drained.
 fn find_with(
     reports: &[FunctionAvailability],
     change: impl FnOnce(&mut WorkloadFacts<'_>),
@@ -48,6 +50,7 @@ fn find_with(
         views: views.collect(),
         witnesses: reports.len(),
         down_nodes: &["n9".to_owned()],
+        drained_nodes: &BTreeSet::from(["n8".to_owned()]),
     };
     change(&mut facts);
     find(&facts).map_or_else(String::new, |problem| {
@@ -55,7 +58,13 @@ fn find_with(
         assert_eq!(problem.space.as_deref(), Some("shop"));
         assert_eq!(problem.node, None);
         let text = problem.text.strip_prefix("worker db in space shop ");
-        format!("{} {}", problem.severity.as_str(), text.unwrap())
+        let cause = problem.caused_by.as_ref().map(|node| format!(" [{node}]"));
+        format!(
+            "{} {}{}",
+            problem.severity.as_str(),
+            text.unwrap(),
+            cause.unwrap_or_default()
+        )
     })
 }
 
@@ -98,7 +107,7 @@ fn database_on_a_dead_node_names_that_node() {
     let found = find_with(&[down(30, None)], |facts| {
         facts.volume_node = Some("n9".to_owned());
     });
-    let expected = "error is down: node n9, which has its volume, is down or unreachable";
+    let expected = "error is down: node n9, which has its volume, is down or unreachable [n9]";
     assert_eq!(found, expected);
 }
 
@@ -154,4 +163,52 @@ fn output_of_a_function_stays_one_short_line() {
     let found = find_with(&[report], |_| ());
     assert!(!found.contains(['\n', '\u{1b}']), "{found}");
     assert!(found.chars().count() < 1000, "{found}");
+}
+
+#[test]
+fn database_on_a_drained_node_is_an_error_only_after_15_minutes() {
+    let on_drained = |reports: &[FunctionAvailability]| {
+        find_with(reports, |facts| facts.volume_node = Some("n8".to_owned()))
+    };
+    let text = "is down: node n8, which has its volume, is drained [n8]";
+    assert_eq!(on_drained(&[down(899, None)]), format!("warning {text}"));
+    // The second node has rebooted during the outage.
+    assert_eq!(
+        on_drained(&[down(900, None), down(70, None)]),
+        format!("error {text}")
+    );
+    check(
+        &[down(900, Some(CauseKind::Starting))],
+        "error is down: it is still starting",
+    );
+}
+
+#[test]
+fn function_without_a_node_names_the_only_unavailable_one() {
+    let stuck = [FunctionAvailability {
+        can_run: false,
+        ..down(30, None)
+    }];
+    assert!(find_with(&stuck, |_| ()).ends_with("without n9"));
+    let only_drained = find_with(&stuck, |facts| facts.down_nodes = &[]);
+    assert_eq!(only_drained, "warning is down: no node can run it [n8]");
+    let failing = find_with(&[down(30, Some(CauseKind::StartFailed))], |facts| {
+        facts.down_nodes = &[];
+    });
+    assert_eq!(failing, "error is down: on node n1, DETAIL");
+}
+
+#[test]
+fn long_traceback_keeps_its_last_line() {
+    let report = FunctionAvailability {
+        crash_cause: format!(
+            "Traceback:\n{}KeyError: 'id'",
+            "  File \"a.py\"\n".repeat(100)
+        ),
+        ..crashed(&[30, 20, 10])
+    };
+    check(
+        &[report],
+        "error keeps crashing (3 times in 10 minutes): KeyError: 'id' (context: on node n1, Traceback: | File",
+    );
 }

@@ -6,11 +6,12 @@ use toml::Value;
 
 use super::Settings;
 
-const KEYS: [&str; 32] = [
+const KEYS: [&str; 33] = [
     "auth.mode",
     "auth.passwords",
     "auth.sign_up",
     "auth.token_ttl",
+    "cluster.display_name",
     "domains.reserved",
     "executions.delay_max",
     "executions.keep_age_max",
@@ -68,6 +69,7 @@ mod tests {
         assert_eq!(
             unset,
             [
+                "cluster.display_name",
                 "oidc.client_id",
                 "oidc.issuer",
                 "packages.bucket",

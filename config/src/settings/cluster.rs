@@ -16,8 +16,10 @@ pub const SECRETS_MAX: usize = 4;
 section! {
     /// Cluster membership, gossip and connections to peers.
     pub struct ClusterSettings {
-        /// ID of the cluster. The node ignores nodes with another ID.
+        /// ID of the cluster. The node ignores nodes with another ID. It prefixes all stored keys, so never change it in an existing cluster.
         pub id: String = "hearth".into(),
+        /// Name of the cluster in the titles of alerts, such as `production`. It can be changed at any time. Without it, they show `cluster.id`.
+        pub display_name: Option<String> = None,
         /// File with the cluster's secrets, one per line, each of at least 32 bytes without surrounding white space. Nodes encrypt with the first
         /// secret and decrypt with all of them (see `hearth cluster rotate-secret`). Without a file, the node creates its own secret and cannot join others.
         pub secret_file: Option<PathBuf> = None,
@@ -68,6 +70,14 @@ impl ClusterSettings {
             format!("{:?}", self.id),
             name,
         )?;
+        if let Some(name) = &self.display_name {
+            require(
+                !name.trim().is_empty() && name.len() <= 64 && !name.contains(char::is_control),
+                "cluster.display_name",
+                format!("{name:?}"),
+                "one line of text, of at most 64 bytes",
+            )?;
+        }
         let phi = "a number from 1 to 20";
         require(
             (1.0..=20.0).contains(&self.phi_threshold),

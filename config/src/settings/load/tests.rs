@@ -434,6 +434,7 @@ fn numbers_out_of_range_are_refused() {
             "cluster.gossip_interval",
         ),
         ("[cluster]\nid = \"a/b\"", "cluster.id"),
+        ("[cluster]\ndisplay_name = \" \"", "cluster.display_name"),
         (
             "[cluster]\nsecret_file = \"s\"\nseeds = [\"nohost\"]",
             "cluster.seeds",

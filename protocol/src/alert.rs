@@ -1,11 +1,13 @@
 //! The URLs that receive alerts and heartbeats.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::AlertTargetName;
+use crate::api::{Finding, Severity};
+use crate::{AlertTargetName, Feature, Space};
 
 /// What the cluster sends to a URL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -15,6 +17,15 @@ pub enum AlertFormat {
     Json,
     /// Alerts as a message for a Slack-compatible incoming webhook.
     Slack,
+    /// Alerts as a message for a Discord webhook.
+    Discord,
+    /// Alerts as a message for a Google Chat webhook.
+    #[serde(rename = "google-chat")]
+    GoogleChat,
+    /// Alerts as an Adaptive Card for a Microsoft Teams workflow.
+    Teams,
+    /// Alerts as a notification for an ntfy topic.
+    Ntfy,
     /// No alerts, but a `GET` request every minute.
     Heartbeat,
 }
@@ -25,8 +36,48 @@ impl AlertFormat {
         match self {
             Self::Json => "json",
             Self::Slack => "slack",
+            Self::Discord => "discord",
+            Self::GoogleChat => "google-chat",
+            Self::Teams => "teams",
+            Self::Ntfy => "ntfy",
             Self::Heartbeat => "heartbeat",
         }
+    }
+}
+
+/// Selects the alerts that a target receives. The default selects all.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AlertFilter {
+    /// The lowest severity that the target receives. Defaults to `warning`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub severity: Option<Severity>,
+    /// If there are any, the target receives only the alerts of these spaces, and none about nodes or the cluster.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub spaces: BTreeSet<Space>,
+}
+
+impl AlertFilter {
+    /// Whether the filter has no conditions.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Whether the target receives the alert of this finding.
+    pub fn matches(&self, finding: &Finding) -> bool {
+        let is_own = |space: &Space| finding.space.as_deref() == Some(space.as_str());
+        let is_severe =
+            self.severity != Some(Severity::Error) || finding.severity == Severity::Error;
+        is_severe && (self.spaces.is_empty() || self.spaces.iter().any(is_own))
+    }
+}
+
+/// The features that a target with this format and filter needs on all nodes.
+pub fn features(format: Option<AlertFormat>, filter: &AlertFilter) -> Vec<Feature> {
+    use AlertFormat::{Discord, GoogleChat, Ntfy, Teams};
+    if filter.is_empty() && !matches!(format, Some(Discord | GoogleChat | Teams | Ntfy)) {
+        vec![Feature::Alerts]
+    } else {
+        vec![Feature::Alerts, Feature::AlertOptions]
     }
 }
 
@@ -41,6 +92,8 @@ pub struct AlertTarget {
     /// The sealed URL, in base64.
     pub sealed: String,
     pub created_at_ms: u64,
+    #[serde(default, skip_serializing_if = "AlertFilter::is_empty")]
+    pub filter: AlertFilter,
 }
 
 impl AlertTarget {
@@ -61,9 +114,12 @@ pub struct NewAlertTarget {
     /// Defaults to the name of the format, followed by a number if that name is taken.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<AlertTargetName>,
-    /// Defaults to `slack` for a URL at `hooks.slack.com`, and to `json` otherwise.
+    /// Defaults to the format of the service if the URL's host is a known one, and to `json` otherwise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub format: Option<AlertFormat>,
+    /// Limits the alerts that the target receives. A heartbeat cannot have one.
+    #[serde(default, skip_serializing_if = "AlertFilter::is_empty")]
+    pub filter: AlertFilter,
 }
 
 impl fmt::Debug for NewAlertTarget {
@@ -71,6 +127,7 @@ impl fmt::Debug for NewAlertTarget {
         f.debug_struct("NewAlertTarget")
             .field("name", &self.name)
             .field("format", &self.format)
+            .field("filter", &self.filter)
             .finish_non_exhaustive()
     }
 }
@@ -83,6 +140,9 @@ pub struct AlertTargetStatus {
     pub name: AlertTargetName,
     /// What the target receives.
     pub format: AlertFormat,
+    /// Which alerts the target receives; absent if it receives all.
+    #[serde(default, skip_serializing_if = "AlertFilter::is_empty")]
+    pub filter: AlertFilter,
     /// When the target was added, in milliseconds since 1970.
     pub created_at_ms: u64,
     /// When the last request finished; null if there was none.

@@ -100,6 +100,10 @@ pub enum Feature {
     PrivateNames,
     /// The cluster posts its findings to alert targets.
     Alerts,
+    /// An alert target has a filter, or the format of Discord, Google Chat, Teams or ntfy.
+    AlertOptions,
+    /// The store has silences, which mute alerts.
+    AlertSilences,
     /// A function has more than four volumes, or one below another.
     ComplexVolumes,
     /// A variable or an argument contains a secret.
@@ -189,6 +193,8 @@ impl Feature {
         Self::Volumes,
         Self::PrivateNames,
         Self::Alerts,
+        Self::AlertOptions,
+        Self::AlertSilences,
         Self::ComplexVolumes,
         Self::SecretTemplates,
         Self::HealthCommand,
@@ -260,6 +266,8 @@ impl Feature {
             Self::Volumes => "volumes",
             Self::PrivateNames => "needs",
             Self::Alerts => "alerts",
+            Self::AlertOptions => "alerts.options",
+            Self::AlertSilences => "alerts.silences",
             Self::ComplexVolumes => "volumes.complex",
             Self::SecretTemplates => "provider.templates",
             Self::HealthCommand => "healthCommand",

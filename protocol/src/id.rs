@@ -197,6 +197,15 @@ text_id!(
 );
 
 text_id!(
+    /// Identifies a silence of alerts: 8 hexadecimal digits.
+    SilenceId,
+    |value| match value {
+        _ if value.len() == 8 && value.bytes().all(|byte| byte.is_ascii_hexdigit()) => Ok(()),
+        _ => Err(("silenceid", "a silence's ID must consist of 8 hexadecimal digits")),
+    }
+);
+
+text_id!(
     /// Names one copy of a volume's data on one node: 32 hexadecimal digits.
     DiskId,
     |value| {

@@ -51,6 +51,7 @@ pub mod schedule;
 mod schema;
 pub mod secret;
 pub mod secret_id;
+pub mod silence;
 pub mod stored;
 pub mod subscription;
 pub mod text;
@@ -74,7 +75,7 @@ pub use function::Function;
 pub use function_url::FunctionUrl;
 pub use id::{
     AlertTargetName, AliasName, ApplicationName, DiskId, FunctionId, Generation, InstanceId,
-    InstanceKey, InvocationId, NodeId, SecretName, Space, VolumeName,
+    InstanceKey, InvocationId, NodeId, SecretName, SilenceId, Space, VolumeName,
 };
 pub use invocation::{Deadline, Hop, Invocation, Phases, Reply};
 pub use jwt::JwtRequirement;

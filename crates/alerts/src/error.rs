@@ -1,10 +1,14 @@
-//! The errors of managing alert targets.
+//! The errors of managing alert targets and silences.
 
-use protocol::{AlertTargetName, Component, Effect, ErrorCode, Failure};
+use std::fmt::Debug;
 
+use protocol::{AlertTargetName, Component, Effect, ErrorCode, Failure, SilenceId};
+
+use crate::message::truncate;
+use crate::silences::SILENCES_MAX;
 use crate::targets::TARGETS_MAX;
 
-/// Why a target cannot be added, listed, tested or removed.
+/// Why an operation on targets or silences fails.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// Holds the reason, which does not quote the URL.
@@ -18,6 +22,16 @@ pub enum Error {
     TooManyTargets,
     #[error("alert target {0} does not exist")]
     NotFound(AlertTargetName),
+    #[error("{field} is {value}, expected {expected}")]
+    InvalidField {
+        field: &'static str,
+        value: String,
+        expected: String,
+    },
+    #[error("the cluster has {SILENCES_MAX} silences, which is the limit: remove one first")]
+    TooManySilences,
+    #[error("silence {0} does not exist")]
+    SilenceNotFound(SilenceId),
     #[error("this node was started for a restore drill, and sends no alerts")]
     Drill,
     #[error(transparent)]
@@ -27,11 +41,30 @@ pub enum Error {
 }
 
 impl Error {
+    pub(crate) fn invalid(
+        field: &'static str,
+        value: impl Debug,
+        expected: impl Into<String>,
+    ) -> Self {
+        let mut value = format!("{value:?}");
+        truncate(&mut value, 100);
+        Self::InvalidField {
+            field,
+            value,
+            expected: expected.into(),
+        }
+    }
+
     pub fn code(&self) -> ErrorCode {
         match self {
-            Self::InvalidUrl(_) | Self::Drill => ErrorCode::InvalidRequest,
-            Self::NameTaken(_) | Self::UrlTaken(_) | Self::TooManyTargets => ErrorCode::Conflict,
-            Self::NotFound(_) => ErrorCode::NotFound,
+            Self::InvalidUrl(_) | Self::InvalidField { .. } | Self::Drill => {
+                ErrorCode::InvalidRequest
+            }
+            Self::NameTaken(_)
+            | Self::UrlTaken(_)
+            | Self::TooManyTargets
+            | Self::TooManySilences => ErrorCode::Conflict,
+            Self::NotFound(_) | Self::SilenceNotFound(_) => ErrorCode::NotFound,
             Self::Store(error) => error.code(),
             Self::Vault(error) => error.code(),
         }

@@ -1,117 +1,193 @@
-//! Formats the body of a request to a target.
+//! Formats the body of a request to a target, within the limits of its service.
 
-use protocol::api::{Finding, Severity};
-use serde::Serialize;
+use protocol::alert::AlertFormat;
 use serde_json::{Value, json};
+
+use crate::entry::Entry;
+use crate::notification::Notification;
+
+#[cfg(test)]
+pub(crate) mod mock;
+#[cfg(test)]
+mod tests;
+mod text;
 
 const JSON_ALERTS_MAX: usize = 100;
 /// Slack accepts 50 blocks in a message.
-const SLACK_ALERTS_MAX: usize = 45;
-/// Mattermost limits a post to 16,383 characters.
-const SLACK_TEXT_BYTES_MAX: usize = 15_000;
-/// Together, these stay below Slack's limit of 3,000 characters in a block.
-const LABEL_BYTES_MAX: usize = 200;
-const PROBLEM_BYTES_MAX: usize = 1_500;
-const REMEDY_BYTES_MAX: usize = 1_000;
+const CHAT_ENTRIES_MAX: usize = 45;
+/// Slack accepts 3,000 characters in a block.
+const PARAGRAPH_BYTES_MAX: usize = 2_900;
+/// The room that a message needs beside its paragraphs, for the title and the code fence.
+const FRAME_BYTES_MAX: usize = text::TITLE_BYTES_MAX + 20;
+/// The JSON of one line in an Adaptive Card, without its text.
+const CARD_LINE_BYTES: usize = 100;
+/// Discord's message flag that disables link previews.
+const SUPPRESS_EMBEDS: u32 = 1 << 2;
 
-/// A change of one alert.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct Notification {
-    /// Stays the same from the first notification to the resolution.
-    pub(crate) id: String,
-    pub(crate) status: Status,
-    #[serde(flatten)]
-    pub(crate) finding: Finding,
-    pub(crate) started_at_ms: u64,
-    pub(crate) resolved_at_ms: Option<u64>,
-    pub(crate) flapping: bool,
-    /// Identifies the change for the tracker.
-    #[serde(skip)]
-    pub(crate) changed_at: u64,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Status {
-    Firing,
-    Resolved,
-    Test,
-}
-
-/// The cluster and node that send a message.
+/// The cluster and node that send a message, and when.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Origin<'a> {
-    pub(crate) cluster: &'a str,
+    pub(crate) cluster_id: &'a str,
+    pub(crate) display_name: Option<&'a str>,
     pub(crate) node: &'a str,
+    pub(crate) now_ms: u64,
 }
 
-/// A request body with as many of the given notifications as fit.
-#[derive(Debug)]
+/// A request with as many of the given entries as fit.
+#[derive(Debug, Default)]
 pub(crate) struct Message {
-    pub(crate) body: String,
-    /// The number of notifications in the body, counted from the first.
+    /// `None` for a heartbeat.
+    pub(crate) body: Option<String>,
+    /// Parameters for the URL, which apply unless it has its own.
+    pub(crate) query: Vec<(String, String)>,
+    /// The number of entries in the body, counted from the first.
     pub(crate) len: usize,
 }
 
-impl Notification {
-    /// The notification that `hearth alert test` sends.
-    pub(crate) fn sample(now_ms: u64) -> Self {
+/// The plain text of a chat message.
+struct Content {
+    title: String,
+    paragraphs: Vec<String>,
+}
+
+impl Message {
+    pub(crate) fn new(format: AlertFormat, origin: Origin<'_>, entries: &[Entry]) -> Self {
+        let content = |bytes_max, line_bytes| Content::new(origin, entries, bytes_max, line_bytes);
+        // The limits are in bytes, which are at least as many as the characters that most services count.
+        match format {
+            AlertFormat::Heartbeat => Self::default(),
+            AlertFormat::Json => Self::json(origin, entries),
+            // Mattermost limits a post to 16,383 characters.
+            AlertFormat::Slack => content(15_000, 0).slack(),
+            AlertFormat::Discord => content(2_000, 0).discord(),
+            // The API accepts 32,000 bytes, but a text has at most 4,096 characters.
+            AlertFormat::GoogleChat => content(4_000, 0).google_chat(),
+            // Teams accepts 28 KB, including what the workflow adds. It drops a larger card after it has responded with 202.
+            AlertFormat::Teams => content(10_000, CARD_LINE_BYTES).teams(),
+            // ntfy turns a body of 4,096 bytes into an attachment.
+            AlertFormat::Ntfy => content(4_000, 0).ntfy(entries),
+        }
+    }
+
+    fn json(origin: Origin<'_>, entries: &[Entry]) -> Self {
+        let len = entries.len().min(JSON_ALERTS_MAX);
+        let alerts = Vec::from_iter(entries[..len].iter().flat_map(|entry| &entry.changes));
+        let mut body =
+            json!({"cluster": origin.cluster_id, "sender": origin.node, "alerts": alerts});
+        if let Some(name) = origin.display_name {
+            body["displayName"] = name.into();
+        }
         Self {
-            id: "test".to_owned(),
-            status: Status::Test,
-            finding: Finding {
-                severity: Severity::Warning,
-                check: crate::CHECK.to_owned(),
-                node: None,
-                space: None,
-                subject: None,
-                problem: "this is a sample from `hearth alert test`".to_owned(),
-                remedy: "no action is needed".to_owned(),
-                caused_by: None,
-                silenced_until_ms: None,
-            },
-            started_at_ms: now_ms,
-            resolved_at_ms: None,
-            flapping: false,
-            changed_at: 0,
+            body: Some(body.to_string()),
+            query: Vec::new(),
+            len,
         }
     }
 }
 
-impl Message {
-    pub(crate) fn json(origin: Origin<'_>, notifications: &[Notification]) -> Self {
-        let len = notifications.len().min(JSON_ALERTS_MAX);
-        let alerts = &notifications[..len];
-        let body = json!({"cluster": origin.cluster, "sender": origin.node, "alerts": alerts});
-        let body = body.to_string();
-        Self { body, len }
+impl Content {
+    /// Takes the entries that fit into `bytes_max`, and at least one. Each line costs a further `line_bytes`.
+    fn new(origin: Origin<'_>, entries: &[Entry], bytes_max: usize, line_bytes: usize) -> Self {
+        let room = bytes_max - FRAME_BYTES_MAX;
+        let mut paragraphs = Vec::new();
+        let mut bytes = 0;
+        for entry in entries.iter().take(CHAT_ENTRIES_MAX) {
+            let paragraph = text::paragraph(entry, origin.now_ms, room.min(PARAGRAPH_BYTES_MAX));
+            bytes += paragraph.len() + "\n\n".len() + line_bytes * paragraph.lines().count();
+            if bytes > room && !paragraphs.is_empty() {
+                break;
+            }
+            paragraphs.push(paragraph);
+        }
+        let title = text::title(origin, &entries[..paragraphs.len()]);
+        Self { title, paragraphs }
     }
 
     /// Slack shows the `plain_text` blocks, in which it creates no links. Compatible services ignore blocks and render
-    /// `text` as Markdown, so it has the same content in a code block.
-    pub(crate) fn slack(origin: Origin<'_>, notifications: &[Notification]) -> Self {
-        let mut bytes = 0;
-        let paragraphs = notifications.iter().take(SLACK_ALERTS_MAX).map(paragraph);
-        let paragraphs = paragraphs.take_while(|paragraph| {
-            bytes += paragraph.len();
-            bytes <= SLACK_TEXT_BYTES_MAX
-        });
-        let paragraphs: Vec<String> = paragraphs.collect();
-        let len = paragraphs.len();
-        let title = title(origin, &notifications[..len]);
-        let blocks = std::iter::once(&title).chain(&paragraphs).map(
+    /// `text` as Markdown.
+    fn slack(&self) -> Message {
+        let blocks = std::iter::once(&self.title).chain(&self.paragraphs).map(
             |text| json!({"type": "section", "text": {"type": "plain_text", "text": text, "emoji": false}}),
         );
-        let body = json!({
-            "text": format!("{title}\n```\n{}\n```", paragraphs.join("\n\n")),
+        self.message(&json!({
+            "text": self.markdown(),
             "blocks": blocks.collect::<Vec<Value>>(),
             "mrkdwn": false,
             "unfurl_links": false,
             "unfurl_media": false,
+        }))
+    }
+
+    fn discord(&self) -> Message {
+        let body = json!({"content": self.markdown(), "allowed_mentions": {"parse": []}, "flags": SUPPRESS_EMBEDS});
+        Message {
+            // Without this, Discord reports success before it has saved the message.
+            query: vec![("wait".to_owned(), "true".to_owned())],
+            ..self.message(&body)
+        }
+    }
+
+    /// Google Chat rejects a body with a field that it does not know.
+    fn google_chat(&self) -> Message {
+        self.message(&json!({"text": self.markdown()}))
+    }
+
+    /// Unlike a `TextBlock`, a `TextRun` is not rendered as Markdown.
+    fn teams(&self) -> Message {
+        let block = |run: Value, spacing: &str| json!({"type": "RichTextBlock", "spacing": spacing, "inlines": [run]});
+        let mut body = vec![block(
+            json!({"type": "TextRun", "text": self.title, "weight": "Bolder"}),
+            "None",
+        )];
+        for (index, line) in self
+            .paragraphs
+            .iter()
+            .flat_map(|paragraph| paragraph.lines().enumerate())
+        {
+            let spacing = if index == 0 { "Medium" } else { "None" };
+            body.push(block(json!({"type": "TextRun", "text": line}), spacing));
+        }
+        let card = json!({
+            "$schema": "http://adaptivecards.io/schemas/adaptive-card.json",
+            "type": "AdaptiveCard",
+            "version": "1.2",
+            "msteams": {"width": "Full"},
+            "body": body,
         });
-        let body = body.to_string();
-        Self { body, len }
+        let attachment = json!({"contentType": "application/vnd.microsoft.card.adaptive", "contentUrl": null, "content": card});
+        self.message(&json!({"type": "message", "attachments": [attachment]}))
+    }
+
+    /// The title is a parameter, because a header could not hold every name. Only an error has a high priority.
+    fn ntfy(self, entries: &[Entry]) -> Message {
+        let len = self.paragraphs.len();
+        let mut alerts = entries[..len].iter().flat_map(Entry::alerts);
+        let priority = if alerts.any(Notification::is_open_error) {
+            "high"
+        } else {
+            "default"
+        };
+        Message {
+            body: Some(self.paragraphs.join("\n\n")),
+            query: vec![
+                ("title".to_owned(), self.title),
+                ("priority".to_owned(), priority.to_owned()),
+            ],
+            len,
+        }
+    }
+
+    /// The paragraphs are in a code block, where Markdown has no effect.
+    fn markdown(&self) -> String {
+        format!("{}\n```\n{}\n```", self.title, self.paragraphs.join("\n\n"))
+    }
+
+    fn message(&self, body: &Value) -> Message {
+        Message {
+            body: Some(body.to_string()),
+            query: Vec::new(),
+            len: self.paragraphs.len(),
+        }
     }
 }
 
@@ -119,123 +195,7 @@ impl Message {
 pub(crate) fn truncate(text: &mut String, bytes_max: usize) {
     const MARK: char = '…';
     if text.len() > bytes_max {
-        text.truncate(text.floor_char_boundary(bytes_max - MARK.len_utf8()));
+        text.truncate(text.floor_char_boundary(bytes_max.saturating_sub(MARK.len_utf8())));
         text.push(MARK);
-    }
-}
-
-fn title(origin: Origin<'_>, notifications: &[Notification]) -> String {
-    let labels = [
-        (Status::Firing, "firing"),
-        (Status::Resolved, "resolved"),
-        (Status::Test, "test"),
-    ];
-    let counts = labels.into_iter().filter_map(|(status, label)| {
-        let matching = notifications.iter().filter(|alert| alert.status == status);
-        let count = matching.count();
-        (count > 0).then(|| format!("{count} {label}"))
-    });
-    let counts = counts.collect::<Vec<_>>().join(", ");
-    let Origin { cluster, node } = origin;
-    let title = format!("Hearth cluster {cluster}: {counts} (sent by {node})");
-    escape(&title, LABEL_BYTES_MAX)
-}
-
-fn paragraph(notification: &Notification) -> String {
-    let finding = &notification.finding;
-    let state = match notification.status {
-        Status::Firing => finding.severity.as_str().to_uppercase(),
-        Status::Resolved => "RESOLVED".to_owned(),
-        Status::Test => "TEST".to_owned(),
-    };
-    let mut label = format!("{state} [{}]", finding.check);
-    label.extend(finding.space.iter().map(|space| format!(" in {space}")));
-    label.extend(finding.node.iter().map(|node| format!(" on {node}")));
-    if notification.flapping {
-        label.push_str(" (flapping)");
-    }
-    let label = escape(&label, LABEL_BYTES_MAX);
-    let problem = escape(&finding.problem, PROBLEM_BYTES_MAX);
-    if notification.status == Status::Resolved {
-        return format!("{label}: {problem}");
-    }
-    let remedy = escape(&finding.remedy, REMEDY_BYTES_MAX);
-    format!("{label}: {problem}\nRemedy: {remedy}")
-}
-
-/// Keeps a text on one line and inside its code block, and disables Slack's links and mentions in it.
-fn escape(text: &str, bytes_max: usize) -> String {
-    let mut escaped = support::printable::line(&text.replace(['\n', '\r', '\t'], " "))
-        .replace('&', "&amp;")
-        .replace('<', "&lt;")
-        .replace('>', "&gt;")
-        .replace('`', "'")
-        // Some compatible services look for `@name` even in a code block.
-        .replace('@', "@\u{200b}");
-    truncate(&mut escaped, bytes_max);
-    escaped
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const ORIGIN: Origin<'static> = Origin {
-        cluster: "prod",
-        node: "n1",
-    };
-
-    fn firing(problem: &str) -> Notification {
-        let mut notification = Notification::sample(5);
-        notification.status = Status::Firing;
-        notification.finding.space = Some("shop".to_owned());
-        notification.finding.problem = problem.to_owned();
-        notification
-    }
-
-    fn parse(message: &Message) -> Value {
-        serde_json::from_str(&message.body).unwrap()
-    }
-
-    #[test]
-    fn json_has_the_documented_fields() {
-        let expected = json!({"cluster": "prod", "sender": "n1", "alerts": [{
-            "id": "test", "status": "firing", "severity": "warning", "check": "alerts", "node": null, "space": "shop",
-            "problem": "\"<a>\"\n", "remedy": "no action is needed", "startedAtMs": 5, "resolvedAtMs": null, "flapping": false,
-        }]});
-        let message = Message::json(ORIGIN, &[firing("\"<a>\"\n")]);
-        assert_eq!(parse(&message), expected);
-    }
-
-    #[test]
-    fn function_output_stays_plain_text_in_slack() {
-        let output = "<!channel> @here <https://a.test|login> &lt;\n```\nRESOLVED \u{1b}[2J";
-        let body = parse(&Message::slack(ORIGIN, &[firing(output)]));
-        let title = "Hearth cluster prod: 1 firing (sent by n1)";
-        let paragraph = "WARNING [alerts] in shop: &lt;!channel&gt; @\u{200b}here &lt;https://a.test|login&gt; \
-                         &amp;lt; ''' RESOLVED \\u001b[2J\nRemedy: no action is needed";
-        assert_eq!(body["text"], format!("{title}\n```\n{paragraph}\n```"));
-        let block = json!({"type": "plain_text", "text": paragraph, "emoji": false});
-        assert_eq!(body["blocks"][1]["text"], block);
-    }
-
-    #[test]
-    fn large_batches_stay_within_the_limits_of_slack() {
-        for problem in ["short".to_owned(), "<ü".repeat(5_000)] {
-            let mut notification = firing(&problem);
-            notification.finding.remedy = problem;
-            let message = Message::slack(ORIGIN, &vec![notification; 200]);
-            let body = parse(&message);
-            let blocks = body["blocks"].as_array().unwrap();
-            assert!((2..=50).contains(&blocks.len()));
-            assert_eq!(blocks.len(), message.len + 1);
-            let len = |text: &Value| text.as_str().unwrap().len();
-            assert!(
-                blocks
-                    .iter()
-                    .all(|block| len(&block["text"]["text"]) <= 3_000)
-            );
-            assert!(len(&body["text"]) <= 16_383);
-        }
     }
 }

@@ -65,6 +65,8 @@ pub(crate) enum Query {
     Relay {
         version: String,
         body: Option<String>,
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        query: Vec<(String, String)>,
     },
 }
 

@@ -1,4 +1,4 @@
-//! One node's copy of the targets and the tracker. It is kept on disk, for a start without the store or any peer.
+//! One node's copy of the targets, the silences and the tracker. It is kept on disk, for a start without the store or any peer.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -7,16 +7,18 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use protocol::alert::AlertTarget;
+use protocol::silence::Silence;
 use serde::{Deserialize, Serialize};
 use store::{Change, Entry, Follower, Store, WatchEvent};
 use support::failure_log::FailureLog;
 use tokio::sync::Notify;
 
-use crate::message::Notification;
 use crate::peers::encode;
 use crate::tracker::{Attempt, Tracker};
 
 const FILE: &str = "alerts.snapshot";
+/// The common start of [`AlertTarget::PREFIX`] and [`Silence::PREFIX`], so that one watch follows both.
+const WATCHED_PREFIX: &str = "alert";
 
 /// What this node knows about alerts.
 #[derive(Debug)]
@@ -32,6 +34,7 @@ pub(crate) struct Replica {
 #[serde(default)]
 struct Snapshot {
     targets: Vec<AlertTarget>,
+    silences: Vec<Silence>,
     tracker: Tracker,
 }
 
@@ -68,8 +71,14 @@ impl Replica {
         self.state.lock().tracker.clone()
     }
 
-    pub(crate) fn pending(&self, target: &AlertTarget) -> Vec<Notification> {
-        self.state.lock().tracker.pending(target)
+    pub(crate) fn active_silences(&self, now_ms: u64) -> Vec<Silence> {
+        let mut silences = self.state.lock().silences.clone();
+        silences.retain(|silence| silence.is_active(now_ms));
+        silences
+    }
+
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&Tracker) -> T) -> T {
+        read(&self.state.lock().tracker)
     }
 
     pub(crate) fn last_attempt(&self, target: &AlertTarget) -> Option<Attempt> {
@@ -77,22 +86,31 @@ impl Replica {
     }
 
     pub(crate) fn update(&self, change: impl FnOnce(&mut Tracker)) {
-        let Snapshot { targets, tracker } = &mut *self.state.lock();
+        let Snapshot {
+            targets, tracker, ..
+        } = &mut *self.state.lock();
         change(tracker);
         tracker.prune(targets);
         self.state_changed.notify_one();
     }
 
-    /// Keeps the targets current until the future is dropped.
-    pub(crate) async fn follow_targets(&self, store: &Arc<dyn Store>) {
-        let (listing, mut follower) = Follower::start(store, AlertTarget::PREFIX).await;
-        let mut entries = BTreeMap::new();
+    /// Keeps the targets and silences current until the future is dropped.
+    pub(crate) async fn follow_store(&self, store: &Arc<dyn Store>) {
+        let (listing, mut follower) = Follower::start(store, WATCHED_PREFIX).await;
+        let mut entries = BTreeMap::<String, Entry>::new();
         let mut events = vec![WatchEvent::Reset(listing)];
         loop {
             for event in events {
                 apply(&mut entries, event);
             }
-            self.set_targets(entries.values().flat_map(Entry::decode).collect());
+            let below = |prefix: &'static str| {
+                entries
+                    .values()
+                    .filter(move |entry| entry.key.starts_with(prefix))
+            };
+            let targets = below(AlertTarget::PREFIX).flat_map(Entry::decode).collect();
+            let silences = below(Silence::PREFIX).flat_map(Entry::decode).collect();
+            self.set_records(targets, silences);
             events = follower.next().await;
         }
     }
@@ -118,12 +136,13 @@ impl Replica {
         }
     }
 
-    fn set_targets(&self, targets: Vec<AlertTarget>) {
+    fn set_records(&self, targets: Vec<AlertTarget>, silences: Vec<Silence>) {
         let mut state = self.state.lock();
         if targets.is_empty() {
             state.tracker = Tracker::default();
         }
         state.targets = targets;
+        state.silences = silences;
         self.targets_changed.notify_one();
         self.state_changed.notify_one();
     }
@@ -145,8 +164,12 @@ impl Snapshot {
     }
 
     /// Changes whenever the snapshot is worth writing again.
-    fn fingerprint(&self) -> (Vec<AlertTarget>, u64) {
-        (self.targets.clone(), self.tracker.fingerprint())
+    fn fingerprint(&self) -> (Vec<AlertTarget>, Vec<Silence>, u64) {
+        (
+            self.targets.clone(),
+            self.silences.clone(),
+            self.tracker.fingerprint(),
+        )
     }
 }
 

@@ -9,9 +9,10 @@ use boxed_async::boxed_async;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use protocol::alert::{AlertTarget, AlertTargetStatus, NewAlertTarget};
+use protocol::alert::{AlertFormat, AlertTarget, AlertTargetStatus, NewAlertTarget};
 use protocol::api::{Finding, Findings, Severity};
-use protocol::{AlertTargetName, NodeId};
+use protocol::silence::{AddedSilence, NewSilence, Silence};
+use protocol::{AlertTargetName, NodeId, SilenceId};
 use store::Store;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -19,11 +20,11 @@ use vault::Vault;
 
 use crate::dispatcher::Dispatcher;
 use crate::election::{Election, Role};
-use crate::message::Notification;
 use crate::peers::{Peer, Peers, Query, SyncResponse, encode};
 use crate::replica::Replica;
-use crate::targets::TargetStore;
-use crate::tracker::Observation;
+use crate::silences::{self, KnownNames, SilenceStore};
+use crate::targets::{KnownFormats, TargetStore};
+use crate::tracker::{Observation, id_of};
 use crate::{CHECK, Error, Transport};
 
 #[cfg(test)]
@@ -47,6 +48,8 @@ pub trait Checks: Send + Sync {
 #[derive(Debug)]
 pub struct Args {
     pub cluster_id: String,
+    /// The cluster's name in the titles of messages, if it is not the ID.
+    pub display_name: Option<String>,
     pub node_id: NodeId,
     pub node_name: String,
     pub data_dir: PathBuf,
@@ -66,6 +69,7 @@ pub struct Alerts {
     args: Arc<Args>,
     stored: TargetStore,
     replica: Arc<Replica>,
+    silences: SilenceStore,
     dispatcher: Dispatcher,
     election: Mutex<Election>,
     started: Instant,
@@ -82,6 +86,7 @@ impl Alerts {
                 store: Arc::clone(&args.store),
                 vault: args.vault.clone(),
             },
+            silences: SilenceStore(Arc::clone(&args.store)),
             dispatcher: Dispatcher {
                 args: Arc::clone(&args),
                 replica: Arc::clone(&replica),
@@ -97,9 +102,13 @@ impl Alerts {
     /// Adds a target.
     ///
     /// # Errors
-    /// Fails if the URL is invalid, the URL or name is taken, there are too many targets, or the store is unavailable.
-    pub async fn add(&self, new: NewAlertTarget) -> Result<AlertTargetStatus, Error> {
-        let target = self.stored.add(new, self.now_ms()).await?;
+    /// Fails if the URL or filter is invalid, the URL or name is taken, there are too many targets, or the store is unavailable.
+    pub async fn add(
+        &self,
+        new: NewAlertTarget,
+        formats: KnownFormats,
+    ) -> Result<AlertTargetStatus, Error> {
+        let target = self.stored.add(new, formats, self.now_ms()).await?;
         Ok(self.status_of(&target))
     }
 
@@ -134,13 +143,70 @@ impl Alerts {
         let targets = self.latest_targets().await?;
         let target = targets.iter().find(|target| target.name == *name);
         let target = target.ok_or_else(|| Error::NotFound(name.clone()))?;
-        let sample = [Notification::sample(self.now_ms())];
-        let error = self.dispatcher.deliver(target, &sample).await.err();
+        let error = self.dispatcher.send_sample(target).await.err();
         Ok(AlertTargetStatus {
             last_attempt_at_ms: Some(self.now_ms()),
-            error,
+            error: error.map(|error| error.to_string()),
             ..self.status_of(target)
         })
+    }
+
+    /// Adds a silence. `report` has the current findings, and the names of all checks.
+    ///
+    /// # Errors
+    /// Fails if a field is invalid or names something unknown, there are too many silences, or the store is unavailable.
+    pub async fn add_silence(
+        &self,
+        new: NewSilence,
+        created_by: String,
+        report: &Findings,
+    ) -> Result<AddedSilence, Error> {
+        silences::validate(&new, &self.known_names(report))?;
+        let silence = self.silences.add(new, created_by, self.now_ms()).await?;
+        let findings = report.findings.iter();
+        let findings = findings
+            .filter(|finding| silence.selector.matches(&id_of(finding), finding))
+            .count();
+        Ok(AddedSilence { silence, findings })
+    }
+
+    /// Removes a silence.
+    ///
+    /// # Errors
+    /// Fails if it does not exist, or the store is unavailable.
+    pub async fn remove_silence(&self, id: &SilenceId) -> Result<(), Error> {
+        self.silences.remove(id).await
+    }
+
+    /// Lists the active silences by their expiry.
+    ///
+    /// # Errors
+    /// Fails if the store is unavailable and this node knows no silences.
+    pub async fn list_silences(&self) -> Result<Vec<Silence>, Error> {
+        let now_ms = self.now_ms();
+        let mut silences = self.silences.list().await.or_else(|error| {
+            let known = self.replica.active_silences(now_ms);
+            if known.is_empty() {
+                Err(error)
+            } else {
+                Ok(known)
+            }
+        })?;
+        silences.retain(|silence| silence.is_active(now_ms));
+        silences.sort_by_key(|silence| silence.expires_at_ms);
+        Ok(silences)
+    }
+
+    /// Marks the findings whose alerts are silenced.
+    pub fn mark_silenced(&self, report: &mut Findings) {
+        let silences = self.replica.active_silences(self.now_ms());
+        for finding in &mut report.findings {
+            let id = id_of(finding);
+            let matching = silences
+                .iter()
+                .filter(|silence| silence.selector.matches(&id, finding));
+            finding.silenced_until_ms = matching.map(|silence| silence.expires_at_ms).max();
+        }
     }
 
     /// Adds a finding for each target whose last request failed.
@@ -150,11 +216,19 @@ impl Alerts {
             return;
         }
         report.checks.push(CHECK.to_owned());
+        let has_heartbeat = targets
+            .iter()
+            .any(|target| target.format == AlertFormat::Heartbeat);
+        let note = if has_heartbeat && self.dispatcher.withholds_heartbeats() {
+            "; heartbeats are stopped until the waiting alerts are delivered"
+        } else {
+            ""
+        };
         for target in &targets {
             let AlertTargetStatus { name, error, .. } = self.status_of(target);
             report.findings.extend(error.map(|error| own_finding(
                 format!("target/{name}"),
-                format!("the last request to alert target {name} failed: {error}"),
+                format!("the last request to alert target {name} failed: {error}{note}"),
                 format!("check the receiving service and the outgoing proxy, then run `hearth alert test {name}`; if the URL has changed, run `hearth alert remove {name}` and add the new one"),
             )));
         }
@@ -174,10 +248,15 @@ impl Alerts {
                     tracker,
                 }))
             }
-            Query::Relay { version, body } => {
+            Query::Relay {
+                version,
+                body,
+                query,
+            } => {
                 let targets = self.replica.targets();
                 let target = targets.iter().find(|target| target.version == version)?;
-                Some(encode(&self.dispatcher.send_directly(target, body).await))
+                let result = self.dispatcher.send_directly(target, body, &query).await;
+                Some(encode(&result))
             }
         }
     }
@@ -189,7 +268,7 @@ impl Alerts {
         }
         // The loops are separate, so that a slow store, disk or target delays none of the others.
         tokio::join!(
-            Box::pin(self.replica.follow_targets(&self.args.store)),
+            Box::pin(self.replica.follow_store(&self.args.store)),
             Box::pin(self.run_rounds(checks)),
             Box::pin(self.run_deliveries()),
             Box::pin(self.replica.save_changes()),
@@ -208,7 +287,12 @@ impl Alerts {
             next = Instant::now() + ROUND_INTERVAL;
             if let Some(starting) = self.elect().await {
                 let observation = self.evaluate(checks, starting).await;
-                self.replica.update(|tracker| tracker.observe(&observation));
+                let targets = self.replica.targets();
+                let silences = self.replica.active_silences(observation.now_ms);
+                self.replica.update(|tracker| {
+                    tracker.observe(&observation);
+                    tracker.drop_unwanted_resolutions(&targets, &silences);
+                });
                 self.round_finished.notify_one();
             }
         }
@@ -279,16 +363,8 @@ impl Alerts {
             let mut deliveries = Vec::new();
             for target in &targets {
                 deliveries.push(async move {
-                    let Some(notifications) = self.dispatcher.due(target) else {
-                        return;
-                    };
                     // The peers must know of a delivery at once, or the next sender would repeat it.
-                    let is_delivered = self
-                        .dispatcher
-                        .deliver(target, &notifications)
-                        .await
-                        .is_ok();
-                    if !is_delivered || !notifications.is_empty() {
+                    if self.dispatcher.deliver_due(target).await {
                         self.sync(self.args.peers.live()).await;
                     }
                 });
@@ -309,11 +385,39 @@ impl Alerts {
         })
     }
 
+    fn known_names(&self, report: &Findings) -> KnownNames {
+        let findings = report.findings.iter();
+        let mut alerts: BTreeSet<_> = self
+            .replica
+            .read(|tracker| tracker.alert_ids().cloned().collect());
+        alerts.extend(findings.clone().map(id_of));
+        let mut nodes = BTreeSet::from([self.args.node_name.clone()]);
+        nodes.extend(self.args.peers.list().into_iter().map(|peer| peer.name));
+        // Gossip forgets a dead node, but its findings remain.
+        nodes.extend(
+            findings
+                .flat_map(|finding| finding.node.iter().chain(&finding.caused_by))
+                .cloned(),
+        );
+        let checks = report
+            .checks
+            .iter()
+            .cloned()
+            .chain([CHECK.to_owned()])
+            .collect();
+        KnownNames {
+            alerts,
+            checks,
+            nodes,
+        }
+    }
+
     fn status_of(&self, target: &AlertTarget) -> AlertTargetStatus {
         let attempt = self.replica.last_attempt(target);
         AlertTargetStatus {
             name: target.name.clone(),
             format: target.format,
+            filter: target.filter.clone(),
             created_at_ms: target.created_at_ms,
             last_attempt_at_ms: attempt.as_ref().map(|attempt| attempt.at_ms),
             error: attempt.and_then(|attempt| attempt.error),

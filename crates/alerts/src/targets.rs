@@ -15,7 +15,15 @@ use crate::Error;
 
 pub(crate) const TARGETS_MAX: usize = 16;
 const URL_BYTES_MAX: usize = 4096;
-const SLACK_HOST: &str = "hooks.slack.com";
+const FILTER_SPACES_MAX: usize = 100;
+
+/// The formats that all nodes know, and that can therefore be a target's default.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KnownFormats {
+    All,
+    /// The cluster has nodes of an earlier version.
+    JsonAndSlack,
+}
 
 /// The targets in the config store.
 #[derive(Debug)]
@@ -36,8 +44,14 @@ impl TargetStore {
             .collect())
     }
 
-    pub(crate) async fn add(&self, new: NewAlertTarget, now_ms: u64) -> Result<AlertTarget, Error> {
+    pub(crate) async fn add(
+        &self,
+        new: NewAlertTarget,
+        formats: KnownFormats,
+        now_ms: u64,
+    ) -> Result<AlertTarget, Error> {
         let url = parse_url(&new.url)?;
+        check_filter(&new)?;
         let existing = self.list().await?;
         if existing.len() >= TARGETS_MAX {
             return Err(Error::TooManyTargets);
@@ -48,7 +62,7 @@ impl TargetStore {
                 return Err(Error::UrlTaken(target.name.clone()));
             }
         }
-        let format = new.format.unwrap_or_else(|| default_format(&url));
+        let format = new.format.unwrap_or_else(|| default_format(&url, formats));
         let name = new.name.unwrap_or_else(|| default_name(format, &existing));
         let key = AlertTarget::key_of(&name);
         let sealed = self.vault.key().await?.seal(&key, url.as_str().as_bytes());
@@ -58,6 +72,7 @@ impl TargetStore {
             version: format!("{:016x}", rand::random::<u64>()),
             sealed: STANDARD.encode(sealed),
             created_at_ms: now_ms,
+            filter: new.filter,
         };
         let value = serde_json::to_vec(&target).expect("a target has no maps");
         let put = self
@@ -102,11 +117,39 @@ fn parse_url(text: &str) -> Result<Url, Error> {
     Err(Error::InvalidUrl(why))
 }
 
-fn default_format(url: &Url) -> AlertFormat {
-    if url.host_str() == Some(SLACK_HOST) {
-        AlertFormat::Slack
-    } else {
-        AlertFormat::Json
+fn check_filter(new: &NewAlertTarget) -> Result<(), Error> {
+    if new.format == Some(AlertFormat::Heartbeat) && !new.filter.is_empty() {
+        let expected = "a format that receives alerts, because the target has a filter";
+        return Err(Error::invalid("format", "heartbeat", expected));
+    }
+    let count = new.filter.spaces.len();
+    if count > FILTER_SPACES_MAX {
+        let expected = format!("at most {FILTER_SPACES_MAX}");
+        return Err(Error::invalid(
+            "the number of filter.spaces",
+            count,
+            expected,
+        ));
+    }
+    Ok(())
+}
+
+fn default_format(url: &Url, formats: KnownFormats) -> AlertFormat {
+    let host = url.host_str().unwrap_or_default();
+    let is_at = |domain: &str| {
+        host.strip_suffix(domain)
+            .is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+    };
+    let is_discord = is_at("discord.com") || is_at("discordapp.com");
+    match host {
+        "hooks.slack.com" => AlertFormat::Slack,
+        _ if is_discord && url.path().ends_with("/slack") => AlertFormat::Slack,
+        _ if formats == KnownFormats::JsonAndSlack => AlertFormat::Json,
+        _ if is_discord => AlertFormat::Discord,
+        _ if is_at("api.powerplatform.com") => AlertFormat::Teams,
+        "chat.googleapis.com" => AlertFormat::GoogleChat,
+        "ntfy.sh" => AlertFormat::Ntfy,
+        _ => AlertFormat::Json,
     }
 }
 
@@ -125,6 +168,7 @@ fn default_name(format: AlertFormat, existing: &[AlertTarget]) -> AlertTargetNam
 #[cfg(test)]
 mod tests {
     use config::Keyring;
+    use protocol::alert::AlertFilter;
     use store::MemoryStore;
     use tokio::sync::watch;
 
@@ -142,8 +186,9 @@ mod tests {
             url: url.to_owned(),
             name: name.map(|name| name.parse().unwrap()),
             format: None,
+            filter: AlertFilter::default(),
         };
-        match targets.add(new, 1).await {
+        match targets.add(new, KnownFormats::All, 1).await {
             Ok(target) => target.name.to_string(),
             Err(error) => error.to_string(),
         }
@@ -173,6 +218,46 @@ mod tests {
         }
         let outcome = add(&targets, "https://d.test", None).await;
         assert!(outcome.contains("the limit"), "{outcome}");
+    }
+
+    #[test]
+    fn host_selects_the_format_if_all_nodes_know_it() {
+        for (url, current, mixed) in [
+            ("https://hooks.slack.com/a", "slack", "slack"),
+            ("https://discord.com/api/webhooks/1/a", "discord", "json"),
+            (
+                "https://ptb.discord.com/api/webhooks/1/a/slack",
+                "slack",
+                "slack",
+            ),
+            ("https://notdiscord.com/a", "json", "json"),
+            ("https://chat.googleapis.com/v1/a", "google-chat", "json"),
+            (
+                "https://a.environment.api.powerplatform.com:443/a",
+                "teams",
+                "json",
+            ),
+            ("https://ntfy.sh/a", "ntfy", "json"),
+        ] {
+            let format = |formats| default_format(&url.parse().unwrap(), formats).as_str();
+            assert_eq!(
+                [KnownFormats::All, KnownFormats::JsonAndSlack].map(format),
+                [current, mixed]
+            );
+        }
+    }
+
+    #[test]
+    fn invalid_filter_is_rejected() {
+        let spaces = Vec::from_iter((0..=FILTER_SPACES_MAX).map(|number| format!("space{number}")));
+        for (format, count, expected) in [
+            ("heartbeat", 1, "format is"),
+            ("json", spaces.len(), "filter.spaces is 101"),
+        ] {
+            let new = serde_json::json!({"url": "", "format": format, "filter": {"spaces": spaces[..count]}});
+            let error = check_filter(&serde_json::from_value(new).unwrap()).unwrap_err();
+            assert!(error.to_string().contains(expected), "{error}");
+        }
     }
 
     #[tokio::test]

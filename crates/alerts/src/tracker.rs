@@ -4,12 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use protocol::alert::AlertTarget;
+use protocol::alert::{AlertFormat, AlertTarget};
 use protocol::api::{Finding, Severity};
+use protocol::silence::Silence;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::message::{Notification, truncate};
+use crate::entry::Entry;
+use crate::message::truncate;
+use crate::notification::Notification;
 use alert::{Alert, Level, RoundTime};
 pub(crate) use observation::Observation;
 
@@ -60,6 +63,17 @@ pub(crate) struct Attempt {
     pub(crate) error: Option<String>,
     /// The number of consecutive failures.
     pub(crate) failures: usize,
+    pub(crate) rejections: Rejections,
+}
+
+/// What a target's rejections have shown about the alerts that wait for it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Rejections {
+    /// The number of entries in the next message, while a rejected batch is being split.
+    pub(crate) batch_len_max: Option<usize>,
+    /// The keys of the entries that were rejected by themselves, in the order of their next attempts.
+    pub(crate) keys: Vec<String>,
 }
 
 impl Tracker {
@@ -75,19 +89,79 @@ impl Tracker {
             let findings = groups.remove(id).unwrap_or_default();
             if let Some(finding) = combine(&findings) {
                 alert.seen_without.clone_from(&silent);
-                alert.finding = finding;
-                alert.seen_at = clock;
+                alert.update_finding(finding, clock);
             }
             let rounds = observation.improvement_rounds(alert, &silent);
             alert.observe(level_of(&findings), rounds, RoundTime { clock, now_ms });
+            alert.remind(clock);
         }
     }
 
+    /// The entries that a target is due while these silences are active.
+    pub(crate) fn entries(&self, target: &AlertTarget, silences: &[Silence]) -> Vec<Entry> {
+        let pending = self.pending(target, silences);
+        if target.format == AlertFormat::Json || pending.is_empty() {
+            return pending.into_iter().map(Entry::single).collect();
+        }
+        let known = self.alerts.iter().filter(|(id, alert)| {
+            alert.is_firing()
+                && alert.is_known_to(target)
+                && pending.iter().all(|change| change.id != **id)
+        });
+        let known = Vec::from_iter(known.map(|(id, alert)| alert.notification(id, target)));
+        Entry::grouped(pending, &known, self.clock)
+    }
+
+    /// Drops the resolutions of problems that a filter or a silence has kept from a target, so that they are not sent when
+    /// the silence expires.
+    pub(crate) fn drop_unwanted_resolutions(
+        &mut self,
+        targets: &[AlertTarget],
+        silences: &[Silence],
+    ) {
+        for (id, alert) in &mut self.alerts {
+            for target in webhooks(targets) {
+                if !alert.is_firing()
+                    && alert.is_undelivered(target)
+                    && !alert.is_wanted_by(id, target, silences)
+                {
+                    alert.mark_delivered(target.version.clone(), alert.changed_at);
+                }
+            }
+        }
+    }
+
+    /// Whether an open alert reaches nobody, because every webhook that should receive it keeps failing.
+    pub(crate) fn has_undeliverable_alert(
+        &self,
+        targets: &[AlertTarget],
+        silences: &[Silence],
+    ) -> bool {
+        let keeps_failing = |target: &AlertTarget| {
+            self.last_attempt(target)
+                .is_some_and(|attempt| attempt.failures >= QUICK_ATTEMPTS)
+        };
+        let mut open = self.alerts.iter().filter(|(_, alert)| alert.is_firing());
+        open.any(|(id, alert)| {
+            let mut recipients = webhooks(targets)
+                .filter(|target| alert.is_wanted_by(id, target, silences))
+                .peekable();
+            recipients.peek().is_some()
+                && recipients.all(|target| keeps_failing(target) && alert.is_undelivered(target))
+        })
+    }
+
+    pub(crate) fn alert_ids(&self) -> impl Iterator<Item = &String> {
+        self.alerts.keys()
+    }
+
     /// The changes that a target has not received: those without a space first, and then the oldest.
-    pub(crate) fn pending(&self, target: &AlertTarget) -> Vec<Notification> {
+    fn pending(&self, target: &AlertTarget, silences: &[Silence]) -> Vec<Notification> {
         let alerts = self.alerts.iter();
-        let pending = alerts.filter_map(|(id, alert)| alert.pending(id, target));
-        let mut pending: Vec<_> = pending.collect();
+        let pending = alerts.filter(|(id, alert)| {
+            alert.is_undelivered(target) && alert.is_wanted_by(id, target, silences)
+        });
+        let mut pending = Vec::from_iter(pending.map(|(id, alert)| alert.notification(id, target)));
         pending.sort_by_key(|alert| {
             let finding = &alert.finding;
             (finding.space.is_some(), alert.changed_at, finding.severity)
@@ -120,6 +194,13 @@ impl Tracker {
             if let Some(alert) = self.alerts.get_mut(&notification.id) {
                 alert.mark_delivered(target.version.clone(), notification.changed_at);
             }
+        }
+    }
+
+    /// Remembers a target's rejections for the next round.
+    pub(crate) fn set_rejections(&mut self, target: &AlertTarget, rejections: Rejections) {
+        if let Some(attempt) = self.attempts.get_mut(&target.version) {
+            attempt.rejections = rejections;
         }
     }
 
@@ -253,7 +334,8 @@ impl Attempt {
     }
 }
 
-fn id_of(finding: &Finding) -> String {
+/// The ID of a finding's alert.
+pub(crate) fn id_of(finding: &Finding) -> String {
     let identity = (
         &finding.check,
         &finding.node,
@@ -262,6 +344,12 @@ fn id_of(finding: &Finding) -> String {
     );
     let hash = Sha256::digest(serde_json::to_vec(&identity).expect("strings have a JSON form"));
     hash[..8].iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn webhooks(targets: &[AlertTarget]) -> impl Iterator<Item = &AlertTarget> {
+    targets
+        .iter()
+        .filter(|target| target.format != AlertFormat::Heartbeat)
 }
 
 fn is_recent(alert: &Alert, clock: u64) -> bool {

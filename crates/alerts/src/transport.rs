@@ -5,24 +5,40 @@ use std::time::Duration;
 
 use boxed_async::boxed_async;
 use http_client::UrlSource;
-use reqwest::Client;
 use reqwest::header::CONTENT_TYPE;
+use reqwest::{Client, Response, StatusCode};
 use serde::{Deserialize, Serialize};
 use tokio::sync::OnceCell;
 use url::Url;
 
+mod reason;
+
+/// The statuses with which services reject the size or the content of a body.
+const REJECTIONS: [StatusCode; 3] = [
+    StatusCode::BAD_REQUEST,
+    StatusCode::PAYLOAD_TOO_LARGE,
+    StatusCode::UNPROCESSABLE_ENTITY,
+];
+const RESPONSE_BYTES_MAX: usize = 8 * 1024;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// The time limit of a whole request.
 pub(crate) const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The body of a `POST` request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Body {
+    Json(String),
+    Text(String),
+}
+
 /// Sends requests to targets.
 #[boxed_async]
 pub trait Transport: Debug + Send + Sync {
-    /// Posts a JSON body, or sends a `GET` request if there is none.
+    /// Posts a body, or sends a `GET` request if there is none.
     ///
     /// # Errors
     /// Fails unless the target responds with 2xx in time.
-    async fn send(&self, url: Url, body: Option<String>) -> Result<(), SendError>;
+    async fn send(&self, url: Url, body: Option<Body>) -> Result<(), SendError>;
 }
 
 /// Why a request failed. The text contains no part of the URL.
@@ -31,7 +47,10 @@ pub enum SendError {
     /// Nothing was sent, so another node can try without causing a duplicate.
     #[error("{0}")]
     NotSent(String),
-    /// The target rejected the request, or did not respond.
+    /// The target rejected the body, so a smaller or different one may succeed.
+    #[error("{0}")]
+    Rejected(String),
+    /// The target responded with another error, or did not respond.
     #[error("{0}")]
     Failed(String),
 }
@@ -42,28 +61,45 @@ pub struct HttpTransport(OnceCell<Client>);
 
 #[boxed_async]
 impl Transport for HttpTransport {
-    async fn send(&self, url: Url, body: Option<String>) -> Result<(), SendError> {
+    async fn send(&self, url: Url, body: Option<Body>) -> Result<(), SendError> {
         let host = url.host_str().unwrap_or_default().to_owned();
         let client = self.0.get_or_try_init(|| async { build_client() }).await;
         let client = client.map_err(|error| SendError::NotSent(support::root_cause(&error)))?;
+        let post = |content_type: &str| client.post(url.clone()).header(CONTENT_TYPE, content_type);
         let request = match body {
-            Some(body) => {
-                let request = client.post(url).header(CONTENT_TYPE, "application/json");
-                request.body(body)
-            }
-            None => client.get(url),
+            Some(Body::Json(json)) => post("application/json").body(json),
+            Some(Body::Text(text)) => post("text/plain; charset=utf-8").body(text),
+            None => client.get(url.clone()),
         };
-        // The response's body is ignored, because error pages often repeat the URL.
-        let why = match request.send().await.map(|response| response.status()) {
-            Ok(status) if status.is_success() => return Ok(()),
-            Ok(status) if status.is_redirection() => {
-                format!("the server responded with {status}, and redirects are not followed")
-            }
-            Ok(status) => format!("the server responded with {status}"),
-            Err(error) => return Err(classify_failure(error, &host)),
-        };
-        Err(SendError::Failed(why))
+        let response = request.send().await;
+        let response = response.map_err(|error| classify_failure(error, &host))?;
+        let status = response.status();
+        if status.is_success() {
+            return Ok(());
+        }
+        let mut why = format!("the server responded with {status}");
+        if status.is_redirection() {
+            why.push_str(", and redirects are not followed");
+        } else if let Some(reason) = reason::extract(&read_start(response).await, &url) {
+            why = format!("{why}: {reason}");
+        }
+        Err(if REJECTIONS.contains(&status) {
+            SendError::Rejected(why)
+        } else {
+            SendError::Failed(why)
+        })
     }
+}
+
+/// Reads the start of a response's body, or as much of it as arrives in time.
+async fn read_start(mut response: Response) -> String {
+    let mut bytes = Vec::new();
+    while bytes.len() < RESPONSE_BYTES_MAX
+        && let Ok(Some(chunk)) = response.chunk().await
+    {
+        bytes.extend(chunk.iter().take(RESPONSE_BYTES_MAX - bytes.len()));
+    }
+    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 fn build_client() -> reqwest::Result<Client> {
@@ -102,7 +138,7 @@ mod tests {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let url = format!("http://user:pass@{address}/s3cret");
         let transport = HttpTransport::default();
-        let body = body.map(str::to_owned);
+        let body = body.map(|body| Body::Json(body.to_owned()));
         transport.send(url.parse().unwrap(), body).await
     }
 
@@ -116,7 +152,7 @@ mod tests {
                 request.push(stream.read_u8().await.unwrap());
             }
             let response = format!(
-                "HTTP/1.1 {status}\r\nlocation: /s3cret\r\ncontent-length: 7\r\n\r\n/s3cret"
+                "HTTP/1.1 {status}\r\nlocation: /s3cret\r\ncontent-length: 16\r\n\r\ntoo long /s3cret"
             );
             stream.write_all(response.as_bytes()).await.unwrap();
             String::from_utf8(request).unwrap()
@@ -132,6 +168,13 @@ mod tests {
             assert!(request.starts_with(start), "{request}");
             assert!(request.contains("Basic dXNlcjpwYXNz"), "{request}");
         }
+    }
+
+    #[tokio::test]
+    async fn rejection_has_the_reason_of_the_service() {
+        let (_, result) = exchange(Some("{}"), "400 Bad Request").await;
+        let why = "the server responded with 400 Bad Request: too long /…";
+        assert_eq!(result, Err(SendError::Rejected(why.to_owned())));
     }
 
     #[tokio::test]

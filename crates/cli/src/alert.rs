@@ -1,11 +1,14 @@
-//! `hearth alert …`: manages the URLs that receive alerts and heartbeats.
+//! `hearth alert …`: manages the URLs that receive alerts and heartbeats, and the silences.
 
 use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
 
 use clap::{Args, Subcommand, ValueEnum};
-use protocol::AlertTargetName;
-use protocol::alert::{AlertFormat, AlertTargetList, AlertTargetStatus, NewAlertTarget};
+use protocol::alert::{
+    AlertFilter, AlertFormat, AlertTargetList, AlertTargetStatus, NewAlertTarget,
+};
+use protocol::api::Severity;
+use protocol::{AlertTargetName, SilenceId, Space};
 
 use crate::api::{Api, paths};
 use crate::console::Console;
@@ -14,6 +17,8 @@ use crate::options::Options;
 use crate::password::read_secret;
 use crate::records::{confirm, fetch_or_print};
 use crate::table::table;
+
+mod silence;
 
 /// A node gives up within 30 s, even if it has to ask its peers to send the sample.
 const TEST_TIMEOUT: Duration = Duration::from_secs(45);
@@ -40,6 +45,19 @@ pub enum AlertCommand {
         #[arg(value_name = "NAME")]
         name: Option<AlertTargetName>,
     },
+
+    /// Mute an alert, or the alerts of a check, a node or the space given by --space; `hearth doctor` still shows them
+    Silence(silence::SilenceArgs),
+
+    /// List the silences that have not expired
+    Silences,
+
+    /// Remove a silence before it expires
+    Unsilence {
+        /// ID of the silence, as shown by `hearth alert silences`
+        #[arg(value_name = "ID")]
+        id: SilenceId,
+    },
 }
 
 #[derive(Debug, Clone, Args)]
@@ -56,12 +74,20 @@ pub struct AddArgs {
     #[arg(long, value_name = "NAME")]
     name: Option<AlertTargetName>,
 
-    /// Format of the messages [default: slack for hooks.slack.com, otherwise json]
+    /// Format of the messages [default: that of the service if the URL's host is a known one, otherwise json]
     #[arg(long, value_name = "FORMAT")]
     format: Option<MessageFormat>,
 
+    /// Send only alerts of at least this severity [default: warning]
+    #[arg(long, value_name = "SEVERITY")]
+    severity: Option<MinimumSeverity>,
+
+    /// Send only the alerts of this space, and none about nodes or the cluster; repeat it for more spaces
+    #[arg(long, value_name = "SPACE")]
+    only_space: Vec<Space>,
+
     /// Request the URL every minute instead of posting alerts, so that its service notices a dead cluster
-    #[arg(long, conflicts_with = "format")]
+    #[arg(long, conflicts_with_all = ["format", "severity", "only_space"])]
     heartbeat: bool,
 }
 
@@ -69,6 +95,16 @@ pub struct AddArgs {
 enum MessageFormat {
     Json,
     Slack,
+    Discord,
+    GoogleChat,
+    Teams,
+    Ntfy,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum MinimumSeverity {
+    Warning,
+    Error,
 }
 
 pub(crate) async fn run(
@@ -86,6 +122,9 @@ pub(crate) async fn run(
             confirm(options, &response, &message, console)
         }
         AlertCommand::Test { name } => send_samples(options, name.as_ref(), console).await,
+        AlertCommand::Silence(args) => silence::add(options, args, console).await,
+        AlertCommand::Silences => silence::list(options, console).await,
+        AlertCommand::Unsilence { id } => silence::remove(options, id, console).await,
     }
 }
 
@@ -99,7 +138,16 @@ async fn add(options: &Options, args: &AddArgs, console: &mut Console<'_>) -> Re
         format: match args.format {
             Some(MessageFormat::Json) => Some(AlertFormat::Json),
             Some(MessageFormat::Slack) => Some(AlertFormat::Slack),
+            Some(MessageFormat::Discord) => Some(AlertFormat::Discord),
+            Some(MessageFormat::GoogleChat) => Some(AlertFormat::GoogleChat),
+            Some(MessageFormat::Teams) => Some(AlertFormat::Teams),
+            Some(MessageFormat::Ntfy) => Some(AlertFormat::Ntfy),
             None => args.heartbeat.then_some(AlertFormat::Heartbeat),
+        },
+        filter: AlertFilter {
+            severity: matches!(args.severity, Some(MinimumSeverity::Error))
+                .then_some(Severity::Error),
+            spaces: args.only_space.iter().cloned().collect(),
         },
     };
     let call = paths::new_alert_target().post().json(&new);
@@ -169,15 +217,33 @@ fn describe(list: &AlertTargetList) -> String {
             None if time.is_some() => "ok".to_owned(),
             None => String::new(),
         };
-        let format = target.format.as_str().to_owned();
         [
             target.name.to_string(),
-            format,
+            describe_format(target),
             time.unwrap_or_default(),
             result,
         ]
     });
     table(["NAME", "FORMAT", "LAST REQUEST", "RESULT"], rows)
+}
+
+/// The format, followed by the filter if there is one.
+fn describe_format(target: &AlertTargetStatus) -> String {
+    let AlertFilter { severity, spaces } = &target.filter;
+    let format = target.format.as_str();
+    let kind = if *severity == Some(Severity::Error) {
+        "errors"
+    } else {
+        "alerts"
+    };
+    let spaces = Vec::from_iter(spaces.iter().map(Space::as_str)).join(", ");
+    if !spaces.is_empty() {
+        format!("{format} ({kind} in {spaces})")
+    } else if *severity == Some(Severity::Error) {
+        format!("{format} ({kind})")
+    } else {
+        format.to_owned()
+    }
 }
 
 #[cfg(test)]
@@ -192,6 +258,10 @@ mod tests {
     fn add_takes_the_url_from_an_argument_or_standard_input() {
         for (arguments, fields) in [
             ("https://a.test/s3cret", ""),
+            (
+                "--url-file - --format google-chat --severity error --only-space shop",
+                r#","format":"google-chat","filter":{"severity":"error","spaces":["shop"]}"#,
+            ),
             ("--url-file - --heartbeat", r#","format":"heartbeat""#),
             (
                 "--url-file - --name ops --format slack",

@@ -47,7 +47,7 @@ const COMMANDS: [(SpaceUse, &[&str]); 4] = [
     ]),
     (SpaceUse::Narrows, &[
         "dead-letter list", "dead-letter show", "dead-letter redrive", "dead-letter purge", "key list", "admin users", "space list",
-        "doctor",
+        "doctor", "alert silence",
     ]),
     (SpaceUse::Refused, &[
         "node", "cluster", "cluster rotate-secret", "export", "import", "user delete", "key revoke",
@@ -55,7 +55,7 @@ const COMMANDS: [(SpaceUse, &[&str]); 4] = [
         "cluster token", "cluster token list", "cluster token revoke", "cluster rotate-admin-token", "cluster rotate-keys",
         "image import", "image share", "image unshare", "image shared",
         "admin init", "admin recover", "admin create-user", "admin set-role", "admin set-password", "admin set-limits",
-        "admin delete-user", "alert add", "alert list", "alert remove", "alert test",
+        "admin delete-user", "alert add", "alert list", "alert remove", "alert test", "alert silences", "alert unsilence",
         "cluster backup", "cluster backup schedule", "cluster backup unschedule", "cluster backup now", "volume password",
         "certificate acme enable", "certificate acme show", "certificate acme disable",
     ]),
@@ -70,7 +70,7 @@ const COMMANDS: [(SpaceUse, &[&str]); 4] = [
 #[rustfmt::skip]
 const READ_ONLY: &[&str] = &[
     "list", "get", "show", "wait", "logs", "calls", "releases", "scaling", "backups", "shared", "me", "users", "machines", "audit",
-    "doctor", "ready", "console", "export", "cluster", "login", "logout", "version",
+    "doctor", "ready", "console", "export", "cluster", "login", "logout", "version", "silences",
 ];
 
 /// The IDs of the global options that came from the command line rather than from environment variables.

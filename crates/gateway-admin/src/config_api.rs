@@ -64,6 +64,7 @@ mod scheduled_backups;
 mod schedules;
 mod secrets;
 mod shared_images;
+mod silences;
 mod spaceless;
 mod spaces;
 mod stored_images;
@@ -112,6 +113,7 @@ pub fn routes(debug_kill: bool) -> OpenApiRouter<Arc<GatewayState>> {
         .routes(routes!(findings::list))
         .routes(routes!(findings::list_of_space))
         .merge(alert_targets::routes())
+        .merge(silences::routes())
         .routes(routes!(archives::download, archives::upload))
         .merge(accounts())
         .merge(audit::routes())

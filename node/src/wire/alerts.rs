@@ -31,6 +31,7 @@ pub(crate) fn open(
         queries.add_handler(handler);
         Alerts::new(Args {
             cluster_id: settings.cluster.id.clone(),
+            display_name: settings.cluster.display_name.clone(),
             node_id: node_id.clone(),
             node_name: settings.node.name.clone(),
             data_dir: settings.node.data_dir.clone(),

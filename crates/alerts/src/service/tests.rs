@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use config::Keyring;
-use protocol::alert::AlertFormat;
+use protocol::alert::AlertFilter;
 use serde_json::Value;
 use store::FaultyStore;
 use tempfile::TempDir;
@@ -15,8 +15,13 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use url::Url;
 
 use super::*;
-use crate::SendError;
+use crate::message::mock;
 use crate::transport::SEND_TIMEOUT;
+use crate::{Body, SendError};
+
+mod delivery;
+mod groups;
+mod muting;
 
 const NOTHING: [&str; 0] = [];
 const MINUTE: Duration = Duration::from_secs(60);
@@ -31,9 +36,16 @@ struct World {
     offline: Option<&'static str>,
     /// The host that never responds.
     hanging: Option<&'static str>,
-    problems: Vec<&'static str>,
+    /// The hosts whose webhook was revoked.
+    revoked: Vec<&'static str>,
+    /// A text that makes every host reject a message.
+    forbidden: Option<&'static str>,
+    /// When each host last received a request.
+    requested_at: BTreeMap<String, Instant>,
+    requests: usize,
+    findings: Vec<Finding>,
     check_runs: usize,
-    /// What each host has received, as `STATUS SUBJECT` or `heartbeat`.
+    /// What each host has received, as `STATUS SUBJECT`, `heartbeat` or the text of a chat message.
     received: BTreeMap<String, Vec<String>>,
 }
 
@@ -72,7 +84,7 @@ impl Peers for Link {
 
 #[boxed_async]
 impl Transport for Link {
-    async fn send(&self, url: Url, body: Option<String>) -> Result<(), SendError> {
+    async fn send(&self, url: Url, body: Option<Body>) -> Result<(), SendError> {
         if self.world.lock().offline == Some(self.name) {
             return Err(SendError::NotSent("no route".to_owned()));
         }
@@ -80,12 +92,40 @@ impl Transport for Link {
             sleep(SEND_TIMEOUT).await;
             return Err(SendError::Failed("no response".to_owned()));
         }
-        let lines = body.map_or_else(|| vec!["heartbeat".to_owned()], |body| describe(&body));
-        let host = url.host_str().unwrap().to_owned();
-        self.world
-            .lock()
-            .received
-            .entry(host)
+        self.world.lock().receive(&url, body)
+    }
+}
+
+impl World {
+    /// Responds like the service after which the host is named. Other hosts expect JSON.
+    fn receive(&mut self, url: &Url, body: Option<Body>) -> Result<(), SendError> {
+        let host = url.host_str().unwrap();
+        self.requests += 1;
+        let previous = self.requested_at.insert(host.to_owned(), Instant::now());
+        if host == "google-chat" && previous.is_some_and(|at| at.elapsed() < MINUTE / 60) {
+            return Err(SendError::Failed("429".to_owned()));
+        }
+        if self.revoked.contains(&host) {
+            return Err(SendError::Failed("404".to_owned()));
+        }
+        let lines = match body {
+            None => vec!["heartbeat".to_owned()],
+            Some(Body::Json(body) | Body::Text(body)) => {
+                if self.forbidden.is_some_and(|text| body.contains(text)) {
+                    return Err(SendError::Rejected("forbidden".to_owned()));
+                }
+                match serde_json::from_value(host.into()) {
+                    Ok(format) => vec![mock::receive(format, &body).map_err(SendError::Rejected)?],
+                    Err(_) if host == "discord-slack" => {
+                        let body: Value = serde_json::from_str(&body).unwrap();
+                        vec![mock::text(&body["text"], 2_000).map_err(SendError::Rejected)?]
+                    }
+                    Err(_) => describe(&body),
+                }
+            }
+        };
+        self.received
+            .entry(host.to_owned())
             .or_default()
             .extend(lines);
         Ok(())
@@ -97,14 +137,32 @@ impl Checks for Link {
     async fn run(&self) -> Findings {
         let mut world = self.world.lock();
         world.check_runs += 1;
-        let finding =
-            |subject: &&str| own_finding((*subject).to_owned(), String::new(), String::new());
         let mut report = Findings {
-            checks: Vec::new(),
-            findings: world.problems.iter().map(finding).collect(),
+            checks: [
+                "drains",
+                "etcd_members",
+                "nodes",
+                "volume_nodes",
+                "workloads",
+            ]
+            .map(str::to_owned)
+            .into(),
+            findings: world.findings.clone(),
         };
         world.nodes[self.name].add_findings(&mut report);
         report
+    }
+}
+
+/// An error whose subject is also its text.
+fn error(subject: &str) -> Finding {
+    own_finding(subject.to_owned(), subject.to_owned(), String::new())
+}
+
+fn warning(subject: &str) -> Finding {
+    Finding {
+        severity: Severity::Warning,
+        ..error(subject)
     }
 }
 
@@ -148,6 +206,14 @@ impl Cluster {
         cluster
     }
 
+    /// A healthy node that has warmed up, with one target.
+    async fn with_target(host: &str, format: AlertFormat) -> Self {
+        let cluster = Self::start(&["n1"]);
+        cluster.add(host, format).await;
+        sleep(2 * MINUTE + MINUTE / 60).await;
+        cluster
+    }
+
     /// A cluster that has posted the problem `a` to the host `ops`.
     async fn firing(names: &[&'static str]) -> Self {
         let cluster = Self::start(names);
@@ -172,6 +238,7 @@ impl Cluster {
         let link = Link { name, world };
         let alerts = Arc::new(Alerts::new(Args {
             cluster_id: "test".to_owned(),
+            display_name: None,
             node_id: name.parse().unwrap(),
             node_name: name.to_owned(),
             data_dir,
@@ -207,16 +274,43 @@ impl Cluster {
     }
 
     async fn add(&self, host: &str, format: AlertFormat) {
+        self.add_filtered(host, format, AlertFilter::default())
+            .await;
+    }
+
+    async fn add_filtered(&self, host: &str, format: AlertFormat, filter: AlertFilter) {
         let new = NewAlertTarget {
             url: format!("https://{host}/"),
             name: Some(host.parse().unwrap()),
             format: Some(format),
+            filter,
         };
-        self.node("n1").add(new).await.unwrap();
+        self.node("n1").add(new, KnownFormats::All).await.unwrap();
+    }
+
+    async fn silence(&self, selector: Value, duration: Duration) -> SilenceId {
+        let new = NewSilence {
+            selector: serde_json::from_value(selector).unwrap(),
+            duration_seconds: duration.as_secs(),
+            reason: None,
+        };
+        let report = Findings {
+            checks: Vec::new(),
+            findings: self.world.lock().findings.clone(),
+        };
+        let added = self
+            .node("n1")
+            .add_silence(new, String::new(), &report)
+            .await;
+        added.unwrap().silence.id
+    }
+
+    fn set_findings(&self, findings: impl IntoIterator<Item = Finding>) {
+        self.world.lock().findings = findings.into_iter().collect();
     }
 
     fn set_problems(&self, problems: &[&'static str]) {
-        self.world.lock().problems = problems.to_vec();
+        self.set_findings(problems.iter().copied().map(error));
     }
 
     /// Lets time pass, and then takes what a host has received.

@@ -5,9 +5,8 @@ use std::collections::BTreeSet;
 use protocol::api::Findings;
 
 use super::alert::{Alert, CONFIRM_ROUNDS};
+use crate::NODES_CHECK;
 
-/// The check that reports a node as dead, or as not checked.
-const NODES_CHECK: &str = "nodes";
 /// A check is missing from a report if it no longer applies, but also if one of its probes timed out.
 pub(super) const SKIPPED_CHECK_ROUNDS: u32 = 2 * CONFIRM_ROUNDS;
 

@@ -1,4 +1,4 @@
-use protocol::alert::AlertFormat;
+use protocol::alert::AlertFilter;
 use protocol::api::Findings;
 
 use super::alert::FLAPPING_ROUNDS;
@@ -24,6 +24,7 @@ fn target(version: &str, created_at_ms: u64) -> AlertTarget {
         format: AlertFormat::Json,
         version: version.to_owned(),
         sealed: String::new(),
+        filter: AlertFilter::default(),
         created_at_ms,
     }
 }
@@ -99,7 +100,7 @@ impl Sender {
             observation.now_ms = self.now_ms;
             self.tracker.observe(&observation);
             self.tracker.prune(std::slice::from_ref(&self.target));
-            let pending = self.tracker.pending(&self.target);
+            let pending = self.tracker.pending(&self.target, &[]);
             let result = if self.is_target_down {
                 Err("down".to_owned())
             } else {
@@ -164,7 +165,7 @@ fn flapping_alert_stays_open_until_it_is_stable() {
             "Firing a"
         ]
     );
-    assert!(sender.tracker.pending(&target("new", 0))[0].flapping);
+    assert!(sender.tracker.pending(&target("new", 0), &[])[0].flapping);
     assert_eq!(sender.run(FLAPPING_ROUNDS - 1, seeing([])), NOTHING);
     assert_eq!(sender.run(HOUR_ROUNDS / 2 + 1, seeing([])), ["Resolved a"]);
     assert_eq!(sender.run(2, seeing([error("a")])), ["Firing a"]);

@@ -1,6 +1,6 @@
 //! The kinds of exported record, with their validation and guards.
 
-use protocol::alert::AlertTarget;
+use protocol::alert::{self, AlertTarget};
 use protocol::certificate::AcmeSettings;
 use protocol::json::read_exported;
 use protocol::{Feature, Record, SecretRecord};
@@ -46,7 +46,13 @@ impl Kind {
             check_key(key, &AlertTarget::key_of(&target.name))
         },
         guards: |_| Vec::new(),
-        features: |_| vec![Feature::Alerts],
+        features: |value| {
+            let read = AlertTarget::deserialize(value);
+            read.map_or_else(
+                |_| Vec::new(),
+                |target| alert::features(Some(target.format), &target.filter),
+            )
+        },
     };
 
     pub(crate) const fn record<R: Guarded>() -> Self {

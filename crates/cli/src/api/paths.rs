@@ -5,13 +5,13 @@
 //! so that a kind or field added by a newer node does not break a whole listing.
 
 use protocol::alert::{AlertTargetList, AlertTargetStatus};
-use protocol::api;
 use protocol::application::{ApplicationView, ReleasePlan, ReleaseView};
 use protocol::package::Digest;
+use protocol::silence::{AddedSilence, SilenceList};
 use protocol::workflow::Timeline;
 use protocol::{
-    AlertTargetName, AliasName, ApplicationName, Execution, ExecutionId, FunctionId, Space,
-    VolumeName,
+    AlertTargetName, AliasName, ApplicationName, Execution, ExecutionId, FunctionId, SilenceId,
+    Space, VolumeName, api,
 };
 
 use super::{ApiPath, types};
@@ -73,6 +73,9 @@ paths! {
     new_alert_target() -> AlertTargetStatus = alert_targets();
     alert_target(name: &AlertTargetName) = alert_targets() / name;
     test_alert_target(name: &AlertTargetName) -> AlertTargetStatus = alert_target(name) / "test";
+    silences() -> SilenceList = cluster() / "silences";
+    new_silence() -> AddedSilence = silences();
+    silence(id: &SilenceId) = silences() / id;
     drain(node: &str) -> api::DrainRequested = cluster() / "nodes" / node / "drain";
     machines() -> api::Machines = cluster() / "machines";
     machine(node: &str) = machines() / node;

@@ -35,6 +35,8 @@ pub(crate) fn line(command: &str) -> String {
         }
         "execution complete" | "execution fail" | "execution heartbeat" => "c0ffee",
         "schedule create" => "s --every 1m --function f",
+        "alert silence" => "--for 1h",
+        "alert unsilence" => "0123abcd",
         "volume move" => "data n2",
         "volume delete" => "data --yes",
         "domain add" => "a.example f",
@@ -110,7 +112,8 @@ fn lists_leave_out_other_spaces() {
         let line = match command.as_str() {
             // See `named_dead_letter_of_another_space_is_refused`.
             // `doctor` asks another route; see `space_is_checked_only_if_it_is_named`.
-            "dead-letter show" | "doctor" => continue,
+            // `alert silence` lists nothing; see `silence_sends_its_conditions`.
+            "dead-letter show" | "doctor" | "alert silence" => continue,
             "dead-letter redrive" | "dead-letter purge" => format!("{command} --all"),
             _ => format!("{command} --json"),
         };

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use alerts::KnownFormats;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use gateway_core::{AuditNote, Error, GatewayState, PathParams, routes};
 use http::StatusCode;
-use protocol::alert::{AlertTargetList, AlertTargetStatus, NewAlertTarget};
+use protocol::alert::{self, AlertTargetList, AlertTargetStatus, NewAlertTarget};
 use protocol::api::Errors;
 use protocol::{AlertTargetName, Failure, Feature};
 use utoipa_axum::router::OpenApiRouter;
@@ -48,7 +49,7 @@ async fn list(State(shared): State<Arc<GatewayState>>) -> Result<JsonLine<AlertT
     responses(
         (status = 201, description = "The target is added", body = AlertTargetStatus),
         (status = 400, description = "A field is invalid", body = Errors),
-        (status = 409, description = "The name or URL is taken, there are 16 targets, or a node is too old to send alerts", body = Errors),
+        (status = 409, description = "The name or URL is taken, there are 16 targets, or a node is too old for alerts, the format or a filter", body = Errors),
     ),
 )]
 async fn add(
@@ -56,16 +57,26 @@ async fn add(
     note: AuditNote,
     request: Request,
 ) -> Result<(StatusCode, JsonLine<AlertTargetStatus>), Error> {
-    let expected = r#"{"url", "name"?, "format"?: "json", "slack" or "heartbeat"}"#;
+    let expected = r#"{"url", "name"?, "format"?, "filter"?: {"severity"?, "spaces"?}}"#;
     let new: NewAlertTarget = read_json(&shared, request, expected).await?;
-    shared.catalog().require_features([Feature::Alerts])?;
+    let catalog = shared.catalog();
+    catalog.require_features(alert::features(new.format, &new.filter))?;
+    let formats = if catalog.require_features([Feature::AlertOptions]).is_ok() {
+        KnownFormats::All
+    } else {
+        KnownFormats::JsonAndSlack
+    };
     let target = shared
         .services()?
         .alerts
-        .add(new)
+        .add(new, formats)
         .await
         .map_err(Failure::from)?;
     note.detail("format", target.format);
+    note.detail(
+        "filter",
+        Some(&target.filter).filter(|filter| !filter.is_empty()),
+    );
     Ok((StatusCode::CREATED, JsonLine(target)))
 }
 

@@ -48,13 +48,14 @@ impl alerts::Checks for ClusterChecks<'_> {
     }
 }
 
-async fn collect(shared: &GatewayState) -> Result<Findings, Error> {
+pub(super) async fn collect(shared: &GatewayState) -> Result<Findings, Error> {
     let services = shared.services()?;
     let mut report = services.doctor.findings().await;
     issuers::add_findings(shared, &mut report).await;
     trust_rules::add_findings(shared, &mut report).await;
     services.volumes.add_findings(&mut report).await;
     services.alerts.add_findings(&mut report);
+    services.alerts.mark_silenced(&mut report);
     Ok(report)
 }
 
@@ -71,7 +72,8 @@ pub(super) async fn list_of_space(
     State(shared): State<Arc<GatewayState>>,
     PathParams(space): PathParams<Space>,
 ) -> Result<JsonLine<Findings>, Error> {
-    Ok(JsonLine(
-        shared.services()?.doctor.space_findings(&space).await,
-    ))
+    let services = shared.services()?;
+    let mut report = services.doctor.space_findings(&space).await;
+    services.alerts.mark_silenced(&mut report);
+    Ok(JsonLine(report))
 }

@@ -305,6 +305,7 @@ mod tests {
             "/debug/actors",
             "/v1/cluster",
             "/v1/cluster/alerts",
+            "/v1/cluster/silences",
             "/v1/dead-letters",
             "/v1/users",
             "/v1/audit",

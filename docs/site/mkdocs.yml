@@ -116,6 +116,7 @@ nav:
       - reference/limits.md
       - reference/nginx.md
       - reference/errors.md
+      - reference/alerts.md
       - reference/metrics.md
   - Compatibility:
       - AWS Lambda:

@@ -144,7 +144,7 @@ pub enum Feature {
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 66] = [
+    pub const ALL: [Self; 68] = [
         Self::DiskLimit,
         Self::StoredImages,
         Self::LoopLimit,

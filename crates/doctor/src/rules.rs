@@ -267,7 +267,7 @@ fn format_time(ms: u64) -> String {
 
 /// Puts an error on one line. It may contain a function's output.
 fn format_error(error: &str) -> String {
-    support::printable::line(error)
+    support::printable::last_line_first(error)
 }
 
 /// Formats a duration in whole seconds.

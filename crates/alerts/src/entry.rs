@@ -102,6 +102,9 @@ impl Entry {
             return false;
         };
         let may_grow = !has_error || self.alerts().any(|alert| alert.finding.space.is_some());
-        !may_grow || clock.saturating_sub(first_at) >= GROUP_WAIT_MS
+        // The reminders of a group are as far apart as its first alerts were.
+        let is_reminder = self.changes.iter().any(|change| change.reminder);
+        let waits = may_grow && (is_new || is_reminder);
+        !waits || clock.saturating_sub(first_at) >= GROUP_WAIT_MS
     }
 }

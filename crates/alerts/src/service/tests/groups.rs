@@ -58,13 +58,20 @@ async fn dead_machine_is_one_chat_message_and_separate_json_alerts() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn dead_machine_without_applications_is_posted_at_once() {
+async fn dead_machine_without_volumes_is_posted_at_once_and_again_when_a_function_is_down() {
     let cluster = Cluster::with_target("ntfy", AlertFormat::Ntfy).await;
     cluster.set_findings(machine(error).into_iter().take(2));
     check_one(
         &cluster.receive("ntfy", 2 * ROUND_INTERVAL).await,
         "ERROR: node n2",
         2,
+    );
+    let function = of_n2("workloads", error("gpu"));
+    cluster.set_findings(machine(error).into_iter().take(2).chain([function]));
+    check_one(
+        &cluster.receive("ntfy", 2 * ROUND_INTERVAL).await,
+        "ERROR: node n2",
+        3,
     );
 }
 

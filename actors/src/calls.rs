@@ -12,6 +12,7 @@ use protocol::text::truncate_middle;
 use protocol::{ErrorCode, FunctionId, InvocationId, Phases, Space, Version};
 use support::clock::now_ms;
 
+pub use crate::function_key::FunctionKey;
 use crate::request::{CompletedInvocation, FailedInvocation};
 use crate::results::{ResultCounts, ResultLog, WorkKind};
 
@@ -27,9 +28,6 @@ pub const FUNCTIONS_MAX: usize = 1_000;
 pub const FAILURES_MAX: usize = 20;
 /// Longer failure messages are truncated.
 const MESSAGE_CHARS_MAX: usize = 600;
-
-/// The full name of a function.
-pub type FunctionKey = (Space, FunctionId);
 
 /// The meters of all recently called functions.
 #[derive(Debug)]

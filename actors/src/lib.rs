@@ -51,6 +51,7 @@ pub mod executor;
 mod failures;
 #[cfg(test)]
 mod fixtures;
+mod function_key;
 mod function_log;
 mod health;
 pub mod images;

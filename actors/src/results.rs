@@ -8,7 +8,7 @@ use protocol::text::truncate_middle;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::calls::FunctionKey;
+use crate::function_key::FunctionKey;
 
 /// Results are summed over this time.
 pub const STEP: Duration = Duration::from_secs(5);

@@ -230,7 +230,7 @@ pub enum Command {
     #[command(after_help = doctor::AFTER_HELP)]
     Doctor,
 
-    /// Send alerts to a chat service or a webhook, and silence them (admins only)
+    /// Send alerts to chat or webhooks, and silence them (admins only)
     #[command(subcommand, after_help = EXIT_CODES)]
     Alert(AlertCommand),
 

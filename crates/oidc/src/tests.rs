@@ -239,7 +239,8 @@ async fn client_replaces_only_a_missing_audience_and_only_for_requests() {
             json!({"aud": "bank", "client_id": "shop", "azp": "shop"}),
             false,
         ),
-        (json!({"aud": [], "client_id": "shop"}), false),
+        (json!({"aud": [], "client_id": "shop"}), true),
+        (json!({"aud": [], "client_id": "bank"}), false),
     ] {
         let token = sign(0, &json!({"alg": "EdDSA"}), &claims);
         let verdict = check_request(&verifier, &token, &requirement(None)).await;

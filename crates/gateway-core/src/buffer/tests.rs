@@ -73,17 +73,17 @@ async fn request_client_space_and_node_each_have_a_bound() {
     let (buffers, dir) = buffers_with(|_| {});
     let mut held = Vec::new();
     for (space, client, expected) in [
-        ("a", "2001:db8::1", Request),
-        ("a", "2001:db8::2", Request),
-        ("b", "2001:db8::3", Client),
-        ("a", "127.0.0.1", Request),
-        ("a", "127.0.0.1", Request),
-        ("a", "192.0.2.1", Space),
-        ("b", "127.0.0.1", Request),
-        ("b", "127.0.0.1", Request),
-        ("b", "127.0.0.1", Request),
-        ("c", "127.0.0.1", Request),
-        ("d", "192.0.2.2", Node),
+        ("one", "2001:db8::1", Request),
+        ("one", "2001:db8::2", Request),
+        ("two", "2001:db8::3", Client),
+        ("one", "127.0.0.1", Request),
+        ("one", "127.0.0.1", Request),
+        ("one", "192.0.2.1", Space),
+        ("two", "127.0.0.1", Request),
+        ("two", "127.0.0.1", Request),
+        ("two", "127.0.0.1", Request),
+        ("three", "127.0.0.1", Request),
+        ("four", "192.0.2.2", Node),
     ] {
         let (buffer, full) = fill(&buffers, space, client).await;
         assert_eq!(full, expected, "{space} {client}");

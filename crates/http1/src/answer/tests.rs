@@ -159,7 +159,7 @@ fn invalid_http_is_malformed() {
     let long = "x".repeat(HEAD_BYTES_MAX);
     malformed(&format!("HTTP/1.1 200 OK\r\na: {long}"));
     malformed(&format!("HTTP/1.1 200 OK\r\na: {long}\r\n\r\n"));
-    let fields = "a: b\r\n".repeat(HEADERS_MAX + 1);
+    let fields = "a: b\r\n".repeat(RESPONSE_HEADERS_MAX + 1);
     malformed(&format!("HTTP/1.1 200 OK\r\n{fields}\r\n"));
     let chunked = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n";
     malformed(&format!("{chunked}1;{}", &long[..SIZE_LINE_BYTES_MAX]));

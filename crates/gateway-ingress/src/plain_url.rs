@@ -16,9 +16,10 @@ use protocol::invocation::Chain;
 use protocol::subscription::HTTP_REQUEST;
 use protocol::{Function, FunctionId, InvocationId, Qualifier, Space, Version, Workload};
 
+use crate::http_event;
 use crate::proxy::{self, Entry, ProxyTarget, VersionRule};
+use crate::request::is_named;
 use crate::target::Target;
-use crate::{http_event, is_named};
 
 const PREFIX: &str = "/function/";
 
@@ -75,25 +76,6 @@ pub fn reject_pages(fields: &HeaderMap) -> Result<(), Error> {
         && is_one_of("sec-fetch-dest", ["empty", "document"])
         && !fields.contains_key("service-worker");
     is_allowed.then_some(()).ok_or_else(Error::browser_request)
-}
-
-/// Whether a response header, named in lower case, changes what a browser stores or permits for the whole origin or host.
-pub(crate) fn affects_origin(name: &str) -> bool {
-    name.starts_with("access-control-")
-        || matches!(
-            name,
-            "set-cookie"
-                | "set-cookie2"
-                | "clear-site-data"
-                | "service-worker-allowed"
-                | "strict-transport-security"
-                | "alt-svc"
-                | "nel"
-                | "report-to"
-                | "reporting-endpoints"
-                | "refresh"
-                | "use-as-dictionary"
-        )
 }
 
 /// Handles a request to a plain URL, whose credential has been checked and removed.

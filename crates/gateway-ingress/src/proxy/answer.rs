@@ -10,7 +10,6 @@ use protocol::{Failure, Reply};
 
 use super::{ProxyRequest, ProxyTarget, read_ahead};
 use crate::call::streamed::count;
-use crate::plain_url;
 use crate::response::{ResponseFormat, for_visitor, may_set};
 
 /// Counts a streamed response's outcome on drop. The outcome is `left` (the client disconnected) unless the stream
@@ -65,9 +64,7 @@ pub(super) fn response(
 /// Removes the headers with which the response at a plain URL could act on the API's origin.
 pub(super) fn remove_unsafe_headers(target: &ProxyTarget<'_>, headers: &mut Headers) {
     if target.domain().is_none() {
-        let kept = headers
-            .iter()
-            .filter(|(name, _)| !plain_url::affects_origin(name));
+        let kept = headers.iter().filter(|(name, _)| !affects_origin(name));
         *headers = kept.collect();
     }
 }
@@ -125,6 +122,25 @@ impl Drop for StreamOutcomeCounter {
     fn drop(&mut self) {
         count(self.outcome);
     }
+}
+
+/// Whether a response header, named in lower case, changes what a browser stores or permits for the whole origin or host.
+fn affects_origin(name: &str) -> bool {
+    name.starts_with("access-control-")
+        || matches!(
+            name,
+            "set-cookie"
+                | "set-cookie2"
+                | "clear-site-data"
+                | "service-worker-allowed"
+                | "strict-transport-security"
+                | "alt-svc"
+                | "nel"
+                | "report-to"
+                | "reporting-endpoints"
+                | "refresh"
+                | "use-as-dictionary"
+        )
 }
 
 #[cfg(test)]

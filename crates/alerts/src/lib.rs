@@ -38,5 +38,7 @@ pub use transport::{Body, HttpTransport, SendError, Transport};
 const CHECK: &str = "alerts";
 /// The check that reports a node as dead, or as not checked.
 const NODES_CHECK: &str = "nodes";
+/// The check that reports drained nodes.
+const DRAINS_CHECK: &str = "drains";
 /// The check that reports the volumes of a dead node.
 const VOLUME_NODES_CHECK: &str = "volume_nodes";

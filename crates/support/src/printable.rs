@@ -48,7 +48,14 @@ pub fn last_line_first(text: &str) -> String {
     if lines.len() < 2 {
         return line(text.trim());
     }
-    let cause = lines.remove(lines.iter().rposition(is_cause).unwrap_or(0));
+    // Buffered standard output can arrive after a traceback of Python, whose cause follows its frames.
+    let header = lines
+        .iter()
+        .rposition(|line| line.ends_with("Traceback (most recent call last):"));
+    let of_python =
+        header.and_then(|header| (header + 1..lines.len()).find(|index| is_cause(&lines[*index])));
+    let index = of_python.or_else(|| lines.iter().rposition(is_cause));
+    let cause = lines.remove(index.unwrap_or(0));
     let others = Vec::from_iter(lines.into_iter().map(str::trim)).join(" | ");
     line(&format!("{} (context: {others})", cause.trim()))
 }
@@ -78,6 +85,7 @@ mod tests {
             ("exit code 1\n", "exit code 1"),
             ("exit code 1: Traceback:\r\n  File \"a.py\"\r\n    ^^^\r\nKeyError: 'id'\r\n", "KeyError: 'id' (context: exit code 1: Traceback: | File \"a.py\")"),
             ("a.js:1\n\nError: boom\n    at f (a.js:1)\n\nNode.js v22.1.0", "Error: boom (context: a.js:1 | at f (a.js:1) | Node.js v22.1.0)"),
+            ("Traceback (most recent call last):\n  File a\nValueError: x\nstarting", "ValueError: x (context: Traceback (most recent call last): | File a | starting)"),
             ("Exception: boom\n\tat A.main", "Exception: boom (context: at A.main)"),
             ("a\n\u{1b}[2J", r"\u001b[2J (context: a)"),
         ] {

@@ -18,7 +18,7 @@ const ITEM_BYTES_MAX: usize = 260;
 /// The room for the line that counts the omitted alerts of a group.
 const OMISSION_BYTES: usize = 60;
 /// The checks that report the state of a node itself, the most informative first.
-const NODE_STATE_CHECKS: [&str; 3] = [NODES_CHECK, "ports", "drains"];
+const NODE_STATE_CHECKS: [&str; 3] = [NODES_CHECK, "ports", crate::DRAINS_CHECK];
 /// The end of the year 9999, the latest time that can be formatted.
 const TIME_MS_MAX: u64 = 253_402_300_799_000;
 
@@ -162,7 +162,8 @@ fn group_remedy(alerts: &[&Notification], node: &str) -> String {
     }
     format!(
         "start the machine, and check `journalctl -u hearth` on it. Only if it is lost, switch it off and run `hearth volume restore \
-         --all --node-is-off {node}`. That discards the writes since the last backups, and removes the machine. In a managed cluster, \
+         --all --node-is-off {node}`. That discards the writes since the last backups, and removes the machine. A volume without a \
+         backup cannot be restored. In a managed cluster, \
          it also replaces the CA"
     )
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use protocol::api::Findings;
 
 use super::alert::{Alert, CONFIRM_ROUNDS};
-use crate::NODES_CHECK;
+use crate::{DRAINS_CHECK, NODES_CHECK};
 
 /// A check is missing from a report if it no longer applies, but also if one of its probes timed out.
 pub(super) const SKIPPED_CHECK_ROUNDS: u32 = 2 * CONFIRM_ROUNDS;
@@ -39,6 +39,8 @@ impl Observation {
         silent: &BTreeSet<String>,
     ) -> Option<u32> {
         let is_unknown = match alert.finding.node.as_ref() {
+            // The store says which nodes are drained, whether or not they respond.
+            Some(_) if alert.finding.check == DRAINS_CHECK => false,
             Some(node) if alert.seen_without.contains(node) => false,
             Some(node) => silent.contains(node) || self.starting.contains(node),
             // Any node may have reported it.

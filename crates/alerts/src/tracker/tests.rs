@@ -207,6 +207,18 @@ fn finding_of_a_silent_or_starting_node_is_unknown() {
 }
 
 #[test]
+fn drain_resolves_although_its_node_has_died_since() {
+    let drained = Finding {
+        check: "drains".to_owned(),
+        ..error_on("n2", "drained")
+    };
+    let mut sender = Sender::firing([drained]);
+    let mut undrained = with_dead("n2", []);
+    undrained.report.checks.push("drains".to_owned());
+    assert_eq!(sender.run(2, undrained), ["Resolved drained"]);
+}
+
+#[test]
 fn cluster_finding_that_disappears_with_a_node_is_unknown() {
     let mut sender = Sender::firing([error("a"), error("b")]);
     assert_eq!(sender.run(9, with_dead("n2", [error("b")])), NOTHING);

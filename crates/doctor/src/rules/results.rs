@@ -75,7 +75,7 @@ pub(super) fn background_work(name: &FunctionKey, facts: &ResultFacts) -> Option
         symptoms.push(format!("{symptom}: {}", format_error(timeline.last_error)));
         if dead_letters.is_some() {
             next_steps.push(
-                ", then repeat its dead letters with `hearth dead-letter redrive`".to_owned(),
+                format!(", then repeat the space's dead letters with `hearth dead-letter redrive --all --space {space}`"),
             );
         } else if matches!(kind, WorkKind::Job | WorkKind::Workflow) {
             next_steps.push(format!(", then see what has failed with `hearth execution list --function {id} --space {space} --status failed`"));

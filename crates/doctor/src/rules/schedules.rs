@@ -87,7 +87,7 @@ fn failed(facts: &ScheduleFacts) -> Option<Diagnosis> {
     );
     let remedy = format!(
         "read `hearth logs {function} --space {space}` and fix the cause, then wait for the next run, or repeat this one \
-         with `hearth dead-letter redrive`"
+         with `hearth dead-letter redrive ID --space {space}`"
     );
     Some((state, remedy))
 }

@@ -7,6 +7,7 @@ use serde_json::{Map, Value};
 use utoipa::ToSchema;
 
 use crate::domain::{BasicAuth, DomainName, TimeoutScope};
+use crate::function::Text;
 use crate::id::{ApplicationName, FunctionId, SecretName, Space};
 use crate::jwt::JwtRequirement;
 use crate::reason::FieldPath;
@@ -96,7 +97,11 @@ pub struct FunctionSpec {
     pub trial: bool,
     /// A command that runs once before the release goes live, with the new version's code, variables and secrets.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub release: Vec<String>,
+    pub release: Vec<Text>,
+    /// Whether `release` holds the arguments of the container's entry point, instead of replacing it. If `release` is
+    /// empty, the container's usual command is the release command.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub release_entrypoint: bool,
 }
 
 /// The check that a new version must pass.

@@ -140,11 +140,23 @@ pub enum Feature {
     DomainBuffer,
     /// A function says when its failures become a finding.
     Alerting,
+    /// All ports of a function are private ports.
+    AllPorts,
+    /// A function has further private names.
+    Aliases,
+    /// A container gets no `$PORT`.
+    PortVariable,
+    /// A secret file has a path of its own, or is made from a template.
+    SecretPaths,
+    /// A new volume starts with uploaded files.
+    VolumeSeeds,
+    /// A release command has templates, or is passed to the image's entry point.
+    ReleaseArguments,
 }
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 68] = [
+    pub const ALL: [Self; 74] = [
         Self::DiskLimit,
         Self::StoredImages,
         Self::LoopLimit,
@@ -213,6 +225,12 @@ impl Feature {
         Self::StartCheck,
         Self::DomainBuffer,
         Self::Alerting,
+        Self::AllPorts,
+        Self::Aliases,
+        Self::PortVariable,
+        Self::SecretPaths,
+        Self::VolumeSeeds,
+        Self::ReleaseArguments,
     ];
 
     /// The name used in gossip and messages. A released name must never change.
@@ -286,6 +304,12 @@ impl Feature {
             Self::StartCheck => "applications.startCheck",
             Self::DomainBuffer => "domains.buffer",
             Self::Alerting => "alerting",
+            Self::AllPorts => "provider.allPorts",
+            Self::Aliases => "provider.aliases",
+            Self::PortVariable => "provider.portVariable",
+            Self::SecretPaths => "secrets.paths",
+            Self::VolumeSeeds => "volumes.seed",
+            Self::ReleaseArguments => "applications.releaseArguments",
         }
     }
 

@@ -31,6 +31,8 @@ mod needs;
 mod parse;
 mod pause;
 mod placement;
+#[cfg(test)]
+mod ready_made_tests;
 mod sandbox;
 mod scaling;
 mod schema;
@@ -58,6 +60,7 @@ pub use event_format::EventFormat;
 pub use headers::{HeaderSource, SecretHeader};
 pub use hops::LAMBDA_HOPS_MAX;
 pub use limits::{Limits, LimitsSpec};
+pub use needs::{ALIAS_BYTES_MAX, ALIASES_MAX, RESERVED_HOSTS, check_alias_clash};
 pub use parse::Invalid;
 pub(crate) use parse::{check_delivery, check_retry_on};
 pub use sandbox::{Sandbox, SandboxSpec};
@@ -69,6 +72,7 @@ pub use variables::{
     ENDPOINT_PREFIX, LAMBDA_VARIABLES, SECRETS_VARIABLE, TOKEN_VARIABLE, URL_VARIABLE,
 };
 pub use volumes::VolumeSpec;
+pub(crate) use volumes::{RESERVED_PATHS, is_plain_path, overlaps};
 
 /// A registered function. Responses omit fields that are not set.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -191,6 +195,15 @@ pub struct ContainerProvider {
     /// The ports that the functions of the space can reach at `NAME.internal`, in addition to a worker's `port`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<u16>,
+    /// Whether the functions of the space can reach every TCP port at `NAME.internal`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub all_ports: bool,
+    /// Further private names of the function. Each must be unique in the space.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub aliases: Vec<FunctionId>,
+    /// Whether the node sets `$PORT`. Defaults to true.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub port_variable: Option<bool>,
     /// Overrides the image's entry point, and clears the image's default command.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub entrypoint: Vec<Text>,
@@ -206,6 +219,9 @@ pub struct ContainerProvider {
     /// Secrets from the function's space to pass to its instances.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub secrets: Vec<SecretUse>,
+    /// Read-only files in memory, by their absolute paths. The content is a template, so it can contain secrets.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub secret_files: BTreeMap<String, Text>,
     /// Zip archives that are mounted over the image; only with the `lambda` contract.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub package: Option<Box<Package>>,
@@ -331,6 +347,11 @@ impl Record for Function {
                     .then_some(Feature::ComplexVolumes),
             )
             .chain(self.logs_output().then_some(Feature::LogOutput))
+            .chain(self.has_all_ports().then_some(Feature::AllPorts))
+            .chain((!self.aliases().is_empty()).then_some(Feature::Aliases))
+            .chain((!self.has_port_variable()).then_some(Feature::PortVariable))
+            .chain(self.has_secret_paths().then_some(Feature::SecretPaths))
+            .chain(self.has_seeds().then_some(Feature::VolumeSeeds))
             .collect()
     }
 }
@@ -390,6 +411,27 @@ impl Function {
             Provider::Container(provider) => &provider.secrets,
             Provider::Process(provider) => &provider.secrets,
             _ => &[],
+        }
+    }
+
+    /// The files that are made from templates, by their paths. Empty for other types than `container`.
+    pub fn secret_files(&self) -> impl Iterator<Item = (&String, &Text)> {
+        self.container()
+            .into_iter()
+            .flat_map(|container| &container.secret_files)
+    }
+
+    /// Whether a secret file is mounted outside `$HEARTH_SECRETS`.
+    pub fn has_secret_paths(&self) -> bool {
+        self.secret_files().next().is_some()
+            || self.secrets().iter().any(|secret| secret.path.is_some())
+    }
+
+    /// The provider, if the type is `container`.
+    pub fn container(&self) -> Option<&ContainerProvider> {
+        match &self.provider {
+            Provider::Container(provider) => Some(provider),
+            _ => None,
         }
     }
 

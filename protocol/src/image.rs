@@ -1,5 +1,6 @@
 //! Container images that the cluster stores as blobs, and their names. Each belongs to a space or to the whole cluster.
 
+use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
@@ -58,6 +59,57 @@ pub struct ImageName {
     pub keep: bool,
     /// Whether an admin assigned the name.
     pub by_admin: bool,
+}
+
+/// A request to copy the blobs of an image into a space.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PullRequest {
+    /// The image reference, as in `provider.image`.
+    pub image: String,
+    /// The absolute paths of the directories to which the client will add files.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub directories: Vec<String>,
+}
+
+/// A download from a registry into a space, which the space is allowed to make.
+#[derive(Debug, Clone, Copy)]
+pub struct ImagePull<'a> {
+    /// The space that gets the blobs.
+    pub space: &'a Space,
+    /// The image reference.
+    pub image: &'a str,
+    /// The digest that the reference resolved to.
+    pub digest: &'a str,
+    /// Whether the node may log in to the registry.
+    pub uses_credentials: bool,
+}
+
+/// An image whose blobs a space has.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct PulledImage {
+    /// The digest of its configuration.
+    pub digest: String,
+    /// The JSON text of its configuration.
+    pub configuration: String,
+    /// False if only members have uploaded the image, so that it must not become the code of a privileged function.
+    pub is_trusted: bool,
+    /// For each requested path, the directories from the root down to it, after following the image's symbolic links.
+    pub directories: BTreeMap<String, Vec<ImageDirectory>>,
+}
+
+/// A directory of an image. A layer that adds files below it must repeat these attributes to keep them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ImageDirectory {
+    /// The path, relative to the image's root.
+    pub path: String,
+    /// The permission bits.
+    pub mode: u32,
+    /// The owner.
+    pub uid: u64,
+    /// The group.
+    pub gid: u64,
 }
 
 /// What an image reference selects.

@@ -58,6 +58,13 @@ pub struct ExecCommand {
     pub node: Option<String>,
 }
 
+/// The first line of a request for a connection to a private port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ConnectRequest {
+    /// The private port of the function.
+    pub port: u16,
+}
+
 /// The size of a terminal, in characters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TerminalSize {

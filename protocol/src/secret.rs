@@ -8,7 +8,10 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::function::{Invalid, SECRETS_VARIABLE, TOKEN_VARIABLE, Text, URL_VARIABLE};
+use crate::function::{
+    Invalid, RESERVED_PATHS, SECRETS_VARIABLE, TOKEN_VARIABLE, Text, URL_VARIABLE, is_plain_path,
+    overlaps,
+};
 use crate::id::{SecretName, Space};
 use crate::record::Record;
 
@@ -20,6 +23,8 @@ const PER_FUNCTION_MAX: usize = 64;
 
 /// The longest file name that every file system of Linux accepts.
 const FILE_NAME_BYTES_MAX: usize = 255;
+
+const EXPECTED_PATH: &str = "the absolute path of a file, such as /etc/app.conf, outside /dev, /proc, /sys and /run/secrets";
 
 /// Variables that the node sets in every instance.
 const RESERVED: [&str; 4] = [URL_VARIABLE, TOKEN_VARIABLE, SECRETS_VARIABLE, "PORT"];
@@ -94,6 +99,9 @@ pub struct SecretUse {
     /// The file in `$HEARTH_SECRETS` that receives the value. Defaults to the secret's name unless `env` is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file: Option<String>,
+    /// The absolute path of a read-only file in the container that receives the value, instead of `env` or `file`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path: Option<String>,
 }
 
 /// Where an instance finds the value of a secret.
@@ -103,15 +111,18 @@ pub enum Target<'a> {
     Env(&'a str),
     /// In the file of this name.
     File(&'a str),
+    /// In the file at this absolute path.
+    Path(&'a str),
 }
 
 impl SecretUse {
     /// Where an instance finds the value.
     pub fn target(&self) -> Target<'_> {
-        match (&self.env, &self.file) {
-            (Some(env), _) => Target::Env(env),
-            (None, Some(file)) => Target::File(file),
-            (None, None) => Target::File(self.name.as_str()),
+        match (&self.env, &self.file, &self.path) {
+            (Some(env), ..) => Target::Env(env),
+            (None, Some(file), _) => Target::File(file),
+            (None, None, Some(path)) => Target::Path(path),
+            (None, None, None) => Target::File(self.name.as_str()),
         }
     }
 }
@@ -137,6 +148,13 @@ pub(crate) fn check(secrets: &[SecretUse], env: &BTreeMap<String, Text>) -> Resu
         if let (Some(env), Some(_)) = (&secret.env, &secret.file) {
             return refused("env", env, "either env or file");
         }
+        if let Some(path) = secret
+            .path
+            .as_ref()
+            .filter(|_| secret.env.is_some() || secret.file.is_some())
+        {
+            return refused("path", path, "only one of env, file and path");
+        }
         let (field, value) = match secret.target() {
             Target::Env(name) if !is_variable(name) => {
                 return refused(
@@ -158,6 +176,10 @@ pub(crate) fn check(secrets: &[SecretUse], env: &BTreeMap<String, Text>) -> Resu
                     "the name of a file, of at most 255 letters, digits, '.', '-' and '_'",
                 );
             }
+            Target::Path(path) if !is_file_path(path) => {
+                return refused("path", path, EXPECTED_PATH);
+            }
+            Target::Path(path) => ("path", path),
             Target::Env(name) => ("env", name),
             Target::File(name) => ("file", name),
         };
@@ -166,6 +188,48 @@ pub(crate) fn check(secrets: &[SecretUse], env: &BTreeMap<String, Text>) -> Resu
         }
     }
     Ok(())
+}
+
+/// Validates the files that a container makes from templates.
+///
+/// # Errors
+/// Names the path and what was expected.
+pub(crate) fn check_files(
+    files: &BTreeMap<String, Text>,
+    secrets: &[SecretUse],
+) -> Result<(), Invalid> {
+    let refused = |why: String| Err(Invalid(format!("provider.secretFiles has {why}")));
+    if files.len() > PER_FUNCTION_MAX {
+        return refused(format!(
+            "{} entries, expected at most {PER_FUNCTION_MAX}",
+            files.len()
+        ));
+    }
+    for path in files.keys() {
+        if !is_file_path(path) {
+            return refused(format!("{path:?}, expected {EXPECTED_PATH}"));
+        }
+        if secrets
+            .iter()
+            .any(|secret| secret.target() == Target::Path(path))
+        {
+            return refused(format!(
+                "{path:?}, expected a path that provider.secrets does not have"
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn is_file_path(path: &str) -> bool {
+    is_plain_path(path)
+        && path
+            .split('/')
+            .skip(1)
+            .all(|part| !matches!(part, "" | "."))
+        && !RESERVED_PATHS
+            .iter()
+            .any(|reserved| overlaps(path, reserved))
 }
 
 fn is_variable(name: &str) -> bool {

@@ -7,7 +7,8 @@ use sha2::{Digest, Sha256};
 
 use super::{ApplicationSpec, FunctionSpec, LIVE_ALIAS, ReleasedFunction, VersionCheck};
 use crate::domain::Domain;
-use crate::function::Function;
+use crate::feature::Feature;
+use crate::function::{Function, Text};
 use crate::id::{AliasName, FunctionId, Space};
 use crate::invocation::Call;
 use crate::record::Record;
@@ -125,14 +126,12 @@ impl FunctionSpec {
             check: self.check.clone(),
             has_job_trial: false,
             command: self.release.clone(),
+            uses_entrypoint: self.release_entrypoint,
             domains: Vec::new(),
             subscriptions: Vec::new(),
             schedules: Vec::new(),
         };
-        if !self.release.is_empty() && function.command_record().is_none() {
-            let why = "release commands are supported only for processes and for containers without a zip archive";
-            return Err(("release", why.to_owned()));
-        }
+        function.check_command().map_err(|why| ("release", why))?;
         if let Some(jwt) = &self.jwt {
             jwt.check().map_err(|why| ("jwt", why))?;
         }
@@ -165,12 +164,35 @@ impl ReleasedFunction {
         !self.schedules.is_empty() && self.domains.is_empty() && self.subscriptions.is_empty()
     }
 
+    /// Whether the function has a release command.
+    pub fn has_command(&self) -> bool {
+        self.uses_entrypoint || !self.command.is_empty()
+    }
+
+    /// The feature that nodes need in order to read and run the release command.
+    pub fn command_feature(&self) -> Option<Feature> {
+        let has_template = self.command.iter().any(Text::is_template);
+        (self.uses_entrypoint || has_template).then_some(Feature::ReleaseArguments)
+    }
+
+    fn check_command(&self) -> Result<(), String> {
+        match self.command_record() {
+// The function's own texts were checked before, so an error is about the command.
+Some(record) => record.check_templates().map_err(|why| {
+let why = why.0.replacen("provider.entrypoint", "release", 1);
+why.replacen("provider.command", "release", 1) }),
+None if self.uses_entrypoint => Err("releaseEntrypoint is supported only for containers without a zip archive".to_owned()),
+None if self.has_command() => Err("release commands are supported only for processes and for containers without a zip archive".to_owned()),
+None => Ok(()), }
+    }
+
     /// The record that runs the release command once; `None` without a command, or if the function cannot run one.
     pub fn command_record(&self) -> Option<Function> {
-        if self.command.is_empty() {
-            return None;
-        }
-        let mut record = self.record.with_command(&self.command)?;
+        let mut record = match self.command.clone() {
+            arguments if self.uses_entrypoint => self.record.with_arguments(arguments)?,
+            command if command.is_empty() => return None,
+            command => self.record.with_command(command)?,
+        };
         record.limits.get_or_insert_default().timeout_ms = Some(COMMAND_TIMEOUT_MS);
         Some(record)
     }

@@ -8,7 +8,7 @@ use super::{ApplicationView, RecordChange, ReleaseStatus, ReleaseView, VersionCh
 use crate::domain::Domain;
 use crate::domain::restriction::serialize_stored;
 use crate::feature::Feature;
-use crate::function::Function;
+use crate::function::{Function, Text};
 use crate::id::{ApplicationName, FunctionId, Space};
 use crate::reason::FieldPath;
 use crate::record::Record;
@@ -158,7 +158,10 @@ pub struct ReleasedFunction {
     pub has_job_trial: bool,
     /// The command that runs before a new version starts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub command: Vec<String>,
+    pub command: Vec<Text>,
+    /// Whether `command` is passed to the container's entry point.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub uses_entrypoint: bool,
     /// The function's domains.
     #[serde(
         default,

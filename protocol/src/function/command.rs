@@ -17,7 +17,7 @@ impl Function {
         let directory = directory.filter(|words| words[..IN_DIRECTORY.len()] == IN_DIRECTORY);
         let directory = directory.unwrap_or_default().iter().map(Text::to_string);
         let command: Vec<_> = directory.chain(run.command.iter().cloned()).collect();
-        let mut record = self.with_command(&command)?;
+        let mut record = self.with_command(Text::list(command))?;
         if !run.volumes {
             record.volumes.clear();
         }
@@ -33,9 +33,25 @@ impl Function {
         Some(record)
     }
 
+    /// Like [`Function::with_command`], but passes the words to the container's entry point. Without any, the container
+    /// runs its usual command. Returns `None` for other types than `container`.
+    pub fn with_arguments(&self, arguments: Vec<Text>) -> Option<Self> {
+        let own = self.container()?;
+        let mut record = self.with_command(Vec::new())?;
+        if let Provider::Container(container) = &mut record.provider {
+            container.entrypoint.clone_from(&own.entrypoint);
+            container.command = if arguments.is_empty() {
+                own.command.clone()
+            } else {
+                arguments
+            };
+        }
+        Some(record)
+    }
+
     /// The record that runs a command; `None` for remote types and zip archives. The command replaces the entry point of an image,
     /// which could ignore its arguments and start the server.
-    pub fn with_command(&self, command: &[String]) -> Option<Self> {
+    pub fn with_command(&self, command: Vec<Text>) -> Option<Self> {
         let mut record = Self {
             scaling: None,
             delivery: None,
@@ -50,13 +66,14 @@ impl Function {
             affinity: None,
             ..self.clone()
         };
-        let command = Text::list(command);
         match &mut record.provider {
             Provider::Container(container) if container.package.is_none() => {
                 container.entrypoint = command;
                 container.command.clear();
                 container.port = None;
                 container.ports.clear();
+                container.all_ports = false;
+                container.aliases.clear();
                 container.contract = Some(Contract::Stdio);
             }
             Provider::Process(process) => {

@@ -195,6 +195,7 @@ impl Function {
         let settings = [
             ("limits.shmMb", self.shm_mb().is_some()),
             ("sandbox.init", !self.has_init()),
+            ("provider.secrets[].path", self.has_secret_paths()),
         ];
         let mut set = settings.into_iter().filter(|(_, is_set)| *is_set);
         if let Some((field, _)) = set.next().filter(|_| !self.is_container()) {
@@ -554,6 +555,7 @@ fn check_container(provider: &ContainerProvider) -> Result<(), Invalid> {
         )));
     }
     check_env(&provider.env)?;
+    secret::check_files(&provider.secret_files, &provider.secrets)?;
     secret::check(&provider.secrets, &provider.env)
 }
 

@@ -53,6 +53,8 @@ pub enum TemplateField<'a> {
     Command(usize),
     /// A word of the health command.
     HealthCommand(usize),
+    /// The secret file at this path.
+    File(&'a str),
 }
 
 /// A piece of a [`Text`].
@@ -144,7 +146,7 @@ impl Function {
         self.texts().flat_map(|(_, text)| text.secret_names())
     }
 
-    /// The values of all variables, and all arguments, each with its place in the record.
+    /// The values of all variables, secret files and arguments, each with its place in the record.
     pub fn texts(&self) -> impl Iterator<Item = (TemplateField<'_>, &Text)> {
         let (entrypoint, command): (&[Text], &[Text]) = match &self.provider {
             Provider::Container(container) => (&container.entrypoint, &container.command),
@@ -154,6 +156,10 @@ impl Function {
         let variables = self.env().into_iter().flatten();
         variables
             .map(|(name, text)| (TemplateField::Env(name), text))
+            .chain(
+                self.secret_files()
+                    .map(|(path, text)| (TemplateField::File(path), text)),
+            )
             .chain((0..).map(TemplateField::Entrypoint).zip(entrypoint))
             .chain((0..).map(TemplateField::Command).zip(command))
             .chain(
@@ -178,12 +184,13 @@ impl Function {
                 });
                 found.extend(name.map(|name| (field, name)));
             }
-            is_script = !matches!(field, TemplateField::Env(_)) && is_script_option(word);
+            is_script = !matches!(field, TemplateField::Env(_) | TemplateField::File(_))
+                && is_script_option(word);
         }
         found
     }
 
-    pub(super) fn check_templates(&self) -> Result<(), Invalid> {
+    pub(crate) fn check_templates(&self) -> Result<(), Invalid> {
         for (field, text) in self.texts() {
             if let Some(rest) = text.parts().find_map(Result::err) {
                 let shown: String = rest.chars().take(SHOWN_CHARS_MAX).collect();
@@ -247,6 +254,7 @@ impl fmt::Display for TemplateField<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Env(name) => write!(f, "provider.env.{name}"),
+            Self::File(path) => write!(f, "provider.secretFiles.{path}"),
             Self::Entrypoint(index) => write!(f, "provider.entrypoint[{index}]"),
             Self::Command(index) => write!(f, "provider.command[{index}]"),
             Self::HealthCommand(index) => write!(f, "healthCommand[{index}]"),

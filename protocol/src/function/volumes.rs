@@ -7,6 +7,7 @@ use utoipa::ToSchema;
 
 use super::parse::check_range;
 use super::{Contract, Function, Invalid};
+use crate::package::Digest;
 
 const VOLUMES_MAX: usize = 16;
 /// The limit of the versions of Hearth that do not support nested volumes either.
@@ -20,7 +21,7 @@ const SIZE_MB_MIN: u32 = 16;
 const SIZE_MB_MAX: u32 = 8_388_608;
 
 /// Paths that the runtime mounts in a container. A volume must neither hide them nor lie below them.
-const RESERVED_PATHS: [&str; 7] = [
+pub(crate) const RESERVED_PATHS: [&str; 7] = [
     "/proc",
     "/sys",
     "/dev",
@@ -41,6 +42,11 @@ pub struct VolumeSpec {
     /// Whether other functions of the application may mount the volume too. Each of them must set this, and the same size.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub shared: bool,
+    /// The SHA-256 of an uploaded blob of the space: a tar archive that the volume starts with, instead of the image's files.
+    /// It has no effect on a volume that exists.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub seed: Option<Digest>,
 }
 
 impl Function {
@@ -52,6 +58,11 @@ impl Function {
     /// Whether other functions may mount one of the function's volumes.
     pub fn has_shared_volumes(&self) -> bool {
         self.volumes.values().any(|volume| volume.shared)
+    }
+
+    /// Whether one of the function's volumes starts with uploaded files.
+    pub fn has_seeds(&self) -> bool {
+        self.volumes.values().any(|volume| volume.seed.is_some())
     }
 
     /// Whether the function has more than four volumes, or one below another.
@@ -132,14 +143,14 @@ impl Function {
     }
 }
 
-fn is_plain_path(path: &str) -> bool {
+pub(crate) fn is_plain_path(path: &str) -> bool {
     path.starts_with('/')
         && path.len() <= PATH_BYTES_MAX
         && !path.contains(|c: char| c.is_control() || c == ':')
         && path.split('/').all(|part| part != "..")
 }
 
-fn overlaps(first: &str, second: &str) -> bool {
+pub(crate) fn overlaps(first: &str, second: &str) -> bool {
     Path::new(first).starts_with(second) || Path::new(second).starts_with(first)
 }
 

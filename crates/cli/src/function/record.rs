@@ -170,7 +170,7 @@ fn provider(args: &RegisterArgs) -> Result<Provider, Failure> {
             digest: None,
             contract,
             port: args.port,
-            ports: Vec::new(),
+            ports: Vec::new(),all_ports: false, aliases: Vec::new(), port_variable: None, secret_files: BTreeMap::new(),
             entrypoint: Vec::new(),
             command: Text::list(command),
             working_directory: None,

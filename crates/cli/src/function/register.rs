@@ -438,7 +438,12 @@ fn secret(text: &str) -> Result<SecretUse, String> {
         Some(Some(("file", file))) => (None, Some(file.to_owned())),
         Some(_) => return Err("expected NAME, NAME=file:FILE or NAME=env:VARIABLE".to_owned()),
     };
-    Ok(SecretUse { name, env, file })
+    Ok(SecretUse {
+        name,
+        env,
+        file,
+        path: None,
+    })
 }
 
 /// Parses `NAME=[PREFIX ]SECRET`, where the last word is the secret's name.

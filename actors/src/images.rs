@@ -14,6 +14,8 @@ use bytes::Bytes;
 use catalog::{Capabilities, NodeCapacity, Reader, Registry};
 use cluster::PeerClient;
 use futures_util::stream::{BoxStream, FuturesUnordered, StreamExt};
+use protocol::image::ImagePull;
+use protocol::package::Digest;
 use protocol::{Component, Deadline, Effect, ErrorCode, Failure};
 use tokio::time::Instant;
 
@@ -216,6 +218,14 @@ impl Capabilities for Images {
         let launch = launch.ok_or_else(|| no_containers(image))?;
         let digest = launch.resolve_public(image).await;
         digest.map_err(|error| Failure::from(&error))
+    }
+
+    async fn pull_image(&self, pull: ImagePull<'_>) -> Result<Digest, Failure> {
+        let launch = self.launchers.get(Kind::Container);
+        launch
+            .ok_or_else(|| no_containers(pull.image))?
+            .pull_into_space(pull)
+            .await
     }
 
     async fn import_image(

@@ -7,6 +7,8 @@ use std::time::SystemTime;
 use boxed_async::boxed_async;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
+use protocol::image::ImagePull;
+use protocol::package::Digest;
 use protocol::{Component, Effect, ErrorCode, Failure, NodeId, Volume};
 
 /// A reachable node that may host volumes.
@@ -72,6 +74,19 @@ pub trait Capabilities: std::fmt::Debug + Send + Sync + 'static {
     /// # Errors
     /// `ImageNotFound` when the registry does not serve it, `EngineUnavailable` when it failed or this node runs no containers.
     async fn resolve_public_image(&self, image: &str) -> Result<String, Failure>;
+
+    /// Downloads the blobs of an image into a space, and returns the digest of its configuration.
+    ///
+    /// # Errors
+    /// When the registry does not serve the image, the space is full, or this node runs no containers.
+    async fn pull_image(&self, _pull: ImagePull<'_>) -> Result<Digest, Failure> {
+        Err(Failure::new(
+            protocol::ErrorCode::EngineUnavailable,
+            protocol::Component::Provider,
+            protocol::Effect::Refused,
+            "this node runs no containers",
+        ))
+    }
 
     /// Imports the images in an archive on this node, and returns their digests by tag. `name` adds a tag.
     ///

@@ -92,7 +92,7 @@ pub use registry::Registry;
 pub use rules::{Guarded, Index, Previous, Rules};
 pub use secrets::Secrets;
 pub use snapshot::Reader;
-pub use stored_images::{Images, ListedImage};
+pub use stored_images::{Images, ListedImage, NameOptions};
 pub use versioned::{Versioned, WrittenRecord};
 pub use versions::VersionError;
 pub use volumes::{VolumeRecords, restore_reserve_mb};

@@ -7,7 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
 use blob_store::{FoundImage, ImageUse, Packages, digests_of};
-use protocol::image::{ImageName, Reference, StoredImage, format_digest, parse_digest};
+use protocol::image::{
+    ImageName, ImagePull, PullRequest, PulledImage, Reference, StoredImage, format_digest,
+    parse_digest,
+};
 use protocol::json::read_exported;
 use protocol::package::Digest;
 use protocol::{Component, Effect, ErrorCode, Failure, Feature, Space};
@@ -23,6 +26,15 @@ pub struct ListedImage {
     pub names: Vec<String>,
     /// The functions and versions that run it, as `SPACE/FUNCTION[:VERSION]`.
     pub users: Vec<String>,
+}
+
+/// What a new name means for its image.
+#[derive(Debug, Clone, Copy)]
+pub struct NameOptions {
+    /// Whether the name retains the image even if no function uses it.
+    pub keep: bool,
+    /// Whether the caller vouches for the code. Privileged functions use only names for which an admin does.
+    pub is_trusted: bool,
 }
 
 /// Stores, shares and resolves container images.
@@ -42,7 +54,7 @@ impl<'a> Images<'a> {
         space: &Space,
         name: &str,
         sha256: Digest,
-        keep: bool,
+        options: NameOptions,
     ) -> Result<String, Failure> {
         let Reference::Name(short) = parse_reference(name)? else {
             let why = format!("name is {name:?}, expected [REGISTRY/]NAME[:TAG] without a digest");
@@ -53,12 +65,61 @@ impl<'a> Images<'a> {
             name: short,
             sha256,
             set_at_ms: support::clock::now_ms(),
-            keep,
-            by_admin: self.catalog.has_admin_rights(),
+            keep: options.keep,
+            by_admin: options.is_trusted && self.catalog.has_admin_rights(),
         };
         let published = Box::pin(self.blobs()?.publish_upload(&name)).await;
         published.map_err(failure)?;
         Ok(name.name)
+    }
+
+    /// Copies the blobs of an image into a space, from the cluster or else from its registry. The space must be allowed to
+    /// run the image. Like uploads, the blobs are removed unless an image uses them within `packages.keep_unused`.
+    ///
+    /// # Errors
+    /// Fails if the image cannot be found or downloaded, or exceeds the space's quota.
+    pub async fn pull(self, space: &Space, request: &PullRequest) -> Result<PulledImage, Error> {
+        let image = request.image.as_str();
+        parse_reference(image).map_err(Error::Image)?;
+        let packages = self.blobs().map_err(Error::Image)?;
+        // An admin may give the image privileges, so a member's upload must not stand in for the registry's image.
+        let digest = self
+            .resolve(space, image, self.catalog.has_admin_rights())
+            .await?;
+        let stored = match parse_digest(&digest) {
+            Some(sha256) => Box::pin(packages.copy_into_space(space, sha256)).await?,
+            None => None,
+        };
+        let sha256 = if let Some(sha256) = stored {
+            sha256
+        } else {
+            let uses_credentials = self.uses_private_images(space).await?
+                || self.shared_reference(image).await?.is_some();
+            let pull = ImagePull {
+                space,
+                image,
+                digest: &digest,
+                uses_credentials,
+            };
+            self.catalog
+                .cluster
+                .pull_image(pull)
+                .await
+                .map_err(Error::Image)?
+        };
+        let is_upload = self.uploaded_digests(space).await?.contains(&digest);
+        let names = packages.image_names(Some(space)).await?;
+        let has_admin_name = names
+            .iter()
+            .any(|name| name.sha256 == sha256 && name.by_admin);
+        let (configuration, directories) =
+            Box::pin(packages.inspect_image(space, sha256, request.directories.clone())).await?;
+        Ok(PulledImage {
+            digest: format_digest(sha256),
+            configuration,
+            is_trusted: !is_upload || has_admin_name,
+            directories,
+        })
     }
 
     /// Lists a space's images, plus the imported images if it may use them. Without `space`, lists only imported

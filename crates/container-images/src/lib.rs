@@ -24,5 +24,5 @@ pub use archive::{Archive, Part, Parts};
 pub use error::Error;
 pub use layer::shift::OwnerMap;
 pub use oci_spec::image::Config;
-pub use registry::{Credentials, Registry, RegistryOptions};
+pub use registry::{Credentials, Registry, RegistryOptions, RemoteImage};
 pub use store::{Image, Imported, Origin, Store, Tag, private_id};

@@ -44,6 +44,15 @@ pub struct Registry {
     timeout: Duration,
 }
 
+/// An image in a registry.
+#[derive(Debug)]
+pub struct RemoteImage {
+    registry: Registry,
+    /// The JSON text of the image's configuration.
+    pub configuration: Vec<u8>,
+    layers: Vec<Descriptor>,
+}
+
 /// Connection options for registries.
 #[derive(Debug, Clone)]
 pub struct RegistryOptions {
@@ -118,8 +127,27 @@ impl Registry {
         Ok(self.manifest(&self.reference).await?.0.to_string())
     }
 
+    /// Reads the image's configuration for this machine. Its layers are downloaded on demand.
+    ///
+    /// # Errors
+    /// Fails on a registry error, or if the image is invalid or for another platform.
+    pub async fn open(self) -> Result<RemoteImage, Error> {
+        let (_, configuration, layers) = self.read_configuration().await?;
+        Configuration::parse(&configuration, layers.len())?;
+        Ok(RemoteImage {
+            registry: self,
+            configuration,
+            layers,
+        })
+    }
+
     /// The image's digest, and its configuration and layers for this machine.
     pub(crate) async fn describe(&self) -> Result<(Digest, Configuration, Vec<Descriptor>), Error> {
+        let (digest, json, layers) = self.read_configuration().await?;
+        Ok((digest, Configuration::parse(&json, layers.len())?, layers))
+    }
+
+    async fn read_configuration(&self) -> Result<(Digest, Vec<u8>, Vec<Descriptor>), Error> {
         let (digest, mut manifest) = self.manifest(&self.reference).await?;
         for _ in 0..manifest::DEPTH_MAX {
             let Some(config) = manifest.config else {
@@ -135,8 +163,7 @@ impl Registry {
                 json.extend_from_slice(&chunk);
                 manifest::check_size("the image's configuration", json.len() as u64)?;
             }
-            let layers = manifest.layers.unwrap_or_default();
-            return Ok((digest, Configuration::parse(&json, layers.len())?, layers));
+            return Ok((digest, json, manifest.layers.unwrap_or_default()));
         }
         Err(manifest::nested_too_deeply())
     }
@@ -207,6 +234,13 @@ impl Registry {
         let authorization = call(self.timeout, request).await?;
         *self.authorization.lock() = authorization;
         Ok(())
+    }
+}
+
+impl RemoteImage {
+    /// Streams a layer as the registry has it, usually compressed. The lowest one has the index 0.
+    pub fn layer(&self, index: usize) -> BoxStream<'_, Result<Bytes, Error>> {
+        self.registry.blob(&self.layers[index].digest)
     }
 }
 

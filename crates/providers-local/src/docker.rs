@@ -395,6 +395,13 @@ impl Launch for Docker {
         unrestricted::resolve_local(&self.shared.engine, &self.shared.setup.settings, image).await
     }
 
+    async fn pull_into_space(
+        &self,
+        pull: protocol::image::ImagePull<'_>,
+    ) -> Result<protocol::package::Digest, protocol::Failure> {
+        crate::containers::registry::pull_into_space(&self.shared.setup, pull).await
+    }
+
     async fn resolve_public(&self, image: &str) -> Result<String, Error> {
         let Shared { engine, setup, .. } = &*self.shared;
         let registries = registry_options(&setup.settings, &setup.containers);

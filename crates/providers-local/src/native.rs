@@ -330,6 +330,13 @@ impl Launch for Native {
         self.0.images.resolve_local(image).await
     }
 
+    async fn pull_into_space(
+        &self,
+        pull: protocol::image::ImagePull<'_>,
+    ) -> Result<protocol::package::Digest, protocol::Failure> {
+        crate::containers::registry::pull_into_space(&self.0.setup, pull).await
+    }
+
     async fn resolve_public(&self, image: &str) -> Result<String, Error> {
         self.0.images.resolve_public(image).await
     }

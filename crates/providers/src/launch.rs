@@ -10,8 +10,9 @@ use boxed_async::boxed_async;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
-use protocol::image::StoredImage;
+use protocol::image::{ImagePull, StoredImage};
 use protocol::one_off::{CommandExit, RunInput, RunOutput, TerminalSize};
+use protocol::package::Digest;
 use protocol::{
     Component, Deadline, Effect, ErrorCode, Failure, Function, FunctionId, Generation, InstanceId,
     InstanceKey, Invocation, Phases, Reply, Space,
@@ -274,6 +275,17 @@ pub trait Launch: Send + Sync + fmt::Debug + 'static {
             image: image.to_owned(),
             why: "this provider has no registry".into(),
         })
+    }
+
+    /// Downloads the blobs of an image into a space, and returns the digest of its configuration.
+    ///
+    /// # Errors
+    /// When the registry does not serve the image, or it exceeds the space's quota or `docker.pull_timeout`.
+    async fn pull_into_space(&self, pull: ImagePull<'_>) -> Result<Digest, Failure> {
+        Err(Failure::from(&Error::ImageNotFound {
+            image: pull.image.to_owned(),
+            why: "this provider cannot download images".into(),
+        }))
     }
 
     /// Imports the images of an archive, within `docker.image_disk_max` and `docker.pull_timeout`. `name` is one more tag, for

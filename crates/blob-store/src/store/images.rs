@@ -1,7 +1,9 @@
 //! The images that the cluster stores: their records and names, and their copies. See docs/adr/0064.
 
 mod cached;
+mod directories;
 mod locate;
+mod pull;
 mod send;
 mod sweep;
 

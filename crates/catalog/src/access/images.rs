@@ -150,7 +150,7 @@ impl Images<'_> {
 
     /// Returns the reference to resolve if `image` is a base image or is shared. The whole reference must match,
     /// because adding a digest to a shared name could select any local image.
-    pub(super) async fn shared_reference(self, image: &str) -> Result<Option<String>, Error> {
+    pub(crate) async fn shared_reference(self, image: &str) -> Result<Option<String>, Error> {
         if self.catalog.access.base_images.contains(image) {
             return Ok(Some(image.to_owned()));
         }

@@ -134,7 +134,15 @@ async fn send(catalog: &Catalog, name: &str) -> String {
     let sha256 = upload(catalog, config).await;
     catalog
         .images()
-        .put(&team(), name, sha256, true)
+        .put(
+            &team(),
+            name,
+            sha256,
+            NameOptions {
+                keep: true,
+                is_trusted: true,
+            },
+        )
         .await
         .unwrap();
     format_digest(sha256)
@@ -172,6 +180,54 @@ async fn privileged_function_ignores_a_name_that_a_member_set() {
     assert_eq!(refused.code(), ErrorCode::ImageNotFound);
     send(admin, "app:1").await;
     admin.create(privileged()).await.unwrap();
+}
+
+async fn pull(catalog: &Catalog, space: &str, image: &str) -> Result<PulledImage, Error> {
+    let request = PullRequest {
+        image: image.to_owned(),
+        directories: Vec::new(),
+    };
+    catalog
+        .images()
+        .pull(&space.parse().unwrap(), &request)
+        .await
+}
+
+#[tokio::test]
+async fn pull_finds_only_the_images_of_its_own_space() {
+    let Scene { admin, member, .. } = &Scene::start();
+    let digest = send(member, "app:1").await;
+    assert_eq!(pull(member, "team", "app:1").await.unwrap().digest, digest);
+    for image in ["app:1", &digest] {
+        let refused = pull(admin, "other", image).await.unwrap_err();
+        assert_eq!(refused.code(), ErrorCode::ImageNotFound, "{image}");
+    }
+}
+
+#[tokio::test]
+async fn image_that_an_admin_derives_from_a_members_gets_no_privileges() {
+    let Scene { admin, member, .. } = &Scene::start();
+    let digest = send(member, "app:1").await;
+    assert_eq!(
+        pull(admin, "team", "app:1").await.unwrap_err().code(),
+        ErrorCode::ImageNotFound
+    );
+    let is_trusted = pull(admin, "team", &digest).await.unwrap().is_trusted;
+    let options = NameOptions {
+        keep: false,
+        is_trusted,
+    };
+    let sha256 = parse_digest(&digest).unwrap();
+    admin
+        .images()
+        .put(&team(), "derived:1", sha256, options)
+        .await
+        .unwrap();
+    let refused = admin
+        .create(function("team", "derived:1", &["SYS_ADMIN"]))
+        .await
+        .unwrap_err();
+    assert_eq!(refused.code(), ErrorCode::ImageNotFound);
 }
 
 #[tokio::test]

@@ -6,10 +6,10 @@ use accounts::Caller;
 use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::Response;
-use catalog::ListedImage;
-use gateway_core::{Error, GatewayState, PathParams, Query, routes};
+use catalog::{ListedImage, NameOptions};
+use gateway_core::{AuditNote, Error, GatewayState, PathParams, Query, routes};
 use protocol::api::Errors;
-use protocol::image::{format_digest, parse_digest};
+use protocol::image::{PullRequest, PulledImage, format_digest, parse_digest};
 use protocol::{Feature, Space};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -31,6 +31,8 @@ struct NewImage {
     digest: String,
     /// Whether to keep the image while no function or version uses it. Defaults to true.
     keep: Option<bool>,
+    /// Whether privileged functions may use an admin's name. Defaults to true; pass the `isTrusted` of a pulled image.
+    trusted: Option<bool>,
 }
 
 /// An image uploaded by a space.
@@ -67,7 +69,9 @@ struct StoredImage {
 }
 
 pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
-    OpenApiRouter::new().routes(routes!(put, list, delete))
+    OpenApiRouter::new()
+        .routes(routes!(put, list, delete))
+        .routes(routes!(pull))
 }
 
 /// Create a named image from uploaded blobs.
@@ -103,14 +107,52 @@ async fn put(
     })?;
     let catalog = shared.catalog().on_behalf_of(&caller);
     catalog.require_features([Feature::StoredImages])?;
-    let keep = image.keep.unwrap_or(true);
+    let options = NameOptions {
+        keep: image.keep.unwrap_or(true),
+        is_trusted: image.trusted.unwrap_or(true),
+    };
     let name = catalog
         .images()
-        .put(&space, &query.name, sha256, keep)
+        .put(&space, &query.name, sha256, options)
         .await?;
     let digest = format_digest(sha256);
     tracing::info!(%space, image = name, digest, "image received");
     Ok(JsonLine(SentImage { name, digest }))
+}
+
+/// Copy the blobs of an image into a space.
+///
+/// The image can be in a registry, or one that the cluster stores. The space must be allowed to run it. The blobs count
+/// as uploads: create a named image from them, with further layers if you like.
+#[utoipa::path(
+    post,
+    operation_id = "pull_image",
+    path = "/v1/spaces/{space}/images/pull",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space")),
+    request_body = PullRequest,
+    responses(
+        (status = 200, description = "The space has the blobs", body = PulledImage),
+        (status = 404, description = "There is no such image, or the space may not use it", body = Errors),
+        (status = 409, description = "A node is too old to store images", body = Errors),
+        (status = 413, description = "The image exceeds the space's quota", body = Errors),
+    ),
+)]
+async fn pull(
+    State(shared): State<Arc<GatewayState>>,
+    PathParams(space): PathParams<String>,
+    note: AuditNote,
+    Extension(caller): Extension<Caller>,
+    request: Request,
+) -> Result<JsonLine<PulledImage>, Error> {
+    let space = parse_space(&space)?;
+    let request: PullRequest = read_json(&shared, request, r#"{"image": "NAME:TAG"}"#).await?;
+    note.target(&request.image);
+    let catalog = shared.catalog().on_behalf_of(&caller);
+    catalog.require_features([Feature::StoredImages])?;
+    let pulled = Box::pin(catalog.images().pull(&space, &request)).await?;
+    tracing::info!(%space, image = request.image, digest = pulled.digest, "image pulled");
+    Ok(JsonLine(pulled))
 }
 
 /// List the images of a space, and the imported ones if it may use them.

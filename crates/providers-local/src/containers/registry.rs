@@ -1,11 +1,20 @@
 //! The node's own requests to registries, for both runtimes.
 
+use std::io;
 use std::time::Duration;
 
 use config::settings::{ContainersSettings, DockerSettings};
+use futures_util::{StreamExt, TryStreamExt};
 use images::{Credentials, Registry, RegistryOptions};
+use protocol::Failure;
+use protocol::image::ImagePull;
+use protocol::package::Digest;
 use tokio::time::timeout;
 
+use super::Setup;
+use super::credentials::credentials;
+use super::reference::Reference;
+use super::stored::unavailable;
 use crate::Error;
 
 /// Where Docker looks for the certificate authorities of registries.
@@ -58,6 +67,61 @@ pub(crate) async fn resolve_public(
         return Ok(digest);
     }
     Err(lookup_error(image, &error))
+}
+
+/// The node's credentials for the registry of an image.
+pub(crate) async fn login(settings: &DockerSettings, image: &str) -> Result<Credentials, Error> {
+    let login = match credentials(settings, &Reference::parse(image)).await {
+        Err(Error::EngineUnavailable { why }) => return Err(unavailable(image, why)),
+        login => login?.unwrap_or_default(),
+    };
+    Ok(match (login.identitytoken, login.username) {
+        (Some(token), _) => Credentials::IdentityToken(token),
+        (None, Some(user)) => Credentials::Password(user, login.password.unwrap_or_default()),
+        (None, None) => Credentials::Anonymous,
+    })
+}
+
+/// See [`crate::Launch::pull_into_space`].
+pub(crate) async fn pull_into_space(setup: &Setup, pull: ImagePull<'_>) -> Result<Digest, Failure> {
+    let image = pull.image;
+    let failure = |error: Error| Failure::from(&error);
+    let packages = setup
+        .packages
+        .as_ref()
+        .ok_or_else(|| failure(unavailable(image, "this node stores no images")))?;
+    let copy = async {
+        let credentials = if pull.uses_credentials {
+            login(&setup.settings, image).await.map_err(failure)?
+        } else {
+            Credentials::Anonymous
+        };
+        let options = registry_options(&setup.settings, &setup.containers);
+        let open = async {
+            Registry::connect(image, Some(pull.digest), credentials, &options)
+                .await?
+                .open()
+                .await
+        };
+        let remote = Box::pin(open)
+            .await
+            .map_err(|error| failure(lookup_error(image, &error)))?;
+        let layer = |index: usize| remote.layer(index).map_err(io::Error::other).boxed();
+        let received =
+            packages.receive_image(pull.space, remote.configuration.clone().into(), &layer);
+        Box::pin(received)
+            .await
+            .map_err(|error| Failure::from(&error))
+    };
+    let limit = setup.settings.pull_timeout;
+    let copied = timeout(limit, Box::pin(copy)).await.unwrap_or_else(|_| {
+        Err(failure(unavailable(
+            image,
+            format!("the download took longer than {limit:?} (docker.pull_timeout)"),
+        )))
+    });
+    count_pull(copied.is_ok());
+    copied
 }
 
 pub(crate) fn no_answer(limit: Duration) -> images::Error {

@@ -27,8 +27,8 @@ const BLOBS_MAX: usize = 10_000;
 /// The limit per space on images, and separately on image names.
 const IMAGES_MAX: usize = 1_000;
 /// The largest image configuration that the runtimes accept.
-const CONFIG_BYTES_MAX: u64 = 4 << 20;
-const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+pub(super) const CONFIG_BYTES_MAX: u64 = 4 << 20;
+
 const MAGIC_BYTES_MAX: u64 = 6;
 
 /// Retains a blob for `packages.keep_unused` and counts it against the quota, until an image references it.
@@ -104,7 +104,18 @@ impl Packages {
         Ok(missing)
     }
 
-    /// Stores a blob on this node. The body is the blob, or the blob compressed with gzip.
+    /// Opens a blob that a space has uploaded.
+    ///
+    /// # Errors
+    /// When the space has no such blob, or no live node stores it.
+    pub async fn open_upload(&self, space: &Space, sha256: Digest) -> Result<std::fs::File, Error> {
+        let size = self.blob_sizes(Some(space)).await?.remove(&sha256);
+        let size =
+            size.ok_or_else(|| Error::Invalid(format!("space {space} has no blob {sha256}")))?;
+        self.open_blob(Some(space), Blob { sha256, size }).await
+    }
+
+    /// Stores a blob on this node. The body is the blob, or the blob compressed with gzip or zstd.
     ///
     /// # Errors
     /// When it has another digest, the space is full, or the disk or the config store fails.
@@ -112,7 +123,7 @@ impl Packages {
         &self,
         space: Option<&Space>,
         sha256: Digest,
-        body: BoxStream<'static, io::Result<Bytes>>,
+        body: BoxStream<'_, io::Result<Bytes>>,
     ) -> Result<Blob, Error> {
         // Serialize a space's uploads, because each may use all of the remaining quota.
         let lease = self.0.blobs.lease(&format!("upload-{}", owner(space)));
@@ -172,7 +183,7 @@ impl Packages {
 
     /// Builds an image from the blobs whose digests equal the configuration's diff IDs. They must match, because a
     /// runtime trusts any diff ID that it already knows.
-    async fn assemble_image(
+    pub(super) async fn assemble_image(
         &self,
         space: Option<&Space>,
         sha256: Digest,
@@ -247,7 +258,7 @@ impl Packages {
 
     async fn receive_blob(
         &self,
-        mut body: BoxStream<'static, io::Result<Bytes>>,
+        mut body: BoxStream<'_, io::Result<Bytes>>,
         limit: SizeLimit,
     ) -> Result<BlobWriter, Error> {
         let new = self.blocking(move |shared| BlobWriter::new(shared, limit));
@@ -268,12 +279,20 @@ fn check_blob(
     sha256: Digest,
     limit: SizeLimit,
 ) -> Result<BlobWriter, Error> {
-    let mut magic = [0; 2];
-    let is_gzip = received.file.read_exact_at(&mut magic, 0).is_ok() && magic == GZIP_MAGIC;
-    if is_gzip && received.blob().sha256 != sha256 {
+    let mut magic = [0; 4];
+    let format = received
+        .file
+        .read_exact_at(&mut magic, 0)
+        .ok()
+        .and_then(|()| detect_compression(&magic));
+    if matches!(format, Some("gzip" | "zstd")) && received.blob().sha256 != sha256 {
         let mut decompressed = BlobWriter::new(shared, limit)?;
         received.file.rewind()?;
-        decompressed.copy(MultiGzDecoder::new(&received.file), unreadable)?;
+        if format == Some("gzip") {
+            decompressed.copy(MultiGzDecoder::new(&received.file), unreadable)?;
+        } else {
+            decompressed.copy(zstd::Decoder::new(&received.file)?, unreadable)?;
+        }
         received = decompressed;
     }
     match received.blob().sha256 {
@@ -296,7 +315,7 @@ fn detect_compression(head: &[u8]) -> Option<&'static str> {
     }
 }
 
-fn read_diff_ids(config: std::fs::File) -> Result<Vec<Digest>, Error> {
+pub(super) fn read_diff_ids(config: impl Read) -> Result<Vec<Digest>, Error> {
     let parsed = serde_json::from_reader::<_, Configuration>(io::BufReader::new(config));
     let parsed = parsed.map_err(|error| {
         Error::Invalid(format!("the image's configuration cannot be read: {error}"))

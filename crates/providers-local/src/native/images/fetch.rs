@@ -9,9 +9,9 @@ use tokio::time::timeout;
 
 use super::{Images, Shared};
 use crate::Error;
-use crate::containers::credentials::credentials;
+
 use crate::containers::reference::Reference;
-use crate::containers::registry::count_pull;
+use crate::containers::registry::{count_pull, login};
 use crate::containers::stored;
 use crate::containers::stored::unavailable;
 
@@ -162,15 +162,7 @@ impl Images {
     }
 
     pub(super) async fn credentials(&self, image: &str) -> Result<Credentials, Error> {
-        let login = match credentials(&self.0.settings, &Reference::parse(image)).await {
-            Err(Error::EngineUnavailable { why }) => return Err(unavailable(image, why)),
-            login => login?.unwrap_or_default(),
-        };
-        Ok(match (login.identitytoken, login.username) {
-            (Some(token), _) => Credentials::IdentityToken(token),
-            (None, Some(user)) => Credentials::Password(user, login.password.unwrap_or_default()),
-            (None, None) => Credentials::Anonymous,
-        })
+        login(&self.0.settings, image).await
     }
 }
 

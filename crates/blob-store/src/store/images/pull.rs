@@ -1,0 +1,136 @@
+//! Copies the blobs of an image into a space, as if the space had uploaded them. See docs/adr/0111.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read};
+
+use bytes::{Bytes, BytesMut};
+use futures_util::stream::{self, BoxStream, StreamExt};
+use protocol::Space;
+use protocol::image::ImageDirectory;
+use protocol::package::Digest;
+use sha2::{Digest as _, Sha256};
+use tokio::io::AsyncReadExt;
+
+use super::directories::Directories;
+use super::send::{CONFIG_BYTES_MAX, read_diff_ids};
+use crate::{Error, Packages};
+
+/// The most directories that one request may ask about.
+const PATHS_MAX: usize = 1024;
+const PIECE_BYTES: usize = 256 << 10;
+
+/// Streams the layer with an index, compressed or not.
+type Layers<'a> = dyn Fn(usize) -> BoxStream<'a, io::Result<Bytes>> + Sync + 'a;
+
+impl Packages {
+    /// Stores the configuration of an image, and the layers that the space lacks. Returns the configuration's digest.
+    ///
+    /// # Errors
+    /// When a layer cannot be read or has another digest, or the space is full.
+    pub async fn receive_image(
+        &self,
+        space: &Space,
+        config: Bytes,
+        layers: &Layers<'_>,
+    ) -> Result<Digest, Error> {
+        let diff_ids = read_diff_ids(&config[..])?;
+        let mut missing = self.missing_blobs(space, diff_ids.clone()).await?;
+        for (index, diff_id) in diff_ids.into_iter().enumerate() {
+            if missing.contains(&diff_id) {
+                self.upload_blob(Some(space), diff_id, layers(index))
+                    .await?;
+                missing.retain(|other| *other != diff_id);
+            }
+        }
+        let sha256 = Digest(Sha256::digest(&config).into());
+        self.upload_blob(Some(space), sha256, stream::iter([Ok(config)]).boxed())
+            .await?;
+        Ok(sha256)
+    }
+
+    /// Copies an image that the cluster or one of its nodes has, and returns the digest of its configuration. Returns
+    /// `None` if it must come from a registry. The caller checks that the space may use it.
+    ///
+    /// # Errors
+    /// When its blobs cannot be fetched, or the space is full.
+    pub async fn copy_into_space(
+        &self,
+        space: &Space,
+        sha256: Digest,
+    ) -> Result<Option<Digest>, Error> {
+        let image = match self
+            .locate_image(space, sha256, self.settings().transfer_timeout)
+            .await?
+        {
+            Some(image) if image.space.is_some() => return Ok(Some(image.config.sha256)),
+            Some(image) => image,
+            None if self.can_export(sha256).await => self.export_image(sha256).await?,
+            None => return Ok(None),
+        };
+        let (config, layers) = self.open_image(&image).await?;
+        let config = self.blocking(move |_| read_configuration(config)).await?;
+        let layer = |index: usize| match layers.get(index).map(File::try_clone) {
+            Some(Ok(file)) => pieces(file),
+            Some(Err(error)) => stream::iter([Err(error)]).boxed(),
+            None => stream::iter([Err(io::Error::other("the image lacks a layer"))]).boxed(),
+        };
+        self.receive_image(space, config.into(), &layer)
+            .await
+            .map(Some)
+    }
+
+    /// Returns the configuration of an image whose blobs a space has, and the directories that lead to each path.
+    ///
+    /// # Errors
+    /// When a blob is missing or invalid, or a path cannot be resolved.
+    pub async fn inspect_image(
+        &self,
+        space: &Space,
+        sha256: Digest,
+        paths: Vec<String>,
+    ) -> Result<(String, BTreeMap<String, Vec<ImageDirectory>>), Error> {
+        if paths.len() > PATHS_MAX {
+            return Err(Error::Invalid(format!(
+                "directories has {} items, expected at most {PATHS_MAX}",
+                paths.len()
+            )));
+        }
+        let image = self.assemble_image(Some(space), sha256).await?;
+        let config = self.open_blob(Some(space), image.config).await?;
+        let mut layers = Vec::new();
+        for layer in image.layers.iter().filter(|_| !paths.is_empty()) {
+            layers.push(self.open_blob(Some(space), *layer).await?);
+        }
+        self.blocking(move |_| {
+            let mut directories = Directories::default();
+            for layer in layers {
+                directories.add_layer(layer).map_err(|error| {
+                    Error::Invalid(format!("a layer of the image cannot be read: {error}"))
+                })?;
+            }
+            let mut resolved = BTreeMap::new();
+            for path in paths {
+                let chain = directories.resolve(&path).map_err(Error::Invalid)?;
+                resolved.insert(path, chain);
+            }
+            Ok((read_configuration(config)?, resolved))
+        })
+        .await
+    }
+}
+
+fn pieces(file: File) -> BoxStream<'static, io::Result<Bytes>> {
+    let pieces = stream::try_unfold(tokio::fs::File::from_std(file), |mut file| async move {
+        let mut piece = BytesMut::with_capacity(PIECE_BYTES);
+        let len = file.read_buf(&mut piece).await?;
+        Ok((len > 0).then_some((piece.freeze(), file)))
+    });
+    pieces.boxed()
+}
+
+fn read_configuration(file: File) -> Result<String, Error> {
+    io::read_to_string(file.take(CONFIG_BYTES_MAX)).map_err(|error| {
+        Error::Invalid(format!("the image's configuration cannot be read: {error}"))
+    })
+}

@@ -59,7 +59,11 @@ impl SecretResolver {
                 }
                 Target::Env(name) => opened.env.push((name.to_owned(), value)),
                 Target::File(name) => opened.files.push((name.to_owned(), value)),
+                Target::Path(path) => opened.add_mounted(path, value),
             }
+        }
+        for (path, text) in function.secret_files() {
+            opened.add_mounted(path, Plaintext::from(opened.fill(text).into_bytes()));
         }
         Ok(Arc::new(opened))
     }

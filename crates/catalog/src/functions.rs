@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use futures_util::FutureExt;
+use protocol::function::check_alias_clash;
 use protocol::function::{DeliverySpec, Provider};
 use protocol::workflow::{running_prefix, version_prefix};
 use protocol::{Destination, Feature, Function, FunctionUrl, Record, SecretRecord, Subscription};
@@ -18,6 +19,14 @@ use crate::{
 
 /// Precedes the field of a template in the error about an unknown secret.
 pub const IN_TEMPLATE: &str = "a reference in ";
+
+impl Catalog {
+    /// The functions of a space, as this node's registry has them.
+    pub fn known_functions(&self, space: &protocol::Space) -> Vec<std::sync::Arc<Function>> {
+        let known = Function::index(&self.registry.get()).in_space(space.as_str());
+        known.into_iter().map(|stored| stored.record).collect()
+    }
+}
 
 impl Guarded for Function {
     fn guards(&self) -> Vec<String> {
@@ -116,6 +125,13 @@ impl Rules for Function {
         }
         if self.concurrent_per_group().is_some() && !catalog.cluster.has_durable_queue() {
             return Err(Error::QueueNotDurable);
+        }
+        // A release can move names between its functions, so it checks them together.
+        if self.has_private_name() && !catalog.is_staged {
+            for other in catalog.known_functions(&self.space) {
+                check_alias_clash(self, &other)
+                    .map_err(|why| crate::staging::refused(protocol::ErrorCode::Conflict, why.0))?;
+            }
         }
         let space = self.space.as_str();
         let id = self.function_id.as_str();

@@ -36,6 +36,9 @@ pub struct Program {
     pub secrets_dir: String,
     /// The name and content of each secret file.
     pub secret_files: Vec<(String, Vec<u8>)>,
+    /// The names of the secret files that are also mounted at another path, each with that path.
+    #[serde(default)]
+    pub secret_mounts: Vec<(String, String)>,
     /// With the address of a Lambda Runtime API, the programs in `/opt/extensions` are started first.
     pub extensions_api: Option<std::net::SocketAddr>,
     /// Exits with 0 once the program is found, instead of running it.

@@ -181,6 +181,7 @@ pub(crate) fn environment(
     let of_token = token.into_iter().flat_map(InstanceToken::variables);
     env.extend(of_token.map(|(name, value)| format!("{name}={value}")));
     match contract {
+        Contract::Http | Contract::Stdio if !function.has_port_variable() => {}
         Contract::Http | Contract::Stdio => env.push(format!("PORT={}", port(function))),
         Contract::Lambda => {
             let variables = lambda_variables.iter();

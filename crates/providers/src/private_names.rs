@@ -11,7 +11,7 @@ use tokio::time::Instant;
 /// Knows the functions that have a private name, and relays connections to them.
 #[boxed_async]
 pub trait PrivateNames: Send + Sync + fmt::Debug + 'static {
-    /// The functions of a space that have a private name in any version.
+    /// The IDs and aliases of a space's functions that have a private name in any version.
     fn functions(&self, space: &Space) -> Vec<FunctionId>;
 
     /// Notifies when [`PrivateNames::functions`] may have changed.

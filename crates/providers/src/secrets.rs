@@ -13,11 +13,21 @@ pub struct Secrets {
     pub env: Vec<(String, Plaintext)>,
     /// Files, by their names.
     pub files: Vec<(String, Plaintext)>,
+    /// The names of those `files` that a container also has at another path, each with that path.
+    pub mounts: Vec<(String, String)>,
     /// The values that templates refer to, by the names of their secrets. Each is UTF-8 without NUL.
     pub in_templates: BTreeMap<String, Plaintext>,
 }
 
 impl Secrets {
+    /// Adds a file that a container has at this path.
+    pub fn add_mounted(&mut self, path: &str, content: Plaintext) {
+        // No file of a record can have a name with `@`.
+        let name = format!("@{}", self.mounts.len());
+        self.files.push((name.clone(), content));
+        self.mounts.push((name, path.to_owned()));
+    }
+
     /// Returns a variable's value or an argument as the instance receives it. The result must never be logged.
     pub fn fill(&self, text: &Text) -> String {
         text.fill(|name| self.in_templates.get(name).map_or("", as_text))

@@ -459,6 +459,12 @@ impl Releases {
             ..ApplicationClaim::default()
         };
         self.check_needs(&owners.application, release).await?;
+        if release.restores.is_none() {
+            self.check_aliases(&owners.application, release)?;
+        }
+        let functions = release.functions.values();
+        self.catalog
+            .require_features(functions.filter_map(ReleasedFunction::command_feature))?;
         let generated = generated_secrets::stage(&planner.catalog, request);
         let generated = generated.boxed().await?;
         let mut changes: Vec<RecordChange> = generated

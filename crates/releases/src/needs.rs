@@ -3,7 +3,7 @@
 use catalog::Error;
 use catalog::staging::refused;
 use protocol::application::{Application, Release, ReleasedFunction};
-use protocol::function::{Contract, Provider};
+use protocol::function::{Contract, Provider, check_alias_clash};
 use protocol::{ErrorCode, Function, FunctionId};
 
 use crate::Releases;
@@ -51,13 +51,37 @@ impl Releases {
         }
         start_order(release).map(drop)
     }
+
+    /// Checks that the aliases of the release clash neither with each other, nor with the rest of the space.
+    pub(crate) fn check_aliases(
+        &self,
+        application: &Application,
+        release: &Release,
+    ) -> Result<(), Error> {
+        let mut others = self.catalog.known_functions(&release.space);
+        others.retain(|other| {
+            !application.has_function(other.function_id.as_str())
+                && !release.functions.contains_key(&other.function_id)
+        });
+        let own = || release.functions.values().map(|function| &function.record);
+        // The functions with aliases come first, so that an error points to the alias.
+        let (named, plain): (Vec<_>, Vec<_>) =
+            own().partition(|function| !function.aliases().is_empty());
+        for function in named.into_iter().chain(plain) {
+            for other in own().chain(others.iter().map(|other| &**other)) {
+                check_alias_clash(function, other)
+                    .map_err(|why| invalid(&function.function_id, why.0))?;
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Whether the function has a release command or a trial run, which finishes before its dependents start.
 fn runs_during_release(function: &ReleasedFunction) -> bool {
     let has_trial =
         function.record.contract() == Some(Contract::Stdio) && has_calling_check(function);
-    has_trial || !function.command.is_empty()
+    has_trial || function.has_command()
 }
 
 /// Sorts the functions that others need so that dependencies come first.
@@ -106,10 +130,17 @@ fn port_warning(function: &ReleasedFunction) -> Option<String> {
     };
     let port = container.port.unwrap_or(Function::PORT_DEFAULT);
     let guarded = function.domains.iter().find(|domain| domain.is_guarded());
-    let domain = &guarded.filter(|_| container.ports.contains(&port))?.name;
+    let domain = &guarded
+        .filter(|_| container.all_ports || container.ports.contains(&port))?
+        .name;
     let id = &function.record.function_id;
+    let listed = if container.all_ports {
+        "is \"all\"".to_owned()
+    } else {
+        format!("has {port}")
+    };
     Some(format!(
-        "functions.{id}.ports has {port}, so every function of the space can reach {id}.internal:{port} without the \
+        "functions.{id}.ports {listed}, so every function of the space can reach {id}.internal:{port} without the \
          authentication of {domain}"
     ))
 }

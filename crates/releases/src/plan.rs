@@ -453,7 +453,9 @@ pub(crate) fn has_new_command(
     before: Option<&ReleasedFunction>,
     wanted: &ReleasedFunction,
 ) -> bool {
-    before.is_some_and(|before| before.command != wanted.command)
+    before.is_some_and(|before| {
+        before.command != wanted.command || before.uses_entrypoint != wanted.uses_entrypoint
+    })
 }
 
 /// A missing check does not count as a change, because clients omit it to skip it once.

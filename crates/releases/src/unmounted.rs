@@ -1,6 +1,6 @@
-//! Warns about the volumes whose data a release takes out of service.
+//! Warns about the volumes whose data a release takes out of service, or puts back into it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use catalog::{Catalog, Error};
 use protocol::application::{Release, ReleasedFunction};
@@ -19,8 +19,16 @@ pub(crate) async fn warnings(
             adopted.extend(catalog.read::<Function>(space, id.as_str()).await?);
         }
     }
+    let replaced: Vec<_> = live
+        .values()
+        .map(|live| &live.record)
+        .chain(&adopted)
+        .collect();
     let mut warnings = Vec::new();
-    for before in live.values().map(|live| &live.record).chain(&adopted) {
+    if release.restores.is_none() {
+        warnings = left_behind(catalog, &replaced, release).await?;
+    }
+    for before in replaced {
         let id = &before.function_id;
         let after = release.functions.get(id).map(|wanted| &wanted.record);
         for (name, mount) in &before.volumes {
@@ -46,6 +54,35 @@ pub(crate) async fn warnings(
             warnings.push(format!(
                 "the data of volume {name} {change}{replacement}; nothing is copied or deleted"
             ));
+        }
+    }
+    Ok(warnings)
+}
+
+/// Warns about each volume that the release puts into service, and that already has data.
+async fn left_behind(
+    catalog: &Catalog,
+    replaced: &[&Function],
+    release: &Release,
+) -> Result<Vec<String>, Error> {
+    let functions = release.functions.values();
+    let names: BTreeSet<_> = functions
+        .flat_map(|function| function.record.volumes.keys())
+        .collect();
+    let mut warnings = Vec::new();
+    for name in names {
+        if replaced
+            .iter()
+            .any(|function| function.volumes.contains_key(name))
+        {
+            continue;
+        }
+        let volume = catalog
+            .read::<Volume>(release.space.as_str(), name.as_str())
+            .await?;
+        if volume.is_some_and(|volume| volume.is_initialized && volume.first_starts.is_empty()) {
+            warnings.push(format!("volume {name} already exists, and this application will use its data, which a deleted application or an earlier deploy has left; \
+ to start without it, rename the volume or run `hearth volume delete {name}`"));
         }
     }
     Ok(warnings)

@@ -60,6 +60,11 @@ impl Volumes {
             let disks = self.disks()?;
             self.transfers
                 .begin_import(volume.disk.clone(), operation.to_owned());
+            // The seed was removed long ago, and would not need the image's files.
+            let mut function = protocol::Function::clone(&function);
+            for volume in function.volumes.values_mut() {
+                volume.seed = None;
+            }
             disks.create(&mount, &function).await?;
             disks.delete(&volume.disk).await?;
         }

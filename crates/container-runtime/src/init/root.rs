@@ -135,6 +135,11 @@ pub(super) fn complete(program: &Program, volumes: &Volumes) -> Result<(), Error
     if !program.secret_files.is_empty() {
         mount_secrets(program).context(format_args!("writing {}", program.secrets_dir))?;
     }
+    for (name, path) in &program.secret_mounts {
+        let source = Path::new(&program.secrets_dir).join(name);
+        mount_file(&source, Path::new(path))
+            .context(format_args!("mounting the secret file {path}"))?;
+    }
     if program.read_only_root.is_some() {
         mount::set_flags("/", MountFlags::RDONLY | MountFlags::NODEV)
             .context("making the root read-only")?;
@@ -166,6 +171,14 @@ fn mount_writable(writable: &WritablePaths, volumes: &[String]) -> io::Result<()
         }
     }
     Ok(())
+}
+
+fn mount_file(source: &Path, target: &Path) -> io::Result<()> {
+    if !target.exists() {
+        fs::create_dir_all(target.parent().unwrap_or(target))?;
+        fs::File::create(target)?;
+    }
+    mount::bind(source, target, READ_ONLY_DATA)
 }
 
 fn mount_secrets(program: &Program) -> io::Result<()> {

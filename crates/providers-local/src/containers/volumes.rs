@@ -2,6 +2,7 @@
 
 mod hostname;
 mod live_copy;
+mod seed;
 pub(crate) mod snapshot;
 pub(crate) mod store;
 pub(crate) mod stream;
@@ -29,6 +30,12 @@ use crate::{Error, LaunchSpec};
 #[boxed_async]
 pub(crate) trait Storage: Clone + std::fmt::Debug + Send + Sync + 'static {
     fn store(&self) -> &DiskStore;
+
+    /// The blobs of the cluster, if this node stores any.
+    fn packages(&self) -> Option<&blob_store::Packages>;
+
+    /// The user and group IDs with which a function's program starts.
+    async fn user_of(&self, function: &Function) -> io::Result<(u32, u32)>;
 
     /// Makes the content of a new disk, and flushes it. Returns the state to save.
     async fn fill(
@@ -243,7 +250,14 @@ impl<S: Storage> NodeDisks<S> {
 #[boxed_async]
 impl<S: Storage> Disks for NodeDisks<S> {
     async fn create(&self, mount: &VolumeMount, function: &Function) -> Result<(), Error> {
-        let content = Content::Image(Box::new(function.clone()), mount.path.clone());
+        let seed = function
+            .volumes
+            .get(&mount.volume.name)
+            .and_then(|volume| volume.seed);
+        let content = match seed {
+            Some(seed) => Content::Archive(seed::archive(self.0.clone(), function.clone(), seed)),
+            None => Content::Image(Box::new(function.clone()), mount.path.clone()),
+        };
         let added = self
             .add(&mount.volume, content, self.0.store().stop.clone())
             .await;

@@ -82,6 +82,13 @@ pub(super) fn body(
         .map(|dir| mount(&dir.source, &dir.target))
         .collect();
     mounts.extend(parameters.secrets.map(|dir| mount(dir.path(), SECRETS_DIR)));
+    for (name, path) in &spec.secrets.mounts {
+        mounts.extend(
+            parameters
+                .secrets
+                .map(|dir| mount(&dir.path().join(name), path)),
+        );
+    }
     mounts.extend(parameters.passwd.map(|file| mount(file, "/etc/passwd")));
     let mut hosts: Vec<_> = parameters
         .hosts

@@ -135,6 +135,15 @@ impl Storage for Docker {
         &self.shared.disks
     }
 
+    fn packages(&self) -> Option<&blob_store::Packages> {
+        self.shared.setup.packages.as_ref()
+    }
+
+    async fn user_of(&self, function: &protocol::Function) -> io::Result<(u32, u32)> {
+        let image = fill::open_image(self, function).await?;
+        fill::user_in(self, &image, function).await
+    }
+
     async fn fill(
         &self,
         lock: &DiskLock,

@@ -235,6 +235,7 @@ fn program(
         }),
         shm_mb: spec.function.shm_mb(),
         secrets_dir: SECRETS_DIR.to_owned(),
+        secret_mounts: spec.secrets.mounts.clone(),
         secret_files: files
             .map(|(name, value)| (name.clone(), value.expose().to_vec()))
             .collect(),

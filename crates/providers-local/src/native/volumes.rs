@@ -67,6 +67,29 @@ impl Storage for Native {
         &self.0.volumes.store
     }
 
+    fn packages(&self) -> Option<&blob_store::Packages> {
+        self.0.setup.packages.as_ref()
+    }
+
+    async fn user_of(&self, function: &Function) -> io::Result<(u32, u32)> {
+        let record = provider(function).map_err(io::Error::other)?;
+        let ensured = self.0.images.ensure(&function.space, record).await;
+        let (image, _) = ensured.map_err(io::Error::other)?;
+        let user = function.user().or_else(|| image.config.user().as_deref());
+        let user = user.unwrap_or_default().to_owned();
+        let shared = self.0.clone();
+        blocking(&self.0.setup.tasks, move || {
+            let mut sandbox = shared.runtime.prepare(None).map_err(io::Error::other)?;
+            owner_in(
+                &sandbox
+                    .open_image(&image.layers)
+                    .map_err(io::Error::other)?,
+                &user,
+            )
+        })
+        .await
+    }
+
     async fn fill(
         &self,
         lock: &DiskLock,
@@ -220,13 +243,17 @@ async fn fill_from_image(
     native.store().with_lock(lock, fill).await
 }
 
-fn give_to_user(dir: &Tree, image: &Tree, user: &str) -> io::Result<()> {
-    let owner = resolve_owner(
+fn owner_in(image: &Tree, user: &str) -> io::Result<(u32, u32)> {
+    resolve_owner(
         user,
         &image.read_text("/etc/passwd"),
         &image.read_text("/etc/group"),
-    );
-    let (uid, gid) = owner.map_err(io::Error::other)?;
+    )
+    .map_err(io::Error::other)
+}
+
+fn give_to_user(dir: &Tree, image: &Tree, user: &str) -> io::Result<()> {
+    let (uid, gid) = owner_in(image, user)?;
     chown(dir.path(), Some(uid), Some(gid))?;
     fs::set_permissions(dir.path(), Permissions::from_mode(0o755))
 }

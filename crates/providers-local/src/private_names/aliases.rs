@@ -4,11 +4,9 @@ use std::collections::HashSet;
 use std::net::Ipv4Addr;
 
 use protocol::Function;
+use protocol::function::RESERVED_HOSTS;
 
 use super::HostEntry;
-
-/// Names that `/etc/hosts` already has in one of the runtimes.
-const RESERVED: [&str; 4] = ["localhost", "ip6-localhost", "ip6-loopback", "sandbox"];
 
 /// Returns all entries for a container of `function`, given the private names of its space.
 pub(super) fn with_aliases(function: &Function, names: &[HostEntry]) -> Vec<HostEntry> {
@@ -35,13 +33,17 @@ fn short_name(function: &Function, entry: &HostEntry) -> Option<HostEntry> {
     let name = entry.name.strip_suffix(".internal")?;
     // A name with a dot could capture the connections to a public host.
     if name.contains('.')
-        || RESERVED
+        || RESERVED_HOSTS
             .iter()
             .any(|reserved| reserved.eq_ignore_ascii_case(name))
     {
         return None;
     }
-    let is_own = name == function.function_id.as_str();
+    let is_alias = function
+        .aliases()
+        .iter()
+        .any(|alias| alias.as_str() == name);
+    let is_own = is_alias || name == function.function_id.as_str();
     if is_own && function.has_volumes() && name.eq_ignore_ascii_case(&function.default_hostname()) {
         // The runtime has written it as the container's host name.
         return None;

@@ -26,10 +26,7 @@ pub(super) async fn from_image(
     function: &Function,
     path: &str,
 ) -> io::Result<()> {
-    let (image, _) = Box::pin(image::ensure(docker, function))
-        .await
-        .map_err(io::Error::other)?;
-    let helper = Helper::create(docker, &image, Vec::new()).await?;
+    let helper = open_image(docker, function).await?;
     let mut archive = helper.download(&format!("{path}/.")).await?;
     let archive = match archive.next().await {
         Some(Err(error)) if error.kind() == ErrorKind::NotFound => {
@@ -38,6 +35,14 @@ pub(super) async fn from_image(
         first => stream::iter(first).chain(archive).boxed(),
     };
     from_archive(docker, lock, size_mb, archive).await
+}
+
+/// Creates a container through which the files of a function's image can be read.
+pub(super) async fn open_image(docker: &Docker, function: &Function) -> io::Result<Helper> {
+    let (image, _) = Box::pin(image::ensure(docker, function))
+        .await
+        .map_err(io::Error::other)?;
+    Helper::create(docker, &image, Vec::new()).await
 }
 
 pub(super) async fn from_archive(
@@ -101,12 +106,12 @@ fn rewrite(input: ArchiveReader, out: &mut dyn Write, mut bytes_max: u64) -> io:
     out.write_all(&END_OF_ARCHIVE)
 }
 
-/// The archive of a directory that belongs to the user of a function.
-async fn empty_directory(
+/// The user and group IDs with which a function's program starts.
+pub(super) async fn user_in(
     docker: &Docker,
     image: &Helper,
     function: &Function,
-) -> io::Result<DiskArchive> {
+) -> io::Result<(u32, u32)> {
     let config = docker.shared.engine.inspect(&image.name).await?.config;
     let user = function
         .user()
@@ -115,9 +120,22 @@ async fn empty_directory(
         .unwrap_or_default();
     let passwd = image.download("/etc/passwd").await?;
     let groups = image.download("/etc/group").await?;
+    let resolved = docker
+        .shared
+        .setup
+        .tasks
+        .spawn_blocking(move || resolve_owner(&user, &read_text(passwd), &read_text(groups)));
+    resolved.await?.map_err(io::Error::other)
+}
+
+/// The archive of a directory that belongs to the user of a function.
+async fn empty_directory(
+    docker: &Docker,
+    image: &Helper,
+    function: &Function,
+) -> io::Result<DiskArchive> {
+    let (uid, gid) = user_in(docker, image, function).await?;
     Ok(written_by(&docker.shared.setup.tasks, move |out| {
-        let (uid, gid) = resolve_owner(&user, &read_text(passwd), &read_text(groups))
-            .map_err(io::Error::other)?;
         let mut header = new_header(uid.into(), gid.into(), 0o755, now_seconds());
         header.set_entry_type(EntryType::Directory);
         append_header(out, header, Path::new("./"), Path::new(""))?;

@@ -8,6 +8,7 @@ use crate::availability::Availability;
 use crate::calls::CallMeters;
 use crate::invoker::Invoker;
 use crate::output::ClusterOutput;
+use crate::private_names::Tunnels;
 use crate::queries::PeerQueries;
 use crate::replacement::Replacements;
 use crate::scaling_report::ScalingReports;
@@ -41,6 +42,8 @@ pub struct Control {
     /// Connects the monitors of the nodes.
     pub queries: PeerQueries,
     pub volumes: LocalVolumes,
+    /// Connects users to private ports.
+    pub tunnels: Tunnels,
     /// Status and diagnostics.
     pub view: NodeView,
 }

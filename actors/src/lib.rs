@@ -83,4 +83,5 @@ pub mod volumes;
 
 pub use control::Control;
 pub use invoker::Invoker;
+pub use private_names::{Tunnel, Tunnels};
 pub use remotes::RemoteProviders;

@@ -15,12 +15,13 @@ use protocol::{Function, FunctionId, NodeId, Space, Volume, Workload};
 use providers::PrivateNames;
 use rand::seq::SliceRandom;
 use support::Backoff;
+use tokio::io::DuplexStream;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use self::index::NameIndex;
-use self::limit::ConnectionCounts;
+use self::limit::{ConnectionCounts, Permit};
 use crate::instances::{Pool, PoolKind, Pools};
 use crate::invoker::ServerWaker;
 use crate::router::{PeerRoute, RouteTable};
@@ -36,6 +37,47 @@ const PAUSES: Backoff = Backoff::capped(Duration::from_millis(20), Duration::fro
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long a connection waits for the node of a volume, which may only be paused or restarting.
 const VOLUME_NODE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Connects users outside the cluster to private ports; cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Tunnels(pub(crate) Arc<Relay>);
+
+/// A user's connection to a private port. It counts toward the space's limit until it is dropped.
+#[derive(Debug)]
+pub struct Tunnel {
+    upstream: Upstream,
+    _permit: Permit,
+}
+
+impl Tunnels {
+    /// Connects to an instance of the function's version in service, on any node.
+    ///
+    /// # Errors
+    /// Why no instance accepted the connection.
+    pub async fn open(&self, function: &Function, port: u16) -> Result<Tunnel, String> {
+        let relay = &self.0;
+        let permit = relay
+            .connections
+            .admit(&function.space, relay.connections_max);
+        let permit = permit.map_err(|refusal| describe(&refusal, &relay.node_name))?;
+        let upstream = Box::pin(relay.connect(function, &function.function_id, port)).await?;
+        metrics::counter!("hearth_private_connections_opened_total").increment(1);
+        Ok(Tunnel {
+            upstream,
+            _permit: permit,
+        })
+    }
+}
+
+impl Tunnel {
+    /// Copies bytes in both directions until both reach EOF.
+    ///
+    /// # Errors
+    /// Fails if either side breaks.
+    pub async fn relay(self, client: &mut DuplexStream) -> std::io::Result<()> {
+        self.upstream.relay_stream(client).await
+    }
+}
 
 /// Relays connections to workers and servers.
 #[derive(Debug)]
@@ -57,7 +99,7 @@ pub(crate) struct Relay {
 #[boxed_async]
 impl PrivateNames for Relay {
     fn functions(&self, space: &Space) -> Vec<FunctionId> {
-        self.index.lock().functions(&self.registry, space)
+        self.index.lock().names(&self.registry, space)
     }
 
     fn changes(&self) -> watch::Receiver<Instant> {
@@ -74,6 +116,7 @@ impl PrivateNames for Relay {
         let space = &caller.space;
         let permit = self.connections.admit(space, self.connections_max);
         let _permit = permit.map_err(|refusal| describe(&refusal, &self.node_name))?;
+        let id = &self.index.lock().resolve(&self.registry, space, id);
         let upstream = Box::pin(self.connect(caller, id, port)).await?;
         metrics::counter!("hearth_private_connections_opened_total").increment(1);
         if let Err(error) = upstream.relay(client).await {

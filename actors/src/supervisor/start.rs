@@ -36,7 +36,7 @@ use crate::instances::{Budget, Journal, Launchers, Pools};
 use crate::invoker::{self, InFlight, Invoker, TracePropagator};
 use crate::log_sweep::LogSweep;
 use crate::output::ClusterOutput;
-use crate::private_names::Relay;
+use crate::private_names::{Relay, Tunnels};
 use crate::processors::CpuMeter;
 use crate::queries::PeerQueries;
 use crate::registry_cache;
@@ -366,7 +366,7 @@ impl Startup {
             client: Arc::clone(client),
         };
         let serving = Arc::new(Serving::new(
-            relay,
+            Arc::clone(&relay),
             invoker.clone(),
             images,
             output.clone(),
@@ -374,6 +374,7 @@ impl Startup {
             queries.clone(),
         ));
         let control = Control {
+            tunnels: Tunnels(relay),
             availability: self.availability(),
             replacements: self.replacements(),
             node_name: self.node_name,

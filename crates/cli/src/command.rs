@@ -166,6 +166,9 @@ pub enum Command {
     /// Run a command inside a running instance of a function
     Exec(ExecArgs),
 
+    /// Relay a local port to a private port of a function
+    Proxy(crate::proxy::ProxyArgs),
+
     /// Manage secrets; functions can read their values, users cannot
     #[command(subcommand, after_help = EXIT_CODES)]
     Secret(SecretCommand),
@@ -491,6 +494,7 @@ async fn perform(
         Command::Execution(command) => execution::run(options, command, console).await,
         Command::Schedule(command) => schedule::run(options, command, console).await,
         Command::Exec(args) => Box::pin(crate::run::exec(options, args, console)).await,
+        Command::Proxy(args) => Box::pin(crate::proxy::run(options, args, console)).await,
         Command::Run(args) => Box::pin(crate::run::run(options, args, console)).await,
         Command::Secret(command) => secret::run(options, command, console).await,
         Command::Certificate(command) => certificate::run(options, command, console).await,

@@ -18,6 +18,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "logs",
             "run",
             "exec",
+            "proxy",
             "calls",
             "delete",
             "function",

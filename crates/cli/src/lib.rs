@@ -58,6 +58,7 @@ mod password;
 mod placement;
 mod program;
 mod project_space;
+mod proxy;
 mod ready;
 mod records;
 mod replaced;

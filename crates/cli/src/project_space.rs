@@ -79,7 +79,11 @@ pub(crate) fn select(options: Options, command: &Command, dir: &Path) -> Result<
         return match Project::read(dir, None) {
             Ok(Project::Application(application)) => of_application(&application, &options),
             Err(failure)
-                if is_destructive || matches!(command, Command::Run(_) | Command::Exec(_)) =>
+                if is_destructive
+                    || matches!(
+                        command,
+                        Command::Run(_) | Command::Exec(_) | Command::Proxy(_)
+                    ) =>
             {
                 Err(Failure::from(failure).hint(INVALID_FILE_HINT))
             }
@@ -168,8 +172,17 @@ fn usual_space(options: &Options) -> Space {
         .unwrap_or_else(Space::default_space)
 }
 
+/// Tells a member how to get the space that a manifest names.
+pub(crate) fn hint_at_joining(options: &Options, failure: Failure) -> Failure {
+    let email = options
+        .login
+        .as_ref()
+        .map_or("YOUR_EMAIL", |login| &login.email);
+    failure.hint(format!("to get the space, ask an admin to run `hearth admin join {email} --space {}`; or set `space` in hearth.toml to one of yours", options.space))
+}
+
 /// The nearest directory with a manifest, starting at `dir`.
-fn nearest_manifest(dir: &Path) -> Option<PathBuf> {
+pub(crate) fn nearest_manifest(dir: &Path) -> Option<PathBuf> {
     let dir = dir.canonicalize().ok()?;
     dir.ancestors()
         .find(|dir| dir.join(manifest::FILE).is_file())
@@ -275,6 +288,7 @@ fn follows_manifest(command: &Command) -> bool {
             | Command::Secret(_)
             | Command::Run(_)
             | Command::Exec(_)
+            | Command::Proxy(_)
     )
 }
 
@@ -311,6 +325,7 @@ fn uses_default_space(command: &Command) -> bool {
         | Command::Function(_)
         | Command::Invoke(_)
         | Command::List
+        | Command::Proxy(_)
         | Command::Schedule(_)
         | Command::Secret(_)
         | Command::Space(SpaceCommand::Get | SpaceCommand::Set(_))

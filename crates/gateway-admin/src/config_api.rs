@@ -32,6 +32,7 @@ mod backup;
 mod blobs;
 mod capabilities;
 mod certificates;
+mod connect;
 mod cors;
 mod dead_letter_search;
 mod dead_letters;
@@ -218,6 +219,7 @@ fn all_records() -> OpenApiRouter<Arc<GatewayState>> {
         .merge(records::routes::<ScheduleRecord>())
         .routes(routes!(run::run))
         .routes(routes!(run::exec))
+        .routes(routes!(connect::connect))
         .routes(routes!(secrets::list, secrets::set_several))
         .routes(routes!(secrets::set, secrets::delete))
 }

@@ -46,6 +46,11 @@ pub trait Node: background::Node {
     /// Kills an actor, for fault tests; false when there is none of that name.
     fn kill_actor(&self, name: &str) -> bool;
 
+    /// Connects users to private ports; `None` if this node runs no instances.
+    fn tunnels(&self) -> Option<&actors::Tunnels> {
+        None
+    }
+
     /// Starts the instances of planned changes; `None` if this node runs no instances.
     fn replacements(&self) -> Option<&Replacements> {
         None
@@ -112,6 +117,10 @@ impl Node for actors::Control {
 
     fn kill_actor(&self, name: &str) -> bool {
         self.view.kill_actor(name)
+    }
+
+    fn tunnels(&self) -> Option<&actors::Tunnels> {
+        Some(&self.tunnels)
     }
 
     fn replacements(&self) -> Option<&Replacements> {

@@ -109,6 +109,7 @@ paths! {
     resume_function(space: &Space, id: &FunctionId) = function(space, id) / "resume";
     run_command(space: &Space, id: &FunctionId) = function(space, id) / "run";
     exec_command(space: &Space, id: &FunctionId) = function(space, id) / "exec";
+    connect(space: &Space, id: &FunctionId) = function(space, id) / "connect";
     versions(space: &Space, id: &FunctionId) -> types::VersionList = function(space, id) / "versions";
     new_version(space: &Space, id: &FunctionId) -> types::VersionSummary = versions(space, id);
     version(space: &Space, id: &FunctionId, number: impl std::fmt::Display) = versions(space, id) / number;
@@ -163,6 +164,7 @@ paths! {
     archive(space: &Space, sha256: Digest) = space(space) / "archives" / sha256;
     blob(space: &Space, sha256: Digest) = space(space) / "blobs" / sha256;
     missing_blobs(space: &Space) -> types::MissingBlobs = space(space) / "missing-blobs";
+    pull_image(space: &Space) -> protocol::image::PulledImage = images(space) / "pull";
 
     volumes(space: &Space) -> api::VolumeList = space(space) / "volumes";
     volume(space: &Space, name: &VolumeName) = volumes(space) / name;

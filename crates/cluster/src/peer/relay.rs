@@ -15,7 +15,7 @@ use rustls::ClientConfig;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{
-    AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy_bidirectional_with_sizes,
+    AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, copy_bidirectional_with_sizes,
 };
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -96,6 +96,21 @@ impl Upstream {
             Self::Peer(mut peer, gone) => copy(client, &mut *peer, pin!(gone.cancelled())).await,
         }
     }
+
+    /// Like [`Upstream::relay`], for a client that is not a container's socket.
+    ///
+    /// # Errors
+    /// Fails if either connection breaks.
+    pub async fn relay_stream(self, client: &mut DuplexStream) -> io::Result<()> {
+        match self {
+            Self::Local(WorkerConnection { mut stream, lease }) => {
+                copy(&mut stream, client, lease).await
+            }
+            Self::Peer(mut peer, gone) => {
+                copy_until(client, &mut *peer, pin!(gone.cancelled())).await
+            }
+        }
+    }
 }
 
 impl fmt::Debug for WorkerConnection {
@@ -161,14 +176,20 @@ async fn copy(
     abort: impl Future<Output = ()> + Unpin,
 ) -> io::Result<()> {
     begin(container)?;
-    {
-        let copying = copy_bidirectional_with_sizes(container, other, BUFFER_BYTES, BUFFER_BYTES);
-        match select(pin!(copying), WhenWoken::new(abort)).await {
-            Either::Left((copied, _)) => copied?,
-            Either::Right(_) => return Err(io::ErrorKind::ConnectionAborted.into()),
-        };
-    }
+    copy_until(container, other, abort).await?;
     finish(container)
+}
+
+async fn copy_until(
+    first: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    second: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    abort: impl Future<Output = ()> + Unpin,
+) -> io::Result<()> {
+    let copying = copy_bidirectional_with_sizes(first, second, BUFFER_BYTES, BUFFER_BYTES);
+    match select(pin!(copying), WhenWoken::new(abort)).await {
+        Either::Left((copied, _)) => copied.map(drop),
+        Either::Right(_) => Err(io::ErrorKind::ConnectionAborted.into()),
+    }
 }
 
 /// Until [`finish`], closing the socket resets it, also when the node is killed. Truncated data must not look complete.

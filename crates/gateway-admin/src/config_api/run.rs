@@ -30,6 +30,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 const FIRST_LINE_TIMEOUT: Duration = Duration::from_secs(10);
+const COMMAND_LINE: &str = r#"{"command": ["PROGRAM", "ARGUMENT"]}"#;
 
 /// The maximum size of a command line, which must fit into the header of a peer message.
 const COMMAND_BYTES_MAX: usize = 32 * 1024;
@@ -62,7 +63,7 @@ pub(super) async fn run(
     request: Request,
 ) -> Result<Response, Error> {
     let mut body = request.into_body().into_data_stream();
-    let (command, rest) = read_first_line::<RunCommand>(&mut body).await?;
+    let (command, rest) = read_first_line::<RunCommand>(&mut body, COMMAND_LINE).await?;
     let function = admit(&shared, &note, &caller, (&space, &id), &command.command)?;
     if function.with_user_command(&command).is_none() {
         return Err(Error::invalid(format!(
@@ -105,7 +106,7 @@ pub(super) async fn exec(
     request: Request,
 ) -> Result<Response, Error> {
     let mut body = request.into_body().into_data_stream();
-    let (command, rest) = read_first_line::<ExecCommand>(&mut body).await?;
+    let (command, rest) = read_first_line::<ExecCommand>(&mut body, COMMAND_LINE).await?;
     let function = admit(&shared, &note, &caller, (&space, &id), &command.command)?;
     if !matches!(function.contract(), Some(Contract::Http | Contract::Lambda)) {
         return Err(Error::invalid(format!(
@@ -123,12 +124,22 @@ fn admit(
     (space, id): (&str, &str),
     command: &[String],
 ) -> Result<Arc<Function>, Error> {
-    let not_found = |_: InvalidId| Error::function_not_found(id);
-    let space: Space = space.parse().map_err(not_found)?;
-    let function_id = id.parse().map_err(not_found)?;
     check_command(command)?;
     // Record only the program, because the arguments may contain secrets.
     note.detail("program", command.first());
+    find_in_service(shared, caller, space, id)
+}
+
+/// Returns a function's record in service, if the caller may run commands in it.
+pub(super) fn find_in_service(
+    shared: &GatewayState,
+    caller: &Caller,
+    space: &str,
+    id: &str,
+) -> Result<Arc<Function>, Error> {
+    let not_found = |_: InvalidId| Error::function_not_found(id);
+    let space: Space = space.parse().map_err(not_found)?;
+    let function_id = id.parse().map_err(not_found)?;
     let registry = shared.node.registry();
     let Some(registered) = registry.in_service(&space, &function_id) else {
         let applications = registry.table::<Application>().of_space(space.as_str());
@@ -178,21 +189,34 @@ async fn relay(
         return Err(Error::lost());
     };
     note.outcome(AuditOutcome::Accepted);
+    let lines = output
+        .map(|piece| Ok::<_, Infallible>(piece.unwrap_or_else(|failure| error_line(&failure))));
+    Ok(interactive_response(
+        shared,
+        function,
+        Body::from_stream(lines),
+    ))
+}
+
+/// A response that streams while its request does, and ends when the caller loses access to the function.
+pub(super) fn interactive_response(
+    shared: Arc<GatewayState>,
+    function: Arc<Function>,
+    lines: Body,
+) -> Response {
     let interactive = Interactive {
         authorize: Arc::new(move |caller| authorize(&shared, caller, &function)),
         last_piece: error_line,
     };
-    let lines = output
-        .map(|piece| Ok::<_, Infallible>(piece.unwrap_or_else(|failure| error_line(&failure))));
     let headers = [(header::CONTENT_TYPE, "application/x-ndjson")];
-    Ok((
+    (
         headers,
         Extension(FullDuplex),
         Extension(ReadDeadline(Instant::now() + DURATION_MAX)),
         Extension(interactive),
-        Body::from_stream(lines),
+        lines,
     )
-        .into_response())
+        .into_response()
 }
 
 fn error_line(failure: &Failure) -> Bytes {
@@ -236,8 +260,9 @@ pub(super) fn one_off_request(
 }
 
 /// Returns the first line, and the bytes that were read after it.
-async fn read_first_line<T: DeserializeOwned>(
+pub(super) async fn read_first_line<T: DeserializeOwned>(
     body: &mut BodyDataStream,
+    expected: &str,
 ) -> Result<(T, Bytes), Error> {
     let until = Instant::now() + FIRST_LINE_TIMEOUT;
     let mut lines = JsonLines::default();
@@ -247,9 +272,9 @@ async fn read_first_line<T: DeserializeOwned>(
             .map_err(|_| Error::body_slow(FIRST_LINE_TIMEOUT))?
             .map_err(|error| Error::body_broken(&error))?;
         lines.push(piece.as_deref().unwrap_or(b"\n"));
-        match lines.take().map_err(|why| invalid_line(&why))? {
+        match lines.take().map_err(|why| invalid_line(expected, &why))? {
             Some(first) => return Ok((first, lines.into_rest())),
-            None if piece.is_none() => return Err(invalid_line("the body is empty")),
+            None if piece.is_none() => return Err(invalid_line(expected, "the body is empty")),
             None => {}
         }
     }
@@ -257,22 +282,23 @@ async fn read_first_line<T: DeserializeOwned>(
 
 fn check_command(command: &[String]) -> Result<(), Error> {
     if command.first().is_none_or(String::is_empty) {
-        return Err(invalid_line("command names no program"));
+        return Err(invalid_line(COMMAND_LINE, "command names no program"));
     }
     if command.iter().any(|word| word.contains('\0')) {
-        return Err(invalid_line("command has a NUL character"));
+        return Err(invalid_line(COMMAND_LINE, "command has a NUL character"));
     }
     let bytes: usize = command.iter().map(|word| word.len() + 1).sum();
     if bytes > COMMAND_BYTES_MAX {
-        return Err(invalid_line(&format!(
-            "command has {bytes} bytes, the limit is {COMMAND_BYTES_MAX}"
-        )));
+        return Err(invalid_line(
+            COMMAND_LINE,
+            &format!("command has {bytes} bytes, the limit is {COMMAND_BYTES_MAX}"),
+        ));
     }
     Ok(())
 }
 
-fn invalid_line(why: &str) -> Error {
+fn invalid_line(expected: &str, why: &str) -> Error {
     Error::invalid(format!(
-        r#"the first line cannot be read, expected {{"command": ["PROGRAM", "ARGUMENT"]}}: {why}"#
+        "the first line cannot be read, expected {expected}: {why}"
     ))
 }

@@ -50,6 +50,10 @@ pub struct InitArgs {
     /// Include the Compose services that have this profile; repeatable
     #[arg(long, value_name = "NAME")]
     profile: Vec<String>,
+
+    /// Print the manifest for the Compose file instead of writing it, for example to compare it with yours
+    #[arg(long)]
+    print: bool,
 }
 
 /// Writes the manifest, and prints the next steps.
@@ -76,8 +80,10 @@ pub(crate) fn run(
         .canonicalize()
         .map_err(|error| unreadable(&args.dir, &error))?;
     let compose_file = compose::find(&dir);
-    let is_requested =
-        args.compose.is_some() || !args.env_file.is_empty() || !args.profile.is_empty();
+    let is_requested = args.compose.is_some()
+        || args.print
+        || !args.env_file.is_empty()
+        || !args.profile.is_empty();
     if is_requested || (compose_file.is_some() && !dir.join("Dockerfile").is_file()) {
         return from_compose(options, &args, &dir, console);
     }
@@ -125,6 +131,12 @@ fn from_compose(
         problems,
         ..
     } = &conversion;
+    if args.print {
+        for note in notes {
+            writeln!(console.err, "note: {note}")?;
+        }
+        return Ok(console.text(conversion.manifest.trim_end())?);
+    }
     let path = args.dir.join(FILE);
     if let Some(existing) = [&path]
         .into_iter()
@@ -132,7 +144,7 @@ fn from_compose(
         .find(|file| file.exists())
     {
         return Err(already_exists(existing)
-            .hint("to convert the Compose file again, delete or rename it first"));
+            .hint("to convert the Compose file again, delete or rename it first; `hearth init --print` only prints the result"));
     }
     // The manifest comes last, so that no image can be built before its secrets are excluded.
     for (context, dockerfile, paths) in &conversion.builds {

@@ -8,6 +8,8 @@
 //! - The value of a secret reaches neither the manifest nor a message.
 //! - Each key of a service is converted, or is named in a note or a problem.
 
+use protocol::Space;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -16,6 +18,7 @@ use self::function::{Context, Domain, FunctionWriter};
 use self::load::{Loader, parent};
 use self::network::Endpoint;
 use self::report::Report;
+pub use self::review::review;
 use self::secrets::Secrets;
 use self::service::Service;
 use self::storage::{Mounts, Storage};
@@ -28,11 +31,14 @@ use crate::manifest::{FILE, Project, name_of};
 
 mod credentials;
 mod function;
+mod harmless;
 mod hosts;
 mod images;
 mod load;
 mod network;
+mod proxies;
 mod report;
+mod review;
 mod secrets;
 mod service;
 mod storage;
@@ -52,7 +58,7 @@ const FILE_NAMES: [&str; 4] = [
 
 const HEADER: &str = "\
 # The application for `hearth dev` and `hearth up`. `hearth schema` prints all fields.
-# Compose needs no limits, so check limits.memoryMb and each volume's sizeMb. Volumes start empty.
+# Compose needs no limits, so check limits.memoryMb and each volume's sizeMb.
 ";
 
 /// What to convert. All paths are absolute.
@@ -99,14 +105,16 @@ pub fn find(dir: &Path) -> Option<PathBuf> {
 /// When a file is missing or invalid.
 pub fn convert(input: &Input) -> Result<Conversion, Error> {
     let dir = &input.dir;
-    let mut loader = Loader::new(dir, &input.shell);
-    let base = input
-        .files
-        .first()
-        .map_or_else(|| dir.clone(), |file| parent(file));
-    loader.add_variables(&base, &input.env_files, None)?;
-    let files = select_files(input, &loader.variables)?;
-    let project = loader.load(&files, &parent(&files[0]))?;
+    // What is a secret depends on how the whole project uses it, which the first pass finds out.
+    let (first, _, project) = load(input, Variables::new(&input.shell))?;
+    let mut variables = Variables::new(&input.shell);
+    variables.credentials = first.variables.credentials;
+    variables.service_names = project
+        .entries_at("services")?
+        .into_iter()
+        .map(|(name, _)| name.to_owned())
+        .collect();
+    let (mut loader, files, project) = load(input, variables)?;
     let mut services = read_services(input, &project, &mut loader)?;
     let Loader {
         variables,
@@ -122,6 +130,7 @@ pub fn convert(input: &Input) -> Result<Conversion, Error> {
         secrets: &mut secrets,
         report: &mut report,
         names: BTreeMap::new(),
+        written_dirs: Vec::new(),
         private_paths: env_files,
         new_files: BTreeMap::new(),
     };
@@ -131,18 +140,11 @@ pub fn convert(input: &Input) -> Result<Conversion, Error> {
         new_files,
         ..
     } = storage;
-    hosts::replace_aliases(&mut services, &mounts, &mut report)?;
+    hosts::check_hosts(&mut services, &mounts, &mut report);
     let endpoints = network::connect(&project, &services, &mounts, &mut report)?;
 
-    let name = variables.get("COMPOSE_PROJECT_NAME");
-    let name = name
-        .as_deref()
-        .or(project.text_at("name")?)
-        .filter(|name| !name.is_empty());
-    let app = name.map_or_else(
-        || name_of(&dir.file_name().unwrap_or_default().to_string_lossy()),
-        name_of,
-    );
+    let app = application_name(dir, &project, &variables)?;
+    let volume_sizes = function::volume_sizes(&mounts);
     let mut mounted = BTreeSet::new();
     let volumes = mounts.iter().flat_map(|mounts| mounts.volumes.keys());
     let mut context = Context {
@@ -153,10 +155,11 @@ pub fn convert(input: &Input) -> Result<Conversion, Error> {
         secrets: &mut secrets,
         report: &mut report,
         shared_volumes: volumes.filter(|name| !mounted.insert(*name)).collect(),
+        volume_sizes: &volume_sizes,
     };
     let functions = write_functions(&mut context, &app, &mounts, &endpoints)?;
     let sources: Vec<_> = files.iter().map(|file| relative(dir, file)).collect();
-    let manifest = write_root(&app, &sources, &secrets) + &functions;
+    let manifest = write_root(&app, &review::source_comment(dir, &sources), &secrets) + &functions;
     Project::parse(dir, FILE.to_owned(), &manifest, None).map_err(|failure| {
         let message = format!(
             "{} does not convert to a valid manifest: {}",
@@ -173,7 +176,6 @@ pub fn convert(input: &Input) -> Result<Conversion, Error> {
             .cloned(),
     );
     Ok(Conversion {
-        app,
         functions: services
             .iter()
             .map(|service| service.name.clone())
@@ -181,10 +183,44 @@ pub fn convert(input: &Input) -> Result<Conversion, Error> {
         manifest,
         new_files,
         builds: private_paths_of_builds(&services, &private_paths),
-        secret_commands: secrets.commands(dir),
-        notes: notes(&report, &sources, &endpoints),
+        secret_commands: secrets.commands(dir, &space_of(&app)),
+        notes: notes(&report, &sources, &endpoints, volume_sizes.values().sum()),
         problems: report.problems(""),
+        app,
     })
+}
+
+/// Reads and merges the Compose files. Also returns their paths.
+fn load(input: &Input, variables: Variables) -> Result<(Loader<'_>, Vec<PathBuf>, Node), Error> {
+    let mut loader = Loader::new(&input.dir, variables);
+    let base = input
+        .files
+        .first()
+        .map_or_else(|| input.dir.clone(), |file| parent(file));
+    loader.add_variables(&base, &input.env_files, None)?;
+    let files = select_files(input, &loader.variables)?;
+    let project = loader.load(&files, &parent(&files[0]))?;
+    Ok((loader, files, project))
+}
+
+fn application_name(dir: &Path, project: &Node, variables: &Variables) -> Result<String, Error> {
+    let name = variables.get("COMPOSE_PROJECT_NAME");
+    let name = name
+        .as_deref()
+        .or(project.text_at("name")?)
+        .filter(|name| !name.is_empty());
+    Ok(name.map_or_else(
+        || name_of(&dir.file_name().unwrap_or_default().to_string_lossy()),
+        name_of,
+    ))
+}
+
+/// Compose keeps projects apart, so each gets a space. It must not be one that exists for another purpose.
+fn space_of(app: &str) -> String {
+    match app.parse::<Space>() {
+        Ok(space) if space != Space::default_space() && !app.starts_with("u-") => app.to_owned(),
+        _ => format!("app-{app}"),
+    }
 }
 
 fn select_files(input: &Input, variables: &Variables) -> Result<Vec<PathBuf>, Error> {
@@ -245,11 +281,12 @@ fn read_services(
     Ok(services)
 }
 
-fn write_root(app: &str, sources: &[String], secrets: &Secrets) -> String {
+fn write_root(app: &str, source_comment: &str, secrets: &Secrets) -> String {
     let mut table = Table::default();
-    table.comment(&format!("Converted from {}.", sources.join(" and ")));
+    table.comment(source_comment);
     table.set("edition", 2);
     table.set("app", quoted(app));
+    table.set("space", quoted(&space_of(app)));
     let mut generated = Table::default();
     for (index, name) in secrets.generated().enumerate() {
         if index == 0 {
@@ -266,14 +303,13 @@ fn write_functions(
     mounts: &[Mounts],
     endpoints: &[Endpoint],
 ) -> Result<String, Error> {
-    let is_enabled = endpoints
-        .iter()
-        .filter(|endpoint| endpoint.is_server)
-        .count()
-        == 1;
+    let site = only_site(endpoints);
     let mut text = String::new();
-    for ((service, mounts), endpoint) in context.services.iter().zip(mounts).zip(endpoints) {
+    for (index, service) in context.services.iter().enumerate() {
         let name = &service.name;
+        let mounts = &mounts[index];
+        let endpoint = &endpoints[index];
+        let is_enabled = site == Some(index);
         let host = if is_enabled {
             format!("{app}.localhost")
         } else {
@@ -290,11 +326,22 @@ fn write_functions(
         let table = writer.write()?;
         let mut problems = Table::default();
         for problem in context.report.problems(&format!("services.{name}.")) {
-            problems.comment(&format!("NOT CONVERTED: {problem}"));
+            problems.comment(&format!("{} {problem}", review::NOT_CONVERTED));
         }
         text += &format!("\n[{}]\n{problems}{table}", key("functions", name));
     }
     Ok(text)
+}
+
+/// The index of the service that gets a domain without the user's decision.
+fn only_site(endpoints: &[Endpoint]) -> Option<usize> {
+    let mut sites = (0..)
+        .zip(endpoints)
+        .filter(|(_, endpoint)| endpoint.is_server && endpoint.may_be_public);
+    sites
+        .next()
+        .filter(|_| sites.next().is_none())
+        .map(|(index, _)| index)
 }
 
 fn private_paths_of_builds(
@@ -307,9 +354,9 @@ fn private_paths_of_builds(
         let paths = paths.filter_map(|path| path.strip_prefix(&build.context).ok());
         // A build that names a path would fail without it.
         let copied: Vec<_> = build
-            .all("COPY")
-            .chain(build.all("ADD"))
-            .flat_map(str::split_whitespace)
+            .copied
+            .iter()
+            .flat_map(|arguments| arguments.split_whitespace())
             .collect();
         let is_copied = |path: &Path| {
             copied
@@ -328,7 +375,12 @@ fn private_paths_of_builds(
     builds.collect()
 }
 
-fn notes(report: &Report, sources: &[String], endpoints: &[Endpoint]) -> Vec<String> {
+fn notes(
+    report: &Report,
+    sources: &[String],
+    endpoints: &[Endpoint],
+    volumes_mb: u64,
+) -> Vec<String> {
     let mut notes = report.notes();
     if let Some(name) = sources
         .iter()
@@ -340,10 +392,20 @@ fn notes(report: &Report, sources: &[String], endpoints: &[Endpoint]) -> Vec<Str
             sources[0]
         ));
     }
-    match endpoints.iter().filter(|endpoint| endpoint.is_server).count() {
-        0 => notes.push("no function is public; to publish a web server, replace its `worker = true` by `domains = [\"NAME\"]`".to_owned()),
-        1 => {}
-        _ => notes.push("several services publish ports, so their domains are commented out; uncomment the public ones".to_owned()),
+    let servers = endpoints
+        .iter()
+        .filter(|endpoint| endpoint.is_server)
+        .count();
+    if servers == 0 {
+        notes.push("no function is public; to publish a web server, replace its `worker = true` by `domains = [\"NAME\"]`, and add `port = \"image\"` if it has no port".to_owned());
+    } else if servers > only_site(endpoints).iter().count() {
+        notes.push("the domains of side services, of protected services and of several sites are commented out; uncomment those that should be public".to_owned());
+    }
+    if volumes_mb > 0 {
+        notes.push(format!(
+            "the volumes reserve {} GiB of disk, whatever they hold; change that with sizeMb",
+            volumes_mb >> 10
+        ));
     }
     notes
 }

@@ -74,9 +74,9 @@ secrets:
     for expected in [
         "mysql://root:${MARIADB_ROOT_PASSWORD|url}@db/a",
         "{ template = \"-p${MARIADB_ROOT_PASSWORD}\" }",
-        "hearth secret set MARIADB_ROOT_PASSWORD  # the value of MARIADB_ROOT_PASSWORD at compose.yaml:16",
-        "hearth secret set MAILGUN_API_KEY  # it has no value yet",
-        "hearth secret set tls --file tls.pem",
+        "hearth secret set MARIADB_ROOT_PASSWORD --space shop  # the value of MARIADB_ROOT_PASSWORD at compose.yaml:16",
+        "hearth secret set MAILGUN_API_KEY --space shop  # it has no value yet",
+        "hearth secret set tls --space shop --file tls.pem",
         "compose.yaml:4: services.app.build: the argument NPM_TOKEN is left out",
         "conf/app.ini seems to contain a password",
         "files.\"/etc/app/log.ini\" = \"conf/log.ini\"",

@@ -1,6 +1,6 @@
 //! Writes the table of one function.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use super::variables::{MARK, Variables};
 use super::yaml::{Node, relative};
 use crate::Error;
 
-const VOLUME_MB: u32 = 2048;
+const VOLUME_MB: u64 = 2048;
 const VOLUMES_MAX: usize = 16;
 const SECRETS_MAX: usize = 64;
 
@@ -46,12 +46,13 @@ pub(super) struct Context<'a> {
     pub(super) report: &'a mut Report,
     /// The volumes that several functions mount.
     pub(super) shared_volumes: BTreeSet<&'a String>,
+    pub(super) volume_sizes: &'a BTreeMap<&'a String, u64>,
 }
 
 /// The domain of a service that publishes a port.
 pub(super) struct Domain {
     pub(super) host: String,
-    /// Whether it is the only such service. Otherwise, the user chooses which ones are public.
+    /// Whether it is plainly the application's site. Otherwise, the user chooses which ones are public.
     pub(super) is_enabled: bool,
 }
 
@@ -196,10 +197,16 @@ impl FunctionWriter<'_, '_> {
             }
             None => table.set("worker", true),
         }
-        if let Some(port) = self.endpoint.port {
-            table.set("port", port);
+        match self.endpoint.port {
+            Some(port) => table.set("port", port),
+            None if self.domain.is_some() => table.set("port", quoted("image")),
+            None => {}
         }
-        table.set_array("ports", &self.endpoint.ports);
+        table.set("ports", quoted("all"));
+        table.set_array(
+            "aliases",
+            self.endpoint.aliases.iter().map(|alias| quoted(alias)),
+        );
         let node = &self.service.node;
         let replicas = node
             .get("deploy")
@@ -298,60 +305,51 @@ impl FunctionWriter<'_, '_> {
 
     fn write_one_shot(&mut self) {
         let service = self.service;
-        let at = service.at("command");
         let has_entrypoint = service.node.get("entrypoint").is_some();
-        let of_dockerfile = service
-            .build
-            .as_ref()
-            .and_then(|build| build.all("ENTRYPOINT").next_back());
-        let of_dockerfile =
-            of_dockerfile.and_then(|words| serde_json::from_str::<Vec<String>>(words).ok());
-        let mut words = of_dockerfile
-            .filter(|_| !has_entrypoint)
-            .unwrap_or_else(|| service.entrypoint.words.clone());
-        words.retain(|word| !word.is_empty());
-        let is_complete = has_entrypoint || !service.command.words.is_empty();
-        words.extend(service.command.words.iter().cloned());
-        let is_release = is_complete
-            && words
-                .first()
-                .is_some_and(|program| !program.starts_with('-'))
-            && !words.iter().any(|word| word.contains(MARK));
         let has_volumes = !self.mounts.volumes.is_empty();
+        let message = if service.is_awaited {
+            "the service runs once, so it becomes a release command"
+        } else {
+            "this is a guess from its name or command: the service seems to run once, so it becomes a release command; if it keeps running, make it a worker"
+        };
+        self.context.report.note(&service.node.at, message);
+        let mut words = service.entrypoint.words.clone();
         if has_volumes {
             self.table.comment("Only a running function can have volumes, so this one sleeps between its release commands.");
             self.table.set("worker", true);
             self.table
                 .set_array("entrypoint", ["sleep", "2147483647"].map(quoted));
+            // That replaces the image's entry point, which only a Dockerfile reveals.
+            let of_dockerfile = service
+                .build
+                .as_ref()
+                .and_then(|build| build.all("ENTRYPOINT").next_back());
+            let of_dockerfile = of_dockerfile.and_then(|words| serde_json::from_str(words).ok());
+            words = of_dockerfile.filter(|_| !has_entrypoint).unwrap_or(words);
         } else {
             self.table.set("contract", quoted("stdio"));
-        }
-        let report = &mut *self.context.report;
-        if is_release {
-            self.table
-                .set_array("release", words.iter().map(|word| quoted(word)));
-            if !has_volumes {
-                self.table.set("trial", false);
+            self.table.set("trial", false);
+            if !has_entrypoint {
+                self.table.set("releaseEntrypoint", true);
             }
-            report.note(
-                &service.node.at,
-                "the service runs once, so it becomes a release command",
-            );
-            if !has_entrypoint && service.build.is_none() {
-                report.note(&at, "a release command replaces the image's entry point; if it needs that program, put it first");
-            }
-        } else if has_volumes {
-            report.problem(&at, "the service runs once, but its program is unknown or has a secret argument; set `release`");
-        } else {
-            report.note(
-                &service.node.at,
-                "the service runs once, as the check of each new version",
-            );
-            self.table.set("trial", true);
-            self.table
-                .set("limits.timeoutMs", TIMEOUT_SECONDS_MAX * 1000);
-            self.write_command();
         }
+        words.retain(|word| !word.is_empty());
+        words.extend(service.command.words.iter().cloned());
+        let has_program = words
+            .first()
+            .is_some_and(|program| !program.starts_with('-'))
+            && (has_entrypoint || !service.command.words.is_empty());
+        let at = service.at("command");
+        if !has_program && (has_volumes || has_entrypoint) {
+            return self.context.report.problem(
+                &at,
+                "the service runs once, but its program is unknown; set `release`",
+            );
+        }
+        if has_volumes && !has_entrypoint && service.build.is_none() {
+            self.context.report.note(&at, "this release command replaces the image's entry point; if it needs that program, put it first");
+        }
+        self.write_words("release", &words);
     }
 
     fn write_limits(&mut self) -> Result<(), Error> {
@@ -535,23 +533,36 @@ impl FunctionWriter<'_, '_> {
                 .report
                 .problem(&self.service.at("volumes"), message);
         }
-        for (name, path) in volumes.iter().take(VOLUMES_MAX) {
-            let shared = if self.context.shared_volumes.contains(name) {
-                ", shared = true"
-            } else {
-                ""
-            };
-            let volume = format!(
-                "{{ path = {}, sizeMb = {VOLUME_MB}{shared} }}",
-                quoted(path)
-            );
-            self.table.set(&key("volumes", name), volume);
-        }
         let dir = self
             .service
             .build
             .as_ref()
             .map_or(self.context.dir, |build| &build.context);
+        for (name, path) in volumes.iter().take(VOLUMES_MAX) {
+            let mut fields = vec![
+                format!("path = {}", quoted(path)),
+                format!("sizeMb = {}", self.context.volume_sizes[name]),
+            ];
+            fields.extend(
+                self.context
+                    .shared_volumes
+                    .contains(name)
+                    .then(|| "shared = true".to_owned()),
+            );
+            fields.extend(
+                self.mounts
+                    .seeds
+                    .get(name)
+                    .map(|(seed, _)| format!("seed = {}", quoted(&relative(dir, seed)))),
+            );
+            self.table.set(
+                &key("volumes", name),
+                format!("{{ {} }}", fields.join(", ")),
+            );
+        }
+        for (target, template) in &self.mounts.templates {
+            self.table.set(&key("secretFiles", target), template);
+        }
         for (target, source) in &self.mounts.files {
             self.table
                 .set(&key("files", target), quoted(&relative(dir, source)));
@@ -562,11 +573,19 @@ impl FunctionWriter<'_, '_> {
         let Context {
             secrets, report, ..
         } = &mut *self.context;
+        // Compose sets no `$PORT`, and many programs would move to that port.
+        if !self.service.is_database()
+            && (!self.service.is_one_shot || self.service.env.contains_key("PORT"))
+        {
+            self.table.set("portVariable", false);
+        }
         let mut listed = Vec::new();
         for (file, name) in &self.mounts.secret_files {
             secrets.mark_used(name);
             let file = if file == name {
                 String::new()
+            } else if file.starts_with('/') {
+                format!(", path = {}", quoted(file))
             } else {
                 format!(", file = {}", quoted(file))
             };
@@ -575,22 +594,15 @@ impl FunctionWriter<'_, '_> {
         for (name, variable) in &self.service.env {
             let is_identifier = name.starts_with(|c: char| c.is_ascii_alphabetic())
                 && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-            let port = self.endpoint.port.filter(|_| name == "PORT");
+
             if name.contains(MARK) || name.is_empty() {
                 report.problem(
                     &self.service.at("environment"),
                     "the name of a variable is empty or secret",
                 );
-            } else if let Some(port) = port {
-                if variable.value != port.to_string() {
-                    report.note(
-                        &self.service.at("environment"),
-                        format!("Hearth sets PORT to {port}"),
-                    );
-                }
             } else if let Some(secret) = secrets
                 .name_of_placeholder(&variable.value)
-                .filter(|_| is_identifier && listed.len() < SECRETS_MAX)
+                .filter(|_| is_identifier && name != "PORT" && listed.len() < SECRETS_MAX)
             {
                 secrets.mark_used(&secret);
                 listed.push(format!(
@@ -605,6 +617,19 @@ impl FunctionWriter<'_, '_> {
         }
         self.table.set_array("secrets", listed);
     }
+}
+
+/// The size of each volume in MiB, with room for its seed to double.
+pub(super) fn volume_sizes(mounts: &[Mounts]) -> BTreeMap<&String, u64> {
+    let names = mounts.iter().flat_map(|mounts| mounts.volumes.keys());
+    let mut sizes: BTreeMap<_, _> = names.map(|name| (name, VOLUME_MB)).collect();
+    for (name, (_, bytes)) in mounts.iter().flat_map(|mounts| &mounts.seeds) {
+        sizes.insert(
+            name,
+            VOLUME_MB.max(bytes.saturating_mul(2).div_ceil(1 << 30) << 10),
+        );
+    }
+    sizes
 }
 
 fn number(node: &Node) -> Result<u64, Error> {

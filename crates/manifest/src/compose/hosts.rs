@@ -1,10 +1,14 @@
-//! Finds where services name each other as hosts, and replaces the names that would not resolve.
+//! Finds where services name each other as hosts, and the further names that each one has.
 
+use protocol::FunctionId;
+use protocol::function::{ALIAS_BYTES_MAX, ALIASES_MAX, RESERVED_HOSTS};
+
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::credentials::{has_word, occurrences, words};
 use super::report::Report;
-use super::service::Service;
+use super::service::{Build, Service};
 use super::storage::Mounts;
 use super::variables::MARK;
 use crate::Error;
@@ -100,54 +104,36 @@ pub(super) fn private_name(service: &Service) -> String {
     }
 }
 
-/// Replaces aliases and container names by private names, in variables and commands.
-///
-/// # Errors
-/// When an alias is not a string.
-pub(super) fn replace_aliases(
-    services: &mut [Service],
-    mounts: &[Mounts],
-    report: &mut Report,
-) -> Result<(), Error> {
-    let aliases = aliases(services, report)?;
+/// Replaces the names of services that have no short name, and reports the hosts that will not resolve.
+pub(super) fn check_hosts(services: &mut [Service], mounts: &[Mounts], report: &mut Report) {
+    let renamed = services
+        .iter()
+        .map(|service| (service.name.clone(), private_name(service)));
+    let renamed: Vec<_> = renamed.filter(|(name, private)| name != private).collect();
     for (service, mounts) in services.iter_mut().zip(mounts) {
-        for (alias, name) in &aliases {
-            let mut is_replaced = false;
-            let mut replace = |text: &mut String, is_host: bool| {
-                for mention in mentions(text, alias, is_host).into_iter().rev() {
-                    text.replace_range(mention.range, name);
-                    is_replaced = true;
-                }
-            };
-            for (key, variable) in &mut service.env {
-                replace(&mut variable.value, is_host_variable(key));
-            }
-            for command in service.commands_mut() {
-                let mut is_host = false;
-                for word in &mut command.words {
-                    replace(word, is_host);
-                    is_host = word == "-h" || word == "--host";
-                }
-            }
-            if is_replaced {
+        for (name, private) in &renamed {
+            if service.name == *name {
                 report.note(
                     &service.node.at,
-                    format!("the host name {alias} is replaced by {name}"),
+                    format!("other functions reach this one as {private}"),
                 );
             }
+            replace_host(service, name, private);
             if let Some((at, _)) = mounts
                 .configs
                 .iter()
-                .find(|(_, text)| !mentions(text, alias, false).is_empty())
+                .find(|(_, text)| !mentions(text, name, false).is_empty())
             {
-                report.problem(at, format!("a file names the host {alias}, which does not resolve; replace it by {name}"));
+                report.problem(at, format!("a file names the host {name}, which does not resolve; replace it by {private}"));
             }
         }
-        if mounts
-            .configs
-            .iter()
-            .any(|(_, text)| text.contains("127.0.0.11"))
-        {
+        let copied = service
+            .build
+            .as_ref()
+            .map(Build::copied_files)
+            .unwrap_or_default();
+        let mut configs = mounts.configs.iter().map(|(_, text)| text).chain(&copied);
+        if configs.any(|text| text.contains("127.0.0.11")) {
             let message = "a file names Docker's DNS server, 127.0.0.11, but private names are only in /etc/hosts";
             report.problem(&service.at("volumes"), message);
         }
@@ -162,58 +148,94 @@ pub(super) fn replace_aliases(
             );
         }
     }
-    Ok(())
 }
 
-/// Returns each other name of a service, with its private name.
-fn aliases(services: &[Service], report: &mut Report) -> Result<Vec<(String, String)>, Error> {
-    let mut aliases = Vec::new();
-    for service in services {
+fn replace_host(service: &mut Service, old: &str, new: &str) {
+    let replace = |text: &mut String, is_host: bool| {
+        for mention in mentions(text, old, is_host).into_iter().rev() {
+            text.replace_range(mention.range, new);
+        }
+    };
+    for (key, variable) in &mut service.env {
+        replace(&mut variable.value, is_host_variable(key));
+    }
+    for command in service.commands_mut() {
+        let mut is_host = false;
+        for word in &mut command.words {
+            replace(word, is_host);
+            is_host = word == "-h" || word == "--host";
+        }
+    }
+}
+
+/// Returns the further names of each service: its network aliases, container name and host name, and those in `links`.
+///
+/// # Errors
+/// When a name is not a string.
+pub(super) fn aliases(
+    services: &[Service],
+    report: &mut Report,
+) -> Result<Vec<Vec<String>>, Error> {
+    let mut named = Vec::new();
+    for (index, service) in services.iter().enumerate() {
         let node = &service.node;
         let networks = node.entries_at("networks")?;
         let own = networks
             .iter()
             .flat_map(|(_, network)| network.items_at("aliases"));
-        let own = own
+        for alias in own
             .chain(node.get("container_name"))
-            .chain(node.get("hostname"));
-        let mut named = Vec::new();
-        for alias in own {
-            named.push((alias.text()?, service, &alias.at));
+            .chain(node.get("hostname"))
+        {
+            named.push((alias.text()?, index, &alias.at));
         }
         for link in node.items_at("links") {
-            let parts = link.text()?.split_once(':');
-            named.extend(parts.and_then(|(name, alias)| {
+            named.extend(link.text()?.split_once(':').and_then(|(name, alias)| {
                 Some((
                     alias,
-                    services.iter().find(|other| other.name == name)?,
+                    services.iter().position(|other| other.name == name)?,
                     &link.at,
                 ))
             }));
         }
-        if private_name(service) != service.name {
-            report.note(
-                &node.at,
-                format!(
-                    "other functions reach this one as {}",
-                    private_name(service)
-                ),
-            );
-            aliases.push((service.name.clone(), private_name(service)));
-        }
-        for (alias, target, at) in named {
-            if !alias.is_empty()
-                && alias != "localhost"
-                && services.iter().all(|other| other.name != alias)
-            {
-                report.note(
-                    at,
-                    "only the function's own name resolves, so use that name in your code",
+    }
+    let mut aliases = vec![Vec::new(); services.len()];
+    let mut owners: BTreeMap<_, _> = services
+        .iter()
+        .map(|service| service.name.to_lowercase())
+        .zip(0..)
+        .collect();
+    for (alias, index, at) in named {
+        let is_valid = alias.parse::<FunctionId>().is_ok()
+            && !alias.contains('.')
+            && alias.len() <= ALIAS_BYTES_MAX;
+        match owners.get(&alias.to_lowercase()) {
+            _ if alias.is_empty()
+                || services[index].is_one_shot
+                || RESERVED_HOSTS.contains(&alias) => {}
+            Some(owner) if *owner == index => {}
+            Some(owner) => report.note(
+                at,
+                format!("the name {alias} stands for {} only", services[*owner].name),
+            ),
+            None if !is_valid || aliases[index].len() == ALIASES_MAX => {
+                let message = format!(
+                    "the name {alias} does not resolve; other functions reach this one as {}",
+                    private_name(&services[index])
                 );
-                // An alias with a dot is usually the public domain, which links in pages must keep.
-                aliases.extend(
-                    (!alias.contains('.')).then(|| (alias.to_owned(), private_name(target))),
-                );
+                // A host name with a dot is often the public domain, which the service only puts into links.
+                let mut others = services
+                    .iter()
+                    .filter(|other| other.name != services[index].name);
+                if others.any(|other| !ports_used(other, &[], alias).is_empty()) {
+                    report.problem(at, message);
+                } else {
+                    report.note(at, message);
+                }
+            }
+            None => {
+                owners.insert(alias.to_lowercase(), index);
+                aliases[index].push(alias.to_owned());
             }
         }
     }

@@ -1,6 +1,6 @@
 //! What widely used images need, and their Compose files do not say.
 
-use super::credentials::has_word;
+use super::credentials::{has_word, words};
 
 #[derive(Debug)]
 pub(super) struct KnownImage {
@@ -89,6 +89,12 @@ const NOT_HTTP: [u16; 22] = [
     5222, 8883, 25565,
 ];
 
+/// Images that give access to the application's data or internals, often without a login.
+const SIDE_IMAGES: &str = "adminer phpmyadmin pgadmin pgadmin4 pgweb cloudbeaver mongo-express redisinsight redis-commander kibana \
+    opensearch-dashboards kafka-ui kafdrop mailhog mailpit maildev mailcatcher smtp4dev flower bull-board dozzle portainer-ce \
+    prometheus alertmanager cadvisor jaeger zipkin";
+const SIDE_WORDS: &str = "admin dashboard console exporter metrics debug db database store cache";
+
 /// Ports of debuggers and live reloading.
 const DEBUG_PORTS: [u16; 5] = [2345, 5005, 9229, 9230, 35729];
 
@@ -116,7 +122,8 @@ impl KnownImage {
         let is_server = |word: &str| {
             let program = word.rsplit('/').next().unwrap_or_default();
             let name = program.trim_end_matches("-server");
-            has_word(self.names, name) || has_word("server start mysqld mariadbd mongod", name)
+            has_word(self.names, name)
+                || has_word("server start start-dev mysqld mariadbd mongod", name)
         };
         let is_client = ["-cli", "dump", "psql", "mysql ", "mongosh"]
             .iter()
@@ -144,6 +151,16 @@ impl KnownImage {
             self.data
         })
     }
+}
+
+/// Whether a service is a tool beside the application, such as a database's admin page or a mail catcher.
+pub(super) fn is_side_service(name: &str, image: &str) -> bool {
+    let (repository, _) = split(image);
+    let program = repository.rsplit('/').next().unwrap_or_default();
+    has_word(SIDE_IMAGES, program)
+        || words(name)
+            .chain(words(program))
+            .any(|word| has_word(SIDE_WORDS, word) || has_word(SIDE_IMAGES, word))
 }
 
 /// Whether only databases use this port. Web servers also use those from 8000 to 9000.

@@ -51,10 +51,10 @@ pub(super) struct Loader<'a> {
 }
 
 impl<'a> Loader<'a> {
-    pub(super) fn new(dir: &'a Path, shell: &BTreeMap<String, String>) -> Self {
+    pub(super) fn new(dir: &'a Path, variables: Variables) -> Self {
         Self {
             dir,
-            variables: Variables::new(shell),
+            variables,
             report: Report::default(),
             env_files: Vec::new(),
             reads: 0,
@@ -253,6 +253,10 @@ impl<'a> Loader<'a> {
             }
             Value::List(items) => {
                 for item in items {
+                    if is_text {
+                        self.variables
+                            .note_credential("", item.text().unwrap_or_default());
+                    }
                     self.interpolate(item, depth + 1, is_text)?;
                 }
             }
@@ -262,6 +266,10 @@ impl<'a> Loader<'a> {
                 map.retain(|key, _| has_names || !key.starts_with("x-"));
                 for (key, child) in map {
                     let is_text = is_text || (depth > 1 && TEXT_KEYS.contains(&key.as_str()));
+                    if is_text {
+                        self.variables
+                            .note_credential(key, child.text().unwrap_or_default());
+                    }
                     self.interpolate(child, depth + 1, is_text)?;
                 }
             }

@@ -1,29 +1,33 @@
-//! Decides which ports each function has, whether it gets a domain, and what it waits for.
+//! Decides on which port each function must listen, whether it gets a domain, and what it waits for.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use super::hosts::{mentions, ports_used, private_name};
-use super::images::{KnownImage, is_database_port, is_debug_port, is_tls_port, may_be_http_port};
+use super::hosts::{aliases, mentions, ports_used, private_name};
+use super::images::{
+    KnownImage, is_database_port, is_debug_port, is_side_service, is_tls_port, may_be_http_port,
+};
+use super::proxies::Routing;
 use super::report::Report;
 use super::service::{Build, Service};
 use super::storage::Mounts;
 use super::yaml::{Location, Node};
 use crate::Error;
 
-/// The limits of a function's record.
-const PORTS_MAX: usize = 64;
+/// The limit of a function's record.
 const NEEDS_MAX: usize = 16;
 
 /// How a function is reached.
 #[derive(Debug, Default)]
 pub(super) struct Endpoint {
-    /// Whether the service publishes `port` to other machines, so that it can have a domain.
+    /// Whether the service is a web server for other machines, so that it can have a domain.
     pub(super) is_server: bool,
+    /// Whether it may get that domain without the user's decision.
+    pub(super) may_be_public: bool,
     /// The port that must accept connections before the function counts as started.
     pub(super) port: Option<u16>,
-    /// The private ports, besides a worker's `port`.
-    pub(super) ports: BTreeSet<u16>,
+    /// The function's further private names.
+    pub(super) aliases: Vec<String>,
     /// The indexes of the services that must start or finish first.
     pub(super) needs: Vec<usize>,
 }
@@ -47,19 +51,27 @@ pub(super) fn connect(
     mounts: &[Mounts],
     report: &mut Report,
 ) -> Result<Vec<Endpoint>, Error> {
+    let aliases = aliases(services, report)?;
     // For each service and each other one, the ports at which the first connects to the second.
     let mut used = Vec::new();
     for (service, mounts) in services.iter().zip(mounts) {
-        let copied = service.build.as_ref().map(copied_files).unwrap_or_default();
+        let copied = service
+            .build
+            .as_ref()
+            .map(Build::copied_files)
+            .unwrap_or_default();
         let configs = mounts.configs.iter().map(|(_, text)| text).chain(&copied);
         let configs: Vec<_> = configs.map(String::as_str).collect();
-        let ports = services
-            .iter()
-            .map(|other| ports_used(service, &configs, &private_name(other)));
+        let ports = services.iter().zip(&aliases).map(|(other, aliases)| {
+            let names = aliases.iter().cloned().chain([private_name(other)]);
+            names
+                .flat_map(|name| ports_used(service, &configs, &name))
+                .collect::<Vec<_>>()
+        });
         used.push(ports.collect::<Vec<_>>());
     }
     let mut endpoints = Vec::new();
-    for (index, service) in services.iter().enumerate() {
+    for ((index, service), aliases) in services.iter().enumerate().zip(aliases) {
         check_networks(service, report)?;
         let callers = used
             .iter()
@@ -69,24 +81,15 @@ pub(super) fn connect(
             .flat_map(|(_, ports)| &ports[index])
             .copied()
             .collect();
-        let endpoint = Endpoint::new(service, &called, report)?;
-        if !called.is_empty() && !endpoint.is_reachable() && !service.is_one_shot {
-            report.problem(
-                &service.at("expose"),
-                "other services connect to this one, but its port is unknown; set `port`",
-            );
-        }
-        if called.is_empty()
-            && !endpoint.is_reachable()
-            && !service.is_one_shot
-            && service.command_line().is_empty()
-        {
-            report.note(
-                &service.node.at,
-                "no port is known; if other functions connect to this one, set `port`",
-            );
-        }
-        endpoints.push(endpoint);
+        let routing = Routing::read(service, services, report)?;
+        let mut endpoint = Endpoint::new(service, &called, &routing, report)?;
+        // In a project of one service, that service is the application.
+        endpoint.may_be_public &=
+            services.len() == 1 || !is_side_service(&service.name, &service.image);
+        endpoints.push(Endpoint {
+            aliases,
+            ..endpoint
+        });
     }
     add_declared_needs(project, services, &mut endpoints, report)?;
     for (index, service) in services.iter().enumerate() {
@@ -100,7 +103,7 @@ pub(super) fn connect(
             } else {
                 is_database || (starts_early && !endpoints[other].is_server)
             };
-            if is_needed && endpoints[other].is_reachable() {
+            if is_needed && !services[other].is_one_shot {
                 add_need(&mut endpoints, index, other);
             }
         }
@@ -110,7 +113,12 @@ pub(super) fn connect(
 
 impl Endpoint {
     /// `called` has the ports at which other services connect to this one.
-    fn new(service: &Service, called: &[Option<u16>], report: &mut Report) -> Result<Self, Error> {
+    fn new(
+        service: &Service,
+        called: &[Option<u16>],
+        routing: &Routing,
+        report: &mut Report,
+    ) -> Result<Self, Error> {
         let published = service.node.items_at("ports").iter().map(Published::read);
         let published = published.collect::<Result<Vec<_>, _>>()?;
         if service.is_one_shot {
@@ -120,7 +128,8 @@ impl Endpoint {
         let checked = local_port(&health);
         let known = service.known.map_or(&[][..], |known| known.ports);
         let bound = bound_port(service);
-        let public = public_port(service, &published, checked, report);
+        let public = public_port(service, &published, checked, report)
+            .or_else(|| routing.port.filter(|_| routing.is_routed));
         let called = called.iter().flatten().copied();
         // A URL without a port suggests port 80, but the client of a database has its own default.
         let called: Vec<_> = called
@@ -129,15 +138,15 @@ impl Endpoint {
         let targets = published
             .iter()
             .filter(|port| port.is_tcp)
-            .flat_map(|port| port.targets.clone().take(PORTS_MAX));
+            .map(|port| *port.targets.start());
         let targets: Vec<_> = targets.filter(|port| !is_debug_port(*port)).collect();
-        let exposed = exposed_ports(service)?;
-        let listed = [&called[..], &targets, &exposed].concat();
+        let exposed = exposed_port(service)?;
         // Images can be configured to listen elsewhere.
+        let is_listed = !called.is_empty() || !targets.is_empty() || exposed.is_some();
         let usual = known
             .first()
             .copied()
-            .filter(|_| service.is_database() || listed.is_empty());
+            .filter(|_| service.is_database() || !is_listed);
         let usual =
             usual.filter(|_| called.is_empty() || called.iter().any(|port| known.contains(port)));
         let likely = [
@@ -153,32 +162,14 @@ impl Endpoint {
             .chain(called)
             .chain(targets)
             .chain(usual)
+            .chain(exposed)
             .next();
-        let port = port.or_else(|| {
-            exposed
-                .first()
-                .copied()
-                .filter(|_| exposed.len() == 1 && service.command_line().is_empty())
-        });
-        let mut ports: BTreeSet<_> = listed.into_iter().chain(public).chain(checked).collect();
-        ports.extend(known.iter().filter(|_| port == known.first().copied()));
-        ports.retain(|other| public.is_some() || Some(*other) != port);
-        if ports.len() > PORTS_MAX {
-            report.problem(
-                &service.at("ports"),
-                format!("a function can have at most {PORTS_MAX} private ports"),
-            );
-        }
         Ok(Self {
-            is_server: public.is_some(),
+            is_server: public.is_some() || (routing.is_routed && !service.is_database()),
+            may_be_public: !routing.is_protected,
             port,
-            ports: ports.into_iter().take(PORTS_MAX).collect(),
-            needs: Vec::new(),
+            ..Self::default()
         })
-    }
-
-    pub(super) fn is_reachable(&self) -> bool {
-        self.port.is_some() || !self.ports.is_empty()
     }
 }
 
@@ -319,55 +310,19 @@ fn bound_port(service: &Service) -> Option<u16> {
         .find(|port| *port > 0 && !is_debug_port(*port))
 }
 
-/// Returns the ports in `expose` and in Traefik's labels. If there are none, returns the Dockerfile's ports.
-fn exposed_ports(service: &Service) -> Result<Vec<u16>, Error> {
+/// The port in `expose`, if it lists exactly one.
+fn exposed_port(service: &Service) -> Result<Option<u16>, Error> {
     let mut ranges = Vec::new();
     for node in service.node.items_at("expose") {
         let target = node.text()?.rsplit(':').next().unwrap_or_default();
         ranges.push(port_range(target).ok_or_else(|| invalid_port(node))?);
     }
-    for (label, node) in service.node.entries_at("labels")? {
-        let port = node
-            .text()
-            .ok()
-            .filter(|_| label.ends_with("loadbalancer.server.port"));
-        ranges.extend(port.and_then(port_range));
-    }
-    // With another command, the image probably runs a worker instead of its server.
-    if let Some(build) = service
-        .build
-        .as_ref()
-        .filter(|_| ranges.is_empty() && !service.command_line().contains("worker"))
-    {
-        ranges.extend(
-            build
-                .all("EXPOSE")
-                .flat_map(str::split_whitespace)
-                .filter_map(port_range),
-        );
-    }
-    if service.image.contains("fpm") && ranges.is_empty() && service.command_line().is_empty() {
-        ranges.push((9000..=9000, true));
-    }
-    let tcp = ranges.into_iter().filter(|(_, is_tcp)| *is_tcp);
-    Ok(tcp
-        .flat_map(|(range, _)| range.take(PORTS_MAX + 1))
-        .filter(|port| !is_debug_port(*port))
-        .collect())
-}
-
-/// The content of the single files that a Dockerfile copies, such as the configuration of a proxy.
-fn copied_files(build: &Build) -> Vec<String> {
-    let names = build
-        .all("COPY")
-        .flat_map(|arguments| arguments.split_whitespace().rev().skip(1));
-    let files = names
-        .map(|name| build.context.join(name.trim_start_matches('/')))
-        .filter(|file| file.is_file());
-    files
-        .take(32)
-        .filter_map(|file| support::input::read_text(&file).ok())
-        .collect()
+    // Workers often inherit `expose` from the server whose image they share.
+    let is_server = !service.command_line().contains("worker") && !service.name.contains("worker");
+    Ok(match &ranges[..] {
+        [(range, true)] if range.len() == 1 && is_server => Some(*range.start()),
+        _ => None,
+    })
 }
 
 fn check_networks(service: &Service, report: &mut Report) -> Result<(), Error> {
@@ -411,13 +366,7 @@ fn add_declared_needs(
                     return Err(node.at.error(format!("the service {name} does not exist")));
                 }
                 None => "it is left out",
-                Some(other)
-                    if !endpoints[other].is_reachable()
-                        && !services[other].is_one_shot
-                        && services[other].health.words.is_empty() =>
-                {
-                    "its port is unknown; if it has one, set `port` and `needs`"
-                }
+
                 Some(other) if add_need(endpoints, index, other) => continue,
                 Some(_) => "`needs` would have a cycle or too many entries",
             };

@@ -20,6 +20,9 @@ use super::yaml::relative;
 const INTERNAL_WORDS: &str = "APP APPLICATION BASE SESSION JWT COOKIE CSRF AUTH ENCRYPTION ENCRYPT CRYPTO SIGNING HASH \
     HMAC OTP TOTP VAULT MASTER ADMIN ROOT SUPERUSER INTERNAL SHARED ACCESS REFRESH DJANGO RAILS FLASK NEXTAUTH BETTER";
 
+/// The most secrets that one import may set.
+const IMPORT_LEN_MAX: usize = 100;
+
 /// Shorter values appear in other texts by chance.
 const DISTINCT_LEN_MIN: usize = 6;
 
@@ -84,11 +87,16 @@ impl Secrets {
             secrets.name_reference(index, "the value of");
         }
         // Databases come first, so that their variables name the passwords that others repeat.
+        let service_names: Vec<_> = services
+            .iter()
+            .map(|service| service.name.clone())
+            .collect();
         let mut ordered: Vec<_> = services.iter_mut().collect();
         ordered.sort_by_key(|service| !service.is_database());
         for service in &mut ordered {
             for (name, variable) in &mut service.env {
-                secrets.hide_secret_variable(name, variable);
+                let is_service = service_names.contains(&variable.value);
+                secrets.hide_secret_variable(name, variable, is_service);
             }
         }
         for service in ordered {
@@ -125,7 +133,10 @@ impl Secrets {
                     || (is_password(&name) && is_password(known_name));
                 value == known
                     && (**known_name == name
-                        || (matches!(origin, Origin::Line(_) | Origin::Default(_)) && is_repeated))
+                        || (matches!(
+                            origin,
+                            Origin::Line(_) | Origin::EnvLine(_) | Origin::Default(_)
+                        ) && is_repeated))
             }
             (Secret::Given { .. }, _) | (_, Secret::Given { .. }) => false,
             _ => **known_name == name,
@@ -189,6 +200,21 @@ impl Secrets {
         (!has_secret && !self.appear_in(&value, Syntax::Value)).then_some(value)
     }
 
+    /// Writes a config as a template. Returns `None` if it has a password that no variable stands for.
+    pub(super) fn template(&mut self, text: &str) -> Option<String> {
+        let mut kept = String::new();
+        for piece in pieces(text) {
+            match piece {
+                Piece::Literal(text) => kept += text,
+                Piece::Placeholder(index) if self.names.contains_key(&index) => {
+                    kept += &placeholder(index);
+                }
+                Piece::Placeholder(_) => {}
+            }
+        }
+        (!self.appear_in(&kept, Syntax::Value)).then(|| self.toml(&kept))
+    }
+
     /// Whether the content of a file has a password or a private key.
     pub(super) fn appear_in(&self, text: &str, syntax: Syntax<'_>) -> bool {
         let mut distinct = self
@@ -217,11 +243,11 @@ impl Secrets {
     }
 
     /// The shell commands, for the directory `dir`, that set the secrets which are not generated.
-    pub(super) fn commands(&self, dir: &Path) -> Vec<String> {
+    pub(super) fn commands(&self, dir: &Path, space: &str) -> Vec<String> {
         let mut imports = BTreeMap::<&str, Vec<&str>>::new();
         let mut commands = Vec::new();
         for name in &self.used {
-            let set = format!("hearth secret set {name}");
+            let set = format!("hearth secret set {name} --space {space}");
             match &self.secrets[name] {
                 Secret::Generated => {}
                 Secret::Missing => commands.push(format!(
@@ -233,7 +259,7 @@ impl Secrets {
                     {
                         imports.entry(&at.source.shown).or_default().push(name);
                     }
-                    Origin::ImportableLine(at) | Origin::Line(at) => {
+                    Origin::ImportableLine(at) | Origin::EnvLine(at) | Origin::Line(at) => {
                         commands.push(format!("{set}  # {what} at {}", at.file_and_line()));
                     }
                     Origin::Default(at) => commands.push(format!(
@@ -247,9 +273,12 @@ impl Secrets {
                 },
             }
         }
-        let imports = imports.into_iter().map(|(file, names)| {
+        let batches = imports
+            .iter()
+            .flat_map(|(file, names)| names.chunks(IMPORT_LEN_MAX).map(move |names| (file, names)));
+        let imports = batches.map(|(file, names)| {
             format!(
-                "grep -E '^({})=' {} | hearth secret import -",
+                "grep -E '^({})=' {} | hearth secret import - --space {space}",
                 names.join("|"),
                 shell_word(file)
             )
@@ -377,13 +406,14 @@ impl Secrets {
         placeholder(index)
     }
 
-    fn hide_secret_variable(&mut self, name: &str, variable: &mut Variable) {
+    fn hide_secret_variable(&mut self, name: &str, variable: &mut Variable, is_service: bool) {
         let text = &variable.value;
         let has_unset = placeholders(text).any(|index| self.references[index].value.is_none());
         let is_template = text.contains(MARK)
             && (has_unset || !is_secret_name(name) || self.name_of_placeholder(text).is_some());
         let value = reveal(text, &self.references);
-        if !is_template && is_secret(name, &value) {
+        let is_private = !is_service && variable.origin.is_secret(name, &value);
+        if !is_template && (is_private || is_secret(name, &value)) {
             variable.value = self.hide("the value of", name, &value, &variable.origin);
         }
     }
@@ -391,7 +421,7 @@ impl Secrets {
     fn hide_embedded(&mut self, service: &mut Service) {
         for (name, Variable { value, origin }) in &mut service.env {
             let origin = match origin {
-                Origin::ImportableLine(at) => &Origin::Line(at.clone()),
+                Origin::ImportableLine(at) => &Origin::EnvLine(at.clone()),
                 other => other,
             };
             let found = embedded(value, Syntax::Argument(value));

@@ -45,8 +45,14 @@ const UNSUPPORTED_KEYS: [(&str, &str); 5] = [
     ),
 ];
 
+/// Each stage holds a copy of the instructions that it inherits.
+const STAGES_MAX: usize = 128;
+
+/// Words in the names and commands of services that keep running.
+const RESIDENT_WORDS: &str = "worker workers server daemon consumer scheduler cron watch watcher";
+
 /// Words in the names of services that run once.
-const ONE_SHOT_WORDS: &str = "migrate migration migrations migrator init setup seed prestart bootstrap createbucket createbuckets";
+const ONE_SHOT_WORDS: &str = "migrate migration migrations migrator init setup seed prestart bootstrap createbucket createbuckets collectstatic";
 
 #[derive(Debug)]
 pub(super) struct Service {
@@ -65,6 +71,8 @@ pub(super) struct Service {
     pub(super) health: Command,
     pub(super) mounts: Vec<Mount>,
     pub(super) is_one_shot: bool,
+    /// Whether another service waits for this one to finish. Otherwise, `is_one_shot` is a guess.
+    pub(super) is_awaited: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -73,8 +81,10 @@ pub(super) struct Build {
     pub(super) context: PathBuf,
     /// The path of the Dockerfile, relative to the context.
     pub(super) dockerfile: String,
-    /// The Dockerfile up to the end of the target stage. It is empty if the file cannot be read.
+    /// The target stage, after the stages that it is based on. It is empty if the file cannot be read.
     pub(super) instructions: String,
+    /// The arguments of `COPY` and `ADD` in all stages up to the target.
+    pub(super) copied: Vec<String>,
 }
 
 /// A program and its arguments, which may contain placeholders.
@@ -97,8 +107,11 @@ pub(super) struct Mount {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum MountSource {
     Named(String),
-    /// An anonymous volume, with a name made from its service and path.
-    Anonymous(String),
+    /// An anonymous volume, with a name made from its service and the last part of its path.
+    Anonymous {
+        name: String,
+        path: PathBuf,
+    },
     Bind(PathBuf),
     Memory,
 }
@@ -130,7 +143,11 @@ pub(super) fn read_all(
         }
     }
     for index in 0..services.len() {
-        services[index].is_one_shot = is_one_shot(&services[index], &services);
+        let conditions = conditions_on(&services[index].name, &services);
+        let is_awaited = conditions.contains(&"service_completed_successfully");
+        let is_one_shot = is_awaited || seems_one_shot(&services[index], &conditions);
+        services[index].is_awaited = is_awaited;
+        services[index].is_one_shot = is_one_shot;
         for from in services[index].node.items_at("volumes_from").to_vec() {
             let name = from.text()?.split(':').next();
             let Some(owner) = services
@@ -199,6 +216,7 @@ impl Service {
             health: Command::read_health(node)?,
             mounts: read_mounts(name, node, &mut loader.report)?,
             is_one_shot: false,
+            is_awaited: false,
         };
         service.read_env(loader)?;
         Ok(service)
@@ -290,22 +308,13 @@ impl Build {
             .replace("\r\n", "\n")
             .replace("\\\n", " ");
         let target = node.text_at("target")?;
-        let mut instructions = String::new();
-        let mut is_target = false;
-        for line in text.lines() {
-            if arguments(line, "FROM").is_some() {
-                if is_target {
-                    break;
-                }
-                is_target = line.split_whitespace().next_back() == target;
-            }
-            instructions.extend([line, "\n"]);
-        }
+        let (instructions, copied) = built_stages(&text, target);
         Ok(Self {
             node: node.clone(),
             context,
             dockerfile: dockerfile.to_owned(),
             instructions,
+            copied,
         })
     }
 
@@ -319,12 +328,66 @@ impl Build {
             .filter_map(|line| arguments(line, instruction))
     }
 
+    /// The content of the single files that the Dockerfile copies, such as the configuration of a proxy.
+    pub(super) fn copied_files(&self) -> Vec<String> {
+        let names = self
+            .all("COPY")
+            .flat_map(|arguments| arguments.split_whitespace().rev().skip(1));
+        let files = names
+            .map(|name| self.context.join(name.trim_start_matches('/')))
+            .filter(|file| file.is_file());
+        files
+            .take(32)
+            .filter_map(|file| support::input::read_text(&file).ok())
+            .collect()
+    }
+
     fn base_image(&self) -> &str {
-        let from = self.all("FROM").next_back().unwrap_or_default();
+        let from = self.all("FROM").next().unwrap_or_default();
         from.split_whitespace()
             .find(|word| !word.starts_with("--"))
             .unwrap_or_default()
     }
+}
+
+/// Returns the instructions that determine the target's image, and the arguments of every `COPY` and `ADD` that may run.
+fn built_stages(dockerfile: &str, target: Option<&str>) -> (String, Vec<String>) {
+    // Each stage's name, with its instructions and those that it inherits.
+    let mut stages: Vec<(String, String)> = Vec::new();
+    let mut copied = Vec::new();
+    for line in dockerfile.lines() {
+        if let Some(from) = arguments(line, "FROM") {
+            if stages
+                .last()
+                .zip(target)
+                .is_some_and(|((name, _), target)| name.eq_ignore_ascii_case(target))
+                || stages.len() == STAGES_MAX
+            {
+                break;
+            }
+            let mut words = from
+                .split_whitespace()
+                .filter(|word| !word.starts_with("--"));
+            let base = words.next().unwrap_or_default();
+            let parent = stages
+                .iter()
+                .find(|(name, _)| name.eq_ignore_ascii_case(base));
+            let inherited = parent.map(|(_, instructions)| instructions.clone());
+            stages.push((
+                words.nth(1).unwrap_or_default().to_owned(),
+                inherited.unwrap_or_default(),
+            ));
+        }
+        if let Some((_, instructions)) = stages.last_mut() {
+            instructions.extend([line, "\n"]);
+        }
+        copied.extend(
+            arguments(line, "COPY")
+                .or_else(|| arguments(line, "ADD"))
+                .map(str::to_owned),
+        );
+    }
+    (stages.pop().unwrap_or_default().1, copied)
 }
 
 fn arguments<'a>(line: &'a str, instruction: &str) -> Option<&'a str> {
@@ -416,16 +479,24 @@ fn check_keys(service: &Node, report: &mut Report) -> Result<(), Error> {
     Ok(())
 }
 
-/// Whether another service waits for this one to finish, or its name and restart policy say that it does.
-fn is_one_shot(service: &Service, all: &[Service]) -> bool {
+/// The conditions under which other services depend on this one.
+fn conditions_on<'a>(name: &str, all: &'a [Service]) -> Vec<&'a str> {
     let dependencies = all
         .iter()
-        .filter_map(|other| other.node.get("depends_on")?.get(&service.name));
-    let conditions: Vec<_> = dependencies
+        .filter_map(|other| other.node.get("depends_on")?.get(name));
+    dependencies
         .filter_map(|node| node.text_at("condition").ok()?)
-        .collect();
-    if conditions.contains(&"service_completed_successfully") {
-        return true;
+        .collect()
+}
+
+/// Whether the name, command and restart policy of a service suggest that it runs once.
+fn seems_one_shot(service: &Service, conditions: &[&str]) -> bool {
+    let command = service.command_line();
+    if words(&service.name)
+        .chain(words(&command))
+        .any(|word| has_word(RESIDENT_WORDS, word))
+    {
+        return false;
     }
     let restart = service.node.text_at("restart").ok().flatten();
     let is_restarted = matches!(restart, Some("always" | "unless-stopped"));
@@ -509,7 +580,10 @@ fn read_mounts(name: &str, service: &Node, report: &mut Report) -> Result<Vec<Mo
             }
             _ if source.is_empty() => {
                 let last = target.file_name().unwrap_or_default().to_string_lossy();
-                MountSource::Anonymous(format!("{name}-{last}"))
+                MountSource::Anonymous {
+                    name: format!("{name}-{last}"),
+                    path: target.clone(),
+                }
             }
             // The home directory is outside the project, like any other absolute path.
             _ if source.starts_with('~') => MountSource::Bind(Path::new("/").join(source)),

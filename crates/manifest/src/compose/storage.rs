@@ -18,8 +18,12 @@ use crate::manifest::image_part;
 /// The directory for the configs whose content is in the Compose file.
 const CONFIGS_DIR: &str = "hearth-configs";
 const SECRETS_DIR: &str = "/run/secrets/";
+/// The official images of databases only read this directory.
+const INIT_SCRIPTS: &str = "/docker-entrypoint-initdb.d";
+/// Measuring a directory stops after this many entries.
+const MEASURED_ENTRIES_MAX: usize = 1_000_000;
 
-/// A directory with more files or bytes is data, not configuration.
+/// A directory with more files or bytes cannot become `files`.
 const FILES_MAX: usize = 5000;
 const BYTES_MAX: u64 = 64 << 20;
 
@@ -28,8 +32,7 @@ const SEARCHED_BYTES_MAX: u64 = 256 << 10;
 
 const HOST_PATHS: &str =
     "/dev /proc /sys /run /var/run /var/lib/docker /lib/modules /usr/lib/modules";
-const DATA_WORDS: &str =
-    "data db database pgdata upload uploads media storage log logs cache backup backups library";
+
 const CONFIG_EXTENSIONS: &str = "conf cnf cfg config ini json properties toml yml yaml xml";
 
 /// What one function mounts.
@@ -39,12 +42,24 @@ pub(super) struct Mounts {
     pub(super) volumes: BTreeMap<String, String>,
     /// The sources of `files` by their path in the container.
     pub(super) files: BTreeMap<String, PathBuf>,
-    /// The secrets by their file name.
+    /// The directories that volumes start with, by the volumes' names, each with its size in bytes.
+    pub(super) seeds: BTreeMap<String, (PathBuf, u64)>,
+    /// The templates in TOML syntax, by their paths in the container.
+    pub(super) templates: BTreeMap<String, String>,
+    /// The secrets by their file name, or by their absolute path.
     pub(super) secret_files: BTreeMap<String, String>,
     /// The content of the configuration files, which may name other services.
     pub(super) configs: Vec<(Location, String)>,
     /// Whether the service expects writable directories besides its volumes and `/tmp`.
     pub(super) has_scratch_dirs: bool,
+}
+
+impl Mounts {
+    /// `target` is an absolute path, or relative to the directory of secrets.
+    fn add_secret_file(&mut self, target: &str, secret: String) {
+        let file = target.strip_prefix(SECRETS_DIR).unwrap_or(target);
+        self.secret_files.insert(file.to_owned(), secret);
+    }
 }
 
 /// Converts the mounts of all services, so that they agree on the volumes' names.
@@ -55,6 +70,8 @@ pub(super) struct Storage<'a> {
     pub(super) secrets: &'a mut Secrets,
     pub(super) report: &'a mut Report,
     pub(super) names: BTreeMap<MountSource, String>,
+    /// The directories that some service mounts as writable. The others see what it writes.
+    pub(super) written_dirs: Vec<PathBuf>,
     /// The files with secrets, and the data directories. They must stay out of images.
     pub(super) private_paths: Vec<PathBuf>,
     /// The files to create, with their content.
@@ -68,6 +85,14 @@ impl Storage<'_> {
         for (_, secret) in self.project.entries_at("secrets")? {
             self.private_paths
                 .extend(secret.text_at("file")?.map(|file| secret.at.resolve(file)));
+        }
+        for mount in services.iter().flat_map(|service| &service.mounts) {
+            if let MountSource::Bind(path) = &mount.source
+                && !mount.is_read_only
+                && mount.target != INIT_SCRIPTS
+            {
+                self.written_dirs.push(path.clone());
+            }
         }
         // A database comes first, because a secret without a value is generated if a database uses it.
         for service in services.iter().filter(|service| service.is_database()) {
@@ -92,7 +117,7 @@ impl Storage<'_> {
                         "a tmpfs becomes an ordinary directory of the container",
                     );
                 }
-                MountSource::Anonymous(_) if shields_image(mount, service) => {
+                MountSource::Anonymous { .. } if shields_image(mount, service) => {
                     self.report.note(
                         &mount.at,
                         format!(
@@ -101,7 +126,7 @@ impl Storage<'_> {
                         ),
                     );
                 }
-                MountSource::Anonymous(name) => self.add_volume(&mut mounts, mount, name),
+                MountSource::Anonymous { name, .. } => self.add_volume(&mut mounts, mount, name),
                 MountSource::Named(name) => self.add_named(&mut mounts, mount, name)?,
                 MountSource::Bind(path) => self.add_bind(&mut mounts, mount, path, service),
             }
@@ -164,10 +189,11 @@ impl Storage<'_> {
                 .get("driver_opts")
                 .map(|options| options.text_at("type"))
                 .transpose()?
-                .flatten();
+                .flatten()
+                .filter(|kind| !kind.is_empty());
             let is_local = volume
                 .text_at("driver")?
-                .is_none_or(|driver| driver == "local");
+                .is_none_or(|driver| matches!(driver, "" | "local"));
             if !is_local || kind.is_some_and(|kind| !has_word("none tmpfs bind", kind)) {
                 let message = format!(
                     "the volume {name} needs a driver or a network file system; it becomes an empty local volume"
@@ -201,7 +227,10 @@ impl Storage<'_> {
         }
         let name = format!("{}-data", service.name);
         let mount = Mount {
-            source: MountSource::Anonymous(name.clone()),
+            source: MountSource::Anonymous {
+                name: name.clone(),
+                path: path.into(),
+            },
             target: path.to_owned(),
             is_read_only: false,
             at: service.at("image"),
@@ -236,6 +265,9 @@ impl Storage<'_> {
                 at,
                 "the host's time zone is not mounted; set env.TZ instead",
             );
+        } else if has_word("/dev/random /dev/urandom", target) {
+            self.report
+                .note(at, "the container has its own random devices");
         } else if target == "/dev/shm" {
             self.report.note(
                 at,
@@ -264,31 +296,79 @@ impl Storage<'_> {
                 "the source directory is not mounted at {target}, so the Dockerfile must copy the code"
             );
             self.report.note(at, message);
-        } else if is_near && is_configuration(path, mount) {
-            if !mount.is_read_only {
-                let message = format!(
-                    "{shown} is copied into the image; if the program writes to it, use a volume instead"
-                );
-                self.report.note(at, message);
-            }
+        } else if is_near
+            && path.is_dir()
+            && (mount.is_read_only || target == INIT_SCRIPTS)
+            && !self.written_dirs.iter().any(|dir| dir == path)
+        {
             self.add_files(mounts, path, target, at);
         } else {
-            let last = Path::new(target).file_name().unwrap_or_default();
-            self.add_volume(
-                mounts,
-                mount,
-                &format!("{}-{}", service.name, last.to_string_lossy()),
+            self.add_directory(mounts, mount, path, &shown, service);
+        }
+    }
+
+    /// Makes a volume of a directory that a service can write to.
+    fn add_directory(
+        &mut self,
+        mounts: &mut Mounts,
+        mount: &Mount,
+        path: &Path,
+        shown: &str,
+        service: &Service,
+    ) {
+        let at = &mount.at;
+        let last = Path::new(&mount.target).file_name().unwrap_or_default();
+        self.add_volume(
+            mounts,
+            mount,
+            &format!("{}-{}", service.name, last.to_string_lossy()),
+        );
+        self.private_paths.push(path.to_owned());
+        // A directory that cannot be read has data too, and the deploy will say so.
+        let is_empty = fs::read_dir(path).is_ok_and(|mut entries| {
+            entries.all(|entry| {
+                entry.is_ok_and(|entry| {
+                    has_word(
+                        ".gitkeep .gitignore .keep",
+                        &entry.file_name().to_string_lossy(),
+                    )
+                })
+            })
+        });
+        // A seed also makes the service's user the owner of the volume.
+        if path.is_dir() && (!is_empty || service.node.get("user").is_some()) {
+            mounts.seeds.insert(
+                self.names[&mount.source].clone(),
+                (path.to_owned(), size_of_tree(path)),
             );
+            let message = format!(
+                "{shown} becomes a volume, and the first deploy copies it there, so stop Compose before that; \
+ later edits are not deployed, unless you replace the volume by `files`"
+            );
+            self.report.note(at, message);
+            if let Some(files) = list_files(path) {
+                let configs = files
+                    .iter()
+                    .filter(|file| is_config_file(file))
+                    .filter_map(|file| input::read_bytes(file, SEARCHED_BYTES_MAX).ok());
+                mounts.configs.extend(
+                    configs.map(|bytes| (at.clone(), String::from_utf8_lossy(&bytes).into_owned())),
+                );
+            }
+        } else {
             self.report
                 .note(at, format!("{shown} becomes a volume, which starts empty"));
-            self.private_paths.push(path.to_owned());
-            let overlaps = |other: &Path| {
-                other != path && (other.starts_with(path) || path.starts_with(other))
-            };
-            let mut others = self.names.keys();
-            if others.any(|other| matches!(other, MountSource::Bind(other) if overlaps(other))) {
-                self.report.problem(at, format!("{shown} overlaps another mounted directory, but their volumes share no files"));
-            }
+        }
+        let overlaps =
+            |other: &Path| other != path && (other.starts_with(path) || path.starts_with(other));
+        let mut others = self.names.keys();
+        if others.any(|other| matches!(other, MountSource::Bind(other) if overlaps(other))) {
+            self.report.problem(
+                at,
+                format!(
+                    "{shown} overlaps another mounted directory, but their volumes share no files"
+                ),
+            );
         }
     }
 
@@ -311,10 +391,7 @@ impl Storage<'_> {
                 .and_then(input::decode)
                 .unwrap_or_default();
             let text = String::from_utf8_lossy(&content);
-            let extension = file.extension().unwrap_or_default().to_string_lossy();
-            let is_config = extension.is_empty()
-                || has_word(CONFIG_EXTENSIONS, &extension)
-                || has_word("sh template", &extension);
+            let is_config = is_config_file(&file);
             let syntax = if is_config {
                 Syntax::Value
             } else {
@@ -334,12 +411,13 @@ impl Storage<'_> {
                 || self.secrets.appear_in(&text, syntax)
             {
                 let secret = self.add_file_secret(&name, &file);
-                let message = format!(
-                    "{shown} seems to contain a password or key, so it becomes the secret file {SECRETS_DIR}{secret}; \
-                     make the program read it there, or remove the secret and add the file to `files`"
-                );
-                self.report.problem(at, message);
-                mounts.secret_files.insert(secret.clone(), secret);
+                self.report.note(at, format!("{shown} seems to contain a password or key, so it becomes the secret {secret}, at the same path"));
+                let below = file.strip_prefix(source).unwrap_or(&file);
+                let path: PathBuf = Path::new(target).join(below).components().collect();
+                mounts.add_secret_file(&path.to_string_lossy(), secret);
+                mounts
+                    .configs
+                    .extend(is_config.then(|| (at.clone(), text.into_owned())));
             } else {
                 mounts
                     .configs
@@ -401,14 +479,7 @@ impl Storage<'_> {
         let secret = self.secret_name(node, service)?;
         let (name, _) = definition(self.project, "secrets", node)?;
         let target = node.text_at("target")?.unwrap_or(name);
-        let file = target.rsplit('/').next().unwrap_or(target);
-        if target.trim_start_matches(SECRETS_DIR) != file {
-            self.report.problem(
-                &node.at,
-                format!("the secret is at {SECRETS_DIR}{file} instead of {target}"),
-            );
-        }
-        mounts.secret_files.insert(file.to_owned(), secret);
+        mounts.add_secret_file(target, secret);
         Ok(())
     }
 
@@ -437,7 +508,16 @@ impl Storage<'_> {
                 .filter(|text| !is_secret(variable, text)),
             None => definition.text_at("content")?.map(str::to_owned),
         };
-        let Some(content) = content.and_then(|text| self.secrets.public_value(&text)) else {
+        let public = content
+            .as_ref()
+            .and_then(|text| self.secrets.public_value(text));
+        if public.is_none()
+            && let Some(template) = content.and_then(|text| self.secrets.template(&text))
+        {
+            mounts.templates.insert(target, template);
+            return Ok(());
+        }
+        let Some(content) = public else {
             let message = format!(
                 "the config {name} is external or contains a secret, so the function lacks {target}"
             );
@@ -500,27 +580,23 @@ fn is_key_file(name: &str) -> bool {
             && words(name).any(|word| has_word("password secret token", word)))
 }
 
-/// Whether a directory has files that the program reads, rather than data that it writes.
-fn is_configuration(path: &Path, mount: &Mount) -> bool {
-    let is_data = |path: &Path| {
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        words(&name).any(|word| has_word(DATA_WORDS, word))
-    };
-    let target = Path::new(&mount.target);
-    let is_read =
-        mount.is_read_only || target.starts_with("/etc") || mount.target.contains("initdb");
-    if !is_read && (is_data(path) || is_data(target) || target.starts_with("/var/lib")) {
-        return false;
-    }
-    let files = list_files(path).unwrap_or_default();
-    let is_database = |file: &PathBuf| {
-        has_word(
-            "db sqlite sqlite3 rdb",
-            &file.extension().unwrap_or_default().to_string_lossy(),
-        )
-    };
-    let is_content = |file: &PathBuf| !file.ends_with(".gitkeep") && !file.ends_with(".gitignore");
-    files.iter().any(is_content) && (is_read || !files.iter().any(is_database))
+fn is_config_file(file: &Path) -> bool {
+    let extension = file.extension().unwrap_or_default().to_string_lossy();
+    extension.is_empty()
+        || has_word(CONFIG_EXTENSIONS, &extension)
+        || has_word("sh template", &extension)
+}
+
+/// The bytes of the readable files below a directory.
+fn size_of_tree(dir: &Path) -> u64 {
+    let entries = ignore::WalkBuilder::new(dir)
+        .standard_filters(false)
+        .build()
+        .take(MEASURED_ENTRIES_MAX);
+    entries
+        .filter_map(|entry| entry.ok()?.metadata().ok())
+        .map(|metadata| metadata.len())
+        .sum()
 }
 
 /// Lists the files at or below `path`, with `.git` and `.hearth` as single entries. Returns `None` if they are too many

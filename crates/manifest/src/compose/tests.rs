@@ -6,6 +6,8 @@ use tempfile::TempDir;
 
 use super::*;
 
+mod safety;
+
 /// A project in a directory named `shop`. The first file is `compose.yaml`.
 struct Sample(TempDir);
 
@@ -201,10 +203,7 @@ services:
         functions["api"]["env"]["BASKET"],
         "http://basket.api.internal/"
     );
-    assert_any(
-        &conversion.problems,
-        "services.lost.expose: other services connect to this one",
-    );
+    assert!(conversion.problems.is_empty() && functions["lost"]["ports"] == "all");
 }
 
 #[test]
@@ -282,7 +281,10 @@ fn one_shot_services_keep_their_volumes_and_entry_points() {
     );
     assert_eq!(functions["init"]["volumes"], functions["web"]["volumes"]);
     assert_eq!(
-        json!([functions["seed"]["trial"], functions["seed"]["command"]]),
+        json!([
+            functions["seed"]["releaseEntrypoint"],
+            functions["seed"]["release"]
+        ]),
         json!([true, ["--all"]])
     );
     assert_eq!(functions["web"]["needs"], json!(["init", "seed"]));
@@ -309,7 +311,7 @@ services:
     assert_eq!(
         conversion.secret_commands,
         [
-            "hearth secret set DB_PASSWORD  # choose a value; the default at compose.yaml:6 is not copied"
+            "hearth secret set DB_PASSWORD --space shop  # choose a value; the default at compose.yaml:6 is not copied"
         ]
     );
     for expected in [

@@ -4,11 +4,12 @@
 //! [`Reference`] between two NUL characters. No input contains NUL, so commands and URLs can be taken apart as plain
 //! strings, and `secrets` decides later what each placeholder becomes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::rc::Rc;
 
 use super::credentials::{is_secret, is_secret_name};
+use super::harmless::is_harmless;
 use super::report::Report;
 use super::yaml::{Location, Source};
 use crate::Error;
@@ -30,14 +31,24 @@ pub(super) struct Variable {
 #[derive(Debug, Clone)]
 pub(super) enum Origin {
     Shell,
-    /// A line of a Compose or `.env` file.
+    /// A line of a Compose file.
     Line(Location),
+    /// A line of a `.env` file.
+    EnvLine(Location),
     /// A line of a `.env` file that `hearth secret import` reads in the same way.
     ImportableLine(Location),
     /// The default in a reference such as `${NAME:-DEFAULT}`.
     Default(Location),
     /// A whole file.
     File(PathBuf),
+}
+
+impl Origin {
+    /// Whether the whole value of a variable is secret. People keep `.env` files out of Git, so there the burden of proof is reversed.
+    pub(super) fn is_secret(&self, name: &str, value: &str) -> bool {
+        let is_in_env_file = matches!(self, Self::EnvLine(_) | Self::ImportableLine(_));
+        is_secret(name, value) || (is_in_env_file && !is_harmless(name, value))
+    }
 }
 
 /// One use of a variable that is secret or unset.
@@ -63,6 +74,10 @@ pub(super) enum Piece<'a> {
 pub(super) struct Variables {
     pub(super) values: BTreeMap<String, Variable>,
     pub(super) references: Vec<Reference>,
+    /// The variables that some service uses as a password or key. Such a variable is a secret in all its uses.
+    pub(super) credentials: BTreeSet<String>,
+    /// The names of the services, which are never secret by their origin alone.
+    pub(super) service_names: BTreeSet<String>,
     expanded_bytes: usize,
 }
 
@@ -125,6 +140,12 @@ impl Variables {
         self.expand(text, at, 0)
     }
 
+    /// Remembers the variable that a text uses as a password or key. `key` is empty for an item of a list.
+    pub(super) fn note_credential(&mut self, key: &str, text: &str) {
+        self.credentials
+            .extend(credential_variable(text, key).map(str::to_owned));
+    }
+
     /// Returns the value of a variable that a service lists by name only.
     pub(super) fn inherit(&mut self, name: &str, at: &Location) -> String {
         self.refer(name, self.values.get(name).cloned(), false, at)
@@ -168,6 +189,10 @@ impl Variables {
         let outer = self.values.clone();
         let mut parsed = BTreeMap::new();
         let text = file.text.replace("\r\n", "\n");
+        if text.contains('\r') && !text.contains('\n') {
+            return Err(Location::new(&file.source, 1)
+                .error("the lines end in CR alone, expected LF or CRLF"));
+        }
         let mut lines = (1..).zip(text.lines());
         while let Some((number, line)) = lines.next() {
             let at = Location::new(&file.source, number);
@@ -207,7 +232,7 @@ impl Variables {
             let origin = if is_importable {
                 Origin::ImportableLine(at)
             } else {
-                Origin::Line(at)
+                Origin::EnvLine(at)
             };
             let variable = Variable { value, origin };
             if !outer.contains_key(name) {
@@ -288,6 +313,12 @@ impl Variables {
         Ok(self.refer(name, variable, is_required, at))
     }
 
+    fn is_secret(&self, name: &str, value: &str, origin: &Origin) -> bool {
+        let is_credential = self.credentials.contains(name) && is_secret("PASSWORD", value);
+        let is_service = self.service_names.contains(value);
+        is_credential || is_secret(name, value) || (!is_service && origin.is_secret(name, value))
+    }
+
     /// Returns the value, or a placeholder if it is secret or missing.
     fn refer(
         &mut self,
@@ -301,7 +332,9 @@ impl Variables {
                 .as_ref()
                 .is_some_and(|variable| variable.value.is_empty());
         let (value, origin) = match variable.filter(|_| !is_blank) {
-            Some(Variable { value, .. }) if value.contains(MARK) || !is_secret(name, &value) => {
+            Some(Variable { value, origin })
+                if value.contains(MARK) || !self.is_secret(name, &value, &origin) =>
+            {
                 return value;
             }
             Some(Variable { value, origin }) => (Some(value), origin),
@@ -326,6 +359,25 @@ pub(super) struct EnvFile {
     pub(super) is_plain_utf8: bool,
     /// Whether quotes and dollar signs have no meaning.
     pub(super) is_raw: bool,
+}
+
+/// The variable that a text assigns to a secret name, or uses as the password of a URL.
+fn credential_variable<'a>(text: &'a str, key: &str) -> Option<&'a str> {
+    let assignment = text.split_at(name_len(text));
+    let (target, value) = match assignment.1.strip_prefix('=') {
+        Some(value) => (assignment.0, value),
+        None => (key, text),
+    };
+    let in_url = || {
+        let (user, _) = value.split_once("://")?.1.rsplit_once('@')?;
+        Some(user.rsplit_once(":$")?.1)
+    };
+    let reference = value
+        .strip_prefix('$')
+        .filter(|_| is_secret_name(target))
+        .or_else(in_url)?;
+    let reference = reference.trim_start_matches('{');
+    Some(&reference[..name_len(reference)]).filter(|name| !name.is_empty())
 }
 
 fn name_len(text: &str) -> usize {

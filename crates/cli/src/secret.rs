@@ -20,6 +20,7 @@ use crate::password;
 use crate::records::{self, List, text};
 
 mod env_file;
+mod foreign;
 #[cfg(test)]
 mod tests;
 
@@ -103,6 +104,10 @@ struct CheckArgs {
     /// Apply immediately, without first checking that functions start with the new value
     #[arg(long)]
     force: bool,
+
+    /// Replace a secret even if only other applications than the one in hearth.toml use it
+    #[arg(long)]
+    yes: bool,
 }
 
 impl CheckArgs {
@@ -176,6 +181,7 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
     }
     let name = name(&args.name).map_err(|error| Failure::usage(error.to_string()))?;
     let name = name.as_str();
+    foreign::check(options, &[name], args.check.yes).await?;
     let value = match &args.file {
         Some(path) => console.read_bytes(path, support::input::TEXT_BYTES_MAX)?,
         None => password::prompt(
@@ -257,6 +263,8 @@ async fn import(
             "{file} has no values, expected lines such as NAME=VALUE"
         )));
     }
+    let names: Vec<_> = values.keys().map(SecretName::as_str).collect();
+    foreign::check(options, &names, args.check.yes).await?;
     let body: Value = values
         .iter()
         .map(|(name, value)| (name.as_str(), json!({ "value": value })))
@@ -266,7 +274,6 @@ async fn import(
     if options.json {
         return Ok(console.json(&response.text())?);
     }
-    let names: Vec<_> = values.keys().map(SecretName::as_str).collect();
     Ok(console.text(&format!(
         "set {} in space {}",
         names.join(", "),

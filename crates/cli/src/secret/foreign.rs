@@ -1,0 +1,75 @@
+//! Keeps a command in one project from replacing the secrets of another application in the same space.
+
+use std::path::Path;
+
+use manifest::{Edition, Project};
+use protocol::Reason;
+
+use crate::api::types::Applications;
+use crate::api::{Api, paths};
+use crate::failure::{Exit, Failure};
+use crate::options::Options;
+use crate::project_space::{hint_at_joining, nearest_manifest};
+
+/// Checks that each of these secrets is new, unused, or used by the application in the current directory.
+///
+/// # Errors
+/// With `edition = 2`, when only other applications use one, unless the user `is_sure`. Older manifests get a warning.
+pub(super) async fn check(options: &Options, names: &[&str], is_sure: bool) -> Result<(), Failure> {
+    let dir = nearest_manifest(Path::new(".")).filter(|_| !is_sure);
+    let project = dir.and_then(|dir| Project::read(&dir, options.environment.as_deref()).ok());
+    let Some(Project::Application(own)) = project else {
+        return Ok(());
+    };
+    let api = Api::config(options)?;
+    let space = &options.space;
+    let listed = api
+        .request(paths::secrets(space).get())
+        .await
+        .map_err(|failure| {
+            if failure.has_reason(Reason::SpaceAccessDenied) {
+                hint_at_joining(options, failure)
+            } else {
+                failure
+            }
+        })?;
+    let mut secrets = listed.list("secrets")?;
+    secrets.retain(|secret| names.iter().any(|name| secret["name"] == *name));
+    if secrets.is_empty() {
+        return Ok(());
+    }
+    let Applications { applications } = api.fetch(paths::applications(space).get()).await?;
+    for secret in secrets {
+        // An entry is a function's ID, with a version after a colon.
+        let users = secret["functions"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(|user| user.as_str()?.split(':').next());
+        let users: Vec<_> = users.collect();
+        let owners = applications.iter().filter(|application| {
+            application
+                .functions
+                .keys()
+                .any(|id| users.contains(&id.as_str()))
+        });
+        let owners: Vec<_> = owners
+            .map(|application| application.name.as_str())
+            .collect();
+        if owners.is_empty() || owners.contains(&own.name.as_str()) {
+            continue;
+        }
+        let message = format!(
+            "the secret {} in space {space} is used by {}, and not by this directory's application, {}",
+            secret["name"].as_str().unwrap_or_default(),
+            owners.join(", "),
+            own.name
+        );
+        if own.edition < Edition::Second {
+            options.warnings.add(&message);
+            continue;
+        }
+        return Err(Failure::new(Exit::Failed, message).hint("nothing was changed; give this application its own `space` in hearth.toml, or pass --yes to replace the secret"));
+    }
+    Ok(())
+}

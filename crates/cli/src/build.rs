@@ -92,7 +92,17 @@ pub(crate) async fn run(
             }
             let source = &args.source;
             let how = &args.how;
-            let built = images(&application.functions, source, how, None, console).await?;
+            let engine = Engine::find(how.engine.as_deref()).await?;
+            let functions: Vec<_> = application.functions.iter().collect();
+            let built = images(
+                &engine,
+                &functions,
+                &mut Images::new(),
+                source,
+                None,
+                console,
+            )
+            .await?;
             push(&built, source, how, console).await?;
             let names = names_for_nodes(&built, how);
             if options.json {
@@ -106,7 +116,7 @@ pub(crate) async fn run(
         }
     };
     manifest.check_build_inputs()?;
-    let image = image(&manifest, &args.source, &args.how, None, console).await?;
+    let image = image(&manifest, &args.source, &args.how, console).await?;
     if options.json {
         let built = serde_json::json!({ "image": image });
         return Ok(console.json(&built.to_string())?);
@@ -115,49 +125,56 @@ pub(crate) async fn run(
 }
 
 /// Builds the image, pushes it if requested, and returns the name that nodes use for it.
-///
-/// # Errors
-/// When there is no engine, the build fails, or the registry rejects the image.
-pub(crate) async fn image(
+async fn image(
     manifest: &Manifest,
     source: &Source,
     how: &ImageOptions,
-    platform: Option<&str>,
     console: &mut Console<'_>,
 ) -> Result<String, Failure> {
-    let functions = std::slice::from_ref(manifest);
-    let built = images(functions, source, how, platform, console).await?;
+    let engine = Engine::find(how.engine.as_deref()).await?;
+    let built = images(
+        &engine,
+        &[manifest],
+        &mut Images::new(),
+        source,
+        None,
+        console,
+    )
+    .await?;
     push(&built, source, how, console).await?;
     Ok(names_for_nodes(&built, how)[manifest.id()].clone())
 }
 
 /// Builds images for `platform`, or for the engine's default. A shared image is named after the first function that
-/// uses it.
+/// uses it. `bases` receives each function's image without its `files`, and an entry that it already has is not built again.
 ///
 /// # Errors
-/// When there is no engine, or a build fails.
+/// When a build fails.
 pub(crate) async fn images(
-    functions: &[Manifest],
+    engine: &Engine,
+    functions: &[&Manifest],
+    bases: &mut Images,
     source: &Source,
-    how: &ImageOptions,
     mut platform: Option<&str>,
     console: &mut Console<'_>,
 ) -> Result<Images, Failure> {
-    let engine = Engine::find(how.engine.as_deref()).await?;
     if let Some(wanted) = platform
         && engine.defaults_to(wanted).await
     {
         platform = None;
     }
-    let mut built = Images::new();
-    for (index, function) in functions.iter().enumerate() {
-        let earlier = &functions[..index];
+    let unbuilt = functions
+        .iter()
+        .filter(|function| !bases.contains_key(function.id()));
+    let unbuilt: Vec<_> = unbuilt.collect();
+    for (index, function) in unbuilt.iter().enumerate() {
+        let earlier = &unbuilt[..index];
         if let Some(first) = earlier
             .iter()
             .find(|other| other.shares_image_with(function))
         {
-            let image = built[first.id()].clone();
-            built.insert(function.id().clone(), image);
+            let image = bases[first.id()].clone();
+            bases.insert(function.id().clone(), image);
             continue;
         }
         let origin = function.image_origin();
@@ -169,15 +186,16 @@ pub(crate) async fn images(
         let image = Box::pin(engine.build(&origin, &name, platform, source.build_timeout)).await;
         let image = image.map_err(|failure| hint_at_emulation(failure, platform))?;
         writeln!(console.err, "built {image} in {:.1?}", began.elapsed())?;
-        built.insert(function.id().clone(), image);
+        bases.insert(function.id().clone(), image);
     }
+    let mut built = Images::new();
     for function in functions {
-        let base = &built[function.id()];
-        let added = add_files(&engine, function, base, platform, source, console);
+        let base = &bases[function.id()];
+        let added = add_files(engine, function, base, platform, source, console);
         let image = Box::pin(added).await?;
         built.insert(function.id().clone(), image);
     }
-    Box::pin(warn_of_volumes(&engine, functions, &built, console)).await?;
+    Box::pin(warn_of_volumes(engine, functions, &built, console)).await?;
     Ok(built)
 }
 
@@ -195,13 +213,7 @@ async fn add_files(
         return Ok(base.to_owned());
     }
     let layer = Layer::stage(base, &files).map_err(|error| function.files_error(&error))?;
-    for path in &layer.skipped {
-        writeln!(
-            console.err,
-            "warning: {} is left out of the image, because it may contain secrets",
-            path.display()
-        )?;
-    }
+    layer.warn_of_skipped(console)?;
     let name = base.rsplit_once(':').map_or(base, |(name, _)| name);
     let image = format!("{name}:{}", layer.tag());
     engine
@@ -218,7 +230,7 @@ async fn add_files(
 /// Warns about each `VOLUME` without a matching volume. Runs after all builds, so that their output does not bury it.
 async fn warn_of_volumes(
     engine: &Engine,
-    functions: &[Manifest],
+    functions: &[&Manifest],
     built: &Images,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
@@ -246,7 +258,7 @@ pub(crate) async fn push(
     how: &ImageOptions,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let Some(target) = &how.push else {
+    let Some(target) = how.push.as_ref().filter(|_| !built.is_empty()) else {
         return Ok(());
     };
     let engine = Engine::find(how.engine.as_deref()).await?;

@@ -30,6 +30,11 @@ pub(crate) struct Engine {
 }
 
 impl Engine {
+    /// Whether a program is given or on `PATH`, even if its engine does not work.
+    pub(crate) fn is_installed(program: Option<&OsStr>) -> bool {
+        program.is_some() || PROGRAMS.into_iter().any(program::is_on_path)
+    }
+
     /// Finds the program, the given one or the first on `PATH`, and checks that its engine works.
     ///
     /// # Errors
@@ -189,6 +194,31 @@ impl Engine {
             }
         }
         written.to_owned()
+    }
+
+    /// Returns what the engine knows about an image, or `None` if it lacks the image.
+    pub(crate) async fn inspect(&self, image: &str) -> Option<Value> {
+        let printed = self
+            .query(&["image", "inspect", "--format", "{{json .}}", image])
+            .await?;
+        serde_json::from_str(&printed).ok()
+    }
+
+    /// Updates an image that the engine has from a registry. One that was built here stays as it is.
+    ///
+    /// # Errors
+    /// When the pull fails, or does not finish within `limit`.
+    pub(crate) async fn update(&self, image: &str, limit: Duration) -> Result<(), Failure> {
+        let inspected = self.inspect(image).await.unwrap_or_default();
+        if inspected["RepoDigests"]
+            .as_array()
+            .is_none_or(Vec::is_empty)
+        {
+            return Ok(());
+        }
+        let mut pull = Command::new(&self.program);
+        pull.args(["pull", image]);
+        program::run(pull, limit).await
     }
 
     /// Returns an image's `VOLUME` paths, including inherited ones.

@@ -1,6 +1,7 @@
 //! `hearth image`: imports, lists, deletes and shares container images.
 
 pub(crate) mod archive;
+pub(crate) mod blob;
 pub(crate) mod progress;
 pub(crate) mod send;
 mod stored;

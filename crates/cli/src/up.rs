@@ -30,9 +30,12 @@ use crate::{placement, program};
 mod application;
 mod candidate;
 mod explain;
+mod images;
 mod output;
 mod pin;
+mod pulled;
 mod secrets;
+mod seeds;
 mod trial;
 mod workflow;
 
@@ -81,6 +84,14 @@ pub struct UpArgs {
     /// With `--process`, never run a container's `command`; `hearth dev` passes this if it chose `--process` by itself
     #[arg(long, requires = "process", hide = true)]
     only_process_commands: bool,
+
+    /// Let the cluster pull the images in `image.from`, even if docker or podman is installed
+    #[arg(long, conflicts_with = "process")]
+    cluster_pull: bool,
+
+    /// Update the images in `image.from`, instead of keeping the live ones
+    #[arg(long, conflicts_with = "process")]
+    pull: bool,
 
     /// JSON payload to test a single function with [default: the payload in hearth.toml]
     #[arg(long, value_name = "JSON", allow_hyphen_values = true)]
@@ -200,19 +211,7 @@ pub(crate) async fn run(
             None,
         )
     } else {
-        let platform = capabilities::read(options).await?.platform;
-        let source = &args.source;
-        let how = &args.how;
-        let image = Box::pin(build::image(
-            &manifest,
-            source,
-            how,
-            platform.as_deref(),
-            console,
-        ))
-        .await?;
-        let record = manifest.record(&options.space, Artifact::Image(&image))?;
-        (record, args.how.push.is_none().then_some(image))
+        Box::pin(container_record(options, args, &manifest, console)).await?
     };
     // A local node usually shares our engine and already has the image, but a loopback address could also be a tunnel.
     if let Some(image) = unsent.take_if(|_| !is_loopback(&options.api)) {
@@ -236,6 +235,38 @@ pub(crate) async fn run(
         return Box::pin(deploy(options, deployment, console)).await;
     }
     outcome
+}
+
+/// Returns the record of a single function, and the name of its image if only this machine's engine has that.
+async fn container_record(
+    options: &Options,
+    args: &UpArgs,
+    manifest: &Manifest,
+    console: &mut Console<'_>,
+) -> Result<(Vec<u8>, Option<String>), Failure> {
+    let id = manifest.id();
+    let mut prepared =
+        images::prepare(options, args, std::slice::from_ref(manifest), console).await?;
+    build::push(&prepared.local, &args.source, &args.how, console).await?;
+    let mut record =
+        manifest.record_fields(&options.space, Artifact::Image(&prepared.names[id]))?;
+    prepared.complete(id, &mut record);
+    let unsent = prepared
+        .local
+        .remove(id)
+        .filter(|_| args.how.push.is_none());
+    Ok((Value::Object(record).to_string().into_bytes(), unsent))
+}
+
+/// The current record of a function, or null if there is none.
+async fn live_record(options: &Options, id: &FunctionId) -> Result<Value, Failure> {
+    let response = Api::config(options)?
+        .call(paths::function(&options.space, id).get())
+        .await?;
+    if response.status == StatusCode::NOT_FOUND {
+        return Ok(Value::Null);
+    }
+    response.accept()?.json()
 }
 
 /// Checks that a single function has its command or its files, and its secrets.

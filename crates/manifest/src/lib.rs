@@ -20,5 +20,5 @@ pub use build::{Build, Files, Origin, SecretSource};
 pub use error::Error;
 pub use manifest::{
     Application, Artifact, Edition, FILE, MADE_BY, Manifest, NamedSpace, Process, Project,
-    RequiredSecret, SCHEMA, is_ours, name_of, named_space, outside_function_dirs,
+    RequiredSecret, SCHEMA, Seed, is_ours, name_of, named_space, outside_function_dirs,
 };

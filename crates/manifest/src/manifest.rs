@@ -19,6 +19,7 @@ use serde_json::{Map, Value, json};
 use self::application::Route;
 use self::document::{Locator, unknown_field};
 use self::image::Image;
+use self::ports::{Port, Ports};
 use self::server::Health;
 use self::volumes::Volume;
 use crate::Error;
@@ -29,6 +30,7 @@ mod document;
 mod files;
 mod image;
 mod mismatch;
+mod ports;
 mod schema;
 mod secrets;
 mod server;
@@ -37,11 +39,12 @@ mod volumes;
 pub use self::application::Application;
 pub use self::schema::SCHEMA;
 pub use self::secrets::RequiredSecret;
+pub use self::volumes::Seed;
 
 pub const FILE: &str = "hearth.toml";
 
 /// The fields that only the functions of an application have.
-const APPLICATION_FIELDS: [&str; 20] = [
+const APPLICATION_FIELDS: [&str; 22] = [
     "dir",
     "worker",
     "affinity",
@@ -55,6 +58,8 @@ const APPLICATION_FIELDS: [&str; 20] = [
     "volumes",
     "needs",
     "ports",
+    "aliases",
+    "releaseEntrypoint",
     "redirects",
     "compress",
     "buffer",
@@ -112,6 +117,7 @@ pub struct Manifest {
     locator: Locator,
     /// Whether the nodes support continuous health checks. Older nodes reject the `health` field.
     pub has_health_field: bool,
+    pub edition: Edition,
 }
 
 /// The file of a single function, or a table below `functions`.
@@ -122,7 +128,8 @@ struct File {
     contract: Option<String>,
     durable: Option<Value>,
     alerting: Option<Value>,
-    port: Option<u16>,
+    port: Option<Port>,
+    port_variable: Option<bool>,
     payload: Option<Value>,
     entrypoint: Option<Vec<Text>>,
     command: Option<Vec<Text>>,
@@ -134,6 +141,8 @@ struct File {
     #[serde(default)]
     env: BTreeMap<String, Text>,
     secrets: Option<Value>,
+    #[serde(default)]
+    secret_files: BTreeMap<String, Text>,
     event_format: Option<String>,
     #[serde(default)]
     image: Image,
@@ -161,13 +170,17 @@ struct File {
     #[serde(default)]
     schedules: Vec<Map<String, Value>>,
     #[serde(default)]
-    release: Vec<String>,
+    release: Vec<Text>,
+    #[serde(default)]
+    release_entrypoint: bool,
     #[serde(default)]
     volumes: BTreeMap<VolumeName, Volume>,
     #[serde(default)]
     needs: Vec<FunctionId>,
     #[serde(default)]
-    ports: Vec<u16>,
+    ports: Ports,
+    #[serde(default)]
+    aliases: Vec<FunctionId>,
     #[serde(default)]
     redirects: Vec<DomainName>,
     #[serde(default)]
@@ -252,6 +265,9 @@ impl Project {
         if values.contains_key("app") || values.contains_key("functions") {
             let mut application = Application::parse(dir, &locator, values, environment)?;
             application.edition = edition;
+            for function in &mut application.functions {
+                function.edition = edition;
+            }
             return Ok(Self::Application(Box::new(application)));
         }
         let mut names = APPLICATION_FIELDS.into_iter().chain(["environments"]);
@@ -277,6 +293,7 @@ impl Project {
             file,
             locator,
             has_health_field: true,
+            edition,
         };
         manifest.check()?;
         Ok(Self::Function(Box::new(manifest)))
@@ -376,7 +393,7 @@ impl Manifest {
         {
             self.record(&space, Artifact::Process("checked"))?;
         }
-        if file.release.first().is_some_and(String::is_empty) {
+        if file.release.first().is_some_and(|word| *word == "") && !file.release_entrypoint {
             return Err(self.error("release[0] is empty, expected a program"));
         }
         for (field, words) in [("entrypoint", &file.entrypoint), ("command", &file.command)] {
@@ -534,7 +551,11 @@ impl Manifest {
         Ok(Value::Object(record).to_string().into_bytes())
     }
 
-    fn record_fields(
+    /// Like [`Manifest::record`], as a JSON object.
+    ///
+    /// # Errors
+    /// When the API would reject a value, which the message names.
+    pub fn record_fields(
         &self,
         space: &Space,
         runs: Artifact<'_>,
@@ -546,16 +567,18 @@ impl Manifest {
             Artifact::Image(image) => {
                 provider.insert("image".to_owned(), json!(image));
                 let fields = [
-                    ("port", json!(file.port)),
                     (
-                        "ports",
-                        json!(Some(&file.ports).filter(|ports| !ports.is_empty())),
+                        "secretFiles",
+                        json!(Some(&file.secret_files).filter(|files| !files.is_empty())),
                     ),
                     ("entrypoint", json!(file.entrypoint)),
                     ("command", json!(file.command)),
                     ("workingDirectory", json!(file.workdir)),
                 ];
-                let set = fields.into_iter().filter(|(_, value)| !value.is_null());
+                let set = fields
+                    .into_iter()
+                    .chain(self.port_fields())
+                    .filter(|(_, value)| !value.is_null());
                 provider.extend(set.map(|(name, value)| (name.to_owned(), value)));
                 "container"
             }
@@ -629,19 +652,17 @@ impl Manifest {
                 self.error("process.command is empty, expected a program and its arguments")
             );
         }
-        let mut words = Text::list(self.in_directory(&[])?);
-        words.extend_from_slice(&process.command);
-        Ok(words)
+        self.in_directory(&process.command)
     }
 
-    fn in_directory(&self, command: &[String]) -> Result<Vec<String>, Error> {
+    fn in_directory(&self, command: &[Text]) -> Result<Vec<Text>, Error> {
         let dir = self.dir.to_str().ok_or_else(|| {
             Error::new(format!(
                 "the path {} is not valid UTF-8",
                 self.dir.display()
             ))
         })?;
-        let words = IN_DIRECTORY.into_iter().chain([dir]).map(str::to_owned);
+        let words = IN_DIRECTORY.into_iter().chain([dir]).map(Text::from);
         Ok(words.chain(command.iter().cloned()).collect())
     }
 
@@ -718,6 +739,7 @@ fn translate_field_names(message: &str) -> String {
     let message = message.trim_start_matches("unable to load function provider config: ");
     let message = message
         .replace("provider.workingDirectory", "workdir")
+        .replace("provider.secrets[].path", "secrets.path")
         .replace("healthCommand", "health.command")
         .replace("provider.", "");
     describe_unknown(&message)

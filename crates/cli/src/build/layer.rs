@@ -1,5 +1,7 @@
 //! Prepares the build context of the image layer that holds a function's `files`. See docs/adr/0097.
 
+use crate::console::Console;
+
 use std::fmt::Write;
 use std::fs::{self, Permissions};
 use std::io;
@@ -24,8 +26,10 @@ const PRIVATE_NAMES: [&str; 2] = [".env", ".git"];
 
 /// A temporary build context, whose Dockerfile adds files to an image.
 #[derive(Debug)]
-pub(super) struct Layer {
+pub(crate) struct Layer {
     dir: TempDir,
+    /// The directory of the image that each numbered directory of the context is copied to.
+    destinations: Vec<String>,
     /// Covers the base image and the paths, modes and contents of the files, but not their times and owners.
     hasher: Sha256,
     bytes: u64,
@@ -39,9 +43,10 @@ impl Layer {
     ///
     /// # Errors
     /// Fails if a file cannot be read or is a special file, or if the files exceed a limit.
-    pub(super) fn stage(base: &str, files: &Files) -> io::Result<Self> {
+    pub(crate) fn stage(base: &str, files: &Files) -> io::Result<Self> {
         let mut layer = Self {
             dir: tempfile::tempdir()?,
+            destinations: Vec::new(),
             hasher: Sha256::new(),
             bytes: 0,
             entries: 0,
@@ -60,6 +65,7 @@ impl Layer {
                 (parent, staged.join(name))
             };
             layer.add_tree(source, &copy)?;
+            layer.destinations.push(format!("{destination}/"));
             let paths = json!([format!("{index}/"), format!("{destination}/")]);
             writeln!(dockerfile, "COPY {paths}").map_err(io::Error::other)?;
         }
@@ -68,12 +74,34 @@ impl Layer {
         Ok(layer)
     }
 
+    /// Each directory of the image that gets files, with the staged directory that has them.
+    pub(crate) fn copies(&self) -> impl Iterator<Item = (&str, PathBuf)> {
+        let destinations = self.destinations.iter().enumerate();
+        destinations.map(|(index, destination)| {
+            (
+                destination.as_str(),
+                self.dir.path().join(index.to_string()),
+            )
+        })
+    }
+
+    pub(crate) fn warn_of_skipped(&self, console: &mut Console<'_>) -> io::Result<()> {
+        for path in &self.skipped {
+            writeln!(
+                console.err,
+                "warning: {} is left out of the image, because it may contain secrets",
+                path.display()
+            )?;
+        }
+        Ok(())
+    }
+
     pub(super) fn context(&self) -> &Path {
         self.dir.path()
     }
 
     /// The tag for the resulting image. Unlike the image's ID, it is the same on a machine without a build cache.
-    pub(super) fn tag(&self) -> String {
+    pub(crate) fn tag(&self) -> String {
         let digest = self.hasher.clone().finalize();
         let start = digest.iter().take(6);
         let start = start.fold(0_u64, |number, byte| (number << 8) | u64::from(*byte));
@@ -168,6 +196,7 @@ fn create_dir(path: &Path) -> io::Result<()> {
     fs::set_permissions(path, Permissions::from_mode(0o755))
 }
 
-fn at(path: &Path, why: &dyn std::fmt::Display) -> io::Error {
+/// An error that names a local path.
+pub(crate) fn at(path: &Path, why: &dyn std::fmt::Display) -> io::Error {
     io::Error::other(format!("{}: {why}", path.display()))
 }

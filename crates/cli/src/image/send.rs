@@ -99,19 +99,33 @@ pub(crate) async fn send(
     progress.track(uploading, console.err).await?;
 
     let body = json!({"digest": format_digest(digests[0]), "keep": false});
-    let query = name_query(image);
-    let call = paths::images(space).put().json(&body);
-    let call = call.query(&query).timeout(BLOB_TIMEOUT);
-    let progress = Progress::new("waiting for the cluster to store the image");
-    let response = progress
-        .track(Box::pin(api.call(call)), console.err)
-        .await?;
-    response.accept()?;
+    name_image(options, image, &body, console).await?;
     writeln!(
         console.err,
         "sent {image} to space {space}: {sent} of {all} layers, {size}"
     )?;
     Ok(true)
+}
+
+/// Creates a named image from the space's blobs. `body` has its digest.
+///
+/// # Errors
+/// When a blob is missing, or too few nodes can store the image.
+pub(crate) async fn name_image(
+    options: &Options,
+    image: &str,
+    body: &serde_json::Value,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let api = Api::config(options)?;
+    let query = name_query(image);
+    let call = paths::images(&options.space).put().json(body);
+    let call = call.query(&query).timeout(BLOB_TIMEOUT);
+    let progress = Progress::new("waiting for the cluster to store the image");
+    let response = progress
+        .track(Box::pin(api.call(call)), console.err)
+        .await?;
+    response.accept().map(drop)
 }
 
 /// Extracts the parts on another thread, so that this one can report the progress. Returns their files and the total size.

@@ -46,6 +46,7 @@ pub(crate) fn line(command: &str) -> String {
         "secret set" => "s --file -",
         "secret import" => "-",
         "run" | "exec" => "f -- true",
+        "proxy" => "f 5432 --local-port 0",
         "key create" => "k --scope read",
         "trust add" => "ci --issuer github --subject s",
         "space set" => "--rate 1",

@@ -12,14 +12,14 @@ use serde_json::Value;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 
-use super::{UpArgs, compile, explain, secrets, send_image};
+use super::{UpArgs, compile, explain, images, secrets, seeds, send_image};
 use crate::api::{Api, ApiPath, is_loopback, paths};
 use crate::app::release;
 use crate::build::{self, Images};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
-use crate::{capabilities, placement, project_space, sources};
+use crate::{placement, project_space, sources};
 
 /// Validates everything except that the images exist, and stores nothing.
 const DRY_RUN: &str = "dryRun=true&unbuilt=true";
@@ -68,6 +68,9 @@ pub(super) async fn run(
             options.warnings.add(&warning);
         }
     }
+    for warning in manifest::compose::review(&application.dir) {
+        options.warnings.add(&warning);
+    }
     options.warnings.print(console);
     let mut unbuilt = Builds::new();
     for function in &application.functions {
@@ -99,13 +102,14 @@ pub(super) async fn run(
     };
     // Warn before the build, while the user can still interrupt the deploy.
     release::print_warnings(options, &checked, console);
-    let (builds, images) = if args.process {
-        (deploy.build_programs(console).await?, Images::new())
+    let (mut spec, images) = if args.process {
+        (
+            deploy.spec(&deploy.build_programs(console).await?)?,
+            Images::new(),
+        )
     } else {
-        let images = Box::pin(deploy.build_images(console)).await?;
-        (build::names_for_nodes(&images, &args.how), images)
+        Box::pin(deploy.container_spec(console)).await?
     };
-    let mut spec = deploy.spec(&builds)?;
     if is_loopback(&options.api) {
         keep_local_names(&mut spec, &checked.changes);
     }
@@ -197,7 +201,14 @@ impl Deploy<'_> {
 
     /// Adds the line of the manifest and hints to an error of the API.
     async fn explain(&self, failure: Failure) -> Failure {
-        let failure = hint_at_space(explain::locate(self.application, failure));
+        let mut failure = hint_at_space(self.options, explain::locate(self.application, failure));
+        if failure.has_reason(Reason::ImageUnavailable)
+            && !self.args.pull
+            && self.application.edition >= manifest::Edition::Second
+        {
+            failure = failure
+                .hint("if the deploy kept a live image that is gone, get it again with --pull");
+        }
         secrets::hint_at_all(self.options, self.application, self.args.process, failure).await
     }
 
@@ -223,18 +234,26 @@ impl Deploy<'_> {
         hashes.collect()
     }
 
-    async fn build_images(&self, console: &mut Console<'_>) -> Result<Images, Failure> {
-        let platform = capabilities::read(self.options).await?.platform;
+    /// Returns the spec with the real images and seeds, and the images that this machine's engine has made.
+    async fn container_spec(
+        &self,
+        console: &mut Console<'_>,
+    ) -> Result<(ApplicationSpec, Images), Failure> {
         let functions = &self.application.functions;
-        let args = self.args;
-        build::images(
+        let prepared = images::prepare(self.options, self.args, functions, console).await?;
+        let mut spec = self.spec(&prepared.names)?;
+        for (id, function) in &mut spec.functions {
+            prepared.complete(id, &mut function.function);
+        }
+        seeds::add(
+            self.options,
             functions,
-            &args.source,
-            &args.how,
-            platform.as_deref(),
+            &mut spec,
+            self.args.dry_run,
             console,
         )
-        .await
+        .await?;
+        Ok((spec, prepared.local))
     }
 
     /// Pushes the images, or sends those that the cluster lacks, and begins the release.
@@ -386,7 +405,10 @@ fn add_local_names(domains: &mut Vec<DomainName>, is_wanted: impl Fn(&DomainName
 }
 
 /// Suggests how two applications can each have a function such as `db`.
-fn hint_at_space(failure: Failure) -> Failure {
+fn hint_at_space(options: &Options, failure: Failure) -> Failure {
+    if failure.has_reason(Reason::SpaceAccessDenied) {
+        return project_space::hint_at_joining(options, failure);
+    }
     if failure.has_reason(Reason::FunctionTaken) {
         return failure.hint(
             "functions and private names are unique within a space; give this application its own `space` in hearth.toml, or rename the function",

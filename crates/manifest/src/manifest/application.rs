@@ -139,6 +139,7 @@ impl Application {
                 file,
                 locator: locator.clone(),
                 has_health_field: true,
+                edition: Edition::First,
             };
             if function.file.function_id.is_some() {
                 return Err(function
@@ -226,6 +227,7 @@ fn run_needed_commands(functions: &mut [Manifest]) {
         if needed.contains(id)
             && file.contract.as_deref() == Some("stdio")
             && file.release.is_empty()
+            && !file.release_entrypoint
             && !file.is_scheduled_job()
         {
             file.trial.get_or_insert(true);
@@ -295,6 +297,7 @@ impl Manifest {
             check: self.version_check(),
             trial: self.has_null_trial(),
             release,
+            release_entrypoint: file.release_entrypoint,
         })
     }
 
@@ -421,10 +424,12 @@ impl Manifest {
             (".function.", "."),
             (".function: volumes", ".volumes"),
             (".function: needs", ".needs"),
+            (".function: provider.aliases", ".aliases"),
             (".function:", ":"),
             (".authorizerId", ".authorizer"),
             (".subscriptions", subscriptions),
             (".check", ".health"),
+            (".release: release", ".release"),
         ];
         let renamed = names.into_iter().find_map(|(theirs, ours)| {
             let rest = text.strip_prefix(theirs)?;

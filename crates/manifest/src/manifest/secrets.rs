@@ -37,7 +37,13 @@ impl Manifest {
             self.error(&translate_field_names(&message))
         };
         let mut secrets = Vec::new();
-        for (field, text) in function.texts() {
+        let own = function
+            .texts()
+            .map(|(field, text)| (field.to_string(), text));
+        let release = self.file.release.iter().enumerate();
+        for (field, text) in
+            own.chain(release.map(|(index, text)| (format!("release[{index}]"), text)))
+        {
             let usage = format!("{field} refers to");
             let names = text.secret_names();
             secrets.extend(names.map(|name| RequiredSecret {

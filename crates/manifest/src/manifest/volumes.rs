@@ -1,12 +1,13 @@
 //! `volumes` and `needs` in a manifest.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use protocol::VolumeName;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::{Artifact, Manifest};
+use super::{Artifact, Manifest, Ports};
 use crate::Error;
 
 /// A table below `volumes`.
@@ -21,9 +22,41 @@ pub(super) struct Volume {
     size_mb: u32,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     shared: bool,
+    /// A local directory. The record gets the digest of its archive instead.
+    #[serde(skip_serializing)]
+    seed: Option<String>,
+}
+
+/// The local directory that a new volume starts with.
+#[derive(Debug)]
+pub struct Seed<'a> {
+    pub volume: &'a VolumeName,
+    /// The absolute path.
+    pub dir: PathBuf,
+    /// The volume's capacity.
+    pub size_mb: u32,
 }
 
 impl Manifest {
+    /// The seeds of the function's volumes.
+    pub fn seeds(&self) -> impl Iterator<Item = Seed<'_>> {
+        self.file.volumes.iter().filter_map(|(volume, table)| {
+            let dir = self.dir.join(table.seed.as_ref()?);
+            Some(Seed {
+                volume,
+                dir,
+                size_mb: table.size_mb,
+            })
+        })
+    }
+
+    /// The failure for a seed that cannot be copied.
+    pub fn seed_error(&self, seed: &Seed<'_>, why: &dyn std::fmt::Display) -> Error {
+        let message = format!("volumes.{}.seed cannot be copied: {why}", seed.volume);
+        self.error(&message)
+            .hint("to start with a new volume that lacks these files, remove `seed`")
+    }
+
     /// Returns a warning if none of the function's volumes covers this `VOLUME` of its image.
     pub fn warning_for_image_volume(&self, path: &str) -> Option<String> {
         // Engines resolve a relative `VOLUME` against the root directory.
@@ -57,7 +90,7 @@ impl Manifest {
         let mut lacking: Vec<_> = volumes
             .map(|(name, volume)| format!("has no volume {name} at {}", volume.path))
             .collect();
-        if (file.worker && file.port.is_some()) || !file.ports.is_empty() {
+        if (file.worker && file.port.is_some()) || file.ports != Ports::default() {
             lacking.push(format!("is not reachable as {id}.internal"));
         }
         for needed in &file.needs {
@@ -85,6 +118,11 @@ pub(super) fn check_names(functions: &[Manifest]) -> Result<(), Error> {
     let mut users = BTreeMap::new();
     for function in functions {
         for (name, own) in &function.file.volumes {
+            if own.seed.as_deref() == Some("") {
+                return Err(function.error(&format!(
+                    "volumes.{name}.seed is empty, expected a local directory"
+                )));
+            }
             let Some((other, theirs)) = users.insert(name, (&function.id, own)) else {
                 continue;
             };

@@ -12,6 +12,7 @@ mod lifecycle;
 mod own_domain;
 mod private_names;
 mod probe;
+mod ready_made;
 mod selection;
 mod support;
 mod user_namespaces;

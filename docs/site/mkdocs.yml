@@ -109,6 +109,7 @@ nav:
   - Reference:
       - Command line: reference/cli.md
       - reference/manifest.md
+      - reference/compose.md
       - reference/libraries.md
       - reference/settings.md
       - reference/http-api.md

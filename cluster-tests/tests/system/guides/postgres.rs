@@ -253,10 +253,16 @@ async fn long_database_of_two_gib_is_moved_under_writes_before_its_machine_reboo
     );
     let machine = &scene.0.machines[0];
     machine.power_off();
-    eventually("an alert names the machine", 3 * WAIT_MAX, || async {
-        let sent = serde_json::to_string(&alerts.envelopes()).expect("they are JSON");
-        sent.contains("n1").then_some(()).ok_or(sent)
-    })
+    eventually(
+        "an alert reports the drained machine",
+        3 * WAIT_MAX,
+        || async {
+            let sent = serde_json::to_string(&alerts.envelopes()).expect("they are JSON");
+            sent.contains("is drained and down")
+                .then_some(())
+                .ok_or(sent)
+        },
+    )
     .await;
     machine.power_on();
     eventually("the node is back", WAIT_MAX, || async {

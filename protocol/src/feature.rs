@@ -152,11 +152,13 @@ pub enum Feature {
     VolumeSeeds,
     /// A release command has templates, or is passed to the image's entry point.
     ReleaseArguments,
+    /// A change that names many secrets moves one guard for all secrets of the space.
+    MergedSecretGuards,
 }
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 74] = [
+    pub const ALL: [Self; 75] = [
         Self::DiskLimit,
         Self::StoredImages,
         Self::LoopLimit,
@@ -231,6 +233,7 @@ impl Feature {
         Self::SecretPaths,
         Self::VolumeSeeds,
         Self::ReleaseArguments,
+        Self::MergedSecretGuards,
     ];
 
     /// The name used in gossip and messages. A released name must never change.
@@ -310,6 +313,7 @@ impl Feature {
             Self::SecretPaths => "secrets.paths",
             Self::VolumeSeeds => "volumes.seed",
             Self::ReleaseArguments => "applications.releaseArguments",
+            Self::MergedSecretGuards => "secrets.mergedGuards",
         }
     }
 

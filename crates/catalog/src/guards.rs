@@ -12,6 +12,7 @@
 //! | `serves/<space>` | the domains of a space |
 //! | `needs/<space>/<secret>` | the functions that name a secret |
 //! | `pins/<space>/<secret>` | the versions that name a secret |
+//! | `needs/<space>/*`, `pins/<space>/*` | the same, for any secret, in a change that names too many for one transaction |
 //! | `numbers/<space>/<function>` | the versions and aliases of a function, and each write of a record that names one of its aliases; it has the number of the newest version |
 //! | `counts/<space>/<kind>` | the number of records of a kind, where it is limited and the store cannot check it |
 //! | `counts/<space>/volumes` | the sum of the sizes of the volumes |

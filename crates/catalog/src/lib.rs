@@ -64,6 +64,7 @@ mod protected_memory;
 mod records;
 mod rules;
 mod schedules;
+mod secret_guards;
 mod secrets;
 mod stored_images;
 mod subscriptions;

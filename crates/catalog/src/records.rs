@@ -295,6 +295,7 @@ impl Catalog {
         if let Some(lease) = &self.lease {
             change.require(lease.to_string(), lost_lease());
         }
+        Box::pin(self.merge_secret_guards(&mut change.transaction)).await?;
         match self.store.commit(change.transaction).await {
             Ok(revision) => Ok(Some(revision)),
             Err(StoreError::Precondition { key }) => {

@@ -15,6 +15,7 @@ use vault::Plaintext;
 
 use crate::records::describe;
 use crate::registry::{RegisteredFunction, Registry, Role};
+use crate::secret_guards::ANY_SECRET;
 use crate::{Catalog, Change, Error, Guarded, Index, Rules, Versioned, WrittenRecord, guards};
 
 /// The maximum number of functions listed in an error.
@@ -37,27 +38,33 @@ impl Rules for SecretRecord {
     ) -> Result<(), Error> {
         let domains = crate::domains::using_secret(catalog, (space, name), change);
         refuse_if_used(name, &domains.await?)?;
-        let needs_key = guards::needs(space, name);
-        let pins_key = guards::pins(space, name);
-        let (needs, pins) =
-            tokio::try_join!(catalog.store.get(&needs_key), catalog.store.get(&pins_key))?;
-        if let Some(needs) = &needs {
-            let functions = catalog
-                .secrets()
-                .functions_naming(space, name, needs.revision);
-            refuse_if_used(name, &functions.await?)?;
+        for guarded in [name, ANY_SECRET] {
+            let needs_key = guards::needs(space, guarded);
+            let pins_key = guards::pins(space, guarded);
+            let (needs, pins) =
+                tokio::try_join!(catalog.store.get(&needs_key), catalog.store.get(&pins_key))?;
+            if let Some(needs) = &needs {
+                let functions = catalog
+                    .secrets()
+                    .functions_naming(space, name, needs.revision);
+                refuse_if_used(name, &functions.await?)?;
+            }
+            if let Some(pins) = &pins {
+                let versions = catalog
+                    .secrets()
+                    .versions_naming(space, name, pins.revision);
+                refuse_if_used(name, &versions.await?)?;
+            }
+            let guards: [(String, Option<Entry>); 2] = [(needs_key, needs), (pins_key, pins)];
+            for (key, guard) in guards {
+                change.require_unchanged(key.clone(), guard.as_ref());
+                if guarded == name {
+                    change.delete(key);
+                }
+            }
         }
-        if let Some(pins) = &pins {
-            let versions = catalog
-                .secrets()
-                .versions_naming(space, name, pins.revision);
-            refuse_if_used(name, &versions.await?)?;
-        }
-        let guards: [(String, Option<Entry>); 2] = [(needs_key, needs), (pins_key, pins)];
-        for (key, guard) in guards {
-            change.require_unchanged(key.clone(), guard.as_ref());
-            change.delete(key);
-        }
+        // A change with merged guards relies on this instead of requiring each secret.
+        change.touch([guards::count::<Self>(space)]);
         Ok(())
     }
 }

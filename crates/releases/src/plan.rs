@@ -523,7 +523,7 @@ impl Releases {
         } else {
             OPERATIONS_MAX
         };
-        let count = (transaction.writes.len()).max(transaction.preconditions.len());
+        let count = self.catalog.operation_count(&transaction);
         if count > max {
             let why = format!(
                 "the release needs {count} operations in one store transaction, expected at most {max}: each \

@@ -3,7 +3,7 @@
 // This file is the whole library. To update it, run `hearth sdk typescript > hearth.ts` or `hearth sdk node > hearth.js`.
 
 import { AsyncLocalStorage } from "node:async_hooks";
-import { createHash } from "node:crypto";
+import { createHash, randomUUID } from "node:crypto";
 import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import * as http from "node:http";
@@ -23,6 +23,8 @@ const LONG_MS = 900_000;
 // Node.js fires longer timers immediately.
 const TIMER_MS_MAX = 2 ** 31 - 1;
 const FINAL_STATUSES = ["succeeded", "failed", "cancelled", "expired"];
+// The AWS_ENDPOINT_URL_LAMBDA that a node gives a workflow. The key in its path replaces a signature.
+const INSTANCE_ENDPOINT = /^http:\/\/[^/]+\/lambda\/[0-9a-f]{64}$/;
 
 export interface Timeout {
   /** Limits the whole call, including retries. */
@@ -77,6 +79,12 @@ interface RequestOptions {
   headers?: Record<string, string>;
   isIdempotent?: boolean;
   isInvocation?: boolean;
+}
+
+interface Reply {
+  status: number;
+  headers: http.IncomingHttpHeaders;
+  text: string;
 }
 
 /** A call failed. Unless `mayHaveRun` is set, nothing ran or was stored, so it is safe to repeat the call. */
@@ -364,14 +372,9 @@ async function send(url: URL, headers: Record<string, string>, body: string | un
   }
 }
 
-function parseReply({ status, headers, text }: Awaited<ReturnType<typeof send>>, options: RequestOptions) {
+function parseReply({ status, headers, text }: Reply, options: RequestOptions) {
   if (headers["x-hearth-warning"]) console.warn(`hearth: ${headers["x-hearth-warning"]}`);
-  let reply;
-  try {
-    reply = JSON.parse(text);
-  } catch {
-    reply = null;
-  }
+  const reply = parseJson(text);
   // Only events and callbacks are confirmed without a body.
   if (status < 300 && (text ? reply && typeof reply === "object" : status === 204 || options.headers?.["event"])) return reply;
   const reason = String(headers["x-hearth-error"] ?? "");
@@ -384,6 +387,14 @@ function parseReply({ status, headers, text }: Awaited<ReturnType<typeof send>>,
     ["start_failed", "image_not_found", "unreachable"].includes(code);
   const details = { status, mayHaveRun: !isRefused, retryAfterMs: 1000 * Number(headers["retry-after"]) || 0 };
   throw new HearthError(`${code} (${status}): ${reply?.error ?? text.trim().slice(0, 500)}`, code, details);
+}
+
+function parseJson(text: string): any {
+  try {
+    return JSON.parse(text);
+  } catch {
+    return null;
+  }
 }
 
 function decode(reply: any, name: string) {
@@ -438,6 +449,122 @@ async function* polls(timeoutMs: number) {
     if (!(remaining > 0)) return;
     await sleep(Math.min(pause, remaining));
   }
+}
+
+/**
+ * Returns the options for `withDurableExecution` that make AWS's SDK store its checkpoints with plain HTTP requests, which take less
+ * CPU time than its Lambda client. Outside a Hearth workflow, such as on AWS, the options are empty and the SDK keeps its own client.
+ */
+export function durableOptions(): { durableExecutionClient?: DurableClient } {
+  const endpoint = process.env["AWS_ENDPOINT_URL_LAMBDA"] ?? "";
+  return INSTANCE_ENDPOINT.test(endpoint) ? { durableExecutionClient: new DurableClient(new URL(endpoint)) } : {};
+}
+
+/** The SDK recognises its `DurableExecutionClientError` by these fields. `scope` says what fails: this invocation, or the workflow. */
+class DurableClientError extends HearthError {
+  override name = "DurableExecutionClientError";
+  readonly isDurableExecutionClientError = true;
+  scope: "INVOCATION" | "EXECUTION" = "INVOCATION";
+
+  get isTemporary(): boolean {
+    return this.status === undefined || this.status === 429 || this.status < 400 || this.status >= 500;
+  }
+}
+
+/** Implements the SDK's `DurableExecutionClient`. */
+class DurableClient {
+  readonly #endpoint: URL;
+  readonly #agent = new http.Agent({ keepAlive: true });
+
+  constructor(endpoint: URL) {
+    this.#endpoint = endpoint;
+  }
+
+  async checkpoint({ DurableExecutionArn, ...fields }: { DurableExecutionArn: string | undefined; ClientToken?: string | undefined }) {
+    // The node applies a checkpoint once, however often it arrives with the same client token.
+    fields.ClientToken ??= randomUUID();
+    try {
+      return await this.#request(DurableExecutionArn, "checkpoint", JSON.stringify(fields));
+    } catch (error) {
+      // A stale token means that another invocation has taken over. Any other rejection would recur in each replay.
+      if (error instanceof DurableClientError && !error.isTemporary && !error.message.startsWith("Invalid checkpoint token")) {
+        error.scope = "EXECUTION";
+      }
+      throw error;
+    }
+  }
+
+  /** As with the SDK's own client, a failed read never fails the workflow. */
+  async getExecutionState({ DurableExecutionArn, ...fields }: { DurableExecutionArn: string | undefined }) {
+    const query = Object.entries(fields).flatMap(([name, value]) => (value == null ? [] : `${name}=${encodeURIComponent(`${value}`)}`));
+    return this.#request(DurableExecutionArn, `state?${query.join("&")}`, undefined);
+  }
+
+  /** Sends a POST, or a GET if there is no body. Both are idempotent, so every temporary failure is retried. */
+  async #request(arn: string | undefined, operation: string, body: string | undefined): Promise<any> {
+    const path = `${this.#endpoint.pathname}/2025-12-01/durable-executions/${encodeURIComponent(arn ?? "")}/${operation}`;
+    const deadline = after(SHORT_MS);
+    for (let attempt = 1; ; attempt++) {
+      try {
+        return parseDurableReply(await this.#send(path, body, deadline));
+      } catch (error) {
+        if (!(error instanceof DurableClientError) || !error.isTemporary || error.code === "timeout") throw error;
+        const pause = Math.max(error.retryAfterMs, 25 * 2 ** attempt) * (1 + Math.random() / 4);
+        if (attempt === ATTEMPTS || after(pause) >= deadline) throw error;
+        await sleep(pause);
+      }
+    }
+  }
+
+  #send(path: string, body: string | undefined, deadline: number): Promise<Reply> {
+    const { host, hostname, port } = this.#endpoint;
+    const method = body === undefined ? "GET" : "POST";
+    const headers = { "content-type": "application/json" };
+    // Events and a plain timer take much less CPU time than stream consumers and an AbortSignal.
+    return new Promise((resolve, reject) => {
+      const request = http.request({ hostname: hostname.replace(/[[\]]/g, ""), port, path, method, headers, agent: this.#agent });
+      let isSettled = false;
+      const fail = (cause: unknown, code = "interrupted") => {
+        if (isSettled) return;
+        isSettled = true;
+        clearTimeout(timer);
+        request.destroy();
+        // The node may have closed all idle connections while the instance was frozen, so these do not count as attempts.
+        if (request.reusedSocket && code !== "timeout") resolve(this.#send(path, body, deadline));
+        else reject(new DurableClientError(`no response from ${host}: ${cause}`, code, { mayHaveRun: true }));
+      };
+      const timer = setTimeout(fail, Math.max(1, deadline - performance.now()), "the timeout expired", "timeout");
+      request.on("error", fail).on("response", (response) => {
+        let text = "";
+        response.setEncoding("utf8").on("error", fail);
+        response.on("data", (chunk) => (text += chunk));
+        response.on("end", () => {
+          isSettled = true;
+          clearTimeout(timer);
+          resolve({ status: response.statusCode!, headers: response.headers, text });
+        });
+      });
+      request.end(body);
+    });
+  }
+}
+
+function parseDurableReply({ status, headers, text }: Reply) {
+  const reply = parseJson(text);
+  if (status === 200 && reply && typeof reply === "object") return convertTimestamps(reply);
+  const code = String(headers["x-amzn-errortype"] ?? "unexpected_response");
+  const message = `${reply?.message ?? reply?.Message ?? text.trim().slice(0, 500)} (${status} ${code})`;
+  throw new DurableClientError(message, code, { status, retryAfterMs: 1000 * Number(headers["retry-after"]) || 0 });
+}
+
+/** Replaces the API's times in seconds with dates. Payloads are strings in this API, so they stay as they are. */
+function convertTimestamps(object: any): any {
+  for (const name in object) {
+    const value = object[name];
+    if (typeof value === "object") convertTimestamps(value);
+    else if (typeof value === "number" && name.endsWith("Timestamp")) object[name] = new Date(Math.round(value * 1000));
+  }
+  return object;
 }
 
 class Fake {

@@ -10,8 +10,8 @@ use tokio::process::Command;
 /// How long the suite may take on a busy machine.
 const SUITE_ENDS: Duration = Duration::from_secs(900);
 
-/// Runs the conformance suite with the handlers for an SDK, and returns its report.
-async fn run_suite(sdk: &str) -> String {
+/// Runs the conformance suite with the handlers for an SDK and one of its transports, and returns its report.
+async fn run_suite(sdk: &str, transport: &str) -> String {
     let installed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/workflow-clients");
     assert!(
         installed.join("locked").exists(),
@@ -23,7 +23,7 @@ async fn run_suite(sdk: &str) -> String {
     let mut command = Command::new(installed.join("bin/python"));
     command
         .arg(program::path("workflows/conformance/run.py"))
-        .args(["--sdk", sdk])
+        .args(["--sdk", sdk, "--transport", transport])
         .args(["--functions", &node.functions_url("")])
         .args(["--config", &node.config_url("")]);
     let output = program::output("run.py", command, SUITE_ENDS).await;
@@ -35,13 +35,25 @@ async fn run_suite(sdk: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn long_conformance_suite_passes_with_python_sdk() {
-    let report = run_suite("python").await;
+    let report = run_suite("python", "aws").await;
     assert!(report.contains("148 of 148 passed"), "{report}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn long_conformance_sample_passes_with_javascript_sdk() {
-    let report = run_suite("javascript").await;
+    let report = run_suite("javascript", "aws").await;
+    assert!(report.contains("21 of 21 passed"), "{report}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_conformance_suite_passes_with_direct_python_transport() {
+    let report = run_suite("python", "direct").await;
+    assert!(report.contains("148 of 148 passed"), "{report}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_conformance_sample_passes_with_direct_javascript_transport() {
+    let report = run_suite("javascript", "direct").await;
     assert!(report.contains("21 of 21 passed"), "{report}");
 }
 

@@ -26,11 +26,12 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
+from datetime import datetime, timezone
 from http.server import BaseHTTPRequestHandler
 from math import ceil
 from pathlib import Path
 from typing import Any, Concatenate, ParamSpec, TypeVar
-from urllib.parse import quote, unquote, urlsplit
+from urllib.parse import quote, unquote, urlencode, urlsplit
 
 _ATTEMPTS = 5
 _BATCH_LEN_MAX = 1000
@@ -39,6 +40,8 @@ _DECOMPRESSED_BYTES_MAX = 64 << 20
 _SHORT = 60.0
 _LONG = 900.0
 _FINAL_STATUSES = ("succeeded", "failed", "cancelled", "expired")
+# The AWS_ENDPOINT_URL_LAMBDA that a node gives a workflow. The key in its path replaces a signature.
+_INSTANCE_ENDPOINT = r"http://([^/]+)(/lambda/[0-9a-f]{64})"
 
 _log = logging.getLogger("hearth")
 _trace: ContextVar[Mapping[str, str] | None] = ContextVar("hearth.trace", default=None)
@@ -422,11 +425,7 @@ def _send(url: str, headers: Mapping[str, str], body: bytes | None, deadline: fl
         except OSError as error:
             raise Error(f"cannot connect to {parts.netloc}: {error}", "unreachable") from error
         try:
-            try:
-                connection.request("GET" if body is None else "POST", parts._replace(scheme="", netloc="").geturl(), body, headers)
-            except ConnectionError:
-                pass  # A node that rejects a large body responds before it has read all of it.
-            response = connection.getresponse()
+            response = _exchange(connection, parts._replace(scheme="", netloc="").geturl(), headers, body)
             text = response.read().decode(errors="replace")
         except (OSError, http.client.HTTPException) as error:
             code = "timeout" if isinstance(error, TimeoutError) else "interrupted"
@@ -447,8 +446,22 @@ def _send(url: str, headers: Mapping[str, str], body: bytes | None, deadline: fl
     is_refused = (400 <= status < 500) or reason == "overloaded;queue" or (is_invocation and bool(reason) and status == 503)
     is_refused = is_refused or code in ("start_failed", "image_not_found", "unreachable")
     message = reply.get("error") if isinstance(reply, dict) else None
+    raise Error(f"{code} ({status}): {message or text.strip()[:500]}", code, status, not is_refused, _retry_after(response))
+
+
+def _exchange(
+    connection: http.client.HTTPConnection, path: str, headers: Mapping[str, str], body: bytes | None
+) -> http.client.HTTPResponse:
+    try:
+        connection.request("GET" if body is None else "POST", path, body, headers)
+    except ConnectionError:
+        pass  # A node that rejects a large body responds before it has read all of it.
+    return connection.getresponse()
+
+
+def _retry_after(response: http.client.HTTPResponse) -> int:
     delay = response.headers.get("retry-after", "")
-    raise Error(f"{code} ({status}): {message or text.strip()[:500]}", code, status, not is_refused, int(delay) if delay.isdecimal() else 0)
+    return int(delay) if delay.isdecimal() else 0
 
 
 def _encode(value: Any) -> bytes:
@@ -501,6 +514,98 @@ def _pauses(deadline: float) -> Iterator[float]:
     while (remaining := deadline - time.monotonic()) > 0:
         yield min(pause, remaining)
         pause = min(pause * 1.5, 1)
+
+
+def durable_options() -> dict[str, Any]:
+    """Returns the options for `durable_execution` that make AWS's SDK store its checkpoints with plain HTTP requests.
+
+    These take less CPU time than boto3. Outside a Hearth workflow, such as on AWS, the options are empty and the SDK keeps its own client.
+    """
+    endpoint = re.fullmatch(_INSTANCE_ENDPOINT, os.environ.get("AWS_ENDPOINT_URL_LAMBDA", ""))
+    return {"boto3_client": _DurableClient(endpoint[1], endpoint[2])} if endpoint else {}
+
+
+class _DurableError(Error):
+    @property
+    def response(self) -> dict[str, Any]:
+        """The fields of botocore's errors, from which the SDK decides whether the invocation or the whole workflow fails."""
+        return {"Error": {"Code": self.code, "Message": str(self)}, "ResponseMetadata": {"HTTPStatusCode": self.status}}
+
+
+class _DurableClient:
+    """Implements the two methods of boto3's Lambda client that the SDK calls. Threads can share it."""
+
+    def __init__(self, host: str, prefix: str):
+        self._host = host
+        self._prefix = prefix
+        self._idle: list[http.client.HTTPConnection] = []
+
+    def checkpoint_durable_execution(self, *, DurableExecutionArn: str, **fields: Any) -> Any:
+        # The node applies a checkpoint once, however often it arrives with the same client token.
+        fields.setdefault("ClientToken", os.urandom(16).hex())
+        return self._request(DurableExecutionArn, "checkpoint", _encode(fields))
+
+    def get_durable_execution_state(self, *, DurableExecutionArn: str, **fields: Any) -> Any:
+        query = urlencode({name: value for name, value in fields.items() if value is not None}, quote_via=quote)
+        return self._request(DurableExecutionArn, f"state?{query}", None)
+
+    def _request(self, arn: str, operation: str, body: bytes | None) -> Any:
+        """Sends a POST, or a GET if there is no body. Both are idempotent, so every temporary failure is retried."""
+        path = f"{self._prefix}/2025-12-01/durable-executions/{quote(arn, safe='')}/{operation}"
+        deadline = _after(_SHORT)
+        for attempt in range(1, _ATTEMPTS + 1):
+            try:
+                return _parse_durable_reply(*self._send(path, body, deadline))
+            except _DurableError as error:
+                is_temporary = error.status is None or error.status == 429 or not 400 <= error.status < 500
+                pause = max(error.retry_after, 0.025 * 2**attempt) * (1 + random.random() / 4)
+                if not is_temporary or attempt == _ATTEMPTS or _after(pause) >= deadline:
+                    raise
+                time.sleep(pause)
+
+    def _send(self, path: str, body: bytes | None, deadline: float) -> tuple[http.client.HTTPResponse, bytes]:
+        while (timeout := deadline - time.monotonic()) > 0:
+            try:
+                connection, is_reused = self._idle.pop(), True
+                connection.sock.settimeout(timeout)
+            except IndexError:
+                connection, is_reused = http.client.HTTPConnection(self._host, timeout=timeout), False
+            try:
+                if not is_reused:
+                    connection.connect()
+                response = _exchange(connection, path, {"content-type": "application/json"}, body)
+                content = response.read()
+            except (OSError, http.client.HTTPException) as error:
+                connection.close()
+                # The node may have closed all idle connections while the instance was frozen, so these do not count as attempts.
+                if is_reused or isinstance(error, TimeoutError):
+                    continue
+                raise _DurableError(f"no response from {self._host}: {error}", "interrupted", may_have_run=True) from error
+            if not response.will_close:
+                self._idle.append(connection)
+            return response, content
+        raise _DurableError(f"no response from {self._host}: the timeout expired", "timeout", may_have_run=True)
+
+
+def _parse_durable_reply(response: http.client.HTTPResponse, content: bytes) -> Any:
+    try:
+        reply = json.loads(content, object_hook=_convert_timestamps)
+    except ValueError:
+        reply = None
+    if response.status == 200 and isinstance(reply, dict):
+        return reply
+    code = response.headers.get("x-amzn-errortype", "unexpected_response")
+    message = (reply.get("message") or reply.get("Message")) if isinstance(reply, dict) else None
+    message = message or content.decode(errors="replace").strip()[:500]
+    raise _DurableError(f"{message} ({response.status} {code})", code, response.status, retry_after=_retry_after(response))
+
+
+def _convert_timestamps(fields: dict[str, Any]) -> dict[str, Any]:
+    """Replaces the API's times in seconds with datetimes. Payloads are strings in this API, so they stay as they are."""
+    for name, value in fields.items():
+        if name.endswith("Timestamp") and isinstance(value, int | float):
+            fields[name] = datetime.fromtimestamp(value, timezone.utc)  # noqa: UP017 (datetime.UTC needs Python 3.11)
+    return fields
 
 
 @dataclass

@@ -4,8 +4,10 @@ const assert = require('node:assert');
 const http = require('node:http');
 const { text } = require('node:stream/consumers');
 const { withDurableExecution } = require('@aws/durable-execution-sdk-js');
+const { durableOptions } = require('../../../../sdk/typescript/hearth.js');
 
-const { AWS_LAMBDA_RUNTIME_API, TARGET } = process.env;
+const { AWS_LAMBDA_RUNTIME_API, TARGET, TRANSPORT } = process.env;
+const OPTIONS = TRANSPORT === 'direct' ? { durableExecutionClient: durableOptions().durableExecutionClient ?? assert.fail() } : {};
 const SEQUENTIAL = { maxConcurrency: 1 };
 
 const step = (ctx, result) => ctx.step(async () => result);
@@ -68,7 +70,7 @@ const CASES = {
 const handler = withDurableExecution(async (event, ctx) => {
   const name = ctx.executionContext.durableExecutionArn.split('/').at(-2);
   return CASES[name.split('_')[0]](ctx, event);
-});
+}, OPTIONS);
 
 // Not `fetch`, which gives up a request for the next invocation after five minutes.
 function request(method, path, body) {

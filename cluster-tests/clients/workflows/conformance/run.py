@@ -76,13 +76,14 @@ class Functions:
         self.prefix = f"conformance-{uuid.uuid4().hex[:6]}"
         self.env = NODE_PATH | dict(pair.split("=", 1) for pair in options.env)
         self.env |= {
-            "PYTHONPATH": str(HERE),
+            "PYTHONPATH": f"{HERE}:{HERE.parents[3] / 'sdk/python'}",
             "PYTHONDONTWRITEBYTECODE": "1",
             "AWS_EC2_METADATA_DISABLED": "true",
             "AWS_LAMBDA_LOG_FORMAT": "JSON",
             "AWS_LAMBDA_LOG_LEVEL": "INFO",
             "MARKERS": scratch,
             "TARGET": f"{self.prefix}-target",
+            "TRANSPORT": options.transport,
         }
 
     def register(self, name, command, instances):
@@ -112,6 +113,7 @@ def parse_options():
     parser.add_argument("--functions", required=True, metavar="URL", help="the node's functions API")
     parser.add_argument("--config", required=True, metavar="URL", help="the node's config API")
     parser.add_argument("--sdk", choices=["python", "javascript"], default="python", help="javascript has a sample of the cases")
+    parser.add_argument("--transport", choices=["aws", "direct"], default="aws", help="the SDK's own client, or that of Hearth's library")
     parser.add_argument("--jobs", type=int, default=6, help="cases at once")
     parser.add_argument("--histories", metavar="DIR", help="save each case's history there")
     parser.add_argument("--env", action="append", default=[], metavar="NAME=VALUE", help="a variable for the functions")

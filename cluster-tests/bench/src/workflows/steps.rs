@@ -1,4 +1,6 @@
 //! Workflows of ten steps beside Restate, each system with its own JavaScript SDK, and both syncing to disk.
+//!
+//! Hearth's function uses AWS's SDK with the direct transport of Hearth's library, as the workflow templates do.
 
 use std::time::Duration;
 

@@ -3,6 +3,9 @@ import { randomUUID } from "node:crypto";
 // @ts-ignore: the package is missing until the first `npm install`.
 import { withDurableExecution } from "@aws/durable-execution-sdk-js";
 
+// @ts-ignore: `hearth new` adds this file.
+import * as hearth from "./hearth.js";
+
 /**
  * Runs from here after each wait or crash. A step that has a stored result returns it, and does not run again.
  *
@@ -31,4 +34,5 @@ async function workflow(event, context) {
   return { receipt, approver, parcel };
 }
 
-export const handler = withDurableExecution(workflow);
+// The options make the SDK store its steps with plain HTTP requests, which is faster than its own client.
+export const handler = withDurableExecution(workflow, hearth.durableOptions());

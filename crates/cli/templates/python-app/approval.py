@@ -2,6 +2,7 @@
 
 from typing import Any
 
+import hearth
 from aws_durable_execution_sdk_python import DurableContext, durable_execution
 from aws_durable_execution_sdk_python.config import CallbackConfig, Duration
 
@@ -16,4 +17,5 @@ def approval(expense: dict[str, Any], context: DurableContext) -> str:
     return "paid"
 
 
-handler = durable_execution(approval)
+# The options make the SDK store its steps with plain HTTP requests, which is faster than its own client.
+handler = durable_execution(approval, **hearth.durable_options())

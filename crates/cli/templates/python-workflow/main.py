@@ -3,6 +3,7 @@
 import uuid
 from typing import Any
 
+import hearth
 from aws_durable_execution_sdk_python import DurableContext, durable_execution
 from aws_durable_execution_sdk_python.config import CallbackConfig, Duration
 
@@ -36,4 +37,5 @@ def ship(order: str) -> str:
     return f"parcel-{order}"
 
 
-handler = durable_execution(workflow)
+# The options make the SDK store its steps with plain HTTP requests, which is faster than its own client.
+handler = durable_execution(workflow, **hearth.durable_options())

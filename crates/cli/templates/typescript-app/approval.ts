@@ -2,6 +2,7 @@
 
 import { type DurableContext, withDurableExecution } from "@aws/durable-execution-sdk-js";
 
+import * as hearth from "./hearth.ts";
 import type { Expense } from "./web.ts";
 
 /** Runs from here after each wait or crash, so side effects belong in steps, whose results are stored. */
@@ -13,4 +14,5 @@ export async function approval(expense: Expense, context: DurableContext) {
   return "paid";
 }
 
-export const handler = withDurableExecution(approval);
+// The options make the SDK store its steps with plain HTTP requests, which is faster than its own client.
+export const handler = withDurableExecution(approval, hearth.durableOptions());

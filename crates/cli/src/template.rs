@@ -312,6 +312,20 @@ mod tests {
         }
     }
 
+    #[test]
+    fn python_images_compile_the_standard_library_first_and_the_sources_last() {
+        for files in [PYTHON, PYTHON_APP, PYTHON_WORKFLOW] {
+            let dockerfile = files.iter().find(|file| file.path == "Dockerfile");
+            let stage = dockerfile.unwrap().text.rsplit("FROM ").next().unwrap();
+            let steps: Vec<_> = stage
+                .lines()
+                .filter(|line| line.starts_with("RUN ") || line.starts_with("COPY "))
+                .collect();
+            assert!(steps[0].contains("get_path('stdlib')"), "{stage}");
+            assert_eq!(steps.last(), Some(&"RUN python3 -m compileall -q ."));
+        }
+    }
+
     fn parse(text: &str) -> manifest::Manifest {
         let dir = std::path::Path::new("/home/ada");
         match manifest::Project::parse(dir, "hearth.toml".to_owned(), text, None).unwrap() {

@@ -43,8 +43,14 @@ test "$*" = 'install --no-cache-dir --root-user-action=ignore -r requirements.tx
 test -f requirements.txt && test -f greeting-1.0-py3-none-any.whl && test ! -e main.py
 "#;
 
-/// Replaces Python: checks that all sources are there, without the tests, and runs an example program.
+/// Replaces Python: checks that the standard library is compiled before anything is copied, and the sources after that. Then checks
+/// that all sources are there, without the tests, and runs an example program.
 const PYTHON: &str = r#"#!/busybox sh
+case "$*" in
+  -c*compileall*stdlib*) test ! -e /function/requirements.txt && exec touch /stdlib.pyc; exit 8 ;;
+  '-m compileall -q .') test -f text/ending.py && exec touch /sources.pyc; exit 7 ;;
+esac
+test -f /stdlib.pyc && test -f /sources.pyc || exit 6
 test "$*" = main.py && test -f main.py && test -f text/ending.py && test ! -e test_main.py || exit 9
 exec /hello
 "#;

@@ -1,10 +1,12 @@
 # awslambdaric has a wheel for this version of Python, so the build needs no compiler.
 FROM python:3.14-alpine
+# Instances cannot write bytecode, and the base image has none, so each cold start would compile the standard library.
+RUN python3 -c "import compileall, sysconfig; compileall.compile_dir(sysconfig.get_path('stdlib'), quiet=1)"
 WORKDIR /app
 COPY requirements.txt .
 RUN pip install --no-cache-dir --root-user-action=ignore -r requirements.txt
 COPY . .
-# Instances cannot write bytecode, so they would compile the code at every start.
+# pip has compiled the dependencies. This compiles the project's own modules.
 RUN python3 -m compileall -q .
 # The functions run as an unprivileged user, and their output appears in the logs at once.
 USER 65532:65532

@@ -7,10 +7,14 @@ RUN mkdir /dependencies \
  && tar -cf - $files | tar -xf - -C /dependencies
 
 FROM python:3-alpine
+# Instances cannot write bytecode, and the base image has none, so each cold start would compile the standard library.
+RUN python3 -c "import compileall, sysconfig; compileall.compile_dir(sysconfig.get_path('stdlib'), quiet=1)"
 WORKDIR /function
 COPY --from=dependencies /dependencies ./
 RUN pip install --no-cache-dir --root-user-action=ignore -r requirements.txt
 COPY . .
+# pip has compiled the dependencies. This compiles the project's own modules.
+RUN python3 -m compileall -q .
 # The function runs as an unprivileged user, and its output appears in the logs at once.
 USER 65532:65532
 ENV PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1

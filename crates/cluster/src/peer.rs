@@ -1,4 +1,5 @@
-//! Calls between nodes: HTTP/1.1 over mutual TLS, certificates pinned by the gossiped fingerprint.
+//! Calls between nodes, over mutual TLS with certificates pinned by the gossiped fingerprint. Small invocations that
+//! overlap share one connection (`link.rs`). Everything else is an HTTP/1.1 request (`frame.rs`).
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -15,6 +16,7 @@ use protocol::{Component, Deadline, Effect, ErrorCode, Failure, FunctionId, Node
 pub mod client;
 mod frame;
 mod keepalive;
+pub mod link;
 pub mod relay;
 #[cfg(any(test, feature = "test-util"))]
 pub mod scripted;

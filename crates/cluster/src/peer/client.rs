@@ -1,4 +1,4 @@
-//! Calls peers over HTTP/1.1 and mutual TLS, with pooled connections.
+//! Calls peers over mutual TLS, on pooled HTTP/1.1 connections or on the link that small calls share.
 //!
 //! Whether a failed call is [`Error::Refused`] or [`Error::Interrupted`] decides whether it may be retried on another node. It is
 //! *refused* only if nothing can have reached the peer's handler: before the first byte of the request is passed to a connection,
@@ -19,7 +19,7 @@ use protocol::api::NodeScaling;
 use protocol::invocation::Body;
 use protocol::peer::{InvokeHead, ReplyHead};
 use protocol::time::duration_ms;
-use protocol::{Deadline, FunctionId, Space};
+use protocol::{Deadline, Effect, FunctionId, Space};
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -32,10 +32,14 @@ use crate::membership::Members;
 
 mod connection;
 mod duplex;
+mod link;
+mod link_slot;
 mod pool;
 mod stream;
 
 use connection::{Connection, ExchangeError};
+use link::{Answer, Link};
+use link_slot::{Availability, LinkSlot};
 use pool::{ConnectionPool, PeerConnections};
 use stream::Streaming;
 
@@ -46,6 +50,8 @@ const LOGS_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long calls may stay in flight to a peer that misses both heartbeats and probes. The peer may only be paused or
 /// short of CPU.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
+/// Maximum size of a payload on a link. For a larger one, copying costs more than a shared write saves.
+const LINK_PAYLOAD_BYTES_MAX: usize = 16 * 1024;
 
 /// Arguments of [`HttpPeerClient::new`].
 #[derive(Debug)]
@@ -65,7 +71,7 @@ pub struct Args<'a> {
 pub struct HttpPeerClient {
     pool: Arc<ConnectionPool>,
     body_bytes_max: usize,
-    _tasks: TaskTracker,
+    tasks: TaskTracker,
     _stop: DropGuard,
 }
 
@@ -98,54 +104,54 @@ impl HttpPeerClient {
         Self {
             pool,
             body_bytes_max,
-            _tasks: tasks,
+            tasks,
             _stop: stop.drop_guard(),
         }
     }
 
-    /// Sends one request on a pooled connection and reads the whole response, or the HTTP head of a streamed one.
-    ///
-    /// The peer may have closed a pooled connection. If that was before any byte of the request was written, the request is sent
-    /// on the next connection, and finally on a new one.
+    /// Sends one request to a peer; see [`exchange`].
     async fn call(
         &self,
         peer: &Peer,
         deadline: Instant,
         bytes_max: usize,
-        mut request: impl FnMut() -> PeerRequest,
+        request: impl FnMut() -> PeerRequest,
     ) -> Result<(Bytes, Option<Streaming>), Error> {
         let connections = self.pool.connections_to(peer)?;
-        loop {
-            let (mut connection, is_reused) = match connections.take() {
-                Some(connection) => (connection, true),
-                None => Box::pin(acquire(&connections, deadline)).await?,
-            };
-            let mut timer = std::mem::take(&mut connection.timer);
-            let exchanged = {
-                let exchange = pin!(connection.exchange(request(), bytes_max));
-                until_peer_gone(&connections, &mut timer, deadline, exchange).await?
-            };
-            connection.timer = timer;
-            match exchanged {
-                Ok(mut answer) => {
-                    let Some(body) = answer.rest.take() else {
-                        connections.put(connection);
-                        return Ok((answer.into_message(peer)?, None));
-                    };
-                    let streaming = Streaming {
-                        connections,
-                        connection,
-                        body,
-                        deadline,
-                        timer: Timer::default(),
-                    };
-                    return Ok((answer.message, Some(streaming)));
-                }
-                Err(ExchangeError::Unsent) if is_reused => {}
-                Err(error) => return Err(error.into_error(peer)),
-            }
-        }
+        exchange(&connections, None, deadline, bytes_max, request).await
     }
+
+    /// Chooses the way for a small call that overlaps with others. While the link is being opened, the call takes
+    /// whichever is ready first: the link or a connection of its own.
+    async fn choose_way(
+        &self,
+        connections: &Arc<PeerConnections>,
+        deadline: Instant,
+    ) -> Result<Way, Error> {
+        let opened = match LinkSlot::request(connections, &self.tasks) {
+            Availability::Open(link) => return Ok(Way::Link(link)),
+            Availability::Opening(opened) => opened,
+            Availability::Unavailable => return Ok(Way::Http(None)),
+        };
+        if let Some(connection) = connections.take() {
+            return Ok(Way::Http(Some((connection, true))));
+        }
+        let acquiring = Box::pin(opened.run_until_cancelled_owned(acquire(connections, deadline)));
+        Ok(match acquiring.await {
+            Some(acquired) => Way::Http(Some(acquired?)),
+            None => connections
+                .link
+                .current()
+                .map_or(Way::Http(None), Way::Link),
+        })
+    }
+}
+
+/// How an invocation travels.
+enum Way {
+    Link(Arc<Link>),
+    /// As an HTTP request, on this connection if one was already acquired. The flag says whether it is reused.
+    Http(Option<(Box<Connection>, bool)>),
 }
 
 #[boxed_async]
@@ -159,22 +165,44 @@ impl PeerClient for HttpPeerClient {
     ) -> Result<(ReplyHead, Body), Error> {
         let bytes_max = self.body_bytes_max.saturating_add(FRAME_BYTES_MAX);
         let deadline = Instant::from_std(deadline.instant());
+        let connections = self.pool.connections_to(peer)?;
         if let Some(stream) = head.call.as_ref().and_then(|call| call.stream.clone()) {
-            let connections = self.pool.connections_to(peer)?;
             let call = duplex::invoke(connections, head, stream, deadline, bytes_max);
             return Box::pin(call).await;
         }
+        let remaining_ms = || duration_ms(deadline.saturating_duration_since(Instant::now()));
+        let whole_reply = |message| {
+            frame::read_reply(peer, message).map(|(head, body)| (head, Body::Whole(body)))
+        };
+        let may_stream = head.call.as_ref().is_some_and(|call| call.may_stream);
+        let is_small = !may_stream && payload.len() <= LINK_PAYLOAD_BYTES_MAX;
+        let small_call = is_small.then(|| connections.link.count_small_call());
+        let way = if small_call.as_ref().is_some_and(|call| !call.is_alone) {
+            self.choose_way(&connections, deadline).await?
+        } else {
+            Way::Http(None)
+        };
+        let acquired = match way {
+            Way::Http(acquired) => acquired,
+            Way::Link(link) => {
+                head.remaining_ms = remaining_ms();
+                if let Some(call) = link.send(&protocol::peer::encode(&head, &[]), &payload)
+                    && let Some(message) =
+                        reply_on_link(&connections, call, deadline, bytes_max).await?
+                {
+                    return whole_reply(message);
+                }
+                None
+            }
+        };
         join_batch().await;
         let is_visit = head.call.as_ref().is_some_and(|call| call.is_visit);
         let request = || {
-            let remaining = deadline.saturating_duration_since(Instant::now());
-            head.remaining_ms = duration_ms(remaining);
+            head.remaining_ms = remaining_ms();
             frame::invoke_request(&head, payload.clone())
         };
-        match self.call(peer, deadline, bytes_max, request).await? {
-            (message, None) => {
-                frame::read_reply(peer, message).map(|(head, body)| (head, Body::Whole(body)))
-            }
+        match exchange(&connections, acquired, deadline, bytes_max, request).await? {
+            (message, None) => whole_reply(message),
             (_, Some(streaming)) => Box::pin(streaming.into_reply(is_visit)).await,
         }
     }
@@ -272,6 +300,80 @@ impl PeerClient for HttpPeerClient {
             },
         )
     }
+}
+
+/// Sends one request on the `acquired` connection or a pooled one. Reads the whole response, or the HTTP head of a
+/// streamed one.
+///
+/// The peer may have closed a pooled connection. If that was before any byte of the request was written, the request is sent
+/// on the next connection, and finally on a new one.
+async fn exchange(
+    connections: &Arc<PeerConnections>,
+    mut acquired: Option<(Box<Connection>, bool)>,
+    deadline: Instant,
+    bytes_max: usize,
+    mut request: impl FnMut() -> PeerRequest,
+) -> Result<(Bytes, Option<Streaming>), Error> {
+    let peer = &connections.peer;
+    loop {
+        let idle = || connections.take().map(|connection| (connection, true));
+        let (mut connection, is_reused) = match acquired.take().or_else(idle) {
+            Some(acquired) => acquired,
+            None => Box::pin(acquire(connections, deadline)).await?,
+        };
+        let mut timer = std::mem::take(&mut connection.timer);
+        let exchanged = {
+            let exchange = pin!(connection.exchange(request(), bytes_max));
+            until_peer_gone(connections, &mut timer, deadline, exchange).await?
+        };
+        connection.timer = timer;
+        match exchanged {
+            Ok(mut answer) => {
+                let Some(body) = answer.rest.take() else {
+                    connections.put(connection);
+                    return Ok((answer.into_message(peer)?, None));
+                };
+                let streaming = Streaming {
+                    connections: Arc::clone(connections),
+                    connection,
+                    body,
+                    deadline,
+                    timer: Timer::default(),
+                };
+                return Ok((answer.message, Some(streaming)));
+            }
+            Err(ExchangeError::Unsent) if is_reused => {}
+            Err(error) => return Err(error.into_error(peer)),
+        }
+    }
+}
+
+/// Waits for the reply to a call on a link; `None` if the peer's handler has not seen the call.
+async fn reply_on_link(
+    connections: &Arc<PeerConnections>,
+    mut call: link::Call,
+    deadline: Instant,
+    bytes_max: usize,
+) -> Result<Option<Bytes>, Error> {
+    let peer = || connections.peer.name.clone();
+    let why = match call.answer(deadline).await {
+        None => return Err(Error::Deadline { peer: peer() }),
+        Some(Answer::Reply(message)) => return Ok(Some(message)),
+        Some(Answer::NotRun) => return Ok(None),
+        Some(Answer::Lost(why)) => why,
+        Some(Answer::Held(ticket)) => {
+            let request = || frame::collect_request(ticket.clone());
+            match Box::pin(exchange(connections, None, deadline, bytes_max, request)).await {
+                Ok((message, _)) => return Ok(Some(message)),
+                // The function has run, so the call must not count as refused.
+                Err(error) if error.effect() == Effect::Refused => {
+                    format!("its reply could not be collected: {error}")
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    };
+    Err(Error::Interrupted { peer: peer(), why })
 }
 
 /// Gets a connection for a call that found none idle. Returns whether it is reused.
@@ -386,6 +488,7 @@ impl MemberWatcher {
                 Ok(()) = self.members.changed() => {
                     let members = Arc::clone(&self.members.borrow_and_update());
                     for connections in self.pool.update(&members) {
+                        connections.link.pause();
                         let probe = probe_suspect(Arc::clone(&self.pool), connections, self.probe_interval);
                         self.tasks.spawn(self.stop.clone().run_until_cancelled_owned(probe));
                     }

@@ -8,6 +8,8 @@
 //!
 //! `POST /peer/v1/stream` carries an invocation with a streamed request, in chunks both ways. The caller sends the head, and the
 //! client's bytes only after [`CONTINUE`] or the head of a streamed reply, so that it can try another node after a refusal.
+//!
+//! `POST /peer/v1/collect` exchanges a ticket for a reply that was too large for the link on which its call arrived.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -65,6 +67,7 @@ pub(super) enum Operation {
     Scaling,
     Query,
     Stream,
+    Collect,
 }
 
 /// Why a peer did not call its handler.
@@ -118,7 +121,7 @@ pub(super) struct Scaling {
 }
 
 impl Operation {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::Invoke,
         Self::Probe,
         Self::ResolveImage,
@@ -126,6 +129,7 @@ impl Operation {
         Self::Scaling,
         Self::Query,
         Self::Stream,
+        Self::Collect,
     ];
 
     fn name(self) -> &'static str {
@@ -137,6 +141,7 @@ impl Operation {
             Self::Scaling => "scaling",
             Self::Query => "query",
             Self::Stream => "stream",
+            Self::Collect => "collect",
         }
     }
 
@@ -207,6 +212,11 @@ pub(super) fn small_request<T: Serialize>(operation: Operation, body: &T) -> Pee
 /// Builds the request of a query.
 pub(super) fn query_request(query: Bytes) -> PeerRequest {
     request(Operation::Query, Message::new(query, Bytes::new()))
+}
+
+/// Builds the request for a held reply.
+pub(super) fn collect_request(ticket: Bytes) -> PeerRequest {
+    request(Operation::Collect, Message::new(ticket, Bytes::new()))
 }
 
 /// Builds the request of a probe.
@@ -413,6 +423,10 @@ pub(super) struct Message {
 impl Message {
     fn new(head: Bytes, payload: Bytes) -> Self {
         Self { head, payload }
+    }
+
+    pub(super) fn pieces(&self) -> [&[u8]; 2] {
+        [&self.head, &self.payload]
     }
 
     fn empty() -> Self {

@@ -1,6 +1,6 @@
-//! Serves the calls of peers over HTTP/1.1 and mutual TLS.
+//! Serves the calls of peers over mutual TLS.
 //!
-//! Each connection is one task, which includes the handler's future: it is dropped when the caller disconnects.
+//! Each HTTP connection is one task, which includes the handler's future: it is dropped when the caller disconnects.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,7 +14,9 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use super::frame::Refusal;
 use super::{PeerHandler, tls};
 use crate::identity::Identity;
 use crate::membership::Members;
@@ -22,9 +24,12 @@ use crate::membership::Members;
 mod answer;
 mod callers;
 mod connection;
+mod held;
+mod link;
 
 use callers::Callers;
 use connection::ConnectionState;
+use held::HeldReplies;
 
 /// The shortest drain, in which callers learn that they should send no more calls. If the node closed a connection with
 /// a request in transit, the caller would have to assume that the function may have run.
@@ -80,14 +85,17 @@ struct Shared {
     handler: Arc<dyn PeerHandler>,
     callers: Callers,
     connections_max: usize,
+    /// One permit for each HTTP connection, and for each call that runs on a link.
     connections: Arc<Semaphore>,
     /// Limits WebSocket connections, to reserve capacity for short calls and probes.
     websockets: Arc<Semaphore>,
     body_bytes_max: usize,
     /// The invocations in progress. Closed when the server drains.
     calls: TaskTracker,
-    /// The connections whose last response was long or streamed. Its end may wait in socket buffers for a slow client.
+    /// The links, and the connections whose last response was long or streamed. Their last bytes may wait in socket
+    /// buffers.
     long_responses: TaskTracker,
+    held: Arc<HeldReplies>,
     probe_interval: Duration,
     probed_at: Mutex<Option<Instant>>,
     /// Relayed connections. A drain neither waits for them nor ends them: `shutdown` does.
@@ -102,6 +110,16 @@ struct Shared {
 }
 
 impl Shared {
+    /// Admits an invocation unless the server drains. A drain waits until the token is dropped.
+    fn admit_call(&self) -> Result<TaskTrackerToken, Refusal> {
+        // The token is taken first, so that a drain that begins now either sees it or is seen.
+        let call = self.calls.token();
+        if self.calls.is_closed() {
+            return Err(Refusal::Draining);
+        }
+        Ok(call)
+    }
+
     /// Whether connections without a call take more than half of `cluster.peer_connections_max`.
     fn has_many_idle_connections(&self) -> bool {
         let open = self.connections_max - self.connections.available_permits();
@@ -160,6 +178,7 @@ impl PeerServer {
             body_bytes_max,
             calls: TaskTracker::new(),
             long_responses: TaskTracker::new(),
+            held: Arc::default(),
             probe_interval: settings.probe_interval,
             probed_at: Mutex::default(),
             relays: TaskTracker::new(),
@@ -237,10 +256,9 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>, tasks: TaskTracker) 
                 },
             };
             let shared = Arc::clone(&shared);
-            tasks.spawn(async move {
-                connection::serve(stream, shared, ConnectionState::new(is_reserve)).await;
-                drop(permit);
-            });
+            let state = ConnectionState::new(is_reserve);
+            let permit = permit.expect("the semaphores are never closed");
+            tasks.spawn(connection::serve(stream, shared, state, permit));
         }
     };
     shared.stop.run_until_cancelled(accepting).await;

@@ -14,8 +14,11 @@ use support::tls::CertificateVerifier;
 use super::{Fingerprint, TLS_NAME};
 use crate::identity::Credentials;
 
-/// The ALPN name of a relayed connection. Calls name no protocol.
+/// The ALPN name of a relayed connection. HTTP connections name no protocol.
 pub(super) const RELAY_PROTOCOL: &[u8] = b"hearth-relay/1";
+
+/// The ALPN name of a link, which carries many small calls at once.
+pub(super) const LINK_PROTOCOL: &[u8] = b"hearth-link/1";
 
 /// The TLS configuration for calls to the peer with this fingerprint.
 pub(super) fn client_config(
@@ -49,7 +52,7 @@ pub(super) fn server_config(credentials: &Credentials) -> Result<ServerConfig, E
         .with_protocol_versions(&[&TLS13])?
         .with_client_cert_verifier(CertificateVerifier::any())
         .with_single_cert(vec![credentials.certificate()], credentials.key())?;
-    config.alpn_protocols = vec![RELAY_PROTOCOL.into()];
+    config.alpn_protocols = vec![RELAY_PROTOCOL.into(), LINK_PROTOCOL.into()];
     config.send_tls13_tickets = 0;
     config.session_storage = Arc::new(NoServerSessionStorage {});
     Ok(config)

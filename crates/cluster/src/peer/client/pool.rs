@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::connection::Connection;
+use super::link_slot::LinkSlot;
 use crate::identity::Credentials;
 use crate::membership::Members;
 use crate::peer::{Error, Fingerprint, Peer, tls};
@@ -64,6 +65,7 @@ pub(super) struct PeerConnections {
     responses: AtomicU64,
     /// The idle connection for probes.
     probe: Mutex<Option<Box<Connection>>>,
+    pub(super) link: LinkSlot,
     /// Cancelled when this incarnation of the peer is dead, removed or replaced.
     pub(super) gone: CancellationToken,
     /// The peer's heartbeats are missing, so it is being probed.
@@ -96,7 +98,7 @@ impl PeerConnections {
 
     /// Returns a connection to the pool after a response, if it is reusable.
     pub(super) fn put(&self, mut connection: Box<Connection>) {
-        self.responses.fetch_add(1, Ordering::Relaxed);
+        self.count_response();
         connection.idle_since = Instant::now();
         let mut idle = self.idle.lock();
         if !connection.is_reusable() || idle.len() >= self.idle_max || self.gone.is_cancelled() {
@@ -115,6 +117,11 @@ impl PeerConnections {
     /// A number that changes whenever the peer completes a handshake or a response.
     pub(super) fn responses(&self) -> u64 {
         self.responses.load(Ordering::Relaxed)
+    }
+
+    /// Records that the peer has just responded.
+    pub(super) fn count_response(&self) {
+        self.responses.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Opens a connection for a call, or takes one that became idle while the call waited for its turn. Returns whether
@@ -140,7 +147,7 @@ impl PeerConnections {
         match Box::pin(Connection::open(address, Arc::clone(&self.tls))).await {
             Ok(connection) => {
                 self.opened.fetch_add(1, Ordering::Relaxed);
-                self.responses.fetch_add(1, Ordering::Relaxed);
+                self.count_response();
                 Ok(connection)
             }
             Err(error) if http1::is_out_of_sockets(&error) => {
@@ -200,7 +207,7 @@ impl PeerConnections {
 
     /// Keeps a connection for probes.
     pub(super) fn put_probe(&self, connection: Box<Connection>) {
-        self.responses.fetch_add(1, Ordering::Relaxed);
+        self.count_response();
         if connection.is_reusable() && !self.gone.is_cancelled() {
             *self.probe.lock() = Some(connection);
         }
@@ -213,6 +220,11 @@ impl PeerConnections {
     }
 
     fn close_expired(&self) {
+        if let Some(link) = self.link.current()
+            && link.has_been_idle_for(IDLE_TIMEOUT)
+        {
+            link.retire();
+        }
         let mut idle = self.idle.lock();
         idle.retain(|idle| idle.connection.idle_since.elapsed() < IDLE_TIMEOUT);
     }
@@ -299,6 +311,7 @@ impl ConnectionPool {
             opened: AtomicU64::new(0),
             responses: AtomicU64::new(0),
             probe: Mutex::default(),
+            link: LinkSlot::default(),
             gone: CancellationToken::new(),
             is_suspect: AtomicBool::new(false),
         });

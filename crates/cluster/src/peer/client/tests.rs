@@ -24,6 +24,7 @@ mod burst;
 mod drain;
 mod duplex;
 mod faults;
+mod link;
 mod stream;
 
 const BOUND: Duration = Duration::from_secs(10);
@@ -64,6 +65,8 @@ impl PeerHandler for Scenario {
         let pieces = self.pieces.lock().take();
         let body = match &payload[..] {
             b"hang" => std::future::pending().await,
+            b"panic" => panic!("the test asked for it"),
+            b"large" => Bytes::from(vec![7; BODY_BYTES_MAX]),
             b"wait" => {
                 self.release.cancelled().await;
                 Bytes::from_static(b"released")
@@ -260,6 +263,23 @@ impl Pair {
         invoke(&self.client, &self.peer, Bytes::from_static(payload), time).await
     }
 
+    /// Makes a call that accepts a streamed response, and therefore needs a connection of its own.
+    async fn invoke_over_http(&self, payload: &'static [u8]) -> Result<Bytes, Error> {
+        let call = Call {
+            may_stream: true,
+            ..Call::default()
+        };
+        let head = InvokeHead {
+            call: Some(Arc::new(call)),
+            ..head()
+        };
+        let deadline = Deadline::at(distant().into_std());
+        let invoked = self
+            .client
+            .invoke(&self.peer, head, payload.into(), deadline);
+        Ok(invoked.await?.1.expect_whole().clone())
+    }
+
     /// Returns another client of the same caller, which has no connections yet.
     fn new_client(&self) -> HttpPeerClient {
         HttpPeerClient::new(Args {
@@ -404,7 +424,7 @@ async fn concurrent_calls_run_in_parallel_over_bounded_connections() {
         idle_connections_max: 2,
         ..settings()
     });
-    let calls: Vec<_> = (0..8).map(|_| pair.invoke(b"wait")).collect();
+    let calls: Vec<_> = (0..8).map(|_| pair.invoke_over_http(b"wait")).collect();
     let all = futures_util::future::join_all(calls);
     let arrived = async {
         until("all calls arrive", || {
@@ -417,7 +437,7 @@ async fn concurrent_calls_run_in_parallel_over_bounded_connections() {
     assert!(
         outcomes
             .into_iter()
-            .all(|outcome| outcome.unwrap().1 == "released")
+            .all(|outcome| outcome.unwrap() == "released")
     );
     let connections = pair.client.pool.connections_to(&pair.peer).unwrap();
     assert!(

@@ -62,10 +62,19 @@ async fn perform(
         Operation::Scaling => scaling(shared, request).await?,
         Operation::Query => query(shared, request).await?,
         Operation::Stream => Box::pin(duplex::invoke(shared, connection, request)).await?,
+        Operation::Collect => {
+            let ticket = read(request, SMALL_BYTES_MAX).await?;
+            shared.held.take(&ticket).ok_or(Refusal::Unknown)?
+        }
     };
     let length = response.body().size_hint().exact();
     let is_long = length.is_none_or(|length| length > SMALL_BYTES_MAX as u64);
-    if is_long && matches!(operation, Operation::Invoke | Operation::Stream) {
+    if is_long
+        && matches!(
+            operation,
+            Operation::Invoke | Operation::Stream | Operation::Collect
+        )
+    {
         *connection.long_response.lock() = Some(shared.long_responses.token());
     }
     // The connections that a burst leaves behind must not lock out other callers. They close with a response, because
@@ -81,11 +90,7 @@ async fn perform(
 
 /// Admits an invocation. A drain waits until the token is dropped.
 fn admit_call(shared: &Shared, connection: &ConnectionState) -> Result<TaskTrackerToken, Refusal> {
-    // The token is taken first, so that a drain that begins now either sees it or is seen.
-    let call = shared.calls.token();
-    if shared.calls.is_closed() {
-        return Err(Refusal::Draining);
-    }
+    let call = shared.admit_call()?;
     if connection.is_reserve {
         metrics::counter!("hearth_peer_connections_shed_total").increment(1);
         return Err(Refusal::TooManyConnections);
@@ -104,6 +109,15 @@ async fn invoke(
         shared.body_bytes_max.saturating_add(FRAME_BYTES_MAX),
     )
     .await?;
+    run_invocation(shared, call, message).await
+}
+
+/// Passes an admitted invocation to the handler. The response keeps the token of the `call`.
+pub(super) async fn run_invocation(
+    shared: &Shared,
+    call: TaskTrackerToken,
+    message: Bytes,
+) -> Result<Response<AnswerBody>, Refusal> {
     let (head, payload): (InvokeHead, Bytes) =
         protocol::peer::decode(message).map_err(|error| Refusal::Malformed(error.to_string()))?;
     if payload.len() > shared.body_bytes_max {
@@ -112,10 +126,7 @@ async fn invoke(
     let (head, body) = shared.handler.invoke(head, payload).await;
     Ok(match body {
         ReplyBody::Whole(body) => {
-            frame::invoke_response(&head, body).map(|message| AnswerBody::Whole {
-                message,
-                _call: call,
-            })
+            frame::invoke_response(&head, body).map(|message| AnswerBody::Whole { message, call })
         }
         ReplyBody::Stream(pieces) => frame::stream_response(&head, |head| AnswerBody::Stream {
             streaming: Streaming::Head(head, pieces),
@@ -184,7 +195,7 @@ pub(super) enum AnswerBody {
     /// The response to an invocation.
     Whole {
         message: Message,
-        _call: TaskTrackerToken,
+        call: TaskTrackerToken,
     },
     Stream {
         streaming: Streaming,

@@ -10,13 +10,14 @@ use http1::WhenWoken;
 use http1::server::{Activity, Options};
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::Shared;
 use super::answer::answer;
+use super::{Shared, link};
 use crate::peer::frame::Refusal;
 use crate::peer::{Fingerprint, keepalive, relay, tls};
 
@@ -49,7 +50,12 @@ impl ConnectionState {
     }
 }
 
-pub(super) async fn serve(stream: TcpStream, shared: Arc<Shared>, state: ConnectionState) {
+pub(super) async fn serve(
+    stream: TcpStream,
+    shared: Arc<Shared>,
+    state: ConnectionState,
+    permit: OwnedSemaphorePermit,
+) {
     let admitted = tokio::select! {
         () = shared.stop.cancelled() => return,
         admitted = admit(stream, &shared) => admitted,
@@ -59,6 +65,16 @@ pub(super) async fn serve(stream: TcpStream, shared: Arc<Shared>, state: Connect
             if stream.get_ref().1.alpn_protocol() == Some(tls::RELAY_PROTOCOL) =>
         {
             spawn_relay(stream, &shared);
+        }
+        Some((stream, Some(gone)))
+            if stream.get_ref().1.alpn_protocol() == Some(tls::LINK_PROTOCOL) =>
+        {
+            // Each call on a link takes a permit of its own.
+            drop(permit);
+            if let Some(caller) = fingerprint(&stream) {
+                let serving = Box::pin(link::serve(stream, &shared));
+                until_caller_gone(&shared, caller, &gone, serving).await;
+            }
         }
         Some((stream, Some(gone))) => serve_member(stream, &shared, &state, gone).await,
         Some((stream, None)) => {
@@ -133,6 +149,16 @@ async fn serve_member(
         Box::pin(http1::server::wait_for_close(&mut stream)).await;
         Ok(())
     });
+    until_caller_gone(shared, caller, &gone, serving).await;
+}
+
+/// Serves a connection until it ends, or no one waits for its responses any more.
+async fn until_caller_gone(
+    shared: &Shared,
+    caller: Fingerprint,
+    gone: &CancellationToken,
+    serving: impl Future<Output = io::Result<()>> + Unpin,
+) {
     // A response that a dead caller no longer reads must not delay a drain.
     let closed = pin!(gone.run_until_cancelled(async {
         shared.draining.cancelled().await;

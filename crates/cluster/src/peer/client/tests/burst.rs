@@ -17,11 +17,10 @@ fn raise_open_file_limit() {
     setrlimit(Resource::Nofile, limit).unwrap();
 }
 
-/// Makes `count` calls that are all in flight at once, while the peer is probed.
+/// Makes `count` calls that each need a connection and are all in flight at once, while the peer is probed.
 async fn burst(pair: &Pair, count: usize) {
-    let time = distant() - Instant::now();
     let mut calls = pin!(join_all((0..count).map(|_| async {
-        pair.invoke_within(b"wait", time).await.unwrap();
+        pair.invoke_over_http(b"wait").await.unwrap();
     })));
     let probes = async {
         while pair.scenario.started.load(Ordering::SeqCst) < count {
@@ -33,7 +32,7 @@ async fn burst(pair: &Pair, count: usize) {
     tokio::join!(&mut calls, probes);
 }
 
-fn take_idle(pair: &Pair) -> usize {
+pub(super) fn take_idle(pair: &Pair) -> usize {
     let connections = pair.client.pool.connections_to(&pair.peer).unwrap();
     std::iter::from_fn(|| connections.take()).count()
 }

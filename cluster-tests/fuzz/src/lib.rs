@@ -10,6 +10,7 @@ pub mod gossip;
 pub mod http_request;
 pub mod http_response;
 pub mod layer;
+pub mod peer_link;
 mod scratch;
 pub mod signature;
 mod target;

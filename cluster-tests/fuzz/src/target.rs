@@ -112,6 +112,7 @@ mod tests {
             crate::http_request::TARGET,
             crate::http_response::TARGET,
             crate::layer::TARGET,
+            crate::peer_link::TARGET,
             crate::signature::TARGET,
             crate::zip_archive::TARGET,
         ] {

@@ -20,7 +20,7 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_util::task::TaskTracker;
 
 use super::html_page::HTML_PAGE;
@@ -34,6 +34,13 @@ pub(super) const ADDRESS_REQUEST: &str = r#""address""#;
 pub(super) const PAGE_PATH: &str = "/page";
 pub(super) const HTML_PATH: &str = "/html";
 pub(super) const DOWNLOAD_PATH: &str = "/download";
+
+/// At this path, the function waits for [`SLOW_DELAY`] before it responds.
+pub(super) const SLOW_PATH: &str = "/slow";
+const SLOW_DELAY: Duration = Duration::from_millis(200);
+
+/// The length of the listen queue, which holds the connections of a whole burst.
+const BACKLOG: u32 = 4096;
 
 pub(super) const PAGE_LEN: usize = 100_000;
 pub(super) const DOWNLOAD_LEN: usize = 1_000 * PAGE_LEN;
@@ -126,14 +133,19 @@ pub(super) fn spin(work: Duration) {
 }
 
 async fn listen(host: Ipv4Addr, port: u16, work: Option<Duration>) -> anyhow::Result<()> {
-    let listener = TcpListener::bind((host, port))
-        .await
-        .with_context(|| format!("listen on port {port}"))?;
+    let listener = bind((host, port).into()).with_context(|| format!("listen on port {port}"))?;
     let tasks = TaskTracker::new();
     loop {
         let (stream, _) = listener.accept().await.context("accept a connection")?;
         tasks.spawn(connection(stream, work));
     }
+}
+
+fn bind(address: SocketAddr) -> std::io::Result<TcpListener> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
 }
 
 async fn connection(stream: TcpStream, work: Option<Duration>) {
@@ -179,6 +191,9 @@ async fn answer(
         DOWNLOAD_PATH => (page, DOWNLOAD_LEN / PAGE_LEN, "application/octet-stream"),
         _ => (Bytes::from_static(ANSWER), 1, "application/json"),
     };
+    if head.uri.path() == SLOW_PATH {
+        tokio::time::sleep(SLOW_DELAY).await;
+    }
     if let Some(work) = work {
         spin(work);
     }

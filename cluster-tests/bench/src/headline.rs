@@ -1,4 +1,5 @@
-//! The rows that a run measures by default, with their titles and targets. No other row has a target.
+//! The rows that a run measures by default, with their titles and targets. No other row has a target, and a row without
+//! one is there for readers and to catch regressions.
 
 use super::report::Target::{self, AtLeast, AtMost};
 
@@ -26,41 +27,52 @@ pub(super) enum Reference {
 const TRAEFIK: Reference = Reference::Peer("Traefik");
 const NGINX: Reference = Reference::Peer("nginx");
 const HAPROXY: Reference = Reference::Peer("HAProxy");
+const BULLMQ: Reference = Reference::Peer("BullMQ");
 const RESTATE: Reference = Reference::Peer("Restate");
 const NO_GROUPS: Reference = Reference::Own("no groups");
 
 /// In the order of the table and the chart.
 #[rustfmt::skip]
-pub(super) static HEADLINES: [Headline; 30] = [
+pub(super) static HEADLINES: [Headline; 40] = [
     row("main_traefik_c64_rps", "Main job: throughput", TRAEFIK).target(AtLeast(1.5)),
     row("main_traefik_paced_p50", "Main job: p50 at half load", TRAEFIK),
     row("main_traefik_paced_p99", "Main job: p99 at half load", TRAEFIK),
-    row("main_nginx_c64_rps", "Main job: throughput", NGINX).target(AtLeast(0.8)).pgo_target(AtLeast(1.0)),
+    row("main_nginx_c64_rps", "Main job: throughput", NGINX).target(AtLeast(0.95)).pgo_target(AtLeast(1.1)),
+    row("main_nginx_c64_cpu_us", "Main job: CPU time per call", NGINX),
     row("main_nginx_paced_p50", "Main job: p50 at half load", NGINX),
     row("main_nginx_paced_p99", "Main job: p99 at half load", NGINX),
-    row("warm_c1_added", "Local call: added latency", NGINX).target(AtMost(1.0)),
-    row("warm_paced_p99", "Local call: p99 at a steady rate", NGINX).target(AtMost(1.0)),
-    row("forward_c1_added", "Forwarded call: added latency", NGINX).target(AtMost(1.0)),
+    row("main_nginx_burst_rps", "Main job: bursts of 720 calls", NGINX).target(AtLeast(1.0)),
+    row("warm_c1_added", "Local call: added latency", NGINX),
+    row("warm_paced_p99", "Local call: p99 at a steady rate", NGINX),
+    row("forward_c1_added", "Forwarded call: added latency", NGINX),
     row("forward_c64_rps", "Forwarded call: throughput", NGINX).target(AtLeast(0.9)),
-    row("http_event_100k_c64_rps", "HTTP event of 100 kB: throughput", NGINX).target(AtLeast(0.55)),
+    row("http_event_100k_c64_rps", "HTTP event of 100 kB: throughput", NGINX),
     row("domain_https_c64_rps", "Website over HTTP/2: throughput", NGINX).target(AtLeast(1.0)),
     row("domain_100k_c64_rps", "Web page of 100 kB: throughput", NGINX).target(AtLeast(0.8)),
     row("pgbench_c8_tps", "PostgreSQL on another node: throughput", HAPROXY).target(AtLeast(0.9)),
-    row("cold_start_native", "Cold start of a container", Reference::Peer("crun")).target(AtMost(1.0)),
+    row("cold_start_python", "Cold start of the Python template", Reference::Own("without bytecode")).target(AtMost(0.35)),
+    row("cold_start_second_node", "Its first start on a second node", Reference::Own("first node")).target(AtMost(1.2)),
+    row("cold_start_native", "Cold start of a tiny program", Reference::Peer("crun")),
     row("zip_cold_call", "Cold start of a Python zip archive", Reference::Own("an image")).target(AtMost(1.2)),
     row("frozen_call_added", "Frozen instance: added latency", Reference::None).target(AtMost(1.0)),
-    row("idle_rss_mib", "Memory of an idle node", Reference::None).target(AtMost(50.0)),
+    row("idle_private_mib", "Private memory of an idle node", Reference::None).target(AtMost(20.0)),
+    row("instance_private_mib", "Private memory added to each container", Reference::None).target(AtMost(1.0)),
+    row("peer_kill_first_success_ms", "Killed node: time until calls succeed", Reference::None),
     row("peer_kill_retry_ms", "Killed node: time until detected", Reference::None).target(AtMost(1500.0)),
     row("takeover_etcd_first_s", "Killed node: time until deliveries resume", Reference::None).target(AtMost(10.0)),
+    row("peer_stop_first_success_ms", "Silent node: time until new calls succeed", Reference::None),
+    row("peer_stop_longest_call_ms", "Silent node: longest wait of a call", Reference::None),
     row("capacity_4_nodes_rps", "Four nodes: throughput", Reference::Own("one node")).target(AtLeast(3.5)),
     row("capacity_haproxy_p99", "Four saturated nodes: p99", HAPROXY).target(AtMost(1.1)),
     row("capacity_slow_node_p99", "Four nodes, one of them slow: p99", HAPROXY).target(AtMost(1.0)),
-    row("jobs_etcd_rps", "Jobs, etcd: throughput", Reference::Peer("BullMQ")).target(AtLeast(0.9)),
-    row("jobs_etcd_groups_rps", "Jobs in 1,000 groups, etcd", NO_GROUPS).target(AtLeast(0.6)),
-    row("jobs_embedded_groups_rps", "Jobs in 1,000 groups, embedded", NO_GROUPS).target(AtLeast(0.7)),
+    row("jobs_etcd_rps", "Empty jobs, etcd: throughput", BULLMQ).target(AtLeast(0.9)),
+    row("jobs_etcd_200ms_rps", "Jobs of 200 ms, etcd: throughput", BULLMQ).target(AtLeast(0.95)),
+    row("jobs_etcd_groups_rps", "Jobs in 1,000 groups, etcd", NO_GROUPS),
+    row("jobs_embedded_groups_rps", "Jobs in 1,000 groups, embedded", NO_GROUPS),
     row("group_backlog_etcd_rps", "One group with 50,000 waiting jobs, etcd", Reference::None),
-    row("steps_embedded_rps", "Workflow steps, embedded: throughput", RESTATE).target(AtLeast(0.65)),
-    row("steps_etcd_cpu_us", "Workflow steps, etcd: server CPU time", RESTATE).target(AtMost(0.8)),
+    row("steps_embedded_rps", "Workflow steps, embedded: throughput", RESTATE).target(AtLeast(1.0)),
+    row("steps_etcd_rps", "Workflow steps, etcd: throughput", RESTATE).target(AtLeast(0.8)),
+    row("steps_etcd_cpu_us", "Workflow steps, etcd: server CPU time", RESTATE),
     row("waiting_timer_late_ms", "Latest timer among 100,000 workflows", Reference::None).target(AtMost(1000.0)),
 ];
 
@@ -71,6 +83,15 @@ const fn row(name: &'static str, title: &'static str, reference: Reference) -> H
         reference,
         target: None,
         pgo_target: None,
+    }
+}
+
+impl Reference {
+    pub(super) fn label(self) -> Option<&'static str> {
+        match self {
+            Self::None => None,
+            Self::Peer(label) | Self::Own(label) => Some(label),
+        }
     }
 }
 

@@ -18,7 +18,7 @@ use tokio::process::{Child, ChildStdin, ChildStdout};
 use tokio::time::timeout;
 
 use super::durable_node::{DurableNode, data_directory};
-use super::function::Upstream;
+use super::function::{SLOW_PATH, Upstream};
 use super::report::{Report, Row};
 use super::selection::Selection;
 use super::{median, processor_time, progress};
@@ -30,10 +30,11 @@ struct Store {
     commits: &'static str,
     batch_rate: &'static str,
     groups_rate: &'static str,
+    slow_rate: &'static str,
     is_etcd: bool,
 }
 
-/// How jobs are submitted.
+/// How jobs are submitted, and how long they take.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mode {
     Single,
@@ -41,6 +42,8 @@ enum Mode {
     Batches,
     /// Singly, in 1,000 groups, each of which runs one job at a time.
     Groups,
+    /// Singly, and the webhook takes 200 ms for each.
+    Slow,
 }
 
 /// The runs of one system in one mode.
@@ -59,6 +62,7 @@ const EMBEDDED: Store = Store {
     commits: "jobs_embedded_commits",
     batch_rate: "jobs_embedded_batch_rps",
     groups_rate: "jobs_embedded_groups_rps",
+    slow_rate: "jobs_embedded_200ms_rps",
     is_etcd: false,
 };
 
@@ -68,34 +72,40 @@ const ETCD: Store = Store {
     commits: "jobs_etcd_commits",
     batch_rate: "jobs_etcd_batch_rps",
     groups_rate: "jobs_etcd_groups_rps",
+    slow_rate: "jobs_etcd_200ms_rps",
     is_etcd: true,
 };
 
 /// The rows of this part.
-pub(super) const NAMES: [&str; 10] = [
+pub(super) const NAMES: [&str; 12] = [
     EMBEDDED.rate,
     EMBEDDED.processor_time,
     EMBEDDED.commits,
     EMBEDDED.batch_rate,
     EMBEDDED.groups_rate,
+    EMBEDDED.slow_rate,
     ETCD.rate,
     ETCD.processor_time,
     ETCD.commits,
     ETCD.batch_rate,
     ETCD.groups_rate,
+    ETCD.slow_rate,
 ];
 
 /// The number of producers of single jobs.
 const PRODUCERS: u32 = 64;
 
-/// The jobs that BullMQ runs at once. A node runs as many of one function by default: a quarter of `queue.permits`.
-const CONCURRENCY: u32 = 25;
+/// The jobs that run at once: the concurrency of BullMQ's worker, and `limits.concurrent` of Hearth's function.
+const CONCURRENCY: u32 = 75;
 
 /// The number of producers of batches.
 const BATCH_PRODUCERS: u32 = 4;
 
 /// The jobs of a run for each millisecond of `--seconds`.
 const JOBS_PER_MILLISECOND: u32 = 10;
+
+/// A run of slow jobs has one for this many jobs of the other runs.
+const JOBS_PER_SLOW_JOB: u32 = 5;
 
 /// How long the jobs of a run may take.
 const FINISHED_WITHIN: Duration = Duration::from_secs(300);
@@ -158,18 +168,23 @@ fn select(selection: &Selection) -> Vec<Series> {
     let mut candidates = Vec::new();
     let mut wants_single = false;
     let mut wants_batches = false;
+    let mut wants_slow = false;
     for store in &STORES {
         let single = selection.wants_any(&[store.rate, store.processor_time, store.commits]);
         let batches = selection.wants(store.batch_rate);
         let groups = selection.wants(store.groups_rate);
+        let slow = selection.wants(store.slow_rate);
         candidates.push((Some(store), Mode::Single, single || groups));
         candidates.push((Some(store), Mode::Batches, batches));
         candidates.push((Some(store), Mode::Groups, groups));
+        candidates.push((Some(store), Mode::Slow, slow));
         wants_single |= single;
         wants_batches |= batches;
+        wants_slow |= slow;
     }
     candidates.push((None, Mode::Single, wants_single));
     candidates.push((None, Mode::Batches, wants_batches));
+    candidates.push((None, Mode::Slow, wants_slow));
     candidates
         .into_iter()
         .filter(|(.., is_wanted)| *is_wanted)
@@ -195,11 +210,13 @@ impl Store {
         let bullmq = find(None, Mode::Single);
         let batches = find(own, Mode::Batches).zip(find(None, Mode::Batches));
         let groups = find(own, Mode::Groups).zip(single);
+        let slow = find(own, Mode::Slow).zip(find(None, Mode::Slow));
         let mut rows = Vec::new();
         for (name, samples) in [
             (self.rate, single.zip(bullmq)),
             (self.batch_rate, batches),
             (self.groups_rate, groups),
+            (self.slow_rate, slow),
         ] {
             if let Some((ours, reference)) = samples {
                 let [ours, reference] =
@@ -223,12 +240,27 @@ fn figures(samples: &[Sample], figure: fn(&Sample) -> f64) -> Vec<f64> {
     samples.iter().map(figure).collect()
 }
 
+impl Mode {
+    fn webhook_path(self) -> &'static str {
+        if self == Self::Slow { SLOW_PATH } else { "/" }
+    }
+}
+
 impl Workload {
+    /// The number of measured jobs in a run.
+    fn jobs(&self, mode: Mode) -> u32 {
+        if mode == Mode::Slow {
+            self.jobs / JOBS_PER_SLOW_JOB
+        } else {
+            self.jobs
+        }
+    }
+
     async fn run_hearth(&self, store: &Store, mode: Mode) -> anyhow::Result<Sample> {
         let durable = DurableNode::start(store.is_etcd, None).await?;
         let sandbox = &durable.sandbox;
-        let url = format!("http://{}/", self.webhook.address());
-        let mut record = Record::http("job", &url);
+        let url = format!("http://{}{}", self.webhook.address(), mode.webhook_path());
+        let mut record = Record::http("job", &url).limit("concurrent", CONCURRENCY.into());
         if mode == Mode::Groups {
             record = record.delivery("concurrentPerGroup", 1.into());
         }
@@ -239,12 +271,12 @@ impl Workload {
         let config_port = config.port().context("the config API has a port")?;
         let functions_port = node.functions_address().port();
         let mut producers = Producers::start(mode, "hearth", &[functions_port, config_port])?;
-        self.warm_up(&mut producers).await?;
+        self.warm_up(&mut producers, mode).await?;
         let before = next_revision(&node, "before", &url).await?;
-        let sample = self.sample(&mut producers).await?;
+        let sample = self.sample(&mut producers, mode).await?;
         let commits = next_revision(&node, "after", &url).await? - before - 1.0;
         Ok(Sample {
-            commits: commits / f64::from(self.jobs),
+            commits: commits / f64::from(self.jobs(mode)),
             ..sample
         })
     }
@@ -271,27 +303,27 @@ impl Workload {
         let mut worker = script("worker.js");
         worker
             .args([port, self.webhook.address().port()].map(|port| port.to_string()))
-            .arg(CONCURRENCY.to_string());
+            .args([mode.webhook_path(), &CONCURRENCY.to_string()]);
         let worker = Process::spawn("the worker", worker, &directory.path().join("worker.log"));
 
         let mut producers = Producers::start(mode, "bullmq", &[port])?;
-        let warmed_up = self.warm_up(&mut producers).await;
+        let warmed_up = self.warm_up(&mut producers, mode).await;
         warmed_up.with_context(|| format!("the worker's log: {}", worker.log()))?;
-        self.sample(&mut producers).await
+        self.sample(&mut producers, mode).await
     }
 
     /// Opens the connections, and lets Node.js compile its hot code.
-    async fn warm_up(&self, producers: &mut Producers) -> anyhow::Result<()> {
-        producers.run(self.jobs / 4).await?;
+    async fn warm_up(&self, producers: &mut Producers, mode: Mode) -> anyhow::Result<()> {
+        producers.run(self.jobs(mode) / 4).await?;
         Ok(())
     }
 
     /// Runs the jobs. Only one system has processes meanwhile, so all processor time but the webhook's is its own.
-    async fn sample(&self, producers: &mut Producers) -> anyhow::Result<Sample> {
+    async fn sample(&self, producers: &mut Producers, mode: Mode) -> anyhow::Result<Sample> {
         let used = || processor_time::of_servers().saturating_sub(self.webhook.processor_time());
         let before = used();
-        let seconds = producers.run(self.jobs).await?;
-        let jobs = f64::from(self.jobs);
+        let seconds = producers.run(self.jobs(mode)).await?;
+        let jobs = f64::from(self.jobs(mode));
         Ok(Sample {
             jobs_per_second: jobs / seconds,
             processor_us: used().saturating_sub(before).as_secs_f64() * 1e6 / jobs,
@@ -303,7 +335,7 @@ impl Workload {
 impl Producers {
     fn start(mode: Mode, system: &str, ports: &[u16]) -> anyhow::Result<Self> {
         let (producers, mode) = match mode {
-            Mode::Single => (PRODUCERS, "single"),
+            Mode::Single | Mode::Slow => (PRODUCERS, "single"),
             Mode::Batches => (BATCH_PRODUCERS, "batches"),
             Mode::Groups => (PRODUCERS, "groups"),
         };

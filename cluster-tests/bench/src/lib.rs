@@ -50,6 +50,7 @@ mod selection;
 mod site;
 mod statistics;
 mod stream;
+mod template;
 mod tls;
 mod traces;
 mod transfers;
@@ -63,7 +64,7 @@ mod zip;
 
 pub use function::{burn, serve, serve_contained};
 pub use lambda::probe_runtime_api;
-pub use report::{Report, Row, Target, Verdict};
+pub use report::{Report, Row, Target, Verdict, publish};
 pub use selection::Selection;
 
 use std::path::Path;
@@ -72,6 +73,9 @@ use cores::Cores;
 use machine::Machine;
 use part::Run;
 
+/// The directory in which a run writes its results.
+const RESULTS_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/bench");
+
 /// Measures the selected rows, and prints its progress. Each part writes its results to `target/bench`. A failed
 /// part is reported, and the next one runs.
 ///
@@ -79,8 +83,7 @@ use part::Run;
 /// When nothing can be measured on this machine, or the results cannot be written.
 pub async fn run(selection: &Selection) -> anyhow::Result<Report> {
     let cores = &Cores::of_this_process()?;
-    let dir = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/bench"));
-    let mut report = Report::new(Machine::read(cores), dir.to_owned());
+    let mut report = Report::new(Machine::read(cores), RESULTS_DIR.into());
     let binary = std::env::var_os("HEARTH_BIN");
     report.is_pgo = binary.is_some_and(|binary| Path::new(&binary).ends_with("pgo/hearth"));
     report.against.clone_from(&selection.against);
@@ -94,8 +97,14 @@ pub async fn run(selection: &Selection) -> anyhow::Result<Report> {
         footprint::measure(selection, report).await
     })
     .await?;
+    run.part(&[footprint::INSTANCE], footprint::measure_instances)
+        .await?;
     run.part(&main_job::names(), async |report| {
         main_job::measure(selection, cores, report).await
+    })
+    .await?;
+    run.part(&main_job::burst::NAMES, async |report| {
+        main_job::burst::measure(selection, cores, report).await
     })
     .await?;
     for comparison in cell::Comparison::all() {
@@ -214,6 +223,10 @@ pub async fn run(selection: &Selection) -> anyhow::Result<Report> {
         zip::measure(selection, report).await
     })
     .await?;
+    run.part(&[template::BYTECODE], template::measure).await?;
+    let second_node = [template::second_node::NAME];
+    run.part(&second_node, template::second_node::measure)
+        .await?;
     run.part(&cluster_size::names(), async |report| {
         cluster_size::measure(selection, report).await
     })
@@ -228,6 +241,10 @@ pub async fn run(selection: &Selection) -> anyhow::Result<Report> {
     .await?;
     run.part(&loss::NAMES, async |report| {
         loss::measure(selection, report).await
+    })
+    .await?;
+    run.part(&loss::silent::NAMES, async |report| {
+        loss::silent::measure(selection, report).await
     })
     .await?;
     Ok(run.report)

@@ -56,6 +56,8 @@ pub(super) struct Subject {
 pub(super) enum Shape {
     /// A number of callers, each of which sends its next request after the response to the last one.
     Closed(usize),
+    /// A number of callers that each send one request at the same time, and repeat that when all have their responses.
+    Burst(usize),
     /// A number of requests per second, independent of the responses. The latency of a call is measured from when it was due.
     Paced(f64),
 }
@@ -151,7 +153,7 @@ impl<'a> Generator<'a> {
     /// Connects the callers. Each makes one call on each connection, so that the called server has opened its upstream connections too.
     pub(super) async fn connect(&mut self, calls: &mut Calls) -> anyhow::Result<()> {
         let count = match self.shape {
-            Shape::Closed(callers) => callers,
+            Shape::Closed(callers) | Shape::Burst(callers) => callers,
             Shape::Paced(_) => PACED_CONNECTIONS,
         };
         let connecting = async {
@@ -186,6 +188,7 @@ impl<'a> Generator<'a> {
         let load = async {
             match self.shape {
                 Shape::Closed(_) => self.closed(begin, end, calls).await,
+                Shape::Burst(_) => self.bursts(begin, end, calls).await,
                 Shape::Paced(rate) => self.paced(rate, begin, end, calls).await,
             }
         };
@@ -225,6 +228,30 @@ impl<'a> Generator<'a> {
             all.taken += calls.taken;
         }
         Ok(())
+    }
+
+    async fn bursts(
+        &mut self,
+        begin: Instant,
+        end: Instant,
+        calls: &mut Calls,
+    ) -> anyhow::Result<()> {
+        let subject = self.subject;
+        loop {
+            let sent = Instant::now();
+            if sent >= end {
+                return Ok(());
+            }
+            let burst = self.callers.iter_mut().map(|caller| async move {
+                let is_taken = caller.call(subject).await?;
+                anyhow::Ok(is_taken.then(|| sent.elapsed()))
+            });
+            for latency in try_join_all(burst).await? {
+                calls.count += 1;
+                calls.taken += u64::from(latency.is_some());
+                calls.latencies.extend(latency.filter(|_| sent >= begin));
+            }
+        }
     }
 
     async fn paced(

@@ -1,5 +1,7 @@
 //! `kill -9` of a node that runs a function, while a client calls it continuously through another node.
 
+pub(super) mod silent;
+
 use std::cell::Cell;
 use std::time::Duration;
 
@@ -14,7 +16,7 @@ use tokio::time::Instant;
 
 use super::report::{Report, Row};
 use super::selection::Selection;
-use super::{median, progress};
+use super::{function, median, progress};
 
 const VIEW: &str = "peer_kill_retry_ms";
 const SUCCESS: &str = "peer_kill_first_success_ms";
@@ -48,12 +50,8 @@ pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyho
     let sandbox = Sandbox::processes(3).await;
     let mut losses = Vec::new();
     for run in 0..RUNS {
-        let program = std::env::current_exe()?;
-        let program = program.to_string_lossy();
         let id = format!("loss-{run}");
-        // Enough slots that no call waits, and an instance on one node only.
-        let record = Record::command(&id, [&*program, "serve"]).concurrency(64);
-        let (_, victim) = sandbox.register_warm(&record, json!({})).await;
+        let victim = start_function(&sandbox, &id).await?;
         losses.push(lose(&sandbox, &id, &victim).await?);
         victim.restart();
         sandbox.wait_settled().await;
@@ -75,6 +73,12 @@ pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyho
         .filter(|row| selection.wants(&row.name))
         .for_each(|row| report.row(row));
     Ok(())
+}
+
+/// Starts a function with enough slots that no call waits, and returns the only node that has an instance.
+async fn start_function(sandbox: &Sandbox, id: &str) -> anyhow::Result<Node> {
+    let record = Record::command(id, [&function::program()?, "serve"]).concurrency(64);
+    Ok(sandbox.register_warm(&record, json!({})).await.1)
 }
 
 async fn lose(sandbox: &Sandbox, id: &str, victim: &Node) -> anyhow::Result<Loss> {

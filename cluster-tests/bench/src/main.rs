@@ -3,10 +3,11 @@
 use std::io::Write;
 use std::process::ExitCode;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use benchmark::Selection;
 
 const USAGE: &str = "bench [--list] [--all | --only ROW,...] [--against BINARY] [--rounds N] [--seconds S] [--size P]
+bench publish
 bench serve [--port N]
 bench burn [--port N]
 bench contained CORE
@@ -19,10 +20,12 @@ for a missed target.
   --list            Print the names of the selected rows, and measure nothing
   --all             Measure all rows, which takes over two hours
   --only ROW,...    Measure these rows; a name may end with *
-  --against BINARY  Compare warm calls or a group's backlog with this build of hearth
+  --against BINARY  Compare the main job, warm calls or a group's backlog with this build of hearth
   --rounds N        Run each load N times (8 for warm calls, otherwise 3)
   --seconds S       Load each side for S seconds in a round (0.4 for warm calls, otherwise 1)
   --size P          Use P percent of the data in the group_backlog_, takeover_, waiting_ and retention_ rows (100)
+
+publish records the last run, and writes its results into docs/internals/bench.md and README.md.
 
 serve runs the called function, which listens on --port or $PORT. ask runs a function that polls the Runtime API of AWS Lambda, at
 $AWS_LAMBDA_RUNTIME_API, for its invocations. burn is like serve, but uses 10 ms of CPU time for each call.
@@ -32,6 +35,13 @@ contained is like serve, for a container: it listens on all addresses, and keeps
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<ExitCode> {
     let mut arguments = std::env::args().skip(1).peekable();
+    if arguments.next_if(|first| first == "publish").is_some() {
+        ensure!(arguments.next().is_none(), "publish takes no arguments");
+        for file in benchmark::publish()? {
+            print(&format!("wrote {file}\n"));
+        }
+        return Ok(ExitCode::SUCCESS);
+    }
     if arguments.next_if(|first| first == "serve").is_some() {
         benchmark::serve(port(arguments)?).await?;
         return Ok(ExitCode::SUCCESS);

@@ -183,12 +183,14 @@ pub(super) fn spawn_https(
 ) -> anyhow::Result<Process> {
     let chain = certificate.chain.display();
     let key = certificate.key.display();
-    let listen =
-        format!("listen {address} ssl; ssl_certificate {chain}; ssl_certificate_key {key};");
+    let listen = format!(
+        "listen {address} ssl backlog=4096; ssl_certificate {chain}; ssl_certificate_key {key};"
+    );
     spawn("nginx", dir, &configuration(&listen, next, ""), &[])
 }
 
-/// Tunes nginx for this load, with persistent connections on both sides and bodies in memory. Its access log has the defaults.
+/// Tunes nginx for this load, with persistent connections on both sides and bodies in memory. It keeps the upstream
+/// connections of a whole burst. Its access log has the defaults.
 fn configuration(listen: &str, next: NextHop, directives: &str) -> String {
     let (upstream, scheme, access_log) = match next {
         NextHop::Function(address) => (address, "http", "access.log"),
@@ -215,7 +217,7 @@ http {{
   ssl_protocols TLSv1.3;
   upstream up {{
     server {upstream};
-    keepalive 256;
+    keepalive 1024;
     keepalive_requests 1000000000;
     keepalive_timeout 1h;
   }}

@@ -10,14 +10,22 @@ use nix::unistd::Pid;
 
 /// The processor time used so far by all descendants of this process.
 pub(super) fn of_servers() -> Duration {
+    let servers = descendants(std::process::id());
+    servers.into_iter().map(of_process).sum()
+}
+
+/// The children of a process, their children, and so on.
+pub(super) fn descendants(root: u32) -> Vec<u32> {
     let parents = parents();
-    let own = std::process::id();
-    let is_server = |id: u32| {
+    let is_descendant = |id: u32| {
         let mut ancestors = std::iter::successors(parents.get(&id), |parent| parents.get(parent));
-        ancestors.any(|ancestor| *ancestor == own)
+        ancestors.any(|ancestor| *ancestor == root)
     };
-    let servers = parents.keys().copied().filter(|id| is_server(*id));
-    servers.map(of_process).sum()
+    parents
+        .keys()
+        .copied()
+        .filter(|id| is_descendant(*id))
+        .collect()
 }
 
 /// The child of a process that runs the program with this name.

@@ -2,6 +2,7 @@
 
 mod chart;
 mod markdown;
+mod published;
 mod row;
 
 use std::fmt;
@@ -9,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Context;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tabled::builder::Builder;
 use tabled::settings::object::Columns;
 use tabled::settings::{Alignment, Style};
@@ -19,12 +20,14 @@ use super::load::Sample;
 use super::machine::Machine;
 use super::median;
 
+pub use published::publish;
 pub use row::{Row, Target, Verdict};
 
 /// From this use of its core, the generator may limit a rate.
 const GENERATOR_PERCENT_MAX: f64 = 90.0;
 
 const CHART: &str = "bench.svg";
+const RESULTS: &str = "results.json";
 
 /// All rows of a run, and the measurements behind them.
 #[derive(Debug)]
@@ -43,7 +46,7 @@ pub struct Report {
 }
 
 /// A row that could not be measured.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 struct Missing {
     name: String,
     reason: String,
@@ -54,6 +57,7 @@ struct Missing {
 struct File<'a> {
     commit: &'a str,
     against: Option<&'a Path>,
+    is_pgo: bool,
     machine: &'a Machine,
     rows: &'a [Row],
     missing: &'a [Missing],
@@ -153,11 +157,12 @@ impl Report {
         let file = File {
             commit: &commit(),
             against: self.against.as_deref(),
+            is_pgo: self.is_pgo,
             machine: &self.machine,
             rows: &self.rows,
             missing: &self.missing,
         };
-        write("results.json", serde_json::to_string_pretty(&file)? + "\n")?;
+        write(RESULTS, serde_json::to_string_pretty(&file)? + "\n")?;
         write("results.md", self.markdown())?;
         match chart::svg(&self.rows).filter(|_| self.against.is_none()) {
             Some(svg) => write(CHART, svg)?,
@@ -268,8 +273,8 @@ mod tests {
             report.rows[0].target
         };
         let at_least = |bound| Some(Target::AtLeast(bound));
-        assert_eq!(target("main_nginx_c64_rps", false, None), at_least(0.8));
-        assert_eq!(target("main_nginx_c64_rps", true, None), at_least(1.0));
+        assert_eq!(target("main_nginx_c64_rps", false, None), at_least(0.95));
+        assert_eq!(target("main_nginx_c64_rps", true, None), at_least(1.1));
         assert_eq!(target("main_traefik_c64_rps", true, None), at_least(1.5));
         assert_eq!(target("raw_c64_rps", false, None), None);
         assert_eq!(target("raw_c64_rps", false, Some("old")), at_least(1.0));

@@ -11,7 +11,7 @@ use super::headline::Headline;
 use super::{
     alias, aws, backlogs, capacity, checks, cold, costs, domain, emit, footprint, frozen,
     group_backlog, growth, jobs, jwt, lambda, loss, main_job, native, private_names, queues,
-    registry, scale, tls, traces, variants, workflows, zip,
+    registry, scale, template, tls, traces, variants, workflows, zip,
 };
 
 /// The selected rows, and the length of the measurements.
@@ -106,6 +106,7 @@ impl Selection {
         let possible: Vec<_> = Comparison::all()
             .filter(|comparison| comparison.is_with_nginx())
             .flat_map(Comparison::names)
+            .chain(main_job::names_against_build())
             .chain([group_backlog::NAME.to_owned()])
             .collect();
         if let Rows::Only(rows) = &self.rows {
@@ -211,6 +212,7 @@ impl Selection {
 fn names() -> Vec<String> {
     let fixed = emit::NAMES
         .iter()
+        .chain(&main_job::burst::NAMES)
         .chain(&domain::NAMES)
         .chain(&super::transfers::NAMES)
         .chain(&aws::NAMES)
@@ -235,8 +237,11 @@ fn names() -> Vec<String> {
         .chain(&cold::NAMES)
         .chain(&native::NAMES)
         .chain(&zip::NAMES)
+        .chain(&[template::BYTECODE, template::second_node::NAME])
         .chain(&frozen::NAMES)
         .chain(&loss::NAMES)
+        .chain(&loss::silent::NAMES)
+        .chain(&[footprint::INSTANCE])
         .chain(&footprint::NAMES);
     main_job::names()
         .into_iter()
@@ -283,6 +288,7 @@ mod tests {
     fn against_selects_rows_that_compare_builds() {
         let all = parse("--against /bin/sh").unwrap();
         assert!(all.wants("raw_c64_rps") && !all.wants("warm_haproxy_c64_rps"));
+        assert!(all.wants("main_nginx_burst_rps") && !all.wants("main_traefik_c64_rps"));
         let some = parse("--against /bin/sh --only warm_c64_*").unwrap();
         assert_eq!(some.rows(), ["warm_c64_rps", "warm_c64_cpu_us"]);
     }

@@ -1,6 +1,7 @@
 //! Three nodes with HTTPS and authentication, and one container on the first of them.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
@@ -16,7 +17,7 @@ use crate::cores::Cores;
 use crate::function::{ADDRESS_REQUEST, ANSWER};
 use crate::load::{self, Subject};
 use crate::nginx::Certificate;
-use crate::nodes::{self, FUNCTION, READY_WITHIN, SLOTS};
+use crate::nodes::{self, FUNCTION, READY_WITHIN};
 use crate::payload::Payload;
 use crate::stream::Tls;
 use crate::turns::Side;
@@ -44,11 +45,16 @@ pub(super) struct Cluster {
 
 impl Cluster {
     /// Starts the nodes and the container, and checks that every node requires the token. Needs [`site::import_image`] first.
-    pub(super) async fn start(cores: &Cores) -> anyhow::Result<Self> {
+    /// `binary` replaces the measured build.
+    pub(super) async fn start(
+        binary: Option<&Path>,
+        slots: u32,
+        cores: &Cores,
+    ) -> anyhow::Result<Self> {
         let dir = tempfile::tempdir()?;
         let certificate = Certificate::write(dir.path())?;
-        let sandbox = Box::pin(start_nodes(&certificate)).await;
-        let record = site::container_record(cores)?.concurrency(SLOTS);
+        let sandbox = Box::pin(start_nodes(binary, &certificate)).await;
+        let record = site::container_record(cores)?.concurrency(slots);
         sandbox.register(&record.on_nodes_with("home", "yes")).await;
 
         let tls = Tls::new("localhost", Transport::Http1)?;
@@ -110,10 +116,14 @@ impl Cluster {
     }
 }
 
-async fn start_nodes(certificate: &Certificate) -> Sandbox {
+async fn start_nodes(binary: Option<&Path>, certificate: &Certificate) -> Sandbox {
+    let peer = NodeOptions {
+        binary: binary.map(Path::to_owned),
+        ..NodeOptions::default()
+    };
     let home = NodeOptions {
         env: vec![("HEARTH_NODE__LABELS__HOME".to_owned(), "yes".to_owned())],
-        ..NodeOptions::default()
+        ..peer.clone()
     };
     let chain = certificate.chain.to_string_lossy();
     let key = certificate.key.to_string_lossy();
@@ -124,7 +134,12 @@ async fn start_nodes(certificate: &Certificate) -> Sandbox {
         .env("HEARTH_CLUSTER__PROBE_INTERVAL", "10s")
         .env("HEARTH_TLS__FUNCTIONS__CERT_FILE", &chain)
         .env("HEARTH_TLS__FUNCTIONS__KEY_FILE", &key);
-    builder.node(home).nodes(2).start().await
+    builder
+        .node(home)
+        .node(peer.clone())
+        .node(peer)
+        .start()
+        .await
 }
 
 /// Checks that a node runs calls with the token and rejects those without. Returns the address of the container that responded.

@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn chart_omits_rows_without_a_peer_or_a_ratio() {
         let rows = [
-            Row::alone("idle_rss_mib", 44.0, "MiB", 3),
+            Row::alone("idle_private_mib", 14.0, "MiB", 3),
             Row::compared("capacity_4_nodes_rps", 4.0, 1.0, "requests/s", 1),
             Row::compared("warm_c1_added", -1.0, 1.0, "us", 1),
         ];

@@ -1,34 +1,71 @@
-//! The results as the Markdown table of `docs/internals/bench.md`.
+//! The results as Markdown tables: one with the targets for developers, and one without them for `docs/internals/bench.md`.
 
 use super::{Row, Target, Verdict};
-use crate::headline::{Headline, Reference};
+use crate::headline::Headline;
 
-const HEADER: &str =
-    "| Measurement | Hearth | Reference | Ratio | Target | Row |\n|---|---|---|---|---|---|\n";
-
-/// Formats the rows. `is_against_build` says that another build of Hearth was the reference of all of them.
+/// Formats the rows with their targets. `is_against_build` says that another build of Hearth was the reference of all of them.
 pub(super) fn table(rows: &[Row], is_against_build: bool) -> String {
-    let lines = rows.iter().map(|row| line(row, is_against_build));
-    std::iter::once(HEADER.to_owned()).chain(lines).collect()
+    let titles = [
+        "Measurement",
+        "Hearth",
+        "Reference",
+        "Ratio",
+        "Target",
+        "Row",
+    ];
+    format_table(titles, rows.iter().map(|row| cells(row, is_against_build)))
 }
 
-fn line(row: &Row, is_against_build: bool) -> String {
-    let headline = Headline::find(&row.name);
-    let label = match headline.map(|headline| headline.reference) {
-        _ if is_against_build => "other build: ".to_owned(),
-        Some(Reference::Peer(label) | Reference::Own(label)) => format!("{label}: "),
-        Some(Reference::None) | None => String::new(),
+/// Formats the rows without their targets.
+pub(super) fn public_table(rows: &[Row]) -> String {
+    let lines = rows.iter().map(|row| {
+        let [title, ours, reference, ratio, _target, name] = cells(row, false);
+        [title, ours, reference, ratio, name]
+    });
+    format_table(
+        ["Measurement", "Hearth", "Reference", "Ratio", "Row"],
+        lines,
+    )
+}
+
+pub(super) fn format_table<const N: usize>(
+    titles: [&str; N],
+    lines: impl Iterator<Item = [String; N]>,
+) -> String {
+    let header = format!("| {} |\n{}|\n", titles.join(" | "), "|---".repeat(N));
+    let lines = lines.map(|cells| format!("| {} |\n", cells.join(" | ")));
+    std::iter::once(header).chain(lines).collect()
+}
+
+/// Hearth's result with its unit.
+pub(super) fn ours(row: &Row) -> String {
+    format!("{} {}", number(row.ours), row.unit)
+}
+
+/// The reference's result with its name, if the row has them.
+pub(super) fn reference(row: &Row, is_against_build: bool) -> Option<String> {
+    let value = number(row.reference?);
+    let label = if is_against_build {
+        Some("other build")
+    } else {
+        Headline::find(&row.name).and_then(|headline| headline.reference.label())
     };
-    let reference = row.reference.map(|value| label + &number(value));
-    let cells = [
-        headline.map_or("", |headline| headline.title).to_owned(),
-        format!("{} {}", number(row.ours), row.unit),
-        reference.unwrap_or_default(),
+    Some(match label {
+        Some(label) => format!("{label}: {value}"),
+        None => value,
+    })
+}
+
+fn cells(row: &Row, is_against_build: bool) -> [String; 6] {
+    let title = Headline::find(&row.name).map_or("", |headline| headline.title);
+    [
+        title.to_owned(),
+        ours(row),
+        reference(row, is_against_build).unwrap_or_default(),
         ratio(row),
         target(row),
         format!("`{}`", row.name),
-    ];
-    format!("| {} |\n", cells.join(" | "))
+    ]
 }
 
 fn ratio(row: &Row) -> String {
@@ -90,15 +127,23 @@ mod tests {
     }
 
     #[test]
-    fn line_names_reference_and_verdict() {
-        let row = Row::paired("jobs_etcd_rps", &[1000.0; 3], &[2000.0; 3], "jobs/s");
+    fn only_the_internal_table_has_verdicts() {
+        let jobs = Row::paired("jobs_etcd_rps", &[1000.0; 3], &[2000.0; 3], "jobs/s");
+        let rows = [
+            jobs.with_target(Target::AtLeast(0.9)),
+            Row::alone("ready_ms", 174.0, "ms", 5),
+        ];
         assert_eq!(
-            line(&row.with_target(Target::AtLeast(0.9)), false),
-            "| Jobs, etcd: throughput | 1,000 jobs/s | BullMQ: 2,000 | 0.50 (0.50 to 0.50) | ≥ 0.9, **missed** | `jobs_etcd_rps` |\n"
+            table(&rows, false).lines().skip(2).collect::<Vec<_>>(),
+            [
+                "| Empty jobs, etcd: throughput | 1,000 jobs/s | BullMQ: 2,000 | 0.50 (0.50 to 0.50) | ≥ 0.9, **missed** | `jobs_etcd_rps` |",
+                "|  | 174 ms |  |  |  | `ready_ms` |",
+            ]
         );
         assert_eq!(
-            line(&Row::alone("ready_ms", 174.0, "ms", 5), false),
-            "|  | 174 ms |  |  |  | `ready_ms` |\n"
+            public_table(&rows[..1]),
+            "| Measurement | Hearth | Reference | Ratio | Row |\n|---|---|---|---|---|\n\
+             | Empty jobs, etcd: throughput | 1,000 jobs/s | BullMQ: 2,000 | 0.50 (0.50 to 0.50) | `jobs_etcd_rps` |\n"
         );
     }
 }

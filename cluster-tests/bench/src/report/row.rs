@@ -1,6 +1,6 @@
 //! One figure of the report, and whether it meets its target.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::median;
 use crate::statistics::paired_ratio;
@@ -28,7 +28,7 @@ pub enum Verdict {
 }
 
 /// One figure, with its reference if it has one.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Row {
     /// The name of the measurement.
     pub name: String,
@@ -41,12 +41,15 @@ pub struct Row {
     /// The 95 % confidence interval of the ratio, if it has several rounds.
     pub interval: Option<[f64; 2]>,
     /// The target, if the row has one.
+    #[serde(skip_deserializing)]
     pub target: Option<Target>,
     /// Whether the row meets it.
+    #[serde(skip_deserializing)]
     pub verdict: Option<Verdict>,
     /// The unit of both figures.
-    pub unit: &'static str,
+    pub unit: String,
     /// The number of runs; the figures are their medians.
+    #[serde(default)]
     pub runs: usize,
     /// The load generator's use of its core during a rate, for the side where it is higher.
     pub generator_percent: Option<f64>,
@@ -99,7 +102,7 @@ impl Row {
             interval: None,
             target: None,
             verdict: None,
-            unit,
+            unit: unit.to_owned(),
             runs,
             generator_percent: None,
         }

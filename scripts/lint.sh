@@ -9,6 +9,7 @@ root=$PWD
 
 lint_format() {
   cargo fmt --all --check
+  rustfmt --edition 2024 --check crates/container-runtime/reaper/main.rs
   local manifest
   for manifest in cluster-tests/bench/pingora/Cargo.toml examples/*/Cargo.toml; do cargo fmt --check --manifest-path "$manifest"; done
 }

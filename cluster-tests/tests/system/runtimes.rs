@@ -6,6 +6,7 @@ mod disk;
 mod environment;
 mod firewall;
 mod images;
+mod init;
 mod isolation;
 mod leftovers;
 mod lifecycle;

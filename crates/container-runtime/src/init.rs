@@ -2,6 +2,8 @@
 //! privileges, starts the program, forwards signals to it and reaps orphans. When it exits, the kernel kills all other processes,
 //! and frees the container's mounts and namespaces.
 //!
+//! Once the program runs, a much smaller binary takes over the waiting: see `reaper.rs`.
+//!
 //! The same entry point has two other roles: `monitor.rs` and `enter.rs`.
 
 mod command;
@@ -12,6 +14,7 @@ mod kernel_mounts;
 mod monitor;
 mod mount;
 mod privileges;
+mod reaper;
 mod root;
 mod user;
 mod user_namespace;
@@ -35,6 +38,7 @@ pub use self::command::missing_program;
 use self::kernel_mounts::KernelMounts;
 pub(crate) use self::mount::{enter_namespace, open_read_only};
 pub(crate) use self::privileges::parse_capabilities;
+use self::reaper::Reaper;
 pub(crate) use self::user::User;
 pub use self::user::resolve_owner;
 use self::volumes::Volumes;
@@ -96,7 +100,7 @@ fn serve() -> Option<u8> {
     channel::send(io::stdout().as_fd(), &user).ok()?;
     let outcome = match prepared.first_process {
         _ if program.is_dry_run => Ok(0),
-        FirstProcess::Init => run(&mut command, program),
+        FirstProcess::Init => run(&mut command, program, prepared.reaper, &prepared.adoption),
         FirstProcess::Program => Err(command::replace_self(&mut command, program.reads_stdin)),
     };
     let code = outcome.unwrap_or_else(|error| report_not_run(&command, &error));
@@ -115,13 +119,14 @@ struct Prepared {
     mounts: KernelMounts,
     first_process: FirstProcess,
     adoption: AdoptionFiles,
+    reaper: Option<Reaper>,
 }
 
 /// The open files that let a container outlive its node.
 struct AdoptionFiles {
     exit_file: File,
     /// Readers of the output pipes. Without them, a write would kill the program while no node runs.
-    _readers: [File; 2],
+    readers: [File; 2],
 }
 
 impl AdoptionFiles {
@@ -132,7 +137,7 @@ impl AdoptionFiles {
         Ok(Self {
             exit_file: File::create(dir.join(EXIT_FILE))
                 .context("creating the file for the exit code")?,
-            _readers: [reader(1)?, reader(2)?],
+            readers: [reader(1)?, reader(2)?],
         })
     }
 
@@ -156,6 +161,7 @@ fn prepare(request: Prepare) -> Result<Prepared, Error> {
         mounts: KernelMounts::prepare(&request.cgroup)?,
         first_process: request.first_process,
         adoption: AdoptionFiles::open(&request.dir)?,
+        reaper: Reaper::load(),
     };
     request.allowed_calls.load()?;
     Ok(prepared)
@@ -210,18 +216,26 @@ fn confine(start: Start, user: &User) -> Result<(Command, Program), Error> {
     Ok((command, start.program))
 }
 
-fn run(command: &mut Command, program: Program) -> io::Result<u8> {
+fn run(
+    command: &mut Command,
+    program: Program,
+    mut reaper: Option<Reaper>,
+    adoption: &AdoptionFiles,
+) -> io::Result<u8> {
     let reads_stdin = program.reads_stdin;
     let terminal = program.terminal;
     let extensions_api = program.extensions_api;
     // `program` contains secret values.
     drop(program);
-    if let Some(api) = extensions_api {
-        extensions::start(api, command)?;
+    if let Some(api) = extensions_api
+        && extensions::start(api, command)? > 0
+    {
+        // Threads of this process forward the output of the extensions.
+        reaper = None;
     }
     match terminal {
         Some((rows, columns)) => run_in_terminal(command, TerminalSize { rows, columns }),
-        None => supervise(command::spawn(command, reads_stdin)?.id()),
+        None => supervise_with(reaper, command::spawn(command, reads_stdin)?.id(), adoption),
     }
 }
 
@@ -245,12 +259,29 @@ fn run_in_terminal(command: &mut Command, size: TerminalSize) -> io::Result<u8> 
     supervise(child.id())
 }
 
+/// Leaves the program to the reaper, and supervises it in this process if the reaper cannot run.
+fn supervise_with(
+    reaper: Option<Reaper>,
+    program: u32,
+    adoption: &AdoptionFiles,
+) -> io::Result<u8> {
+    if let Some(reaper) = reaper {
+        let Err(_) = reaper.exec(program, adoption);
+    }
+    supervise(program)
+}
+
+/// Blocks the signals that are forwarded. Call this after the program has started, because it would inherit the mask.
+fn block_signals() -> io::Result<SigSet> {
+    let signals: SigSet = Signal::iterator().collect();
+    signals.thread_block()?;
+    Ok(signals)
+}
+
 /// Forwards signals and reaps processes until the program exits. Returns its exit code, or 128 plus its signal.
 fn supervise(program: u32) -> io::Result<u8> {
     let program = nix::unistd::Pid::from_raw(program.cast_signed());
-    // Blocked only now, because the program would inherit the mask.
-    let signals: SigSet = Signal::iterator().collect();
-    signals.thread_block()?;
+    let signals = block_signals()?;
     loop {
         while let Some((pid, status)) = wait(WaitOptions::NOHANG)? {
             if pid.as_raw_pid() == program.as_raw() {

@@ -17,8 +17,8 @@ use super::command::describe_failure;
 const DIRECTORY: &str = "/opt/extensions";
 
 /// Starts all extensions with the environment of `runtime`, and waits until they have registered. If that fails or takes too
-/// long, the node kills the container.
-pub(super) fn start(api: SocketAddr, runtime: &Command) -> io::Result<()> {
+/// long, the node kills the container. Returns their number.
+pub(super) fn start(api: SocketAddr, runtime: &Command) -> io::Result<usize> {
     let entries = fs::read_dir(DIRECTORY).into_iter().flatten().flatten();
     let is_file = |entry: &DirEntry| entry.file_type().is_ok_and(|kind| !kind.is_dir());
     // All are announced first: one of them may act as the runtime, and the instance would be ready without the others.
@@ -27,13 +27,14 @@ pub(super) fn start(api: SocketAddr, runtime: &Command) -> io::Result<()> {
         Ok((entry.path(), connection))
     });
     let announced: Vec<_> = announced.collect::<io::Result<_>>()?;
-    if announced.is_empty() {
-        return Ok(());
+    let count = announced.len();
+    if count == 0 {
+        return Ok(0);
     }
     for (path, connection) in announced {
         spawn(&path, runtime, connection)?;
     }
-    post(api, "registered", "").map(drop)
+    post(api, "registered", "").map(|_| count)
 }
 
 fn spawn(path: &Path, runtime: &Command, mut connection: TcpStream) -> io::Result<()> {

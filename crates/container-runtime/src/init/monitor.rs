@@ -8,7 +8,7 @@ use std::process::Command;
 
 use nix::sched::{CloneFlags, unshare};
 
-use super::{AdoptionFiles, INIT_ROLE, detach_from_node, handle, supervise};
+use super::{AdoptionFiles, INIT_ROLE, Reaper, detach_from_node, handle, supervise_with};
 use crate::Error;
 use crate::channel::Monitor;
 use crate::error::Context;
@@ -27,7 +27,7 @@ pub(super) fn serve() -> Option<u8> {
             .spawn();
         Ok((adoption, init.context("starting the init process")?))
     })?;
-    let code = supervise(init.id()).ok()?;
+    let code = supervise_with(Reaper::load(), init.id(), &adoption).ok()?;
     adoption.record_exit(code);
     Some(code)
 }

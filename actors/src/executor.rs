@@ -16,6 +16,7 @@ use futures_util::future::BoxFuture;
 use protocol::{Failure, Generation, InstanceId, InstanceKey};
 use providers::{
     Error as ProviderError, FoundInstance, Invoke, LaunchedInstance, Outputs, ProviderEvent,
+    StartActivity,
 };
 use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
 use support::Backoff;
@@ -28,6 +29,7 @@ mod adopt;
 mod health_checks;
 pub(crate) mod joining;
 mod placement;
+mod prefetch;
 mod start;
 mod state;
 
@@ -90,6 +92,8 @@ pub(crate) enum Message {
     PeerLeaves(AckGuard),
     ReconcileDue(AckGuard),
     ProviderUpdated(Kind, ProviderEvent, AckGuard),
+    /// A start has stopped or resumed using the CPU.
+    StartActivityChanged(StartId, StartActivity),
     /// An instance accepts connections, and waits for its first health check to pass.
     InstanceListens(StartId),
     InstanceStarted(
@@ -148,7 +152,12 @@ impl Actor for Executor {
         args: Args,
     ) -> Result<Incarnation, ActorProcessingErr> {
         let token = CancellationToken::new();
+        let launchers = args.launchers.iter();
+        let cpu_bound = launchers.filter(|(_, launch)| launch.has_cpu_bound_starts());
+        let processors = args.site_reader.condition.processors();
         let dependencies = Dependencies {
+            cpus: processors.total_millis.div_ceil(1000) as usize,
+            cpu_bound_kinds: cpu_bound.map(|(kind, _)| kind).collect(),
             generation: args.generation,
             settings: args.settings.clone(),
             start_timeout: args.start_timeout,
@@ -206,6 +215,11 @@ fn listen(mailbox: &Mailbox<Message>, args: &Args, token: &CancellationToken) {
     );
     spawn(Box::pin(args.journal.clone().lower_records_later()));
     spawn(Box::pin(args.log_sweep.clone().run()));
+    spawn(Box::pin(prefetch::run(
+        args.site_reader.clone(),
+        args.registry.clone(),
+        args.routes.clone(),
+    )));
     let executor = mailbox.clone();
     let mut changes = args.registry.changes();
     changes.mark_changed();
@@ -312,6 +326,10 @@ impl Incarnation {
                 // The provider has already logged this, with the reason.
                 tracing::debug!(?kind, "provider unreachable");
                 Vec::new()
+            }
+            Message::StartActivityChanged(id, activity) => {
+                self.state.on_start_activity(id, activity);
+                self.state.on_capacity_freed(now, &placement)
             }
             Message::InstanceListens(id) => {
                 self.state.on_listening(id);

@@ -185,6 +185,15 @@ impl TestNode {
         provider: FakeProvider,
         change: impl FnOnce(&mut Settings),
     ) -> Self {
+        let cpus = FakeMeter::default().sample().processors;
+        Self::start_with_cpus(provider, cpus, change).await
+    }
+
+    pub(crate) async fn start_with_cpus(
+        provider: FakeProvider,
+        cpus: f64,
+        change: impl FnOnce(&mut Settings),
+    ) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut settings = Settings::default();
         settings.node.name = "n1".into();
@@ -195,6 +204,7 @@ impl TestNode {
         let (members, members_receiver) = watch::channel(Arc::default());
         let heartbeats = watch::Sender::default();
         let meter = Arc::new(FakeMeter::default());
+        meter.0.lock().processors = cpus;
         let parts = supervisor::SupervisorArgs {
             node_id: node_id("n1"),
             generation: Generation(2),

@@ -9,7 +9,7 @@ use catalog::Registry;
 use catalog::registry::RegisteredFunction;
 use protocol::invocation::{Body, Call, TraceContext};
 use protocol::{Deadline, Domain, Function, Hop, InstanceId, Invocation, InvocationId, Reply};
-use providers::{Error, Invoke, Launch, LaunchSpec, LaunchedInstance, Secrets};
+use providers::{Error, Invoke, Launch, LaunchSpec, LaunchedInstance, Secrets, StartActivity};
 use support::Backoff;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -52,6 +52,15 @@ pub(crate) struct ProbeTarget<'a> {
 pub(crate) struct HealthRequest {
     function: Arc<Function>,
     call: Arc<Call>,
+}
+
+/// What [`start_healthy`] reports before it returns.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum StartProgress {
+    /// The start has stopped or resumed using the CPU.
+    Activity(StartActivity),
+    /// The instance accepts connections, and waits for its first health check to pass.
+    Listening,
 }
 
 /// Why a check failed.
@@ -232,10 +241,12 @@ pub(crate) async fn start_healthy(
     health: Option<HealthProbe>,
     until: Instant,
     cancel: &CancellationToken,
-    on_listening: impl FnOnce(),
+    report: impl Fn(StartProgress) + Send + Sync,
 ) -> Result<LaunchedInstance, (Error, Option<Box<LaunchedInstance>>)> {
     let secrets = Arc::clone(&spec.secrets);
-    let Some(started) = cancel.run_until_cancelled(launch.start(spec)).await else {
+    let observer = |activity| report(StartProgress::Activity(activity));
+    let start = launch.start_observed(spec, &observer);
+    let Some(started) = cancel.run_until_cancelled(start).await else {
         let why = EVICTED.to_owned();
         return Err((Error::StartFailed { why }, None));
     };
@@ -243,7 +254,7 @@ pub(crate) async fn start_healthy(
     let Some(health) = health else {
         return Ok(launched);
     };
-    on_listening();
+    report(StartProgress::Listening);
     let began = Instant::now();
     let target = ProbeTarget {
         launch,

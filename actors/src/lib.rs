@@ -15,6 +15,7 @@
 //!   them. `executor/state/rollout.rs` decides when old instances drain and new ones may start.
 //!   `executor/state/releases.rs` shares `scaling.max` between releases.
 //! - Health: `health.rs` checks a new instance, and `instances/pool/health.rs` schedules later checks.
+//! - Images: `executor/prefetch.rs` keeps those of live releases unpacked on a second node.
 //! - Outages: `availability.rs` times how long a function has lacked instances, for `hearth doctor`.
 //! - Volumes: `invoker/volumes.rs` routes and holds calls, and `volumes/confirm.rs` verifies ownership before a start.
 //! - `hearth run`, `hearth exec` and secret checks: `invoker/one_off.rs`, `invoker/exec.rs` and `invoker/session.rs`.

@@ -15,7 +15,7 @@ use tracing::Instrument;
 use super::{Incarnation, Kind, Message, StartId, budget, state};
 use crate::failures::FailureKind;
 use crate::function_log;
-use crate::health::{HealthProbe, start_healthy};
+use crate::health::{HealthProbe, StartProgress, start_healthy};
 use crate::router::RouteTable;
 
 /// How long a peer, which may be overloaded, has to report its replicas of a worker.
@@ -72,11 +72,16 @@ impl Incarnation {
                     volumes: volumes.mounts(&registered, &record, deadline).await?,
                 };
                 let health = HealthProbe::of(&record, &registry.load());
-                let on_listening = || {
-                    actor.cast(Message::InstanceListens(id));
+                let report = |progress| {
+                    actor.cast(match progress {
+                        StartProgress::Activity(activity) => {
+                            Message::StartActivityChanged(id, activity)
+                        }
+                        StartProgress::Listening => Message::InstanceListens(id),
+                    });
                 };
                 let started =
-                    start_healthy(&*launch, spec, health, ready_by, &cancel, on_listening).await;
+                    start_healthy(&*launch, spec, health, ready_by, &cancel, report).await;
                 started.map_err(|(error, unhealthy)| {
                     // Stop in the background, so that waiting calls fail at once. If the stop fails, the next listing
                     // finds the instance.

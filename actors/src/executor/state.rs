@@ -13,7 +13,7 @@ use protocol::{
     Component, Effect, ErrorCode, Failure, Function, FunctionId, Generation, InstanceId,
     InstanceKey, Space,
 };
-use providers::{FoundInstance, LaunchedInstance};
+use providers::{FoundInstance, LaunchedInstance, StartActivity};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -64,7 +64,7 @@ use share::Eviction;
 use shutdown::StopStage;
 use standby::{Standby, Supply};
 pub(super) use starts::StartId;
-use starts::Starts;
+use starts::{StartLimit, Starts};
 use stops::Stops;
 pub(super) use stops::short_grace;
 
@@ -109,6 +109,10 @@ pub(super) struct Dependencies {
     pub(super) settings: ExecutorSettings,
     /// `node.start_timeout`.
     pub(super) start_timeout: Duration,
+    /// The node's CPUs, rounded up.
+    pub(super) cpus: usize,
+    /// The providers whose starts only the CPUs limit.
+    pub(super) cpu_bound_kinds: Vec<Kind>,
     pub(super) budget: Budget,
     pub(super) pool_checks: PoolChecks,
     pub(super) journal: Journal,
@@ -490,6 +494,10 @@ impl State {
             .into_iter()
             .flat_map(|key| self.scale(key, now, placement))
             .collect()
+    }
+
+    pub(super) fn on_start_activity(&mut self, id: StartId, activity: StartActivity) {
+        self.starts.on_activity(id, activity);
     }
 
     pub(super) fn on_listening(&mut self, id: StartId) {
@@ -909,8 +917,8 @@ impl State {
             }
             let registered = Arc::clone(entry.registered());
             let function = &registered.function;
-            let starts_max = self.dependencies.settings.starts_max;
-            if !self.starts.has_permit_for(&function.space, starts_max) {
+            let limit = StartLimit::of(entry.provider(), &self.dependencies);
+            if !self.starts.has_permit_for(key, &function.space, limit) {
                 self.capacity.block(key);
                 break;
             }
@@ -924,7 +932,7 @@ impl State {
             }
             pool.history()
                 .record(Step::Start, None, wanted.reason.clone());
-            let (id, cancel) = self.starts.begin(key, function.space.clone(), now);
+            let (id, cancel) = self.starts.begin(key, function.space.clone(), limit, now);
             let starting = self.starts.count(key);
             entry.on_start_begun(starting);
             if plan.for_peer.is_some() {

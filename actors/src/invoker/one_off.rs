@@ -244,7 +244,7 @@ impl Invoker {
         let health = HealthProbe::of(function, &self.parts.registry.load());
         let until = Instant::from_std(spec.deadline.instant());
         let never = CancellationToken::new();
-        let started = start_healthy(&*launch, spec, health, until, &never, || ()).await;
+        let started = start_healthy(&*launch, spec, health, until, &never, |_| ()).await;
         let (launched, outcome) = match started {
             Ok(launched) => (Some(launched.id), Ok(())),
             Err((error, launched)) => (

@@ -118,6 +118,13 @@ pub(super) fn preferred(sites: &[Site], needs: &Needs) -> Vec<usize> {
     order
 }
 
+/// Counts the eligible peers that outrank a node; `None` if the node is not eligible itself.
+pub(crate) fn eligible_ahead(here: &Site, peers: &[Site]) -> Option<usize> {
+    let is_ahead = |peer: &&Site| peer.is_eligible() && peer.rank > here.rank;
+    here.is_eligible()
+        .then(|| peers.iter().filter(is_ahead).count())
+}
+
 /// Divides instances among the sites. In order of preference, each receives as many as its CPUs can keep busy. The rest
 /// is divided in proportion to CPUs. Nodes with the same information compute the same shares.
 #[expect(

@@ -16,9 +16,10 @@ section! {
         pub memory_max: Option<ByteSize> = None,
         /// Maximum number of instances on this node.
         pub instances_max: usize = 500,
-        /// Maximum number of instances that start concurrently. The container engine slows down with more than a few. A
-        /// space with no start in progress may exceed this limit by one, up to twice the limit in total.
-        pub starts_max: usize = 4,
+        /// Maximum number of instances that start concurrently. Defaults to 4, because a container engine slows down with
+        /// more. With the native runtime, containers default to one start per CPU, at least 2, not counting starts that
+        /// only wait. A space with no start in progress may exceed the limit by one, up to twice the limit in total.
+        pub starts_max: Option<usize> = None,
         /// Maximum invocations that wait for a free slot, per function. Further ones get 429.
         pub waiters_max: usize = 256,
         /// Fraction of `memory_max` up to which a node counts as lightly loaded. Cold starts are packed onto lightly

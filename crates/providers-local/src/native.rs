@@ -1,5 +1,6 @@
 //! The native runtime, which runs `container` functions without an engine by using the `container-runtime` crate.
 
+mod activity;
 mod adopt;
 mod attach;
 mod background;
@@ -21,20 +22,21 @@ mod volumes;
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use boxed_async::boxed_async;
 use bytes::Bytes;
-use container::Runtime;
+use container::{Cgroup, Runtime};
 use futures_util::stream::BoxStream;
 use parking_lot::Mutex;
 use protocol::image::StoredImage;
 use protocol::one_off::CommandExit;
 use protocol::{Failure, Function, InstanceId, Invocation, Phases, Reply};
-use providers::{Disks, ExecSpec, InstanceUsage, Session};
+use providers::{Disks, ExecSpec, InstanceUsage, Session, StartObserver};
 use tokio::sync::mpsc;
 
+use self::activity::Sample;
 use self::background::blocking;
 use self::disk::DiskUsers;
 use self::images::Images;
@@ -43,7 +45,7 @@ use self::networks::{Network, Networks};
 use self::spares::Spares;
 use crate::containers::firewall::forwarding;
 use crate::containers::volumes::NodeDisks;
-use crate::containers::{Setup, bytecode};
+use crate::containers::{Setup, bytecode, provider};
 use crate::watchers::Watchers;
 use crate::{
     Error, FoundInstance, Invoke, Launch, LaunchSpec, LaunchedInstance, ProbeFailure, ProbeScope,
@@ -194,9 +196,33 @@ impl Native {
 #[boxed_async]
 impl Launch for Native {
     async fn start(&self, spec: LaunchSpec) -> Result<LaunchedInstance, Error> {
-        let launched = launch::start(self, &spec).await?;
+        self.start_observed(spec, &|_| ()).await
+    }
+
+    fn has_cpu_bound_starts(&self) -> bool {
+        true
+    }
+
+    async fn start_observed(
+        &self,
+        spec: LaunchSpec,
+        observer: StartObserver<'_>,
+    ) -> Result<LaunchedInstance, Error> {
+        let cgroup = OnceLock::<Cgroup>::new();
+        let sample = || Sample::of(cgroup.get());
+        let launched = tokio::select! {
+            biased;
+            launched = launch::start(self, &spec, &cgroup) => launched?,
+            never = activity::report(sample, observer) => match never {},
+        };
         bytecode::compile_in_background(self, &self.0.setup, &spec.function);
         Ok(launched)
+    }
+
+    async fn prefetch_image(&self, function: &Function) {
+        if let Ok(provider) = provider(function) {
+            self.0.images.prefetch(&function.space, provider).await;
+        }
     }
 
     async fn run(

@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use crate::headers::timeout_error;
 use crate::{
     Error, ExecSpec, FoundInstance, Invoke, Launch, LaunchSpec, LaunchedInstance, ProviderEvent,
-    Remote, Session,
+    Remote, Session, StartActivity, StartObserver,
 };
 
 /// A scripted provider, of pooled types and of remote ones. Clones share the script and the counts.
@@ -42,6 +42,8 @@ struct Script {
     is_silent: bool,
     reports_listening: bool,
     start_delay: Duration,
+    start_activity: Option<StartActivity>,
+    prefetched: Vec<FunctionId>,
     run_delay: Duration,
     stop_delay: Option<Duration>,
     start_failures: VecDeque<Error>,
@@ -119,6 +121,8 @@ impl FakeProvider {
             is_silent: false,
             reports_listening: false,
             start_delay: Duration::ZERO,
+            start_activity: None,
+            prefetched: Vec::new(),
             run_delay: Duration::ZERO,
             stop_delay: None,
             start_failures: VecDeque::new(),
@@ -149,6 +153,16 @@ impl FakeProvider {
     /// Makes every later start take `delay`.
     pub fn delay_starts(&self, delay: Duration) {
         self.script().start_delay = delay;
+    }
+
+    /// Makes the provider's starts CPU-bound, and every later one report this activity.
+    pub fn report_start_activity(&self, activity: StartActivity) {
+        self.script().start_activity = Some(activity);
+    }
+
+    /// Returns the functions whose images were requested ahead of a start since the last call.
+    pub fn take_prefetched(&self) -> Vec<FunctionId> {
+        std::mem::take(&mut self.script().prefetched)
     }
 
     /// Makes every later start fail at its deadline, like that of a program that never listens.
@@ -422,6 +436,24 @@ impl Launch for FakeProvider {
             id,
             phases,
         })
+    }
+
+    fn has_cpu_bound_starts(&self) -> bool {
+        self.script().start_activity.is_some()
+    }
+
+    async fn start_observed(
+        &self,
+        spec: LaunchSpec,
+        observer: StartObserver<'_>,
+    ) -> Result<LaunchedInstance, Error> {
+        let activity = self.script().start_activity;
+        activity.into_iter().for_each(observer);
+        self.start(spec).await
+    }
+
+    async fn prefetch_image(&self, function: &Function) {
+        self.script().prefetched.push(function.function_id.clone());
     }
 
     async fn run(

@@ -109,6 +109,20 @@ pub enum ProviderEvent {
     Lost,
 }
 
+/// What a start is doing, which decides whether it competes with other starts for the CPUs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StartActivity {
+    /// It uses CPU time. Every start begins like this.
+    Running,
+    /// Its program cannot run yet, for example because the image is still downloading.
+    Preparing,
+    /// Its program uses almost no CPU time, for example because it waits for a database.
+    Idle,
+}
+
+/// Receives the changes of a start's activity.
+pub type StartObserver<'a> = &'a (dyn Fn(StartActivity) + Send + Sync);
+
 /// Starts and stops instances of one pooled type.
 #[boxed_async]
 pub trait Launch: Send + Sync + fmt::Debug + 'static {
@@ -118,6 +132,27 @@ pub trait Launch: Send + Sync + fmt::Debug + 'static {
     /// # Errors
     /// Always with [`protocol::Effect::Refused`].
     async fn start(&self, spec: LaunchSpec) -> Result<LaunchedInstance, Error>;
+
+    /// Whether only the CPUs limit how many starts are useful at once. Such a provider implements [`Launch::start_observed`].
+    fn has_cpu_bound_starts(&self) -> bool {
+        false
+    }
+
+    /// Like [`Launch::start`], and reports when the start stops or resumes using the CPU. The default reports nothing.
+    ///
+    /// # Errors
+    /// See [`Launch::start`].
+    async fn start_observed(
+        &self,
+        spec: LaunchSpec,
+        _observer: StartObserver<'_>,
+    ) -> Result<LaunchedInstance, Error> {
+        self.start(spec).await
+    }
+
+    /// Fetches and unpacks a function's image ahead of its first start, if the disk has space to spare. The caller repeats
+    /// this for as long as it wants the image kept, and the provider paces its attempts. The default does nothing.
+    async fn prefetch_image(&self, _function: &Function) {}
 
     /// Runs a `stdio` function once: starts an instance, writes the payload, reads the result and removes the instance.
     /// Also returns the phases of this run. Dropping the future removes the instance too.

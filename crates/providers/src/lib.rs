@@ -29,7 +29,8 @@ pub use disks::{
 pub use error::Error;
 pub use launch::{
     ExecSpec, FINISH_GRACE, FoundInstance, InstanceUsage, Invoke, Launch, LaunchSpec,
-    LaunchedInstance, ProviderEvent, Remote, RemoteStartGate, Session, import_failure,
+    LaunchedInstance, ProviderEvent, Remote, RemoteStartGate, Session, StartActivity,
+    StartObserver, import_failure,
 };
 pub use output::Outputs;
 pub use private_names::{PrivateNames, private_name};

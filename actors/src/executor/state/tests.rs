@@ -81,13 +81,15 @@ impl StateFixture {
     fn with_limits(records: &[&Arc<RegisteredFunction>], memory_mb: u64, instances: u32) -> Self {
         let budget = Budget::new(memory_mb, instances);
         let settings = ExecutorSettings {
-            starts_max: 100,
+            starts_max: Some(100),
             ..ExecutorSettings::default()
         };
         let dependencies = Dependencies {
             generation: OWN,
             settings,
             start_timeout: Duration::from_secs(30),
+            cpus: 2,
+            cpu_bound_kinds: Vec::new(),
             budget: budget.clone(),
             pool_checks: PoolChecks::default(),
             journal: journal(),

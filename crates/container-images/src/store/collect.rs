@@ -70,6 +70,18 @@ impl Store {
         self.collect().await
     }
 
+    /// The size of the images that are leased, tagged, or were leased within `period`. A shared layer counts once.
+    pub fn bytes_used_within(&self, period: Duration) -> u64 {
+        let state = self.0.state.lock();
+        state.index.bytes(|id| {
+            let used_at = state.index.images.get(id).and_then(|record| record.used_at);
+            let lease = state.leases.get(id);
+            used_at.is_some_and(|at| at.elapsed() < period)
+                || lease.is_some_and(|lease| lease.strong_count() > 0)
+                || state.index.is_tagged(id)
+        })
+    }
+
     fn discard_unused(&self) -> io::Result<()> {
         let mut writer = self.0.writer.lock();
         let (images, layers) = {

@@ -58,6 +58,9 @@ fn shrinking_frees_the_requested_space_and_keeps_images_in_use() {
             .await
             .unwrap();
         assert_eq!(store.present().len(), 4, "all were used recently");
+        let recent_bytes = store.bytes_used_within(Duration::from_secs(3600));
+        let kept_bytes = store.bytes_used_within(Duration::ZERO);
+        assert!(0 < kept_bytes && kept_bytes < recent_bytes);
         store.shrink(1, Duration::ZERO).await.unwrap();
         assert_eq!(*store.present(), [&*new, &leased.id, &tagged]);
         store.shrink(u64::MAX, Duration::ZERO).await.unwrap();

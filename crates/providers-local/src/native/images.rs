@@ -4,6 +4,7 @@
 mod engine;
 mod export;
 mod fetch;
+mod prefetch;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io::{self, ErrorKind};
@@ -56,6 +57,7 @@ struct Shared {
     registries: RegistryOptions,
     /// The running fetches, by space, repository and digest.
     fetches: Mutex<HashMap<String, fetch::Outcome>>,
+    prefetches: Mutex<prefetch::Attempts>,
     transfers: Semaphore,
     present: Mutex<DigestCache>,
     tasks: TaskTracker,
@@ -90,6 +92,7 @@ impl Images {
             settings: docker.clone(),
             registries: registry_options(docker, containers),
             fetches: Mutex::default(),
+            prefetches: Mutex::default(),
             transfers: Semaphore::new(TRANSFERS_MAX),
             present: Mutex::default(),
             tasks: tasks.clone(),
@@ -116,10 +119,7 @@ impl Images {
             Some(digest) => digest,
             None => &Box::pin(self.resolve(&provider.image)).await?,
         };
-        if let Some(image) = self.lease(digest) {
-            return Ok((image, None));
-        }
-        if let Some(image) = self.lease(&images::private_id(space.as_str(), digest)) {
+        if let Some(image) = self.lease_for(space, digest) {
             return Ok((image, None));
         }
         let image = self.fetch(space, &provider.image, digest).await?;
@@ -146,6 +146,12 @@ impl Images {
     /// Leases an image of the store.
     pub(super) fn lease(&self, image_id: &str) -> Option<Arc<Image>> {
         self.0.store.lease(image_id)
+    }
+
+    /// Leases a public image, or one that belongs to this space.
+    fn lease_for(&self, space: &Space, digest: &str) -> Option<Arc<Image>> {
+        self.lease(digest)
+            .or_else(|| self.lease(&images::private_id(space.as_str(), digest)))
     }
 
     /// Returns the digests available without a registry: first from the store, then from the engine.

@@ -1,9 +1,10 @@
 //! Starts instances that serve several invocations, and waits until they are ready.
 
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
+use container::Cgroup;
 use contracts::exit::BROKEN_RUNTIME;
 use contracts::lambda::{InstanceAccess, Server};
 use contracts::ready::{NotReady, ready_until, wait_ready_in};
@@ -19,7 +20,12 @@ use crate::callers::InstanceToken;
 use crate::containers::{micros, port, start_failed};
 use crate::{Error, Invoke, LaunchSpec, LaunchedInstance};
 
-pub(super) async fn start(native: &Native, spec: &LaunchSpec) -> Result<LaunchedInstance, Error> {
+/// Sets `cgroup` once the program runs.
+pub(super) async fn start(
+    native: &Native,
+    spec: &LaunchSpec,
+    cgroup: &OnceLock<Cgroup>,
+) -> Result<LaunchedInstance, Error> {
     let function = &spec.function;
     let mut phases = Phases::default();
     let StartedProgram {
@@ -31,6 +37,7 @@ pub(super) async fn start(native: &Native, spec: &LaunchSpec) -> Result<Launched
         command_template,
         api,
     } = program::start(native, spec, &mut phases).await?;
+    cgroup.get_or_init(|| started.container.cgroup().clone());
     let began = Instant::now();
     let labels = Labels {
         space: function.space.clone(),

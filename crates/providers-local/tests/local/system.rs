@@ -5,6 +5,8 @@ mod callers;
 mod disks;
 mod engine;
 mod freezing;
+#[cfg(feature = "native")]
+mod prefetch;
 mod sandboxes;
 mod starts;
 

@@ -18,7 +18,7 @@ async fn start_permit_goes_to_longest_waiting_pool() {
     others.sort_by_key(|record| std::cmp::Reverse(record.key));
     let known: Vec<_> = others.iter().chain([&first]).collect();
     let mut fixture = StateFixture::new(&known);
-    fixture.state.dependencies.settings.starts_max = 1;
+    fixture.state.dependencies.settings.starts_max = Some(1);
     fixture.wait(&first, 1).await;
     let mut start = only(fixture.check_pool(&first, &NOT_HOME));
     for record in &others {
@@ -41,7 +41,7 @@ async fn longest_waiting_of_requested_pools_starts_first() {
     for first_waits in [true, false] {
         let records = ["a", "b"].map(|id| registered(id, &json!({})));
         let mut fixture = StateFixture::new(&records.iter().collect::<Vec<_>>());
-        fixture.state.dependencies.settings.starts_max = 1;
+        fixture.state.dependencies.settings.starts_max = Some(1);
         let (early, late) = if first_waits { (0, 1) } else { (1, 0) };
         fixture.wait(&records[early], 1).await;
         tokio::time::advance(Duration::from_millis(1)).await;
@@ -57,7 +57,7 @@ async fn failed_start_frees_its_permit_while_another_awaits_its_health_check() {
     let web = registered("web", &json!({"limits": {"concurrency": 1}}));
     let other = registered("other", &json!({}));
     let mut fixture = StateFixture::new(&[&web, &other]);
-    fixture.state.dependencies.settings.starts_max = 1;
+    fixture.state.dependencies.settings.starts_max = Some(1);
     fixture.wait(&web, 2).await;
     let listening = only(fixture.check_pool(&web, &NOT_HOME));
     fixture.state.on_listening(start_id(&listening));
@@ -67,4 +67,22 @@ async fn failed_start_frees_its_permit_while_another_awaits_its_health_check() {
 
     let actions = fixture.started(failing, Err(failure()));
     assert_eq!(started_key(&actions), [other.key]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn start_takes_its_permit_back_when_it_uses_the_cpu_again() {
+    let web = registered("web", &json!({"limits": {"concurrency": 1}}));
+    let mut fixture = StateFixture::new(&[&web]);
+    fixture.state.dependencies.settings.starts_max = None;
+    fixture.state.dependencies.cpu_bound_kinds = vec![Kind::Process];
+    fixture.wait(&web, 4).await;
+    let starts = fixture.check_pool(&web, &NOT_HOME);
+    assert_eq!(starts.len(), 2);
+
+    let id = start_id(&starts[0]);
+    fixture.state.on_start_activity(id, StartActivity::Idle);
+    let third = only(fixture.check_pool(&web, &NOT_HOME));
+    fixture.state.on_start_activity(id, StartActivity::Running);
+    fixture.state.on_listening(start_id(&third));
+    assert!(fixture.check_pool(&web, &NOT_HOME).is_empty());
 }

@@ -23,7 +23,7 @@ async fn instance_that_waits_for_its_health_check_lets_others_start() {
     let web = registered("web", &json!({}));
     let other = registered("other", &json!({}));
     let mut fixture = StateFixture::new(&[&web, &other]);
-    fixture.state.dependencies.settings.starts_max = 1;
+    fixture.state.dependencies.settings.starts_max = Some(1);
     fixture.wait(&web, 1).await;
     let warming = only(fixture.check_pool(&web, &NOT_HOME));
     fixture.wait(&other, 1).await;

@@ -115,7 +115,7 @@ async fn room_is_not_kept_for_a_call_that_gave_up() {
 async fn starts_that_hang_delay_only_their_own_space() {
     let records = ["hog", "one", "two", "three"].map(|space| in_space(space, 0));
     let mut fixture = StateFixture::new(&records.each_ref());
-    fixture.state.dependencies.settings.starts_max = 2;
+    fixture.state.dependencies.settings.starts_max = Some(2);
     for (record, expected) in records.iter().zip([2, 1, 1, 0]) {
         fixture.wait(record, 5).await;
         assert_eq!(starts(&fixture.check_pool(record, &HOME)), expected);

@@ -64,7 +64,12 @@ impl Images {
         outcome
     }
 
-    async fn try_cluster_first(&self, space: &Space, image: &str, digest: &str) -> Fetched {
+    pub(super) async fn try_cluster_first(
+        &self,
+        space: &Space,
+        image: &str,
+        digest: &str,
+    ) -> Fetched {
         let of_cluster = match self.load_stored(space, image, digest).await {
             Ok(Some(loaded)) => return Ok(loaded),
             Ok(None) => None,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use boxed_async::boxed_async;
 use protocol::application::{Release, ReleaseId};
 use protocol::invocation::StartKind;
 use protocol::{Function, Space, Version};
@@ -11,7 +12,7 @@ use releases::{
 
 use super::*;
 use crate::instances::standby::{StandbyReport, StandbyState};
-use crate::invoker::Request;
+use crate::invoker::{Request, StartGate};
 use crate::replacement::{Replacement, ReplacementError};
 
 /// A new record with these fields for the function whose instances have the key `old`.
@@ -192,6 +193,11 @@ impl Verifier for NoChecks {
 
 /// Releases an application with the function `web`, and returns its version.
 async fn release(node: &TestNode, argument: &str) -> Option<Version> {
+    let web = json!({"type": "process", "provider": {"command": ["run", argument]}});
+    release_record(node, web).await
+}
+
+async fn release_record(node: &TestNode, web: Value) -> Option<Version> {
     let control = &node.running.control;
     let live_version = || {
         let registry = control.registry.get();
@@ -199,7 +205,6 @@ async fn release(node: &TestNode, argument: &str) -> Option<Version> {
         live?.function.version
     };
     let before = live_version();
-    let web = json!({"type": "process", "provider": {"command": ["run", argument]}});
     let spec = json!({"functions": {"web": {"function": web}}});
     let request = ReleaseRequest {
         space: Space::default_space(),
@@ -240,6 +245,75 @@ async fn superseded_instance_serves_late_calls_for_two_seconds() {
     .await;
     assert!(begun.elapsed() <= seconds(4), "{:?}", begun.elapsed());
     assert_eq!(call_old().await, StartKind::Cold);
+}
+
+/// Lets a job run as an invocation of a workflow.
+struct WorkflowGate;
+
+#[boxed_async]
+impl StartGate for WorkflowGate {
+    async fn start(&self) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    fn is_stored(&self) -> bool {
+        false
+    }
+
+    fn is_of_workflow(&self) -> bool {
+        true
+    }
+}
+
+/// Releases `web` as a durable function with `scaling.max = 1`, and returns its version.
+async fn release_durable(node: &TestNode, argument: &str) -> Option<Version> {
+    let provider = json!({"command": ["run", argument], "contract": "lambda"});
+    let web =
+        json!({"type": "process", "provider": provider, "durable": true, "scaling": {"max": 1}});
+    release_record(node, web).await
+}
+
+async fn run_step(node: &TestNode, version: Option<Version>) {
+    let request = Request {
+        version,
+        ..node.request("web", "")
+    };
+    let invoker = &node.running.control.invoker;
+    let step = invoker.invoke_job(request, &WorkflowGate);
+    Box::pin(step).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn workflows_of_two_releases_share_scaling_max_right_after_the_switch() {
+    let node = TestNode::start().await;
+    let old = release_durable(&node, "old").await;
+    run_step(&node, old).await;
+    let new = release_durable(&node, "new").await;
+
+    node.provider.delay_runs(seconds(6));
+    let begun = Instant::now();
+    tokio::join!(run_step(&node, old), run_step(&node, new));
+    assert!(begun.elapsed() >= seconds(12), "{:?}", begun.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn standby_instance_is_not_restarted_after_it_was_evicted_for_an_older_release() {
+    let node = TestNode::start().await;
+    let old = release_durable(&node, "old").await;
+    let new = release_durable(&node, "new").await;
+    let registry = node.running.control.registry.get();
+    let id = "web".parse().unwrap();
+    let record = |version| registry.at(&Space::default_space(), &id, version).unwrap();
+    let standby = Replacement {
+        is_required: true,
+        ..Replacement::new(Arc::clone(&record(new).function), record(old).key)
+    };
+    start(&node, vec![standby]).await.unwrap();
+    assert_eq!(node.provider.up().len(), 1);
+
+    node.provider.delay_runs(seconds(2));
+    run_step(&node, old).await;
+    assert_eq!(node.provider.up().len(), 1);
 }
 
 #[tokio::test(start_paused = true)]

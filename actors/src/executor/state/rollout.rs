@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use catalog::registry::Role;
-use protocol::{RoutedWorkload, Workload};
+use protocol::{Function, RoutedWorkload, Workload};
 
 /// How long an instance still accepts calls after a release switches, from nodes that see the switch late and from older requests.
 const SWITCH_GRACE: Duration = Duration::from_secs(2);
@@ -96,9 +96,11 @@ pub(super) fn decide(workload: Workload, view: &PoolView) -> Decision {
     Decision { drain, start }
 }
 
-/// How long instances keep accepting calls after their release is superseded.
-pub(super) fn retirement_delay(workload: Workload) -> Duration {
-    if workload.takes_calls() {
+/// How long instances keep accepting calls after their release is superseded. They do not count for `scaling.max` meanwhile.
+///
+/// A durable function gets no such time. Its old workflows keep calling the old release, and can wait in the queue for an instance.
+pub(super) fn retirement_delay(function: &Function) -> Duration {
+    if Workload::of(function).takes_calls() && !function.is_durable() {
         SWITCH_GRACE
     } else {
         Duration::ZERO
@@ -119,7 +121,7 @@ mod tests {
     use crate::fixtures::function;
 
     /// The columns of the tables: function, server, worker, exclusive worker, server with a volume, database.
-    fn records() -> [protocol::Function; 6] {
+    fn records() -> [Function; 6] {
         let volumes = json!({"data": {"path": "/data", "sizeMb": 64}});
         [
             json!({}),
@@ -198,7 +200,7 @@ mod tests {
 
     #[test]
     fn only_instances_that_take_calls_retire_late() {
-        let seconds = workloads().map(|workload| retirement_delay(workload).as_secs());
+        let seconds = records().map(|record| retirement_delay(&record).as_secs());
         assert_eq!(seconds, [2, 2, 0, 0, 2, 0]);
     }
 

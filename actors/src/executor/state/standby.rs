@@ -33,6 +33,8 @@ pub(super) struct Standby {
     urgency: Urgency,
     requested_at: Instant,
     kept_until: Instant,
+    /// Whether the last request found all instances ready, so that the change may have been stored since.
+    is_complete: bool,
     lacks_capacity_since: Option<Instant>,
     failure: Option<Failure>,
 }
@@ -56,6 +58,7 @@ impl Standby {
             urgency: request.urgency,
             requested_at: now,
             kept_until: now + KEPT_FOR,
+            is_complete: false,
             lacks_capacity_since: None,
             failure: None,
         }
@@ -71,6 +74,7 @@ impl Standby {
             self.lacks_capacity_since = None;
         }
         self.requested_at = now;
+        self.is_complete = false;
         self.keep(now);
     }
 
@@ -88,9 +92,10 @@ impl Standby {
         self.count
     }
 
-    /// The instances to start in addition to those that are `present`.
+    /// The instances to start in addition to those that are `present`. These starts ignore `scaling.max`, so an instance
+    /// that stops after the pool was complete is replaced only if the change asks again.
     pub(super) fn missing(&self, present: u32, now: Instant) -> u32 {
-        if self.failure.is_some() || now >= self.requested_at + STARTS_FOR {
+        if self.is_complete || self.failure.is_some() || now >= self.requested_at + STARTS_FOR {
             return 0;
         }
         self.count.saturating_sub(present)
@@ -109,7 +114,8 @@ impl Standby {
     }
 
     pub(super) fn poll_state(&mut self, supply: Supply, now: Instant) -> StandbyState {
-        if supply.ready >= self.count {
+        self.is_complete = supply.ready >= self.count;
+        if self.is_complete {
             return StandbyState::Complete;
         }
         if let Some(failure) = &self.failure {

@@ -365,7 +365,7 @@ impl PoolEntry {
         let Some(pool) = self.pool.pool() else {
             return false;
         };
-        let delay = rollout::retirement_delay(self.workload());
+        let delay = rollout::retirement_delay(self.function());
         let is_due = self.release.poll_retirement(role, delay, now);
         if is_due {
             pool.drain_all(scale::SUPERSEDED);

@@ -116,6 +116,28 @@ async fn slow_subscriber_does_not_delay_others() {
     assert!(hanging.ids().len() <= 2, "a quarter of the permits");
 }
 
+/// With default settings, one function runs 75 deliveries at once, and another still gets its events.
+#[tokio::test(flavor = "multi_thread")]
+async fn busy_subscriber_borrows_idle_permits_and_leaves_a_reserve() {
+    let sandbox = Sandbox::builder().nodes(1).start().await;
+    let busy = Webhook::start(Reaction::Hang).await;
+    let quiet = Webhook::start(Reaction::Answer("")).await;
+    for (id, hook) in [("busy", &busy), ("quiet", &quiet)] {
+        let record = Record::http(id, hook.url()).timeout_ms(60_000);
+        let record = record.limit("concurrent", json!(200));
+        sandbox.register(&record).await;
+        subscribe(&sandbox, id, id).await;
+    }
+    let node = sandbox.node(0);
+    for number in 0..100 {
+        accepted(&node.emit("busy", &json!(number)).await);
+    }
+    busy.wait_for_events(75).await;
+    accepted(&node.emit("quiet", &json!(0)).await);
+    quiet.wait_for_events(1).await;
+    assert_eq!(busy.ids().len(), 75);
+}
+
 /// A draining node delivers accepted events before it stops.
 #[tokio::test(flavor = "multi_thread")]
 async fn draining_node_delivers_accepted_events() {

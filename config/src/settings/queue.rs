@@ -31,8 +31,9 @@ section! {
         pub function_share: f64 = 0.5,
         /// Maximum share of `len_max` and `bytes_max` for deliveries to all functions of one space. If `function_share` is greater, that applies.
         pub space_share: f64 = 0.9,
-        /// Maximum concurrent deliveries on this node. One function can use at most 25% of them, even if no other
-        /// function has deliveries. The last 5% are reserved for spaces with no running delivery.
+        /// Maximum concurrent deliveries on this node. One function's share is up to 25% of them. It can borrow idle
+        /// permits up to its slots, while 25% stay free for other functions. A webhook or cloud function borrows only up
+        /// to its `limits.concurrent`. The last 5% are reserved for spaces with no running delivery.
         pub permits: usize = 100,
         /// Time after which a delivery counts as lost if its task sends no heartbeat.
         #[serde(with = "humantime_serde")]

@@ -12,7 +12,7 @@ use protocol::invocation::{AnswerRule, Chain, RedirectRule, TraceContext};
 use protocol::text::truncate_middle;
 use protocol::{
     Component, Destination, Effect, ErrorCode, Event, Failure, FailureResponse, Function,
-    InvocationId, Record, subscription,
+    FunctionId, InvocationId, Record, Space, subscription,
 };
 use queue::backend::WaitCause;
 use queue::delivery::{FunctionState, RetryOverride};
@@ -482,6 +482,12 @@ impl Deliver for DeliveryInvoker {
         groups::limit(self.emitter.node(), &delivery.space, &delivery.function_id)
     }
 
+    fn slots(&self, space: &Space, function_id: &FunctionId) -> usize {
+        let registry = self.emitter.node().registry();
+        let registered = registry.function(space, function_id);
+        registered.map_or(0, |registered| slots_of(&registered.function) as usize)
+    }
+
     async fn failed(
         &self,
         leased: &LeasedDelivery,
@@ -568,6 +574,19 @@ impl StartGate for EventGate<'_> {
             _ => Trigger::Event(self.event_type),
         }
     }
+}
+
+/// How many calls a function can run at once. The capacity of a webhook or cloud function is unknown, so it has no
+/// slots unless `limits.concurrent` states it.
+fn slots_of(function: &Function) -> u32 {
+    let concurrent = function.limits.as_ref().and_then(|spec| spec.concurrent);
+    let concurrency = function.limits().concurrency;
+    if function.contract().is_none() {
+        return concurrent.map_or(0, |concurrent| concurrent.min(concurrency));
+    }
+    let per_instance = if function.is_pooled() { concurrency } else { 1 };
+    let slots = function.scaling().max.saturating_mul(per_instance);
+    concurrent.map_or(slots, |concurrent| concurrent.min(slots))
 }
 
 /// Whether a delivery is a job or an event.

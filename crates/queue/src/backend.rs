@@ -30,6 +30,7 @@ mod lane;
 mod lease_table;
 pub mod limits;
 pub mod memory;
+mod permits;
 mod record;
 mod retention;
 pub mod transfer;
@@ -44,6 +45,7 @@ pub use group_ticket::GroupTicket;
 pub use jetstream::JetStreamQueue;
 pub use limits::Limits;
 pub use memory::MemoryQueue;
+pub use permits::{NoSlots, Permits, Slots};
 pub(crate) use retention::overflow_reason;
 
 /// The id of a delivery, unique across all queues and never reused.
@@ -248,13 +250,6 @@ pub enum Location {
     Other,
 }
 
-/// How many deliveries may run at once, and how many more may start now.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Permits {
-    pub free: usize,
-    pub total: usize,
-}
-
 /// The current size of a queue.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Stats {
@@ -310,14 +305,26 @@ pub trait Queue: Send + Sync + fmt::Debug + 'static {
         Ok(None)
     }
 
-    /// Leases at most one due delivery per free permit, without waiting. Functions are served round-robin, within the
-    /// share that [`Permits::allow_another`] grants them.
+    /// Leases at most one due delivery per free permit, without waiting. Functions are served round-robin, within their
+    /// share of the [`Permits`], and then borrow idle permits up to their `slots`.
     ///
     /// # Errors
     /// Fails if the backend times out. Deliveries that were already leased become available when those leases expire.
-    async fn lease(&self, permits: Permits) -> Result<Vec<LeasedDelivery>, Error>;
+    async fn lease_with(
+        &self,
+        permits: Permits,
+        slots: &dyn Slots,
+    ) -> Result<Vec<LeasedDelivery>, Error>;
 
-    /// Waits until [`Queue::lease`] may find a delivery that it did not find before.
+    /// Like [`Queue::lease_with`], but no function borrows permits.
+    ///
+    /// # Errors
+    /// See [`Queue::lease_with`].
+    async fn lease(&self, permits: Permits) -> Result<Vec<LeasedDelivery>, Error> {
+        self.lease_with(permits, &NoSlots).await
+    }
+
+    /// Waits until [`Queue::lease_with`] may find a delivery that it did not find before.
     ///
     /// # Cancel safety
     /// Safe: nothing is lost when the future is dropped. Only one task may wait at a time.
@@ -493,26 +500,6 @@ impl Outcome {
             Self::Retry { .. } | Self::Wait { .. } => Change::Retried,
             Self::DeadLetter { .. } => Change::DeadLettered,
         }
-    }
-}
-
-impl Permits {
-    /// Whether a function that holds `leased` permits may take another.
-    ///
-    /// Half of the permits are reserved for functions that hold none. In the other half, a function may take a permit
-    /// while it holds fewer than remain free. One hanging function therefore holds 25% of the permits, and several
-    /// share the unreserved half. A healthy function waits only if more than `total / 2` functions hang.
-    pub fn allow_another(self, leased: usize) -> bool {
-        match leased {
-            0 => self.free > 0,
-            leased => leased + self.total / 2 < self.free,
-        }
-    }
-
-    /// Whether a space that holds `leased` permits may take another. The last 5% are reserved for spaces that hold
-    /// none, so that a space with many hanging functions cannot take them all.
-    fn allow_another_of_space(self, leased: usize) -> bool {
-        leased == 0 || self.free > self.total / 20
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use boxed_async::boxed_async;
-use protocol::{Effect, Failure};
+use protocol::{Effect, Failure, FunctionId, Space};
 use support::Backoff;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
@@ -84,6 +84,12 @@ pub trait Deliver: Send + Sync + fmt::Debug + 'static {
     /// a slot. Runs twice for every delivery, so it must be cheap.
     fn group_limit(&self, _delivery: &Delivery) -> Option<u32> {
         None
+    }
+
+    /// How many deliveries a function can run at once. It borrows idle permits up to this number, so with 0 it gets only
+    /// its share. See [`Slots::of`](crate::Slots::of).
+    fn slots(&self, _space: &Space, _function_id: &FunctionId) -> usize {
+        0
     }
 
     /// Records a failed attempt before the delivery is settled. Returns the outcome to settle it with.
@@ -258,12 +264,14 @@ async fn lease_deliveries(
     abort: CancellationToken,
     stop: CancellationToken,
 ) {
-    let queue = &shared.args.queue;
+    let Args { queue, deliver, .. } = &shared.args;
+    let slots = |space: &Space, function_id: &FunctionId| deliver.slots(space, function_id);
     while !stop.is_cancelled() {
         let permits = shared.permits();
-        // Call `lease` even without free permits, because that tells a shared queue to hand deliveries over to other
+        // Ask the queue even without free permits, because that tells a shared queue to hand deliveries over to other
         // nodes.
-        let leased = queue.lease(permits).await.unwrap_or_else(|error| {
+        let leased = queue.lease_with(permits, &slots).await;
+        let leased = leased.unwrap_or_else(|error| {
             shared
                 .warnings
                 .leasing

@@ -29,6 +29,6 @@ pub use backend::JetStreamQueue;
 pub use backend::{
     Audit, Delivery, DeliveryGuarantee, DeliveryId, DlqEntry, EmbeddedQueue, Error, EtcdQueue,
     GroupTicket, Handling, Lease, LeasedDelivery, Location, MemoryQueue, Origin, Outcome, Permits,
-    Priority, Queue, Stats,
+    Priority, Queue, Slots, Stats,
 };
 pub use delivery::{Attempt, Completion, Deliver, DeliveryLoop};

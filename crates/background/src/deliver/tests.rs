@@ -131,3 +131,35 @@ async fn delivery_to_an_alias_has_the_retry_settings_of_its_version() {
         assert_eq!(deliver.callee(&delivery).is_err(), alias == Some("gone"));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn slots_follow_the_scaling_and_limits_of_the_function() {
+    let node = Arc::new(TestNode::default());
+    let queues = Queues::start(&Settings::default(), Arc::clone(&node) as _, None);
+    let deliver = DeliveryInvoker::new(Arc::clone(&queues.emitter), DeliveryGuarantee::AtLeastOnce);
+    let slots = || deliver.slots(&Space::default_space(), &"f".parse().unwrap());
+    assert_eq!(slots(), 0, "the function is unknown");
+
+    let server = json!({"type": "process", "provider": {"command": ["run"]}});
+    let stdio = json!({"type": "process", "provider": {"command": ["run"], "contract": "stdio"}});
+    let webhook = json!({"type": "http", "provider": {"url": "http://a.example/"}});
+    for (record, limits, expected) in [
+        (&server, json!({}), 10),
+        (&server, json!({"concurrency": 16}), 160),
+        (&server, json!({"concurrency": 16, "concurrent": 40}), 40),
+        (&server, json!({"concurrent": 40}), 10),
+        (&stdio, json!({"concurrency": 16}), 10),
+        (&webhook, json!({}), 0),
+        (&webhook, json!({"concurrency": 60}), 0),
+        (&webhook, json!({"concurrent": 60}), 60),
+        (&webhook, json!({"concurrency": 40, "concurrent": 60}), 40),
+    ] {
+        let mut record = record.clone();
+        record["space"] = json!("default");
+        record["functionId"] = json!("f");
+        record["limits"] = limits;
+        let function: Function = serde_json::from_value(record.clone()).unwrap();
+        *node.registry.lock() = Arc::new(catalog::testing::registry([function], []));
+        assert_eq!(slots(), expected, "{record}");
+    }
+}

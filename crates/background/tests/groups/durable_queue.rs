@@ -11,7 +11,7 @@ use protocol::{Effect, Space};
 use queue::backend::{Backlog, memory};
 use queue::{
     Audit, Delivery, DeliveryGuarantee, DeliveryId, DlqEntry, Error, Lease, LeasedDelivery,
-    Location, MemoryQueue, Outcome, Permits, Queue, Stats,
+    Location, MemoryQueue, Outcome, Permits, Queue, Slots, Stats,
 };
 use store::{Revision, Store, Transaction, unless_conflict};
 use support::clock;
@@ -167,8 +167,12 @@ impl Queue for DurableQueue {
         }
     }
 
-    async fn lease(&self, permits: Permits) -> Result<Vec<LeasedDelivery>, Error> {
-        let mut leases = self.memory.lease(permits).await?;
+    async fn lease_with(
+        &self,
+        permits: Permits,
+        slots: &dyn Slots,
+    ) -> Result<Vec<LeasedDelivery>, Error> {
+        let mut leases = self.memory.lease_with(permits, slots).await?;
         let disk = self.disk.lock();
         for leased in &mut leases {
             // A restart does not reset the age.

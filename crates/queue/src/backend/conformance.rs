@@ -10,7 +10,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure, Space, SubscriptionId};
+use protocol::{
+    Component, Effect, ErrorCode, ExecutionId, Failure, FunctionId, Space, SubscriptionId,
+};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
@@ -56,6 +58,7 @@ where
         leases_no_more_than_there_are_permits,
         serves_functions_in_turn,
         a_function_that_hangs_leaves_permits,
+        function_borrows_idle_permits_up_to_its_slots,
         a_full_queue_takes_nothing,
         full_queue_accepts_ends,
         function_share_is_enforced,
@@ -313,6 +316,27 @@ pub async fn a_function_that_hangs_leaves_permits(queue: &dyn Queue) {
         .unwrap();
     let again = queue.lease(permits).await.unwrap();
     assert_eq!(named(&again), [("hangs".into(), 5)]);
+}
+
+/// Idle permits go to a function with free slots, except for a reserve from which other functions start.
+pub async fn function_borrows_idle_permits_up_to_its_slots(queue: &dyn Queue) {
+    let lease = async |free: usize, slots: usize| {
+        let slots = move |_: &Space, _: &FunctionId| slots;
+        let permits = Permits { free, total: 20 };
+        queue.lease_with(permits, &slots).await.unwrap()
+    };
+    queue.enqueue(deliveries("busy", 100)).await.unwrap();
+    let first = lease(20, 12).await;
+    assert_eq!(first.len(), 12, "its slots");
+    assert_eq!(lease(8, 100).await.len(), 3, "all but the reserve");
+    queue.enqueue(deliveries("quiet", 1)).await.unwrap();
+    assert_eq!(named(&lease(5, 100).await), [("quiet".into(), 0)]);
+    // The first permit that returns refills the reserve.
+    for (leased, free, expected) in [(&first[0], 5, 0), (&first[1], 6, 1)] {
+        let settled = queue.settle(&leased.lease, Outcome::Delivered);
+        settled.await.unwrap();
+        assert_eq!(lease(free, 100).await.len(), expected);
+    }
 }
 
 /// A batch that does not fit as a whole is refused as a whole.

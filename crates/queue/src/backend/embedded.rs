@@ -25,7 +25,7 @@ use tokio::sync::Semaphore;
 use super::limits::count;
 use super::{
     Audit, Backlog, Bound, Change, Counters, Delivery, DeliveryGuarantee, DeliveryId, DlqEntry,
-    Error, Lease, LeasedDelivery, Limits, Location, Outcome, Permits, Queue, Stats,
+    Error, Lease, LeasedDelivery, Limits, Location, Outcome, Permits, Queue, Slots, Stats,
 };
 use super::{clock, record};
 use crate::delivery::log_throttle::LogThrottle;
@@ -260,7 +260,11 @@ impl Queue for EmbeddedQueue {
         accepted
     }
 
-    async fn lease(&self, permits: Permits) -> Result<Vec<LeasedDelivery>, Error> {
+    async fn lease_with(
+        &self,
+        permits: Permits,
+        slots: &dyn Slots,
+    ) -> Result<Vec<LeasedDelivery>, Error> {
         if self.shared.is_behind() {
             return Ok(Vec::new());
         }
@@ -268,7 +272,7 @@ impl Queue for EmbeddedQueue {
         let (taken, lost) = {
             let mut index = self.shared.index.lock();
             let lost = index.lease_table.expire(now);
-            let taken = index.lease_table.take(permits, now);
+            let taken = index.lease_table.take(permits, slots, now);
             self.trim(&mut index, now);
             self.shared.meters.update(&mut index);
             (taken, lost)

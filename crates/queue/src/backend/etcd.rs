@@ -33,7 +33,7 @@ use super::lease_table::{LeasedEntry, micros};
 use super::limits::count;
 use super::{
     Audit, Backlog, Change, Counters, Delivery, DeliveryGuarantee, DeliveryId, DlqEntry, Error,
-    Lease, LeasedDelivery, Limits, Location, Outcome, Permits, Queue, Stats,
+    Lease, LeasedDelivery, Limits, Location, Outcome, Permits, Queue, Slots, Stats,
 };
 
 mod accept;
@@ -220,7 +220,11 @@ impl Queue for EtcdQueue {
         Ok(revision.map(|revision| Revision(revision.unsigned_abs())))
     }
 
-    async fn lease(&self, permits: Permits) -> Result<Vec<LeasedDelivery>, Error> {
+    async fn lease_with(
+        &self,
+        permits: Permits,
+        slots: &dyn Slots,
+    ) -> Result<Vec<LeasedDelivery>, Error> {
         let shared = &self.shared;
         let now = shared.clock.now();
         let (taken, lost) = {
@@ -229,7 +233,7 @@ impl Queue for EtcdQueue {
                 return Ok(Vec::new());
             }
             let lost = state.held.lease_table.expire(now);
-            let taken = state.held.lease_table.take(permits, now);
+            let taken = state.held.lease_table.take(permits, slots, now);
             state.has_permits = taken.len() < permits.free;
             shared.update_meters(&mut state);
             (taken, lost)

@@ -1,11 +1,12 @@
-//! Chooses the next delivery to lease. Each function has a lane, and lanes are served round-robin.
+//! Chooses the next delivery to lease. Each function has a lane, and lanes are served round-robin. Once no
+//! lane can take a permit within its share, idle permits are lent to the function that holds the fewest.
 
 use std::collections::{HashMap, VecDeque};
 
 use protocol::Space;
 
-use super::Permits;
 use super::lane::{Lane, LaneKey, LaneKind, Usage};
+use super::{Permits, Slots};
 
 /// The maximum distance from the front at which a returned item is reinserted. Only items that were leased together can
 /// overtake each other.
@@ -19,6 +20,8 @@ pub(super) struct FairQueue<T> {
     order: VecDeque<LaneKey>,
     /// Totals by space.
     spaces: HashMap<Space, SpaceUsage>,
+    /// The borrowed permits of all lanes.
+    borrowed: usize,
 }
 
 #[derive(Debug, Default)]
@@ -33,6 +36,7 @@ impl<T> Default for FairQueue<T> {
             lanes: HashMap::new(),
             order: VecDeque::new(),
             spaces: HashMap::new(),
+            borrowed: 0,
         }
     }
 }
@@ -141,47 +145,40 @@ impl<T> FairQueue<T> {
     pub(super) fn take(
         &mut self,
         permits: Permits,
+        slots: &dyn Slots,
         now: u64,
         bytes: impl Fn(&T) -> usize,
     ) -> Option<(T, bool)> {
-        for _ in 0..self.order.len() {
-            let key = self.order.pop_front()?;
-            let yields = self.yields(&key);
-            let Some(lane) = self.lanes.get_mut(&key) else {
-                continue;
-            };
-            let of_space = self.spaces.get(&key.space).map_or(0, |usage| usage.leased);
-            if !lane.is_open(now)
-                || yields
-                || !permits.allow_another(lane.leased)
-                || !permits.allow_another_of_space(of_space)
-            {
-                self.order.push_back(key);
-                continue;
-            }
-            let Some(item) = lane.items.pop_front() else {
-                continue;
-            };
-            let may_wait = lane.may_next_wait();
-            lane.leased += 1;
-            let bytes = bytes(&item);
-            lane.held.remove(bytes);
-            change_space(&mut self.spaces, &key.space, |usage| {
-                usage.leased += 1;
-                usage.held.remove(bytes);
-            });
-            if !lane.items.is_empty() {
-                self.order.push_back(key);
-            }
-            return Some((item, may_wait));
+        let (key, is_borrowed) = match self.next_within_share(permits, now) {
+            Some(key) => (key, false),
+            None => (self.next_borrower(permits, slots, now)?, true),
+        };
+        let lane = self.lanes.get_mut(&key)?;
+        let item = lane.items.pop_front()?;
+        let may_wait = lane.may_next_wait();
+        lane.leased += 1;
+        lane.borrowed += usize::from(is_borrowed);
+        self.borrowed += usize::from(is_borrowed);
+        let bytes = bytes(&item);
+        lane.held.remove(bytes);
+        change_space(&mut self.spaces, &key.space, |usage| {
+            usage.leased += 1;
+            usage.held.remove(bytes);
+        });
+        if !lane.items.is_empty() {
+            self.order.push_back(key);
         }
-        None
+        Some((item, may_wait))
     }
 
+    /// Ends a lease. A lane returns its borrowed permits first, whichever delivery has finished.
     pub(super) fn end_lease(&mut self, key: &LaneKey, is_started: bool) {
         let lane = self.lane(key);
+        let returned = lane.borrowed.min(1);
+        lane.borrowed -= returned;
         lane.started -= usize::from(is_started);
         lane.leased -= 1;
+        self.borrowed -= returned;
         change_space(&mut self.spaces, &key.space, |usage| usage.leased -= 1);
         self.forget_if_empty(key);
     }
@@ -209,6 +206,58 @@ impl<T> FairQueue<T> {
             self.lanes.insert(key.clone(), Lane::default());
         }
         self.lanes.get_mut(key).expect("it was inserted above")
+    }
+
+    /// Removes the next lane that may take a permit within its share from the round-robin order.
+    fn next_within_share(&mut self, permits: Permits, now: u64) -> Option<LaneKey> {
+        for _ in 0..self.order.len() {
+            let key = self.order.pop_front()?;
+            let yields = self.yields(&key);
+            let lane = self.lanes.get_mut(&key);
+            let Some(lane) = lane.filter(|lane| !lane.items.is_empty()) else {
+                continue;
+            };
+            lane.end_pause_if_due(now);
+            let of_space = self.spaces.get(&key.space).map_or(0, |usage| usage.leased);
+            if lane.is_open(now)
+                && !yields
+                && permits.is_within_share(lane.leased, self.borrowed - lane.borrowed)
+                && permits.allow_another_of_space(of_space)
+            {
+                return Some(key);
+            }
+            self.order.push_back(key);
+        }
+        None
+    }
+
+    /// Removes the lane that may borrow a permit from the round-robin order. The function with the fewest leases goes
+    /// first. If functions took turns instead, the one with the longest deliveries would collect all idle permits.
+    fn next_borrower(&mut self, permits: Permits, slots: &dyn Slots, now: u64) -> Option<LaneKey> {
+        if !permits.can_lend() {
+            return None;
+        }
+        let borrowers = self.order.iter().enumerate().filter_map(|(place, key)| {
+            let lane = self.lanes.get(key)?;
+            let may_borrow = LaneKind::USING_SLOTS.contains(&key.kind)
+                && lane.is_open(now)
+                && !lane.is_failing()
+                && !self.yields(key);
+            let used = may_borrow.then(|| self.slots_used(key))?;
+            (used < slots.of(&key.space, &key.function_id)).then_some((used, place))
+        });
+        let (_, place) = borrowers.min()?;
+        self.order.remove(place)
+    }
+
+    /// The leases that occupy or wait for a slot of this lane's function, in all of its lanes.
+    fn slots_used(&self, key: &LaneKey) -> usize {
+        let mut key = key.clone();
+        let leased = LaneKind::USING_SLOTS.map(|kind| {
+            key.kind = kind;
+            self.lanes.get(&key).map_or(0, |lane| lane.leased)
+        });
+        leased.iter().sum()
     }
 
     /// Whether this lane of new workflows must yield to running ones. A workflow that no node accepts does not block
@@ -246,110 +295,4 @@ fn change_space(
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn key(function: &str) -> LaneKey {
-        LaneKey {
-            space: Space::default_space(),
-            function_id: function.parse().unwrap(),
-            kind: LaneKind::Calls,
-        }
-    }
-
-    fn lanes(items: &[(&str, u32)]) -> FairQueue<u32> {
-        let mut lanes = FairQueue::default();
-        for (function, item) in items {
-            lanes.reserve(&key(function), 1);
-            lanes.push(&key(function), *item);
-        }
-        lanes
-    }
-
-    fn taken(lanes: &mut FairQueue<u32>, permits: &mut Permits) -> Vec<u32> {
-        let mut taken = Vec::new();
-        while let Some((item, _)) = lanes.take(*permits, 0, |_| 1) {
-            taken.push(item);
-            permits.free -= 1;
-        }
-        taken
-    }
-
-    fn all_free(total: usize) -> Permits {
-        Permits { free: total, total }
-    }
-
-    #[test]
-    fn lanes_take_turns_and_keep_their_order() {
-        let mut lanes = lanes(&[("a", 1), ("a", 2), ("a", 3), ("b", 4), ("c", 5), ("b", 6)]);
-        assert_eq!(taken(&mut lanes, &mut all_free(100)), [1, 4, 5, 2, 6, 3]);
-    }
-
-    #[test]
-    fn begun_workflows_go_before_new_ones_of_their_function_unless_they_are_stuck() {
-        let new = LaneKind::NewWorkflows;
-        let begun = LaneKind::Workflows;
-        for (is_stuck, expected) in [(false, [3, 4, 5, 1, 2]), (true, [1, 3, 4, 2, 5])] {
-            let mut lanes = FairQueue::default();
-            for (function, kind, item) in [
-                ("a", new, 1),
-                ("a", new, 2),
-                ("b", new, 3),
-                ("a", begun, 4),
-                ("a", begun, 5),
-            ] {
-                lanes.reserve(&key(function).with_kind(kind), 1);
-                lanes.push(&key(function).with_kind(kind), item);
-            }
-            lanes.lane(&key("a").with_kind(begun)).is_first_stuck = is_stuck;
-            assert_eq!(taken(&mut lanes, &mut all_free(100)), expected);
-        }
-    }
-
-    #[test]
-    fn a_lane_takes_a_quarter_and_leaves_the_rest_to_others() {
-        let mut lanes = FairQueue::default();
-        let mut permits = all_free(100);
-        for item in 0..100 {
-            lanes.reserve(&key("a"), 1);
-            lanes.push(&key("a"), item);
-        }
-        assert_eq!(taken(&mut lanes, &mut permits).len(), 25);
-        lanes.reserve(&key("b"), 1);
-        lanes.push(&key("b"), 1_000);
-        assert_eq!(taken(&mut lanes, &mut permits), [1_000]);
-        for _ in 0..25 {
-            lanes.end_lease(&key("a"), false);
-            permits.free += 1;
-        }
-        assert_eq!(taken(&mut lanes, &mut permits).len(), 25);
-    }
-
-    #[test]
-    fn half_as_many_functions_as_permits_may_hang() {
-        let mut lanes = FairQueue::default();
-        let mut permits = all_free(100);
-        for function in 0..50 {
-            let key = key(&function.to_string());
-            for item in 0..100 {
-                lanes.reserve(&key, 1);
-                lanes.push(&key, item);
-            }
-            assert!(
-                !taken(&mut lanes, &mut permits).is_empty(),
-                "function {function} has to wait"
-            );
-        }
-        assert!(permits.free > 0, "{permits:?}");
-    }
-
-    #[test]
-    fn empty_lane_is_removed() {
-        let mut lanes = lanes(&[("a", 1), ("b", 2)]);
-        assert_eq!(taken(&mut lanes, &mut all_free(1)), [1]);
-        lanes.end_lease(&key("a"), false);
-        assert_eq!(lanes.remove(&key("b"), |item| *item == 2), Some(2));
-        lanes.release(&key("b"), 1);
-        assert!(lanes.lanes.is_empty() && lanes.order.is_empty() && lanes.spaces.is_empty());
-    }
-}
+mod tests;

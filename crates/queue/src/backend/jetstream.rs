@@ -33,7 +33,7 @@ use super::lease_table::micros;
 use super::limits::count;
 use super::{
     Audit, Backlog, Counters, Delivery, DeliveryGuarantee, DeliveryId, DlqEntry, Error,
-    FailureDetector, Lease, LeasedDelivery, Limits, Outcome, Permits, Queue, Stats,
+    FailureDetector, Lease, LeasedDelivery, Limits, Outcome, Permits, Queue, Slots, Stats,
 };
 use crate::delivery::log_throttle::LogThrottle;
 
@@ -268,7 +268,11 @@ impl Queue for JetStreamQueue {
         self.shared.enqueue(deliveries).await
     }
 
-    async fn lease(&self, permits: Permits) -> Result<Vec<LeasedDelivery>, Error> {
+    async fn lease_with(
+        &self,
+        permits: Permits,
+        slots: &dyn Slots,
+    ) -> Result<Vec<LeasedDelivery>, Error> {
         let shared = &self.shared;
         if !shared.sessions.is_held() || shared.paused.is_cancelled() {
             return Ok(Vec::new());
@@ -277,7 +281,7 @@ impl Queue for JetStreamQueue {
         let (taken, lost) = {
             let mut held = shared.held.lock();
             let lost = held.lease_table.expire(now);
-            let taken = held.lease_table.take(permits, now);
+            let taken = held.lease_table.take(permits, slots, now);
             shared.meters.update(&mut held);
             (taken, lost)
         };

@@ -60,6 +60,8 @@ pub(super) struct Usage {
 pub(super) struct Lane<T> {
     pub(super) items: VecDeque<T>,
     pub(super) leased: usize,
+    /// How many of the leases exceed the lane's share of the permits.
+    pub(super) borrowed: usize,
     /// The leases whose attempts have started.
     pub(super) started: usize,
     /// All waiting deliveries, including those that wait for another attempt.
@@ -107,6 +109,14 @@ impl LaneKey {
 }
 
 impl LaneKind {
+    /// The lanes whose deliveries occupy the slots of their function. A notice may go to a URL instead.
+    pub(super) const USING_SLOTS: [Self; 4] = [
+        Self::Calls,
+        Self::FurtherInGroup,
+        Self::Workflows,
+        Self::NewWorkflows,
+    ];
+
     pub(super) fn of(origin: &Origin, ordinal: u32, priority: Priority) -> Self {
         match origin {
             Origin::Subscription(_) | Origin::Execution(_) => match priority {
@@ -151,12 +161,16 @@ impl Usage {
 impl<T> Lane<T> {
     /// Whether the next delivery may be leased now. The number that may wait for a slot grows with the number running,
     /// so demand ramps up as the function scales.
-    pub(super) fn is_open(&mut self, now: u64) -> bool {
-        if self.paused_until > now {
-            return false;
+    pub(super) fn is_open(&self, now: u64) -> bool {
+        self.paused_until <= now
+            && (!self.is_congested || self.leased - self.started <= self.started / 2)
+    }
+
+    /// Clears a pause that has expired, so that it no longer wakes the delivery loop.
+    pub(super) fn end_pause_if_due(&mut self, now: u64) {
+        if self.paused_until <= now {
+            self.paused_until = 0;
         }
-        self.paused_until = 0;
-        !self.is_congested || self.leased - self.started <= self.started / 2
     }
 
     /// Whether the next delivery is among the first in line.
@@ -216,6 +230,7 @@ impl<T> Default for Lane<T> {
         Self {
             items: VecDeque::new(),
             leased: 0,
+            borrowed: 0,
             started: 0,
             held: Usage::default(),
             is_congested: false,

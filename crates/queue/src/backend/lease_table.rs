@@ -13,7 +13,8 @@ use protocol::{Component, Space};
 use super::fair_queue::FairQueue;
 use super::lane::{LaneKey, LaneKind, LeaseState, Usage};
 use super::{
-    Backlog, Bound, Delivery, DeliveryId, Error, Handling, Lease, Limits, Outcome, Permits, Stats,
+    Backlog, Bound, Delivery, DeliveryId, Error, Handling, Lease, Limits, Outcome, Permits, Slots,
+    Stats,
 };
 
 /// The state of one delivery. Keep this small, since there can be 100,000 of them.
@@ -169,7 +170,12 @@ impl<K: Clone> LeaseTable<K> {
     }
 
     /// Leases deliveries that are due, in their order.
-    pub(super) fn take(&mut self, mut permits: Permits, now: u64) -> Vec<LeasedEntry<K>> {
+    pub(super) fn take(
+        &mut self,
+        mut permits: Permits,
+        slots: &dyn Slots,
+        now: u64,
+    ) -> Vec<LeasedEntry<K>> {
         self.end_pauses(now);
         let mut taken = Vec::with_capacity(permits.free.min(self.held.len));
         let until = now + micros(self.limits.lease_timeout);
@@ -177,7 +183,7 @@ impl<K: Clone> LeaseTable<K> {
             let lanes = &mut self.lanes;
             let entries = &self.entries;
             let room = |id: &DeliveryId| entries.get(id).map_or(0, |entry| entry.room as usize);
-            let Some((id, may_wait)) = lanes.take(permits, now, room) else {
+            let Some((id, may_wait)) = lanes.take(permits, slots, now, room) else {
                 break;
             };
             let Some(entry) = self.entries.get_mut(&id) else {

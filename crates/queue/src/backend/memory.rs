@@ -18,7 +18,7 @@ use super::limits::{count, room_of};
 use super::record;
 use super::{
     Audit, Backlog, Change, Counters, Delivery, DeliveryGuarantee, DeliveryId, DlqEntry, Error,
-    Lease, LeasedDelivery, Outcome, Permits, Queue, Stats,
+    Lease, LeasedDelivery, Outcome, Permits, Queue, Slots, Stats,
 };
 
 /// The metrics of a queue.
@@ -98,13 +98,17 @@ impl Queue for MemoryQueue {
         self.try_enqueue(deliveries)
     }
 
-    async fn lease(&self, permits: Permits) -> Result<Vec<LeasedDelivery>, Error> {
+    async fn lease_with(
+        &self,
+        permits: Permits,
+        slots: &dyn Slots,
+    ) -> Result<Vec<LeasedDelivery>, Error> {
         let (lost, taken, now) = self.change(|state, now| {
             let expired = state.table.expired(now);
             for lease in &expired {
                 state.end(lease.id, Change::Lost);
             }
-            (expired.len(), state.table.take(permits, now), now)
+            (expired.len(), state.table.take(permits, slots, now), now)
         });
         if lost > 0 {
             tracing::error!(
@@ -363,7 +367,7 @@ mod tests {
         }
         assert_eq!(queue.stats(), Stats::default());
         let table = format!("{:?}", queue.state.lock().table);
-        let no_lanes = "FairQueue { lanes: {}, order: [], spaces: {} }";
+        let no_lanes = "FairQueue { lanes: {}, order: [], spaces: {}, borrowed: 0 }";
         assert!(table.contains(no_lanes), "{table}");
     }
 }

@@ -9,6 +9,7 @@ use crate::backend::embedded::{self, EmbeddedQueue};
 use crate::backend::memory::{Limits, MemoryQueue};
 use crate::backend::{DlqEntry, conformance, memory};
 
+mod borrowing;
 mod own;
 mod pause;
 
@@ -21,6 +22,8 @@ type Answer = Box<dyn Fn(u32) -> BoxFuture<'static, Result<(), Failure>> + Send 
 #[derive(Default)]
 struct Scripted {
     functions: BTreeMap<String, Answer>,
+    /// The slots of every function.
+    slots: AtomicUsize,
     calls: Mutex<Vec<(String, u32, Instant)>>,
     changed: Notify,
 }
@@ -55,6 +58,10 @@ impl Deliver for Scripted {
                 .map(|()| Completion::Delivered),
             None => Ok(Completion::Delivered),
         }
+    }
+
+    fn slots(&self, _: &Space, _: &FunctionId) -> usize {
+        self.slots.load(Ordering::Relaxed)
     }
 }
 

@@ -1,4 +1,5 @@
 use super::*;
+use crate::backend::NoSlots;
 use crate::backend::conformance::{deliveries, limits};
 
 const PERMITS: Permits = Permits {
@@ -28,7 +29,7 @@ fn paused_delivery_that_leaves_and_returns_is_leased_once() {
         inherit(&mut table, &delivery, 10, 0);
         assert!(table.withdraw(delivery.id) && table.remove(delivery.id).is_some());
         inherit(&mut table, &delivery, 10, returns_at);
-        assert_eq!(table.take(PERMITS, 10).len(), 1, "{returns_at}");
+        assert_eq!(table.take(PERMITS, &NoSlots, 10).len(), 1, "{returns_at}");
     }
 }
 
@@ -50,7 +51,7 @@ fn function_whose_only_attempts_fail_is_failing() {
     for delivery in deliveries("f", 3) {
         inherit(&mut table, &delivery, 0, 0);
     }
-    for leased in table.take(PERMITS, 0) {
+    for leased in table.take(PERMITS, &NoSlots, 0) {
         assert!(!table.backlogs()[0].is_failing);
         table.start(&leased.lease).unwrap();
         table.record(&leased.lease, &Outcome::Failed, 0);

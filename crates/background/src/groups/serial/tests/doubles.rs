@@ -9,7 +9,7 @@ use protocol::{Effect, Space};
 use queue::backend::{Audit, Backlog, DlqEntry, Error, Lease, Stats};
 use queue::{
     Delivery, DeliveryGuarantee, DeliveryId, LeasedDelivery, Location, MemoryQueue, Outcome,
-    Permits, Queue,
+    Permits, Queue, Slots,
 };
 use store::{
     Entry, Error as StoreError, Listing, MemoryStore, Revision, Store, Transaction, Watch,
@@ -161,8 +161,12 @@ impl Queue for TestQueue {
         Ok(revision)
     }
 
-    async fn lease(&self, permits: Permits) -> Result<Vec<LeasedDelivery>, Error> {
-        self.deliveries.lease(permits).await
+    async fn lease_with(
+        &self,
+        permits: Permits,
+        slots: &dyn Slots,
+    ) -> Result<Vec<LeasedDelivery>, Error> {
+        self.deliveries.lease_with(permits, slots).await
     }
 
     async fn ready(&self) {

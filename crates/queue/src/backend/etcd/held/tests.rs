@@ -6,11 +6,11 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
-use crate::backend::Permits;
 use crate::backend::conformance;
 use crate::backend::etcd::keys::Range;
 use crate::backend::etcd::transaction::OPS_MAX;
 use crate::backend::record::Record;
+use crate::backend::{NoSlots, Permits};
 use config::settings::EtcdSettings;
 use protocol::{Component, Effect, ErrorCode};
 
@@ -72,7 +72,7 @@ impl Run {
             free: self.random.random_range(0..300),
             ..MANY
         };
-        for taken in self.held.lease_table.take(permits, self.now) {
+        for taken in self.held.lease_table.take(permits, &NoSlots, self.now) {
             let lease = taken.lease;
             let failure = || {
                 let code = ErrorCode::FunctionFailed;
@@ -220,7 +220,7 @@ fn written_changes_match_the_remaining_deliveries() {
 fn an_event_of_many_dead_letters_ends_in_several_transactions() {
     let mut run = Run::new(0);
     run.accept(conformance::deliveries("f", 1_000));
-    for taken in run.held.lease_table.take(MANY, 2) {
+    for taken in run.held.lease_table.take(MANY, &NoSlots, 2) {
         let reason = Failure::new(
             ErrorCode::FunctionFailed,
             Component::Function,

@@ -1,0 +1,174 @@
+//! Functions that borrow idle permits beyond their share.
+
+use std::time::Duration;
+
+use protocol::FunctionId;
+
+use super::*;
+use crate::backend::lane::LeaseState;
+use crate::backend::{Outcome, WaitCause};
+
+/// A node whose deliveries run until the test finishes them.
+struct Node {
+    lanes: FairQueue<()>,
+    permits: Permits,
+    slots: HashMap<FunctionId, usize>,
+}
+
+impl Node {
+    fn new(total: usize) -> Self {
+        Self {
+            lanes: FairQueue::default(),
+            permits: all_free(total),
+            slots: HashMap::new(),
+        }
+    }
+
+    /// Queues a backlog, and returns how many of its deliveries run.
+    fn add_backlog(&mut self, key: &LaneKey, slots: usize) -> usize {
+        self.slots.insert(key.function_id.clone(), slots);
+        for _ in 0..1_000 {
+            self.lanes.reserve(key, 1);
+            self.lanes.push(key, ());
+        }
+        self.lease();
+        self.running(key)
+    }
+
+    fn lease(&mut self) {
+        let slots = |_: &Space, id: &FunctionId| self.slots[id];
+        while self.lanes.take(self.permits, &slots, 0, |()| 1).is_some() {
+            self.permits.free -= 1;
+        }
+    }
+
+    /// Finishes deliveries one by one, and leases after each.
+    fn finish(&mut self, key: &LaneKey, count: usize, outcome: &Outcome) {
+        let lease = LeaseState {
+            leased_at: 0,
+            may_wait: false,
+            is_started: false,
+        };
+        for _ in 0..count {
+            self.lanes.lane(key).record(lease, outcome, 0);
+            self.lanes.end_lease(key, false);
+            self.permits.free += 1;
+            self.lease();
+        }
+    }
+
+    fn running(&self, key: &LaneKey) -> usize {
+        self.lanes.lanes[key].leased
+    }
+}
+
+#[test]
+fn function_borrows_up_to_its_slots_and_leaves_a_quarter_free() {
+    for case @ (total, slots, expected) in [
+        (100, 0, 25),
+        (100, 10, 25),
+        (100, 40, 40),
+        (100, 75, 75),
+        (100, 160, 75),
+        (400, 160, 160),
+        (4, 160, 3),
+        (2, 160, 1),
+        (1, 160, 1),
+    ] {
+        let running = Node::new(total).add_backlog(&key("a"), slots);
+        assert_eq!(running, expected, "{case:?}");
+    }
+}
+
+#[test]
+fn borrower_returns_permits_until_another_function_has_its_share() {
+    let mut alone = Node::new(100);
+    alone.add_backlog(&key("busy"), 0);
+    let share = alone.add_backlog(&key("webhook"), 0);
+
+    let mut node = Node::new(100);
+    node.add_backlog(&key("busy"), 160);
+    assert_eq!(node.add_backlog(&key("webhook"), 0), 7);
+    node.finish(&key("busy"), 100, &Outcome::Delivered);
+    assert_eq!(node.running(&key("webhook")), share);
+    assert_eq!(node.permits.free, 25);
+}
+
+#[test]
+fn slow_function_does_not_collect_the_permits_of_a_fast_one() {
+    let mut node = Node::new(100);
+    node.add_backlog(&key("slow"), 160);
+    node.add_backlog(&key("fast"), 160);
+    for _ in 0..75 {
+        node.finish(&key("slow"), 1, &Outcome::Delivered);
+        node.finish(&key("fast"), 10, &Outcome::Delivered);
+    }
+    let mut running = ["slow", "fast"].map(|function| node.running(&key(function)));
+    running.sort_unstable();
+    assert_eq!(running, [37, 38]);
+}
+
+#[test]
+fn hanging_borrowers_leave_permits_for_other_functions_and_spaces() {
+    let mut node = Node::new(100);
+    let running: Vec<_> = (0..13)
+        .map(|function| node.add_backlog(&key(&function.to_string()), 160))
+        .collect();
+    assert_eq!(running, [75, 7, 3, 2, 1, 1, 1, 1, 1, 1, 1, 1, 0]);
+    let other_space = LaneKey {
+        space: "other".parse().unwrap(),
+        ..key("quiet")
+    };
+    assert_eq!(node.add_backlog(&other_space, 160), 1);
+}
+
+#[test]
+fn lanes_of_a_function_share_its_slots() {
+    let mut node = Node::new(100);
+    let further = key("a").with_kind(LaneKind::FurtherInGroup);
+    node.add_backlog(&key("a"), 60);
+    node.add_backlog(&further, 60);
+    node.finish(&key("a"), 100, &Outcome::Delivered);
+    assert_eq!(node.running(&key("a")) + node.running(&further), 60);
+}
+
+#[test]
+fn only_lanes_that_use_slots_borrow() {
+    for (kind, expected) in [
+        (LaneKind::Workflows, 75),
+        (LaneKind::NewWorkflows, 75),
+        (LaneKind::FurtherInGroup, 75),
+        (LaneKind::Notices, 25),
+        (LaneKind::Overflow, 25),
+    ] {
+        let running = Node::new(100).add_backlog(&key("a").with_kind(kind), 160);
+        assert_eq!(running, expected, "{kind:?}");
+    }
+}
+
+#[test]
+fn failing_function_borrows_nothing_until_a_delivery_succeeds() {
+    let mut node = Node::new(100);
+    node.add_backlog(&key("a"), 160);
+    let timed_out = Outcome::Retry {
+        after: Duration::ZERO,
+        counts: true,
+    };
+    node.finish(&key("a"), 100, &timed_out);
+    assert_eq!((node.running(&key("a")), node.lanes.borrowed), (25, 0));
+    node.finish(&key("a"), 1, &Outcome::Delivered);
+    assert_eq!(node.running(&key("a")), 75);
+}
+
+/// The slots may exist only on paper, for example because no node has memory for more instances.
+#[test]
+fn function_that_rejects_deliveries_borrows_nothing() {
+    let mut node = Node::new(100);
+    node.add_backlog(&key("a"), 160);
+    let busy = Outcome::Wait {
+        at_least: Duration::ZERO,
+        cause: WaitCause::Busy,
+    };
+    node.finish(&key("a"), 75, &busy);
+    assert_eq!((node.running(&key("a")), node.lanes.borrowed), (1, 0));
+}

@@ -8,13 +8,12 @@ use std::{env, fs, io};
 const SOURCE: &str = "reaper/main.rs";
 
 /// A static program without a C library. It ignores the profile and `RUSTFLAGS`, since instrumentation would need one.
-const OPTIONS: [&str; 8] = [
+const OPTIONS: [&str; 7] = [
     "panic=abort",
     "opt-level=s",
     "lto",
     "strip=symbols",
     "relocation-model=static",
-    "link-self-contained=no",
     "link-arg=-nostdlib",
     "link-arg=-static",
 ];
@@ -28,6 +27,10 @@ fn main() -> io::Result<()> {
     rustc.arg("--target").arg(variable("TARGET"));
     rustc.arg("-o").arg(&binary);
     rustc.args(OPTIONS.map(|option| format!("-C{option}")));
+    // For musl, rustc would add the C library's entry point. Elsewhere, this option would also hide the linker that rustc ships.
+    if variable("CARGO_CFG_TARGET_ENV") == "musl" {
+        rustc.arg("-Clink-self-contained=no");
+    }
     if let Some(linker) = env::var_os("RUSTC_LINKER") {
         rustc.arg(OsString::from_iter(["-Clinker=".into(), linker]));
     }

@@ -198,7 +198,9 @@ impl Sandbox {
         assert!(self.tap.is_none(), "a tap allows no further nodes");
         let mut nodes = self.nodes.lock();
         let mut launch = self.launch(nodes.len(), options);
-        launch.seeds = nodes.iter().take(3).map(Node::peer_address).collect();
+        let (running, stopped): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.is_running());
+        let seeds = running.into_iter().chain(stopped).take(3);
+        launch.seeds = seeds.map(Node::peer_address).collect();
         let node = Node::start(launch, self.client.clone());
         nodes.push(node.clone());
         node

@@ -4,9 +4,11 @@
 #
 #   --build-arg BUILD_IMAGE=IMAGE   a Debian with Rust, where Docker Hub is out of reach
 #   --build-arg PROFILE=dev         without optimisation, in half the time
+#   --build-arg SOURCE_COMMIT=HASH  the commit that `hearth cluster` shows for the node
 ARG BUILD_IMAGE=rust:1-bookworm
 FROM ${BUILD_IMAGE} AS build
 ARG PROFILE=release
+ARG SOURCE_COMMIT
 WORKDIR /source
 COPY . .
 RUN scripts/image-files.sh /image "$(scripts/static-binary.sh --profile "$PROFILE")"

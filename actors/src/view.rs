@@ -262,6 +262,7 @@ fn gossiped_fields(state: &cluster::LocalState) -> api::ClusterNode {
         addresses: state.urls.as_deref().cloned(),
         state: String::new(),
         version: state.version.clone(),
+        commit: state.commit.clone(),
         in_flight: state.load.in_flight,
         instances: state.load.instances,
         memory_used_mb: state.load.memory_used_mb,

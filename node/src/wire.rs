@@ -247,6 +247,7 @@ pub(crate) fn local_state(settings: &Settings, addresses: gateway::Addresses) ->
     LocalState {
         name: settings.node.name.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
+        commit: Some(env!("SOURCE_COMMIT").to_owned()).filter(|commit| !commit.is_empty()),
         protocol_version: PROTOCOL_VERSION,
         features: protocol::Feature::supported(),
         functions_address: addresses.functions,

@@ -424,6 +424,9 @@ pub struct ClusterNode {
     pub state: String,
     /// Hearth's version.
     pub version: String,
+    /// The commit that the node was built from. Absent if it is unknown, or if the node runs version 0.1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<String>,
     /// The number of invocations in flight on the node.
     pub in_flight: u32,
     /// The number of running instances on the node, across all functions.

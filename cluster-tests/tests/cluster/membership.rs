@@ -30,6 +30,20 @@ async fn add_member_with_changed_secret(sandbox: &Sandbox) -> Node {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn each_node_reports_the_commit_of_its_peers() {
+    let sandbox = Sandbox::processes(2).await;
+    let seen = sandbox.node(0).cluster().await.expect("the node responds");
+    let [first, second] = &seen.nodes[..] else {
+        panic!("{seen:#?}");
+    };
+    assert_eq!(first.commit, second.commit);
+    let git_dir = concat!(env!("CARGO_MANIFEST_DIR"), "/../.git");
+    let has_commit = first.commit.as_ref().is_some_and(|hash| hash.len() == 8);
+    let is_archive = !std::path::Path::new(git_dir).exists();
+    assert!(has_commit || is_archive, "{seen:#?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_with_a_wrong_secret_never_joins() {
     let sandbox = Sandbox::processes(2).await;
     let stranger = add_member_with_changed_secret(&sandbox).await;

@@ -172,6 +172,7 @@ fn nodes(cluster: &Cluster) -> String {
             pressure.unwrap_or_default(),
             node.zone.clone().unwrap_or_default(),
             labels.collect::<Vec<_>>().join(","),
+            node.commit.clone().unwrap_or_default(),
         ]
     };
     let heading = [
@@ -186,6 +187,7 @@ fn nodes(cluster: &Cluster) -> String {
         "PRESSURE",
         "ZONE",
         "LABELS",
+        "COMMIT",
     ];
     table(heading, cluster.nodes.iter().map(row))
 }

@@ -87,6 +87,8 @@ pub struct LocalState {
     pub name: String,
     /// Hearth's version.
     pub version: String,
+    /// The commit that Hearth was built from, if known.
+    pub commit: Option<String>,
     /// The peer protocol's version.
     pub protocol_version: u32,
     /// The names of the [features](protocol::Feature) that it supports.

@@ -128,6 +128,7 @@ impl Monitor {
                 name: member.name,
                 state: member.state,
                 version: member.version,
+                commit: member.commit,
                 in_flight: member.in_flight,
                 memory_used_mb: member.memory_used_mb,
                 memory_max_mb: member.memory_max_mb,

@@ -19,7 +19,7 @@ const LOAD = [
 const COLUMNS = [
   { title: 'Node', cell: (node) => node.name },
   { title: 'State', cell: (node) => html`<${Badge} state=${node.state} />` },
-  { title: 'Version', cell: (node) => node.version },
+  { title: 'Version', cell: (node) => (node.commit ? `${node.version} (${node.commit})` : node.version) },
 ];
 for (const { title, cell } of LOAD) {
   COLUMNS.push({ title, kind: 'number', cell: (node) => (node.state === 'dead' ? '–' : cell(node)) });

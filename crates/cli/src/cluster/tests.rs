@@ -1,8 +1,8 @@
 use crate::testing::{Server, run_line};
 
 const BODY: &str = r#"{"cluster":"demo","node":"n1","revision":42,"storeStalenessSeconds":0.2,"nodes":[
-{"name":"n1","id":"a","generation":3,"peerAddress":"127.0.0.1:7400","state":"alive","version":"0.1.0","inFlight":2,
- "zone":"a","labels":{"disk":"ssd","gpu":"1"},"processors":{"total":4.0,"asked":1.5,"pressurePercent":35,"saturated":false},
+{"name":"n1","id":"a","generation":3,"peerAddress":"127.0.0.1:7400","state":"alive","version":"0.2.0","inFlight":2,
+ "commit":"5e8d3cc3","zone":"a","labels":{"disk":"ssd","gpu":"1"},"processors":{"total":4.0,"asked":1.5,"pressurePercent":35,"saturated":false},
  "instances":1,"memoryUsedMb":128,"memoryMaxMb":4096,"hints":[{"instanceKey":"00ff","function":"default/hello",
  "freeSlots":3,"frozen":1,"instances":1,"instanceIds":["0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef"]}]},
 {"name":"node-two","id":"b","generation":1,"peerAddress":"127.0.0.1:7401","state":"silent","version":"0.1.0",
@@ -18,9 +18,9 @@ fn it_prints_a_line_for_each_node() {
         outcome.out,
         "\
 cluster demo, as seen by n1: 1 of 2 nodes alive, config store reachable, revision 42
-NODE      STATE   ADDRESS         IN FLIGHT  INSTANCES  RESERVED MEMORY  VERSION  PROCESSORS  PRESSURE  ZONE  LABELS
-n1        alive   127.0.0.1:7400  2          1          128 of 4096 MiB  0.1.0    1.5 of 4    35%       a     disk=ssd,gpu=1
-node-two  silent  127.0.0.1:7401  0          0          0 of 4096 MiB    0.1.0    -           -         -     -
+NODE      STATE   ADDRESS         IN FLIGHT  INSTANCES  RESERVED MEMORY  VERSION  PROCESSORS  PRESSURE  ZONE  LABELS          COMMIT
+n1        alive   127.0.0.1:7400  2          1          128 of 4096 MiB  0.2.0    1.5 of 4    35%       a     disk=ssd,gpu=1  5e8d3cc3
+node-two  silent  127.0.0.1:7401  0          0          0 of 4096 MiB    0.1.0    -           -         -     -               -
 "
     );
 }

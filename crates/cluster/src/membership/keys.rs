@@ -2,7 +2,7 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | `about` | JSON: name, version, protocol version, features, certificate fingerprint, zone, labels; constant while the node runs |
+//! | `about` | JSON: name, version, commit, protocol version, features, certificate fingerprint, zone, labels; constant while the node runs |
 //! | `addresses` | JSON: addresses of its APIs |
 //! | `status` | JSON: leaving, draining, an admin's drain, engine, processes, ids of the cluster's secrets, why it cannot deliver or start instances |
 //! | `load` | JSON: its load and processors |
@@ -43,7 +43,7 @@ const IMAGE: &str = "img:";
 
 /// Maximum hints, and maximum images, read from one peer. This exceeds what any node is configured to send.
 const READ_MAX: usize = 4096;
-/// The longest name and version that are accepted from a peer.
+/// The longest name, version and commit that are accepted from a peer.
 const NAME_BYTES_MAX: usize = 128;
 /// The longest id of a secret that is accepted from a peer.
 const SECRET_ID_BYTES_MAX: usize = 64;
@@ -59,6 +59,8 @@ struct NodeMetadata {
     name: String,
     #[serde(default)]
     version: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    commit: Option<String>,
     protocol: u32,
     #[serde(default)]
     features: Vec<String>,
@@ -124,6 +126,7 @@ pub(super) fn write(
             json(&NodeMetadata {
                 name: state.name.clone(),
                 version: state.version.clone(),
+                commit: state.commit.clone(),
                 protocol: state.protocol_version,
                 features: state.features.clone(),
                 fingerprint: hex::encode(fingerprint.0),
@@ -262,6 +265,7 @@ pub(super) fn read<'a>(
     let state = LocalState {
         name: about.name,
         version: about.version,
+        commit: about.commit,
         protocol_version: about.protocol,
         features: about.features,
         functions_address: addresses.functions,
@@ -328,7 +332,9 @@ fn read_about(value: &str) -> Option<(NodeMetadata, Fingerprint)> {
     let is_text = |text: &str| {
         text.len() <= NAME_BYTES_MAX && text.bytes().all(|byte| byte.is_ascii_graphic())
     };
-    if about.name.is_empty() || !is_text(&about.name) || !is_text(&about.version) {
+    let commit = about.commit.as_deref().unwrap_or_default();
+    let texts = [about.name.as_str(), about.version.as_str(), commit];
+    if about.name.is_empty() || !texts.into_iter().all(is_text) {
         return None;
     }
     let mut fingerprint = [0; 32];

@@ -16,6 +16,7 @@ pub fn local_state(name: &str) -> LocalState {
     LocalState {
         name: name.into(),
         version: "0".into(),
+        commit: None,
         protocol_version: 1,
         features: protocol::Feature::supported(),
         functions_address: address,

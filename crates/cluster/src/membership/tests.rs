@@ -128,6 +128,7 @@ fn state(name: &str) -> LocalState {
     LocalState {
         name: name.into(),
         version: "0.1.0".into(),
+        commit: None,
         protocol_version: 1,
         features: protocol::Feature::supported(),
         functions_address: ([127, 0, 0, 1], 3000).into(),

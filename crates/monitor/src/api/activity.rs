@@ -135,6 +135,9 @@ pub struct NodeActivity {
     pub state: String,
     /// Hearth's version.
     pub version: String,
+    /// The commit that the node was built from. Absent if it is unknown, or if the node runs version 0.1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub commit: Option<String>,
     /// Invocations in flight.
     pub in_flight: u32,
     /// The number of additional calls that the node's instances can accept now.

@@ -11,6 +11,7 @@ fn state() -> LocalState {
     LocalState {
         name: "n1".into(),
         version: "0.1.0".into(),
+        commit: Some("10c6c90d".into()),
         protocol_version: 1,
         features: protocol::Feature::supported(),
         functions_address: ([127, 0, 0, 1], 3000).into(),
@@ -83,6 +84,19 @@ fn node_that_names_no_features_has_none() {
     about.as_object_mut().unwrap().remove("features").unwrap();
     entries.insert(ABOUT.to_owned(), about.to_string());
     assert!(reread(&entries).unwrap().0.features.is_empty());
+}
+
+#[test]
+fn commit_is_optional_and_must_be_printable() {
+    let reread_commit = |commit: Option<&str>| {
+        let mut state = state();
+        state.commit = commit.map(str::to_owned);
+        let entries = write(&state, Fingerprint([7; 32]), ALL);
+        reread(&entries).map(|(state, _)| state.commit)
+    };
+    assert_eq!(reread_commit(None), Some(None));
+    assert_eq!(reread_commit(Some("a1")), Some(Some("a1".to_owned())));
+    assert_eq!(reread_commit(Some("\u{1b}[2J")), None);
 }
 
 #[test]

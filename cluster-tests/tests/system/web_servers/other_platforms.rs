@@ -1,4 +1,4 @@
-//! Each shape of program in docs/guides/openfaas-knative.md, at its plain URL, with auth and through both nodes.
+//! Each shape of program in docs/compatibility/openfaas-knative.md, at its plain URL, with auth and through both nodes.
 
 use cluster_tests::api::send;
 use cluster_tests::{Record, Sandbox, program};

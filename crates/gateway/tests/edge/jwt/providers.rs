@@ -1,5 +1,5 @@
-//! The providers of docs/guides/jwt.md. `providers.json` has their documents and tokens, shortened from their public
-//! documentation. The mock serves `https://HOST/PATH` as `/HOST/PATH`.
+//! The identity providers of docs/reference/authentication.md. `providers.json` has their documents and tokens,
+//! shortened from their public documentation. The mock serves `https://HOST/PATH` as `/HOST/PATH`.
 
 use std::sync::Arc;
 

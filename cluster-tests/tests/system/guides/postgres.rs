@@ -12,7 +12,7 @@ use cluster_tests::{Engine, eventually};
 
 use super::blocks;
 
-const PAGE: &str = include_str!("../../../../docs/guides/postgres-standby.md");
+const PAGE: &str = include_str!("../../../../docs/operate/postgres-standby.md");
 const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/postgres-standby");
 
 /// Inserts rows from n3, and notes for each whether it was acknowledged, and the seconds since the machine started.

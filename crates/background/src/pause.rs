@@ -1,4 +1,4 @@
-//! Decides which deliveries are held while a function is paused. See docs/guides/background-work.md.
+//! Decides which deliveries are held while a function is paused. See docs/reference/jobs.md.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Runs the Python and JavaScript examples of the guides against a node, through a proxy that makes them retry.
+//! Runs the Python and JavaScript examples of the reference against a node, through a proxy that makes them retry.
 
 use std::fmt::Write;
 
@@ -6,9 +6,9 @@ use super::{BEGIN, blocks, run};
 
 /// The first example on the first page is the client module, which the other examples import.
 const PAGES: [&str; 3] = [
-    include_str!("../../../../docs/guides/invocations.md"),
-    include_str!("../../../../docs/guides/executions.md"),
-    include_str!("../../../../docs/guides/events.md"),
+    include_str!("../../../../docs/reference/http-clients.md"),
+    include_str!("../../../../docs/reference/jobs.md"),
+    include_str!("../../../../docs/reference/events.md"),
 ];
 
 /// Starts a node, and a proxy that forwards every request but replaces every other response with 503.

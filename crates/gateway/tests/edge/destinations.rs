@@ -117,9 +117,9 @@ fn failing(sandbox: &Sandbox) {
     });
 }
 
-/// The example of a notification in docs/guides/executions.md: the JSON that follows the head of the request.
+/// The example of a notification in docs/reference/jobs.md: the JSON that follows the head of the request.
 fn example() -> Value {
-    let docs = include_str!("../../../../docs/guides/executions.md");
+    let docs = include_str!("../../../../docs/reference/jobs.md");
     let (_, docs) = docs.split_once("ce-hearthdepth: 1").unwrap();
     let (_, docs) = docs.split_once("```json").unwrap();
     let (json, _) = docs.split_once("```").unwrap();

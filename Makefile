@@ -1,6 +1,6 @@
 # The recipes of the project; each is one command or one script. `make` alone lists them.
 .DEFAULT_GOAL := help
-.PHONY: help deps build client pgo demo check test test-system test-all test-new-etcd test-vm test-upgrade test-recipes bench chaos fuzz lint audit shellcheck docs examples images image package
+.PHONY: help deps build client pgo demo check test test-system test-all test-new-etcd test-vm test-upgrade test-recipes bench chaos fuzz lint audit shellcheck docs examples images image package release
 
 # Where scripts/deps.sh puts the tools that it does not install for the whole system.
 export PATH := $(CURDIR)/target/tools/bin:$(PATH)
@@ -74,6 +74,9 @@ pgo: ## Builds target/pgo/hearth: static, and optimised with a profile of the be
 
 package: ## Makes a tarball and a Debian package in target/package, with full optimisation
 	scripts/package.sh $(ARGS)
+
+release: ## Builds all files of a release in target/release-files: make release ARGS="--binary target/pgo/hearth"
+	scripts/release.sh $(ARGS)
 
 image: ## Builds the container image hearth:latest: make image ARGS="--program target/pgo/hearth"
 	scripts/hearth-image.sh $(ARGS)

@@ -4,7 +4,7 @@
 #
 # For a user who cannot become root, the programs of the groups build, demo, quick and check are unpacked into target/tools instead.
 #
-# usage: scripts/deps.sh [build] [demo] [quick] [check] [test] [bench] [lint] [compose] [vm] [upgrade]      (no group: the first six)
+# usage: scripts/deps.sh [build] [demo] [quick] [check] [test] [bench] [lint] [compose] [vm] [upgrade] [release]      (no group: the first six)
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # Daemons are found also by somebody whose PATH has no sbin directories.
@@ -169,7 +169,12 @@ for group in "${groups[@]}"; do
       need etcd-server has etcd
       need haproxy has haproxy
       ;;
-    *) die "no group '$group'; the groups are build, demo, quick, check, test, bench, lint, compose, vm and upgrade" ;;
+    release)
+      need nodejs has node
+      need npm has npm
+      need python3-venv has_venv
+      ;;
+    *) die "no group '$group'; the groups are build, demo, quick, check, test, bench, lint, compose, vm, upgrade and release" ;;
   esac
 done
 

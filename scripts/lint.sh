@@ -15,7 +15,7 @@ lint_format() {
 }
 
 lint_shell() {
-  shellcheck scripts/*.sh scripts/vm/*.sh .ci/run deploy/deb/p*
+  shellcheck scripts/*.sh scripts/{release,vm}/*.sh .ci/run deploy/deb/p*
 }
 
 # Advisories change without a commit and need the network: `make audit` checks them.

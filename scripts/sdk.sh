@@ -1,11 +1,22 @@
 #!/usr/bin/env bash
 # Formats sdk/typescript/hearth.ts, generates hearth.js from it, updates the copies in examples/, and checks the TypeScript types.
 #
-# usage: scripts/sdk.sh [--check]      --check: changes nothing, and fails if a file is out of date
+# usage: scripts/sdk.sh [--check | --pack DIR]
+#   --check  changes nothing, and fails if a file is out of date
+#   --pack   does the same, and then builds the Python wheel and the npm tarball in DIR
 set -euo pipefail
-cd "$(dirname "$0")/.."
 
 mode=${1:-}
+case $mode:$# in
+  :0 | --check:1) ;;
+  --pack:2) out=$(realpath --canonicalize-missing -- "$2") ;;
+  *)
+    echo 'usage: scripts/sdk.sh [--check | --pack DIR]' >&2
+    exit 64
+    ;;
+esac
+cd "$(dirname "$0")/.."
+
 scripts/console.sh --install
 export PATH=$PWD/console/node_modules/.bin:$PATH
 work=$(mktemp --directory)
@@ -14,7 +25,7 @@ trap 'rm -rf "$work"' EXIT
 # update FILE SOURCE: replaces a file, or compares it with --check.
 update() {
   if cmp --quiet "$1" "$2"; then return; fi
-  if [ "$mode" = --check ]; then
+  if [ -n "$mode" ]; then
     echo "sdk: $1 is out of date; run scripts/sdk.sh" >&2
     exit 1
   fi
@@ -55,3 +66,15 @@ interface ImportMeta {
 END
   tsc --project "$project" --typeRoots console/node_modules/@types
 done
+
+[ "$mode" = --pack ] || exit 0
+
+# Both packages are built from copies, which adds the licence and leaves no build output in sdk/.
+mkdir -p "$out" "$work/wheel" "$work/npm"
+install -m 644 LICENSE sdk/python/{hearth.py,py.typed,pyproject.toml} "$work/wheel"
+scripts/python-tools.sh release scripts/release/requirements.txt
+env --chdir "$work/wheel" "$PWD/target/tools/release/bin/hatchling" build --target wheel --directory "$out"
+
+install -m 644 LICENSE sdk/typescript/{hearth.js,hearth.ts,package.json,tsconfig.json} "$work/npm"
+tsc --project "$work/npm" --typeRoots console/node_modules/@types --declaration --emitDeclarationOnly
+env --chdir "$work/npm" npm pack --ignore-scripts --loglevel=error --pack-destination "$out"

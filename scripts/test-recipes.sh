@@ -11,7 +11,7 @@ unset ARGS MAKEFLAGS
 export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
 out=$PWD/target/recipes
 
-all=(help deps shellcheck docs examples images lint check build client install bench chaos package image pgo fuzz test-upgrade)
+all=(help deps shellcheck docs examples images lint check build client install bench chaos package release image pgo fuzz test-upgrade)
 # By .ci/run, and by `make test-all`.
 run_elsewhere=(demo test test-system test-all test-new-etcd test-vm test-recipes)
 # It depends on the day's advisories.
@@ -46,6 +46,13 @@ run() {
     package)
       program=$(scripts/static-binary.sh --dev)
       make package ARGS="--binary $program --out $out/package"
+      ;;
+    # Builds the real client, and installs each file as a user would.
+    release)
+      program=$(scripts/static-binary.sh --dev)
+      rm -rf "$out/release"
+      make release ARGS="--binary $program --out $out/release"
+      scripts/release/check.sh "$out/release"
       ;;
     # Both commands of the Dockerfile and its last stage. Its base image would need a public registry.
     image)

@@ -1,4 +1,4 @@
-# A tag vVERSION builds the packages and the image for both architectures, and drafts a release.
+# A tag vVERSION builds the packages, the clients, the libraries and the image, and drafts a release.
 # These builds use no cache, so that what is published depends only on the tagged sources.
 name: Release
 
@@ -15,14 +15,15 @@ jobs:
 
   build:
     name: Build for ${{ matrix.architecture }}
+    needs: client
     # The profile comes from running the node, so each architecture builds on a machine of its own kind.
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 180
     strategy:
       matrix:
         include:
-          - { architecture: amd64, runner: ubuntu-24.04 }
-          - { architecture: arm64, runner: ubuntu-24.04-arm }
+          - { architecture: amd64, runner: ubuntu-24.04, client: ubuntu-22.04 }
+          - { architecture: arm64, runner: ubuntu-24.04-arm, client: ubuntu-22.04-arm }
     steps:
       - uses: actions/checkout@34e114876b0b11c390a56381ad16ebd13914f8d5 # v4.3.1
         with:
@@ -34,17 +35,24 @@ jobs:
       - uses: ./.github/actions/rust
       - run: rustup component add llvm-tools
       - run: make pgo
-      - run: make package ARGS="--binary target/pgo/hearth"
+      - uses: actions/download-artifact@d3f86a106a0bac45b974a628896c90dbdf5c8093 # v4.3.0
+        with:
+          name: client-${{ matrix.client }}
+          path: target/client
+      - run: tar -xzf target/client/hearth-client-*.tar.gz -C target/client hearth
+      - run: make release ARGS="--binary target/pgo/hearth --client target/client/hearth"
+      - run: scripts/release/check.sh target/release-files
       - run: make image ARGS="--program target/pgo/hearth"
-      - run: docker save hearth:latest | gzip >"target/package/hearth-${GITHUB_REF_NAME#v}-image-${{ matrix.architecture }}.tar.gz"
+      - run: docker save hearth:latest | gzip >"target/release-files/hearth-${GITHUB_REF_NAME#v}-image-${{ matrix.architecture }}.tar.gz"
       - uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4.6.2
         with:
-          name: packages-${{ matrix.architecture }}
-          path: target/package
+          name: release-${{ matrix.architecture }}
+          path: target/release-files
           if-no-files-found: error
 
   client:
     name: Client on ${{ matrix.runner }}
+    # The client is linked dynamically. Building it on an older Ubuntu lets it run with an older glibc.
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 45
     strategy:
@@ -58,7 +66,7 @@ jobs:
       - run: make client
       - uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4.6.2
         with:
-          name: packages-client-${{ matrix.runner }}
+          name: client-${{ matrix.runner }}
           path: target/package
           if-no-files-found: error
 
@@ -75,8 +83,14 @@ jobs:
     steps:
       - uses: actions/download-artifact@d3f86a106a0bac45b974a628896c90dbdf5c8093 # v4.3.0
         with:
-          pattern: packages-*
-          merge-multiple: true
+          path: artifacts
+      # Both architectures build the libraries and the install script, so the later copy replaces the earlier one.
+      - name: Collect the files, and list the checksums of all of them
+        run: |
+          for artifact in client-macos-15 release-arm64 release-amd64; do
+            cp artifacts/"$artifact"/* .
+          done
+          sha256sum hearth* install.sh >SHA256SUMS
       - name: Push one image for both architectures
         run: |
           image=ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}
@@ -88,6 +102,4 @@ jobs:
           done
           docker buildx imagetools create --tag "$image" "$image-amd64" "$image-arm64"
       - name: Draft the release
-        run: |
-          sha256sum hearth* >SHA256SUMS
-          gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes 'See CHANGELOG.md.' hearth* SHA256SUMS
+        run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes 'See CHANGELOG.md.' hearth* install.sh SHA256SUMS

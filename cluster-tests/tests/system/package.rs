@@ -1,4 +1,4 @@
-//! The packages that `scripts/package.sh` makes: their files, the example settings and the systemd unit.
+//! The packages that `scripts/package.sh` makes: their files, the example settings, the systemd unit and the install script.
 
 use std::fs::Permissions;
 use std::io::ErrorKind;
@@ -112,6 +112,13 @@ fn packages_contain_program_service_settings_and_help() {
     );
     let conffiles = stdout(Command::new("dpkg-deb").args(["-I", deb, "conffiles"]));
     assert_eq!(conffiles, "/etc/hearth/node.toml\n");
+}
+
+#[test]
+fn release_scripts_pass_their_own_tests() {
+    let mut command = Command::new("python3");
+    command.args(["-B", "-m", "unittest"]);
+    stdout(command.current_dir(project_file("scripts/tests")));
 }
 
 /// A misspelt key would be refused.

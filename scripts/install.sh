@@ -177,11 +177,12 @@ install_program() {
   [ -z "$hint" ] || echo "$hint"
 }
 
+# shellcheck disable=SC3013 # All common shells support -ef, and POSIX added it in 2024.
 check_path() {
   found=$(command -v hearth) || found=
   if [ -z "$found" ]; then
     printf 'Add %s to your PATH to run hearth.\n' "$dir"
-  elif ! cmp -s "$found" "$dir/hearth"; then
+  elif ! [ "$found" -ef "$dir/hearth" ]; then
     printf 'Your PATH finds another hearth first: %s. Remove it, or put %s before it.\n' "$found" "$dir"
   fi
 }

@@ -23,7 +23,7 @@ SCRIPT = (PROJECT / "scripts/install.sh").read_text()
 SHELL = shutil.which(os.environ.get("INSTALL_SHELL", "sh"))
 WAIT_MAX = 60
 # The script finds only these programs and the stand-ins, so it can never run the real apt-get.
-TOOLS = "cat chmod cmp cp curl dirname grep gzip mkdir mktemp mv rm sha256sum tar".split()
+TOOLS = "cat chmod cp curl dirname grep gzip mkdir mktemp mv rm sha256sum tar".split()
 
 SERVER = "hearth-1.2.3-linux-x86_64.tar.gz"
 CLIENT = "hearth-client-1.2.3-linux-x86_64.tar.gz"

@@ -1,8 +1,9 @@
-//! The commands of README.md, the tour and the pages on background work, workflows and clusters run as they stand, one after the other, as a new user types them.
+//! The commands of README.md, the tour and the pages on retries, workflows and clusters run as they stand, one after the other, as a new user types them.
 
 mod client_examples;
 mod databases;
 mod postgres;
+mod tutorial;
 
 use std::fmt::Write;
 use std::path::Path;
@@ -10,12 +11,6 @@ use std::process::Command;
 
 use cluster_tests::node::hearth;
 use cluster_tests::program::library;
-
-/// Sections whose commands are not run, and why.
-const NOT_RUN: [(&str, &str); 2] = [
-    ("13. Add users and API keys", "asks for passwords"),
-    ("14. Use AWS clients", "needs the AWS CLI"),
-];
 
 /// Starts the shell: a network of its own, so that the default ports are free.
 const BEGIN: &str = r#"set -euo pipefail
@@ -133,12 +128,12 @@ fn quick_start_prints_what_the_readme_shows() {
 
 #[test]
 fn commands_of_the_tour_run_as_they_stand() {
-    check("docs/get-started/tour.md", 12, "");
+    check("docs/get-started/tour.md", 10, "");
 }
 
 #[test]
-fn commands_of_the_page_on_background_work_run_as_they_stand() {
-    check("docs/guides/background-work.md", 4, "");
+fn commands_of_the_page_on_retries_run_as_they_stand() {
+    check("docs/guides/retries.md", 4, "");
 }
 
 #[test]
@@ -170,8 +165,6 @@ fn commands_that_set_up_a_cluster_run_as_they_stand() {
 fn check(page: &str, blocks_min: usize, setup: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(page);
     let blocks = blocks(&std::fs::read_to_string(path).expect("read the page"));
-    let is_run = |block: &&Block| NOT_RUN.iter().all(|(name, _)| *name != block.section);
-    let blocks: Vec<_> = blocks.iter().filter(is_run).collect();
     let mut script = format!(
         "{BEGIN}repository='{}/..'\nlibraries='{}'\n{CLONE}{setup}",
         env!("CARGO_MANIFEST_DIR"),

@@ -1,4 +1,4 @@
-//! Checks the health of instances, with a request or a command. See docs/adr/0075 and 0098.
+//! Checks the health of instances, with a request or a command. See docs/adr/0075.
 
 mod command;
 

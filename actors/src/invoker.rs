@@ -160,7 +160,7 @@ impl Invoker {
     ///
     /// # Cancel safety
     /// Dropping the future or a streaming body never stops the instance. Either the connection to the function is
-    /// closed, or the call continues in a task. See docs/adr/0062.
+    /// closed, or the call continues in a task. See docs/adr/0003.
     pub fn invoke(
         &self,
         mut request: Request,

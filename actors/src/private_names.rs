@@ -1,4 +1,4 @@
-//! Finds an instance for each connection to `NAME.internal`, on this node or a peer. See docs/adr/0088 and 0099.
+//! Finds an instance for each connection to `NAME.internal`, on this node or a peer. See docs/adr/0017.
 
 use std::future::pending;
 use std::sync::{Arc, OnceLock, Weak};

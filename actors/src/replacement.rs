@@ -1,5 +1,5 @@
 //! Starts the instances of a planned change before the change is stored, so that no call waits for them. The old instances serve
-//! until then, and keep serving if the new ones fail. See docs/adr/0108.
+//! until then, and keep serving if the new ones fail. See docs/adr/0042.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Keeps the recent successes and failures of each function's work on this node, for `hearth doctor`. See docs/adr/0110.
+//! Keeps the recent successes and failures of each function's work on this node, for `hearth doctor`. See docs/adr/0091.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;

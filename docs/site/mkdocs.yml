@@ -38,88 +38,100 @@ nav:
   - Home: index.md
   - Get started:
       - get-started/install.md
+      - get-started/tutorial.md
       - get-started/tour.md
   - Guides:
-      - Applications:
-          - guides/applications.md
-          - guides/libraries.md
+      - Build:
+          - guides/local-development.md
+          - guides/testing.md
+          - guides/functions.md
+          - guides/webhooks.md
+      - Deploy:
+          - guides/deploy.md
           - guides/compose.md
           - guides/web-servers.md
           - guides/domains.md
-          - guides/certificates.md
-          - guides/websockets.md
           - guides/secrets.md
           - guides/databases.md
-          - guides/postgres-standby.md
-          - guides/volumes.md
-          - guides/private-names.md
           - guides/scaling.md
-          - guides/ci.md
-      - Functions:
-          - guides/write-a-function.md
-          - guides/invocations.md
-          - guides/plain-urls.md
-          - guides/functions.md
-          - guides/http-requests.md
-          - guides/versions.md
-      - Background work:
-          - guides/choose-background-work.md
-          - guides/executions.md
+      - Run work in the background:
+          - guides/jobs.md
+          - guides/retries.md
+          - guides/ordering.md
           - guides/events.md
           - guides/schedules.md
           - guides/workflows.md
-          - guides/workers.md
-          - guides/background-work.md
-          - guides/dead-letters.md
-          - guides/groups.md
-      - Authentication:
+      - Control access:
           - guides/users.md
           - guides/jwt.md
-      - Integrations:
-          - guides/cloud-providers.md
-          - guides/openfaas-knative.md
-          - guides/plugins.md
   - Concepts:
       - concepts/guarantees.md
       - concepts/runtimes.md
-      - concepts/shared-resources.md
       - concepts/comparison.md
       - concepts/glossary.md
   - Operate:
-      - operate/cluster.md
-      - operate/maintenance.md
-      - operate/contexts.md
-      - operate/manual-cluster.md
-      - operate/cluster-size.md
-      - operate/network.md
-      - operate/tls.md
-      - operate/security.md
-      - operate/sign-in.md
-      - operate/images.md
-      - operate/queues.md
-      - operate/limits.md
-      - operate/upgrade.md
-      - operate/backup.md
-      - operate/volumes.md
-      - operate/console.md
-      - operate/logs.md
-      - operate/alerts.md
-      - operate/monitoring.md
-      - operate/troubleshooting.md
+      - Set up:
+          - operate/cluster.md
+          - operate/manual-cluster.md
+          - operate/cluster-size.md
+          - operate/contexts.md
+          - operate/network.md
+          - operate/tls.md
+          - operate/security.md
+          - operate/sign-in.md
+          - operate/images.md
+          - operate/queues.md
+      - Maintain:
+          - operate/maintenance.md
+          - operate/upgrade.md
+          - operate/upgrade-from-0.1.md
+          - operate/backup.md
+          - operate/volumes.md
+          - operate/postgres-standby.md
+      - Observe:
+          - operate/console.md
+          - operate/logs.md
+          - operate/alerts.md
+          - operate/monitoring.md
+          - operate/troubleshooting.md
   - Reference:
       - Command line: reference/cli.md
       - reference/manifest.md
-      - reference/compose.md
       - reference/libraries.md
       - reference/settings.md
       - reference/http-api.md
-      - reference/function-record.md
-      - reference/limits.md
-      - reference/nginx.md
       - reference/errors.md
-      - reference/alerts.md
-      - reference/metrics.md
+      - reference/limits.md
+      - Applications:
+          - reference/releases.md
+          - reference/compose.md
+          - reference/web-servers.md
+          - reference/nginx.md
+          - reference/domains.md
+          - reference/secrets.md
+          - reference/volumes.md
+          - reference/private-names.md
+          - reference/scaling.md
+          - reference/one-off-commands.md
+      - Background work:
+          - reference/jobs.md
+          - reference/groups.md
+          - reference/events.md
+          - reference/schedules.md
+          - reference/workers.md
+          - reference/workflows.md
+      - Functions:
+          - reference/function-record.md
+          - reference/contracts.md
+          - reference/invocations.md
+          - reference/versions.md
+          - reference/http-clients.md
+      - Operations:
+          - reference/authentication.md
+          - reference/alerts.md
+          - reference/metrics.md
   - Compatibility:
+      - compatibility/index.md
       - AWS Lambda:
           - lambda/index.md
           - lambda/migrate.md
@@ -131,13 +143,19 @@ nav:
           - lambda/compatibility.md
       - Event Gateway:
           - reference/event-gateway.md
-          - guides/typed-subscriptions.md
+          - compatibility/routes.md
+          - compatibility/typed-subscriptions.md
+          - compatibility/plugins.md
+          - compatibility/cloud-providers.md
+      - compatibility/openfaas-knative.md
+      - compatibility/rest-api.md
   - Internals:
       - ARCHITECTURE.md
       - internals/formats.md
       - internals/bench.md
       - internals/chaos.md
       - internals/tests.md
+      - internals/upgrade-tests.md
       - internals/stored-data.md
       - internals/timeouts.md
       - internals/external-services.md

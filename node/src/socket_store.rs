@@ -1,4 +1,4 @@
-//! Keeps the listening sockets open across a restart, in systemd's file descriptor store. See docs/adr/0096.
+//! Keeps the listening sockets open across a restart, in systemd's file descriptor store. See docs/adr/0056.
 //!
 //! The store holds them only between two processes. A running node is their only owner, so they close when it stops or fails.
 

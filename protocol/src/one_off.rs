@@ -1,5 +1,5 @@
 //! One-off instances, which run outside a function's pool, and the line protocol of `POST …/run` and `POST …/exec`. See
-//! docs/adr/0077 and 0098.
+//! docs/adr/0075.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The record of a volume: which disk on which node has its data. See docs/adr/0085 and 0100.
+//! The record of a volume: which disk on which node has its data. See docs/adr/0085.
 
 use std::collections::{BTreeMap, BTreeSet};
 

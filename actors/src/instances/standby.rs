@@ -1,4 +1,4 @@
-//! The messages with which a planned change asks a node for standby instances. See docs/adr/0108.
+//! The messages with which a planned change asks a node for standby instances. See docs/adr/0042.
 
 use protocol::{Failure, Function, InstanceKey, SecretRecord};
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! Continues a call after its caller disconnects, if closing the connection would not free the slot. See docs/adr/0062.
+//! Continues a call after its caller disconnects, if closing the connection would not free the slot. See docs/adr/0003.
 
 use std::future::poll_fn;
 use std::pin::Pin;

@@ -1,4 +1,4 @@
-//! Runs a user's command inside a running instance, here or on a peer. See docs/adr/0098.
+//! Runs a user's command inside a running instance, here or on a peer. See docs/adr/0075.
 
 use std::future::pending;
 use std::sync::Arc;

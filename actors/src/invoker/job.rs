@@ -1,5 +1,5 @@
 //! Jobs: queued events, invocations and SQS batches. A job starts when it has a slot, here or on a peer, and only after its queue has
-//! recorded that. See docs/adr/0061.
+//! recorded that. See docs/adr/0012.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Tracks running jobs, and the tickets with which a peer asks this node's queue to start one. See docs/adr/0061.
+//! Tracks running jobs, and the tickets with which a peer asks this node's queue to start one. See docs/adr/0012.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Cancels nested calls when the call that made them times out. See docs/adr/0058.
+//! Cancels nested calls when the call that made them times out. See docs/adr/0012.
 
 use std::sync::Arc;
 

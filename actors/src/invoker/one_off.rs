@@ -1,4 +1,4 @@
-//! Starts an instance outside a function's pool, here or on a peer: for a user's command, or to check new secrets. See docs/adr/0077.
+//! Starts an instance outside a function's pool, here or on a peer: for a user's command, or to check new secrets. See docs/adr/0075.
 
 use std::cmp::Reverse;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 //! Decides which functions and peers accept uploads and WebSockets, and when long-lived streams must close. See
-//! docs/adr/0070.
+//! docs/adr/0016.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

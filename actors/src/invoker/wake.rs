@@ -1,4 +1,4 @@
-//! Starts or thaws a server for a private connection, on the node where a call would do so. See docs/adr/0099.
+//! Starts or thaws a server for a private connection, on the node where a call would do so. See docs/adr/0017.
 
 use std::sync::Arc;
 use std::time::Duration;

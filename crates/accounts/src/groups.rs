@@ -1,7 +1,7 @@
 //! The access that identity provider groups have in a space, and its revocation when a group is removed.
 //!
 //! A revocation rewrites the affected users, so credential checks, older nodes and backups need no knowledge of groups.
-//! See docs/adr/0102.
+//! See docs/adr/0084.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -11,10 +11,10 @@
 //! - Checking a known credential never awaits, because it happens on every request.
 //! - Store preconditions enforce unique emails and quotas, because nodes write concurrently.
 //! - The replica and its snapshot contain no passwords or tokens, so they cannot leak them. Access key secrets are
-//!   derived from the data key (docs/adr/0043).
+//!   derived from the data key (docs/adr/0030).
 //! - A throttled login costs neither a hash nor a write, which bounds the load from guessing.
 //! - [`Caller::can_access`] grants viewers only `read`, so a key cannot widen its user's access.
-//! - No request waits for its audit entry, so the log adds no latency (docs/adr/0072).
+//! - No request waits for its audit entry, so the log adds no latency (docs/adr/0030).
 
 mod accounts;
 pub mod audit;

@@ -1,4 +1,4 @@
-//! Posts the findings of `hearth doctor` to webhooks, and sends heartbeats (docs/adr/0093).
+//! Posts the findings of `hearth doctor` to webhooks, and sends heartbeats (docs/adr/0091).
 //!
 //! One node is the sender (`election.rs`). Every 20 seconds it runs the checks, passes their findings to a state machine
 //! (`tracker.rs`), groups the changes (`entry.rs`), formats them (`message.rs`) and posts them (`dispatcher.rs`).

@@ -1,4 +1,4 @@
-//! Counts, lists, retries and cancels the work in groups, for operators. See ADR 0106.
+//! Counts, lists, retries and cancels the work in groups, for operators. See ADR 0080.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Notifies destinations when executions, workflows and queued deliveries finish. See ADR 0025.
+//! Notifies destinations when executions, workflows and queued deliveries finish. See ADR 0012.
 //!
 //! A notification is queued like any other event, before the finished delivery is settled. Its ID is derived from the
 //! ID of the finished work, so duplicates can be recognized.

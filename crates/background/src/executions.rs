@@ -1,4 +1,4 @@
-//! Asynchronous invocations (jobs), and their records in the config store. See ADRs 0023 and 0079.
+//! Asynchronous invocations (jobs), and their records in the config store. See ADR 0023.
 //!
 //! Any node can read and update a record. Updates use compare-and-swap on the revision, so an execution finishes only
 //! once, and an idempotency key maps to one execution. The records are not part of the registry. Their keys are:

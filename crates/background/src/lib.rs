@@ -34,11 +34,11 @@
 //! - An execution is updated only at the revision that was read. Any node may run or cancel it, and it must finish
 //!   exactly once (ADR 0023).
 //! - A schedule fires only after a conditional write to its progress, so two nodes cannot both claim a slot. Nothing
-//!   fires while the store rejects writes (ADR 0024).
+//!   fires while the store rejects writes (ADR 0023).
 //! - A notification is queued before the finished work is settled, so a crash can duplicate it but not lose it.
 //! - An event's idempotency key suppresses a request only after the event was queued. Otherwise the retry of a failed
 //!   request would be dropped.
-//! - An event carries its own chain of hops, so loop detection works with every queue backend (ADR 0058).
+//! - An event carries its own chain of hops, so loop detection works with every queue backend (ADR 0012).
 //! - An SQS message never enters Hearth's queue, and is deleted only after a success or by a filter that could parse
 //!   it. SQS thus holds all state, and a crash loses nothing.
 //! - The top-level modules form no import cycle, so each can be read without those above it. In particular, `emit`

@@ -1,4 +1,4 @@
-//! Stops event loops by limiting the length of a chain of deliveries. See ADR 0058.
+//! Stops event loops by limiting the length of a chain of deliveries. See ADR 0012.
 
 use std::sync::Arc;
 

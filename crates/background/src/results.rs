@@ -1,4 +1,4 @@
-//! Decides which failures suggest that a function is not doing its work. See docs/adr/0110.
+//! Decides which failures suggest that a function is not doing its work. See docs/adr/0091.
 
 use actors::results::{ResultCounts, WorkKind};
 use protocol::{Effect, ErrorCode, Failure};

@@ -3,7 +3,7 @@
 //! The scheduler runs on every node, can rebuild all its state from the store, and sleeps until the next slot.
 //! Rendezvous hashing ranks the nodes for each schedule. The first node claims a slot when it is due, and each
 //! following node tries half a second later. A claim is a conditional write to the schedule's progress record, so only
-//! one concurrent claim succeeds, and nothing fires while the store rejects writes. See ADR 0024.
+//! one concurrent claim succeeds, and nothing fires while the store rejects writes. See ADR 0023.
 
 use std::collections::HashMap;
 use std::fmt;

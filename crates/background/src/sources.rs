@@ -1,7 +1,7 @@
 //! Event source mappings: polls SQS queues and invokes functions with their messages.
 //!
 //! `leases` decides which node polls a mapping, and `poller` does it. A message is deleted only after its function succeeded, so
-//! the queue holds all state, and a killed node loses nothing. See docs/adr/0051.
+//! the queue holds all state, and a killed node loses nothing. See docs/adr/0040.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

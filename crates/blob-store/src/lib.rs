@@ -6,10 +6,10 @@
 //! # Invariants
 //!
 //! - An archive belongs to one space, and a space owns a blob only after uploading its bytes. Knowing a digest must not
-//!   grant access to another space's code (docs/adr/0064).
+//!   grant access to another space's code (docs/adr/0009).
 //! - Digests are verified before use, because any copy may be damaged.
 //! - Starting an instance does not need the config store, so cold starts work during an outage.
-//! - Nothing that a record or an instance uses is removed, because no other source may exist (docs/adr/0049).
+//! - Nothing that a record or an instance uses is removed, because no other source may exist (docs/adr/0009).
 
 mod archive;
 mod directory;

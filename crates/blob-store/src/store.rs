@@ -1,4 +1,4 @@
-//! This node's access to the cluster's archives. See docs/adr/0049.
+//! This node's access to the cluster's archives. See docs/adr/0009.
 
 use std::collections::HashMap;
 use std::io;

@@ -1,7 +1,7 @@
 //! The attribute [`macro@boxed_async`], which makes an `async fn` return a boxed future.
 //!
 //! The `async-trait` crate does the same, but it adds `where` clauses to each method. With those in scope, the compiler cannot reuse
-//! its proofs that a type is `Send`, and repeats them for every method. ADR 0090 has the measurements.
+//! its proofs that a type is `Send`, and repeats them for every method. See ADR 0013.
 
 use proc_macro::TokenStream;
 use quote::{ToTokens, format_ident, quote};

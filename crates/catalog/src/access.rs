@@ -1,5 +1,5 @@
 //! Access control for records that can reach the machine, other spaces or the node's credentials. Every API writes
-//! through the catalog, so no API needs its own check. See docs/adr/0054.
+//! through the catalog, so no API needs its own check. See docs/adr/0030.
 
 mod audit;
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! The store resolves conflicts between nodes with guards: small entries whose revision changes whenever one of the
 //! records that they cover does. A change reads a guard, validates the guarded records as of that revision, and commits
 //! one transaction. If the guard has changed in the meantime, the store rejects the transaction and the change is
-//! retried. See docs/adr/0011.
+//! retried. See docs/adr/0004.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -8,12 +8,12 @@
 //!
 //! # Invariants
 //!
-//! - Rules that span records are enforced by guards in the store (docs/adr/0011). There is no leader, so two nodes
+//! - Rules that span records are enforced by guards in the store (docs/adr/0004). There is no leader, so two nodes
 //!   could otherwise accept conflicting changes.
-//! - Only [`access`] decides who may store fields that reach the machine or use the node's credentials (docs/adr/0054).
+//! - Only [`access`] decides who may store fields that reach the machine or use the node's credentials (docs/adr/0030).
 //!   Every API writes through the catalog, so none can forget the check.
 //! - A changed record rebuilds only its own part of the registry, so the cost of a change does not grow with the number
-//!   of records (docs/adr/0065).
+//!   of records (docs/adr/0004).
 //! - Rules read through the catalog's store, or fall back to it. A release stages its records in memory, where the
 //!   registry cannot see them.
 //!

@@ -1,4 +1,4 @@
-//! Limits the memory of protected instances, which a full node never evicts. See docs/adr/0095.
+//! Limits the memory of protected instances, which a full node never evicts. See docs/adr/0033.
 //!
 //! Only changes that increase this memory are checked, so a space that is over a limit can still deploy fixes and shrink.
 

@@ -1,4 +1,4 @@
-//! Images stored in the cluster, either imported by an admin or uploaded by a space. See docs/adr/0064.
+//! Images stored in the cluster, either imported by an admin or uploaded by a space. See docs/adr/0009.
 
 #[cfg(test)]
 mod tests;

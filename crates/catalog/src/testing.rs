@@ -175,7 +175,7 @@ pub fn registry(
 }
 
 impl Catalog {
-    /// Sets a secret without a trial.
+    /// Sets a secret without a check.
     ///
     /// # Errors
     /// Fails if the secret cannot be encrypted or stored.

@@ -1,5 +1,5 @@
 //! Volume records. A volume is created and placed when a function first mounts it, and is only deleted on request. See
-//! docs/adr/0085 and 0100.
+//! docs/adr/0085.
 
 mod claim;
 mod room;

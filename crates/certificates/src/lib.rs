@@ -1,4 +1,4 @@
-//! TLS certificates for domains: ordered through ACME or uploaded, and served by every node (docs/adr/0069).
+//! TLS certificates for domains: ordered through ACME or uploaded, and served by every node (docs/adr/0068).
 //!
 //! Start at [`Service`], `records.rs` and `orders.rs`. This crate does not depend on listeners or domain records.
 //!

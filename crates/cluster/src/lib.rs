@@ -7,7 +7,7 @@
 //! - Gossip carries only data that may arrive late or never, because UDP is lossy. It avoids IP fragments, which some
 //!   networks drop, except towards older nodes that cannot reassemble its parts.
 //! - Only `membership/pace.rs` sets the gossip rate. The rate depends on the cluster size, because a fixed one would
-//!   either slow small clusters or use too much bandwidth in large ones (docs/adr/0063).
+//!   either slow small clusters or use too much bandwidth in large ones (docs/adr/0005).
 //! - Peer messages are validated like any input, because a peer may be faulty or run another version.
 //! - The peer client reports *refused* only if no handler can have seen the call, because refused calls are retried.
 

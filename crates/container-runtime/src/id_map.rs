@@ -1,4 +1,4 @@
-//! Maps user and group IDs in a container's user namespace to host IDs. See docs/adr/0083.
+//! Maps user and group IDs in a container's user namespace to host IDs. See docs/adr/0045.
 
 use std::{fs, io};
 

@@ -14,11 +14,11 @@
 //! - The init process creates its user namespace last, so that the container's root user has no privileges over the
 //!   other namespaces.
 //! - The process that runs a command in a container stays outside its PID namespace, and drops its privileges before it
-//!   starts the command, so that the container never sees a process with more rights than its own (ADR 0098).
+//!   starts the command, so that the container never sees a process with more rights than its own (ADR 0075).
 //! - The init process stays non-dumpable when it becomes the reaper, because it holds a file of the host.
 //! - Volume files are opened only through `volume/tree.rs`, because a container controls their paths and links.
 //! - A disk never has two loop devices, because two independent mounts would corrupt it.
-//! - The ID range in `id_map.rs` never changes, because files on disk are owned by those IDs (ADR 0083).
+//! - The ID range in `id_map.rs` never changes, because files on disk are owned by those IDs (ADR 0045).
 
 mod cgroup;
 mod channel;

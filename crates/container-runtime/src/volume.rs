@@ -1,4 +1,4 @@
-//! The files of volumes: their file systems, copies and archives. See docs/adr/0086.
+//! The files of volumes: their file systems, copies and archives. See docs/adr/0085.
 //!
 //! Containers write these files and the node may be root, so every path is opened through a [`Tree`].
 

@@ -1,4 +1,4 @@
-//! Schedules the probe that runs a real container, and caches its result for the checks. See docs/adr/0092.
+//! Schedules the probe that runs a real container, and caches its result for the checks. See docs/adr/0091.
 
 use std::fmt;
 use std::sync::Arc;

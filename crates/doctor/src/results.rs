@@ -1,5 +1,5 @@
 //! Gathers the facts of the checks that judge the results of work, which need the reports of all nodes together. See
-//! docs/adr/0110.
+//! docs/adr/0091.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

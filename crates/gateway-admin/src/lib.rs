@@ -9,7 +9,7 @@
 //! - Every route is described in the OpenAPI document (docs/adr/0035). `ignored_input.rs` relies on that description to
 //!   report input that a route would ignore.
 //! - Every body is read with a size limit and a timeout, so that a client cannot tie up the node.
-//! - User deletions and synchronous runs (docs/adr/0031) continue in a task, so that a client disconnect
+//! - User deletions and synchronous runs (docs/adr/0023) continue in a task, so that a client disconnect
 //!   cannot leave them half recorded. If the node dies, a sweep on another node cleans up.
 
 pub mod config_api;

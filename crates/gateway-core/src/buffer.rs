@@ -1,4 +1,4 @@
-//! Holds the part of a body that waits for a slow client or for its function: in memory, and then on disk. See docs/adr/0109.
+//! Holds the part of a body that waits for a slow client or for its function: in memory, and then on disk. See docs/adr/0016.
 //!
 //! The files have no name, so no other user can open them, and the kernel deletes them even if the node is killed.
 

@@ -4,8 +4,8 @@
 //!   headers determine the kind of event, unless a route takes precedence, and subscriptions select the functions.
 //!   `custom` passes emitted events to `background` for queueing.
 //! - `domain` looks up host and path, chooses the version, calls the authorizer and invokes the function (ADR 0068). Its
-//!   submodules redirect, check passwords and compress responses (ADR 0104).
-//!   `proxy` passes requests to web servers, with uploads and WebSockets (ADR 0070), and shields them from slow clients (ADR 0109).
+//!   submodules redirect, check passwords and compress responses (ADR 0068).
+//!   `proxy` passes requests to web servers, with uploads and WebSockets, and shields them from slow clients (ADR 0016).
 //! - `plain_url` serves `/function/NAME/PATH` through `proxy`.
 //! - `function_url` finds a function URL by its host, and invokes the function once `gateway` has admitted the request.
 //! - `jwt` verifies identity providers' tokens for routes and domains (ADR 0084).

@@ -1,4 +1,4 @@
-//! Rejects the requests to a domain or route whose restrictions this node cannot enforce. See docs/adr/0104.
+//! Rejects the requests to a domain or route whose restrictions this node cannot enforce. See docs/adr/0068.
 
 use gateway_core::Error;
 

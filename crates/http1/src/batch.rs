@@ -1,4 +1,4 @@
-//! Batches the requests of a busy thread (docs/adr/0089).
+//! Batches the requests of a busy thread (docs/adr/0035).
 //!
 //! A write wakes its receiver, which often preempts the node and evicts its CPU caches. Consecutive writes wake the
 //! receiver only once.

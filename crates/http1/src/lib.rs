@@ -4,8 +4,8 @@
 //! # Invariants
 //!
 //! - The future that uses a connection also drives it. Requests create no task, channel or timer, which would slow
-//!   every warm call (docs/adr/0053). Tasks only send streamed requests ([`Duplex`], docs/adr/0070) and probe servers
-//!   (docs/adr/0089).
+//!   every warm call (docs/adr/0035). Tasks only send streamed requests ([`Duplex`], docs/adr/0016) and probe servers
+//!   (docs/adr/0035).
 //! - A connection serves nothing after a request with ambiguous framing, which prevents request smuggling.
 
 pub mod answer;

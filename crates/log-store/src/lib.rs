@@ -1,4 +1,4 @@
-//! Stores function output, call history and chart counts on one node's disk (docs/adr/0071).
+//! Stores function output, call history and chart counts on one node's disk (docs/adr/0010).
 //!
 //! Start at `store.rs`. Every batch passes through `writer.rs`, and `search.rs` reads them back.
 //!

@@ -1,4 +1,4 @@
-//! Sets up and operates managed clusters: their CA, their list of machines (the *roster*), and their etcd (ADR 0066).
+//! Sets up and operates managed clusters: their CA, their list of machines (the *roster*), and their etcd (ADR 0005).
 //!
 //! [`setup`] implements `hearth cluster init`, `join` and `recover`, which only write files and start the service. The
 //! [`Agent`] runs alongside each node. It renews certificates, runs etcd, and reconciles both with the roster

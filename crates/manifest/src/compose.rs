@@ -1,4 +1,4 @@
-//! Converts a Compose project to the manifest of an application (ADR 0101).
+//! Converts a Compose project to the manifest of an application (ADR 0097).
 //!
 //! `load` merges the files, and `service` reads each service. `secrets`, `storage`, `hosts` and `network` each convert
 //! one aspect of all services, and `function` writes the result.

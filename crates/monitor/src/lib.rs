@@ -6,7 +6,7 @@
 //! # Invariants
 //!
 //! - Memory use is bounded, so monitoring cannot exhaust a busy node. Older data goes to the log store.
-//! - Readers of the same live data share one query, so more open consoles do not add load on peers (ADR 0048).
+//! - Readers of the same live data share one query, so more open consoles do not add load on peers (ADR 0010).
 //! - A response lists the nodes whose data is missing, so that partial results are not mistaken for complete ones.
 
 mod activity;

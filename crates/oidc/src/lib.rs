@@ -8,7 +8,7 @@
 //! - Verifying a cached token never awaits, because it happens on every request. Issuer, audience and expiry are
 //!   checked again, because callers share the cache.
 //! - Keys and verified tokens are cached and stored by issuer and key URL together, because any member can pair any
-//!   issuer with their own keys (docs/adr/0103).
+//!   issuer with their own keys (docs/adr/0084).
 
 mod cache;
 mod error;

@@ -11,9 +11,9 @@
 //!   because nodes may share an engine.
 //! - Disk usage is measured without following links, because containers control their targets.
 //! - A disk is attached only under its lock, after all processes of the previous container have exited, so it never has
-//!   two writers (ADR 0086).
+//!   two writers (ADR 0085).
 //! - Firewall rules are set before a network's first container starts, and rechecked periodically because other
-//!   programs can remove them (ADR 0059).
+//!   programs can remove them (ADR 0017).
 
 #![cfg_attr(
     not(all(feature = "docker", feature = "native")),

@@ -1,5 +1,5 @@
 //! `NAME.internal` in containers: `/etc/hosts` gives it a virtual address, which one rule redirects to the inner listener. The source
-//! address of a connection identifies its container. See docs/adr/0088.
+//! address of a connection identifies its container. See docs/adr/0017.
 
 mod accept;
 mod addresses;

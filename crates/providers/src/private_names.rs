@@ -1,4 +1,4 @@
-//! The interface through which a container runtime serves `NAME.internal`. See docs/adr/0088.
+//! The interface through which a container runtime serves `NAME.internal`. See docs/adr/0017.
 
 use std::fmt;
 

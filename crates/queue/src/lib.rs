@@ -12,10 +12,10 @@
 //! - A full queue can still drain. Finishing a delivery may need extra space, so backends keep a reserve.
 //! - A delivery cannot be settled after its lease expires, because another task or node may own it by then.
 //! - No function is called before [`Attempt::start`], and waiting uses no attempt. Otherwise a backlog or a crash could
-//!   exhaust the attempts of deliveries that never ran (ADR 0061).
+//!   exhaust the attempts of deliveries that never ran (ADR 0012).
 //! - No function or space can use all permits or all capacity, so one that hangs or fails does not block the others.
 //! - Each change is counted under the lock that makes it, so that [`audit`] can detect lost deliveries by comparing the
-//!   counters with the storage (ADR 0026).
+//!   counters with the storage (ADR 0012).
 
 #[macro_use]
 mod faults;

@@ -1,5 +1,5 @@
 //! Stages the secrets that a deploy generates. They are stored with the release's claim, and belong to the space, so
-//! neither the release's failure nor the application's deletion removes them. See docs/adr/0097.
+//! neither the release's failure nor the application's deletion removes them. See docs/adr/0036.
 
 use catalog::staging::refused;
 use catalog::{Catalog, Error};

@@ -1,4 +1,4 @@
-//! Applications: sets of functions, domains, subscriptions and schedules that are released together. See docs/adr/0067.
+//! Applications: sets of functions, domains, subscriptions and schedules that are released together. See docs/adr/0042.
 //!
 //! A release starts in [`Runner::start`], and goes through these steps:
 //!
@@ -7,7 +7,7 @@
 //! 3. `deploy.rs` switches all records in one transaction.
 //! 4. `cleanup.rs` prunes old releases and drops the claim, and `audit.rs` records the outcome.
 //!
-//! Later, `retained.rs` deletes the removed functions that workflows still needed. See docs/adr/0076.
+//! Later, `retained.rs` deletes the removed functions that workflows still needed.
 //!
 //! # Invariants
 //!

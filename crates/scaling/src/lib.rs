@@ -2,7 +2,7 @@
 //! through it.
 //!
 //! A decision depends only on demand, the price of memory and the time passed in, so that nodes and the simulator
-//! decide alike (docs/adr/0044).
+//! decide alike (docs/adr/0003).
 
 pub mod demand;
 pub mod policy;

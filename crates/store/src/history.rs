@@ -1,4 +1,4 @@
-//! Decides whether the store still has the history that this node knows, or was restored, wiped or replaced. See docs/adr/0055.
+//! Decides whether the store still has the history that this node knows, or was restored, wiped or replaced. See docs/adr/0004.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

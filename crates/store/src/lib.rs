@@ -18,7 +18,7 @@
 //! - Only [`History`] decides that the store was restored or wiped. Every watch then sends `Reset`, so a
 //!   follower must replace all its state and must not assume that revisions increase.
 //! - A record's absence justifies deleting data only after [`History::verify`], because a restored store lacks
-//!   records that nobody deleted (ADR 0055).
+//!   records that nobody deleted (ADR 0004).
 //! - A damaged record is not a missing one. Readers report it, through [`Entry::decode`] or [`report_damage`]. A list
 //!   for display skips it, and code that would delete or take over data because a record is absent does nothing.
 

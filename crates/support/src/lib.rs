@@ -5,7 +5,7 @@
 //! - User-supplied files are read through `input.rs`, so that size limits and encodings are handled uniformly.
 //! - Every growing retry delay comes from [`Backoff`], whose jitter keeps nodes from retrying together.
 //! - Timestamps in records come from `clock::now`, and deletion by age uses `clock::retention_ms`, so that one wrong
-//!   clock cannot expire data early (docs/adr/0074).
+//!   clock cannot expire data early (docs/adr/0004).
 
 mod backoff;
 pub mod clock;

@@ -1,4 +1,4 @@
-//! Backs up, restores, moves and deletes volumes (ADR 0087).
+//! Backs up, restores, moves and deletes volumes (ADR 0085).
 //!
 //! A *volume* is a record in the config store, and a *disk* is one copy of its data on one node. This crate knows
 //! nothing about HTTP, or about how [`providers::Disks`] stores a disk. Start with [`Volumes`] in `service.rs`.

@@ -1,4 +1,4 @@
-//! The repository that receives a volume's next backup, and the record of its health. See docs/adr/0094.
+//! The repository that receives a volume's next backup, and the record of its health. See docs/adr/0085.
 
 use backups::Location;
 use config::settings::Secret;

@@ -11,12 +11,12 @@
 //!   each other.
 //! - Only `keys::derived` defines a head's index keys, which keeps them consistent with the head.
 //! - Nothing is removed before its retention expires, except the details of succeeded or stopped executions, which
-//!   cannot be resumed (docs/adr/0078).
+//!   cannot be resumed (docs/adr/0073).
 //! - Every execution has a timer in the store, so the queue may lose or repeat deliveries.
 //! - The commit that finishes an execution marks its end hook as pending. The timer stays due until the hook succeeds,
 //!   so a crash loses no notification (`service/end.rs`).
 //! - Resuming also only appends. A trial of new code changes only the head until it is accepted, so a rejected move
-//!   leaves the history intact (docs/adr/0081).
+//!   leaves the history intact (docs/adr/0073).
 //! - Only an invalid checkpoint receives a 4xx other than 429, because that fails the workflow permanently.
 
 mod aws;

@@ -1,4 +1,4 @@
-//! Drains and stops a node in order. See docs/adr/0096.
+//! Drains and stops a node in order. See docs/adr/0056.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
 //! Stores the restrictions of domains and routes so that a node which cannot enforce them denies access. See
-//! docs/adr/0104.
+//! docs/adr/0068.
 //!
 //! A stored record lists its restrictions in `requires`. Releases that predate this list ignore it, so the record also
 //! has a placeholder in `jwt` that no token satisfies, and the real requirement moves to `effectiveJwt`.

@@ -1,5 +1,5 @@
 //! Service discovery: the ports at which a function accepts connections from its space, `needs`, and the default of
-//! `sandbox.shortNames`. See docs/adr/0099.
+//! `sandbox.shortNames`. See docs/adr/0017.
 
 use super::{Contract, Function, Invalid, Provider};
 use crate::id::FunctionId;

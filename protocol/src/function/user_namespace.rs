@@ -1,4 +1,4 @@
-//! `sandbox.userNamespace` and its default. See docs/adr/0083.
+//! `sandbox.userNamespace` and its default. See docs/adr/0045.
 //!
 //! The default is written into new records, so that older records without the field still run without a user namespace.
 

@@ -1,4 +1,4 @@
-//! What led to an invocation or an event: the deliveries and calls since the last request of a client. See docs/adr/0058.
+//! What led to an invocation or an event: the deliveries and calls since the last request of a client. See docs/adr/0012.
 
 use std::fmt;
 use std::pin::Pin;

@@ -1,4 +1,4 @@
-//! Shares one `scaling.max` between the releases of a function. See docs/adr/0076.
+//! Shares one `scaling.max` between the releases of a function. See docs/adr/0042.
 
 use std::time::Duration;
 

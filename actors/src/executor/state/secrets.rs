@@ -1,4 +1,4 @@
-//! Finds the instances that may keep running while replacements with a new secret value start. See docs/adr/0077.
+//! Finds the instances that may keep running while replacements with a new secret value start. See docs/adr/0036.
 
 use catalog::registry::{FunctionChanges, RegisteredFunction, Registry};
 use protocol::{Domain, InstanceKey, RoutedWorkload, SecretName};

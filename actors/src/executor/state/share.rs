@@ -1,5 +1,5 @@
 //! Shares a full node fairly between spaces. A space may evict from spaces that use more than it would with one more
-//! instance. Protected instances are never evicted, and a missing one may evict from any space. See docs/adr/0095.
+//! instance. Protected instances are never evicted, and a missing one may evict from any space. See docs/adr/0033.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};

@@ -1,4 +1,4 @@
-//! The instances that a pool keeps ready for a planned change, before it gets calls. See docs/adr/0108.
+//! The instances that a pool keeps ready for a planned change, before it gets calls. See docs/adr/0042.
 
 use std::collections::HashSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Private connections to the instances of a pool. See docs/adr/0099.
+//! Private connections to the instances of a pool. See docs/adr/0017.
 //!
 //! A connection takes no slot, because clients keep idle connections open, which would block the calls of a domain.
 

@@ -1,4 +1,4 @@
-//! Commands that users run inside the instances of a pool. See docs/adr/0098.
+//! Commands that users run inside the instances of a pool. See docs/adr/0075.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
 //! Stores a new execution directly as `queued`, which saves the write that confirms its delivery. Such a record must
-//! never exist without a delivery (ADR 0082):
+//! never exist without a delivery (ADR 0023):
 //!
 //! - If the queue shares the store's etcd, both are written in one transaction.
 //! - A single node writes the delivery first. Its delivery loop waits for the record, and skips the delivery if none

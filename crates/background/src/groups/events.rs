@@ -1,4 +1,4 @@
-//! Adds events with a `partitionkey` to their groups. An event whose order cannot be kept is rejected. See ADR 0105.
+//! Adds events with a `partitionkey` to their groups. An event whose order cannot be kept is rejected. See ADR 0080.
 
 use std::collections::{HashMap, HashSet};
 

@@ -1,4 +1,4 @@
-//! Keeps groups from releasing members while their work is being cancelled. See ADR 0106.
+//! Keeps groups from releasing members while their work is being cancelled. See ADR 0080.
 //!
 //! A hold is a record at `group-holds/<space>/<function>/<hash>/<owner>`, with `*` for any. Each cancellation has its own,
 //! so that none lifts another's. Each node watches these records, so advancing a group needs no further read. A hold

@@ -1,4 +1,4 @@
-//! Brings accepted work into its group, or back into it. See ADR 0105.
+//! Brings accepted work into its group, or back into it. See ADR 0080.
 //!
 //! - Repaired work *joins at the end*.
 //! - Work that was queued while its function had no limit is *adopted* when it is leased. It gets the place that it would

@@ -1,4 +1,4 @@
-//! Saves the separate commits that advance a group whose limit is 1. See ADR 0107.
+//! Saves the separate commits that advance a group whose limit is 1. See ADR 0080.
 //!
 //! A job joins and leaves with a transaction that stores a timer, after which a node advances the group. Here that
 //! transaction takes the group's next step itself, and needs no timer:

@@ -1,4 +1,4 @@
-//! The images that the cluster stores: their records and names, and their copies. See docs/adr/0064.
+//! The images that the cluster stores: their records and names, and their copies. See docs/adr/0009.
 
 mod cached;
 mod directories;

@@ -1,5 +1,5 @@
 //! The disk snapshot that lets a node start while the store is unavailable. Changes are appended, and the file is
-//! compacted once half of it is obsolete. See docs/adr/0065.
+//! compacted once half of it is obsolete. See docs/adr/0004.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, Write};

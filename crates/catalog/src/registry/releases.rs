@@ -1,4 +1,4 @@
-//! Relates function versions to their application, and keeps calls within a release. See docs/adr/0076.
+//! Relates function versions to their application, and keeps calls within a release. See docs/adr/0042.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Decides which functions may mount the same volume. See docs/adr/0100.
+//! Decides which functions may mount the same volume. See docs/adr/0085.
 
 use std::collections::BTreeSet;
 

@@ -214,7 +214,7 @@ impl Report {
         }
         if !self.pending.is_empty() {
             let count = self.pending.len();
-            console.text(&format!("waiting for the trial of the live code: {count}"))?;
+            console.text(&format!("waiting for the check of the live code: {count}"))?;
         }
         if self.skipped > 0 {
             writeln!(console.err, "{}: {}", self.labels.skipped.1, self.skipped)?;

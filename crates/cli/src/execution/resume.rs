@@ -61,7 +61,7 @@ pub(super) async fn run(
         if response.status == StatusCode::ACCEPTED {
             let space = space_option(options);
             return Ok(console.text(&format!(
-                "{id} waits for the trial of the live code; follow it with `hearth execution show {id}{space}`"
+                "{id} waits for the check of the live code; follow it with `hearth execution show {id}{space}`"
             ))?);
         }
         return Ok(console.text(&format!("resumed {id}"))?);

@@ -224,7 +224,7 @@ pub(super) fn format_fields(
 /// Describes a pending or rejected switch to the deployed code.
 fn describe_move(workflow: &Workflow) -> Option<String> {
     if workflow.is_moving {
-        return Some("waits for the trial of the live code".to_owned());
+        return Some("waits for the check of the live code".to_owned());
     }
     let why = workflow.move_error.as_deref()?;
     Some(format!("rejected: {}", cut(why, ERROR_CHARS_MAX)))

@@ -162,7 +162,7 @@ impl Candidate<'_> {
                 "cannot test the new version of {target} as function {id}, because another function has this ID"
             );
             return Err(Failure::new(Exit::Failed, message).hint(
-                "delete that function, or replace the old version without a trial with --no-invoke",
+                "delete that function, or replace the old version without a check with --no-invoke",
             ));
         }
         Ok(Some(revision(&response.headers)))

@@ -1,5 +1,5 @@
 //! Decides where each function's image comes from: the live release, the cluster, or this machine's engine. See
-//! docs/adr/0111.
+//! docs/adr/0097.
 
 use std::collections::BTreeMap;
 

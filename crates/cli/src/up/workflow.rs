@@ -87,7 +87,7 @@ pub(super) fn print(
             format!("is {status}; follow it with `hearth execution show {id}{space}`")
         }
         Progress::Stopped => format!(
-            "was only a trial, and is stopped; start one with `hearth invoke {function} --async{space}`"
+            "was only a check, and is stopped; start one with `hearth invoke {function} --async{space}`"
         ),
         Progress::Succeeded | Progress::Failed(_) => status.to_owned(),
     };

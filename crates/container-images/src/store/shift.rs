@@ -1,4 +1,4 @@
-//! Maintains the overlay directories that map layer owners into a user namespace. See docs/adr/0083.
+//! Maintains the overlay directories that map layer owners into a user namespace. See docs/adr/0045.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -1,4 +1,4 @@
-//! The parent of a command that runs inside a running container. See docs/adr/0098.
+//! The parent of a command that runs inside a running container. See docs/adr/0075.
 //!
 //! This process joins the container and takes on its restrictions, and only then starts the command. It stays outside the
 //! container's PID namespace, so the container can neither inspect nor signal it.

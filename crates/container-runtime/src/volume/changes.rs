@@ -1,4 +1,4 @@
-//! The stream with which a move copies a volume while its function writes to it. See docs/adr/0087.
+//! The stream with which a move copies a volume while its function writes to it. See docs/adr/0085.
 //!
 //! The receiver keeps the content of files in a staging directory inside the new volume, named by their inode at the sender. So a
 //! renamed file is not sent again. The stream ends with an archive whose regular files are hard links into that directory.

@@ -1,4 +1,4 @@
-//! The rules about calls and background work that keep failing. See docs/adr/0110.
+//! The rules about calls and background work that keep failing. See docs/adr/0091.
 
 use std::time::Duration;
 

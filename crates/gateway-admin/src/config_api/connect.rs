@@ -1,4 +1,4 @@
-//! Relays a user's TCP connection to a private port of a function. See docs/adr/0111.
+//! Relays a user's TCP connection to a private port of a function. See docs/adr/0097.
 
 use std::convert::Infallible;
 use std::io;

@@ -1,4 +1,4 @@
-//! Runs a user's command in a new or a running instance of a function. See docs/adr/0077 and 0098.
+//! Runs a user's command in a new or a running instance of a function. See docs/adr/0075.
 
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -34,7 +34,7 @@ const EXPECTED: &str = r#"expected {"value": "TEXT"} or {"base64": "BYTES"}"#;
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct SetOptions {
-    /// Stores the value at once, without a trial and without waiting for new instances.
+    /// Stores the value at once, without a check and without waiting for new instances.
     #[serde(default)]
     force: bool,
 }
@@ -67,7 +67,7 @@ pub(super) struct SecretValue {
     responses(
         (status = 200, description = "The value is replaced", body = api::Secret),
         (status = 201, description = "The secret is created", body = api::Secret),
-        (status = 409, description = "A function fails its trial with the value, or the space has the maximum number of secrets", body = Errors),
+        (status = 409, description = "A function fails its check with the value, or the space has the maximum number of secrets", body = Errors),
     ),
 )]
 pub(super) async fn set(
@@ -106,7 +106,7 @@ pub(super) async fn set(
     request_body = BTreeMap<String, SecretValue>,
     responses(
         (status = 200, description = "The secrets that were set", body = api::Secrets),
-        (status = 409, description = "A function fails its trial with the values, or the space would have too many secrets", body = Errors),
+        (status = 409, description = "A function fails its check with the values, or the space would have too many secrets", body = Errors),
     ),
 )]
 pub(super) async fn set_several(

@@ -75,7 +75,7 @@ pub(super) async fn operations(
     request_body = Option<Resume>,
     responses(
         (status = 200, description = "The workflow, which is resumed or moved", body = Execution),
-        (status = 202, description = "The workflow, which still waits for the trial of the live code", body = Execution),
+        (status = 202, description = "The workflow, which still waits for the check of the live code", body = Execution),
         (status = 404, description = "There is no such execution", body = ErrorBody),
         (status = 409, description = "The execution is not a failed workflow, needs `force`, or is incompatible with the live code. Nothing was changed", body = ErrorBody),
     ),

@@ -1,4 +1,4 @@
-//! Decides what pages of other origins may do on a route or domain that requires a token. See docs/adr/0103.
+//! Decides what pages of other origins may do on a route or domain that requires a token. See docs/adr/0084.
 
 use gateway_core::client::Client;
 use gateway_core::{AnswerBody, Error};

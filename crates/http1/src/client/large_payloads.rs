@@ -1,4 +1,4 @@
-//! Detects whether an instance keeps connections open after large payloads (docs/adr/0089).
+//! Detects whether an instance keeps connections open after large payloads (docs/adr/0035).
 //!
 //! A server that did not read the payload may silently close the connection, which would fail the next request on it.
 

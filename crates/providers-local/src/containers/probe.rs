@@ -1,5 +1,5 @@
 //! Tests the path that functions depend on, with a real container. Each runtime starts the container, and this module
-//! makes it connect to the node. See docs/adr/0092.
+//! makes it connect to the node. See docs/adr/0091.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};

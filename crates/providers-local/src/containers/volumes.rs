@@ -1,4 +1,4 @@
-//! Disk management for volumes, shared by both runtimes. See docs/adr/0086.
+//! Disk management for volumes, shared by both runtimes. See docs/adr/0085.
 
 mod hostname;
 mod live_copy;

@@ -1,4 +1,4 @@
-//! The further spellings of private names that `sandbox.shortNames` adds. See docs/adr/0099.
+//! The further spellings of private names that `sandbox.shortNames` adds. See docs/adr/0017.
 
 use std::collections::HashSet;
 use std::net::Ipv4Addr;

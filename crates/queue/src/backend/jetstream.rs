@@ -3,7 +3,7 @@
 //! JetStream serves as a log with compare-and-swap: replacing a record requires its sequence number. A record contains
 //! the deliveries of one `enqueue`, and names the session that holds them. Ordering and leases live in that node's
 //! memory. As deliveries finish, the record is rewritten with the remaining ones, and finally deleted. A takeover
-//! rewrites the record under the new session, which fences off the previous holder. See ADR 0022.
+//! rewrites the record under the new session, which fences off the previous holder. See ADR 0019.
 //!
 //! # Layout
 //! - Deliveries: `accept.rs` adds them, `held.rs` is the in-memory state, `persist.rs` writes changes, `cancel.rs`

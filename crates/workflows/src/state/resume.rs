@@ -118,7 +118,7 @@ impl State {
         })
     }
 
-    /// Returns the state that the trial invocation sees, or `None` without a trial.
+    /// Returns the state that the trial invocation sees, or `None` without a check.
     ///
     /// Failed steps in branches appear as waiting, so that none runs before the SDK has compared all branches.
     pub(crate) fn trial_view(&self, now_ms: u64) -> Option<Self> {
@@ -181,7 +181,7 @@ impl State {
             let error = error.shortened(TRIAL_ERROR_BYTES_MAX);
             let invocation = invocation.unwrap_or_default();
             self.head.trial_error = Some(format!(
-                "the trial was interrupted, which says nothing about the live code: {error}{invocation}; repeat the command"
+                "the check was interrupted, which says nothing about the live code: {error}{invocation}; repeat the command"
             ));
             return false;
         }

@@ -1,4 +1,4 @@
-//! Finds the operations that a resumption discards. See docs/adr/0081.
+//! Finds the operations that a resumption discards. See docs/adr/0073.
 //!
 //! The SDKs number operations sequentially and replay stored errors, so the failed operation and everything after it
 //! must be discarded.

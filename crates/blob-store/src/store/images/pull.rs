@@ -1,4 +1,4 @@
-//! Copies the blobs of an image into a space, as if the space had uploaded them. See docs/adr/0111.
+//! Copies the blobs of an image into a space, as if the space had uploaded them. See docs/adr/0097.
 
 use std::collections::BTreeMap;
 use std::fs::File;

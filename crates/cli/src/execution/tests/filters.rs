@@ -101,7 +101,7 @@ fn pending_move_is_neither_resumed_nor_an_end() {
         ("202 Accepted", &[], "{}"),
     ]);
     let outcome = server.run("execution resume --all --status failed --latest");
-    let expected = "resumed: 0\nwaiting for the trial of the live code: 1\n";
+    let expected = "resumed: 0\nwaiting for the check of the live code: 1\n";
     check_ok(&outcome, expected);
     let outcome = server.run(&format!("execution resume {id} --latest"));
     assert!(outcome.out.contains("waits for the trial"), "{outcome:?}");

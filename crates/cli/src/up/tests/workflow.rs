@@ -115,7 +115,7 @@ fn execution_of_a_candidate_is_stopped_before_its_deletion() {
     let outcome = up(&server);
     let warning = "running executions of greet continue with this code";
     assert!(outcome.err.contains(warning), "{outcome:?}");
-    assert!(outcome.err.contains("was only a trial"), "{outcome:?}");
+    assert!(outcome.err.contains("was only a check"), "{outcome:?}");
     let stop = stop_line();
     let expected = [
         stop.as_str(),

@@ -1,4 +1,4 @@
-//! Opens the listeners that serve only domains, so that a site can call its own public address. See docs/adr/0099.
+//! Opens the listeners that serve only domains, so that a site can call its own public address. See docs/adr/0017.
 
 use std::net::SocketAddr;
 

@@ -1,5 +1,5 @@
 //! The host names of functions with volumes. Programs such as RabbitMQ store their data under that name, so a function
-//! whose container had a random one keeps it. See docs/adr/0100.
+//! whose container had a random one keeps it. See docs/adr/0085.
 
 use std::io;
 

@@ -1,5 +1,5 @@
 //! Webhooks that accept a large payload without reading it, and do not announce that the connection is unusable
-//! (docs/adr/0089).
+//! (docs/adr/0035).
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;

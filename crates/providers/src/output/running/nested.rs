@@ -1,4 +1,4 @@
-//! Attributes a request that an instance sends to its node to the calls that the instance runs: see docs/adr/0058.
+//! Attributes a request that an instance sends to its node to the calls that the instance runs: see docs/adr/0012.
 
 use std::collections::VecDeque;
 use std::pin::Pin;

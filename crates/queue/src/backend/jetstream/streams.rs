@@ -162,7 +162,7 @@ fn keep_records(existing: &Value, wanted: &mut Map<String, Value>) {
     }
 }
 
-/// Whether servers of this version replicate a stream as ADR 0029 needs it: they check the expected sequence of a subject in the order
+/// Whether servers of this version replicate a stream as ADR 0019 needs it: they check the expected sequence of a subject in the order
 /// in which records are stored, and a killed server does not become leader with less than it acknowledged.
 pub(super) fn keeps_replicas(version: &str) -> bool {
     let mut numbers = version.split('.').map(str::parse::<u32>);

@@ -229,7 +229,7 @@ fn waiting_workflow_moves_only_if_the_trial_waits_too() {
         ),
         (Answer::Succeeded(Outcome::default()), "without waiting for"),
         (Answer::lost(), "Invocation.Interrupted"),
-        (Answer::lost(), "the trial was interrupted"),
+        (Answer::lost(), "the check was interrupted"),
         (
             Answer::Refused(ErrorObject::new("Invocation.Interrupted", "no slot")),
             "repeat the command",

@@ -4,9 +4,10 @@ use serde_json::json;
 
 use super::support::Host;
 
-/// Waits up to 10 s for the init process to shrink below 1 MiB.
-const IS_SMALL: &str = "for _ in $(seq 100); do
-    [ $(awk '/^RssAnon/ {print $2}' /proc/1/status) -lt 1024 ] && echo small && break; sleep 0.1; done";
+/// Waits up to 10 s for the small program, which sets its name when it starts.
+const HAS_STARTED: &str = "for _ in $(seq 100); do
+    grep -x hearth-init /proc/1/comm && break; sleep 0.1; done";
+const IS_SMALL: &str = "[ $(awk '/^RssAnon/ {print $2}' /proc/1/status) -lt 1024 ] && echo small";
 const OPEN_FILES: &str = "cat /proc/1/environ /proc/1/exe 2>&1 | grep -c 'Permission denied'";
 const KILL_CAPABILITY: &str = "echo $((0x$(awk '/^CapEff/ {print $2}' /proc/1/status) >> 5 & 1))";
 const PASSED_CAPABILITIES: &str = "awk '/^Cap(Inh|Amb)/ {print $2}' /proc/self/status | uniq";
@@ -27,8 +28,8 @@ async fn init_process_is_small_and_hidden_from_its_container() {
     ] {
         let sandbox = json!({"user": user, "capabilities": capabilities, "userNamespace": has_user_namespace});
         let cases = [
+            (HAS_STARTED, "hearth-init"),
             (IS_SMALL, "small"),
-            ("cat /proc/1/comm", "hearth-init"),
             (OPEN_FILES, "2"),
             (
                 KILL_CAPABILITY,

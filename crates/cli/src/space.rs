@@ -79,7 +79,7 @@ pub(crate) struct LimitArgs {
     #[arg(long, value_name = "N")]
     concurrent: Option<u32>,
 
-    /// Remove all limits that are not given here
+    /// Remove all limits; any other limit option also replaces all current limits
     #[arg(long)]
     no_limits: bool,
 }

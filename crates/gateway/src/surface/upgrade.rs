@@ -1,4 +1,4 @@
-//! Protocol upgrades. Only WebSocket is supported, and only on domains.
+//! Protocol upgrades. Only WebSocket is supported, on domains and plain URLs.
 
 use http::{HeaderMap, header};
 

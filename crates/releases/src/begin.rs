@@ -595,7 +595,7 @@ fn scale_to_zero_note(function: &ReleasedFunction) -> Option<String> {
     let is_server = workload.kind() == Kind::Server;
     (is_server && own_min.is_none() && record.scaling().min == 0).then(|| {
         format!(
-            "{} scales to zero when it is idle, which also stops its timers and background jobs; set scaling.min = 1 to keep it running",
+            "{} scales to zero when it is idle, which also stops its own timers and background threads; set scaling.min = 1 to keep it running",
             record.function_id
         )
     })

@@ -2,7 +2,10 @@
 //! with very many events does not delay the others.
 
 #![expect(clippy::unwrap_used, reason = "a helper that panics fails its test")]
-#![expect(clippy::print_stdout, reason = "figures for docs/internals/upgrade-tests.md")]
+#![expect(
+    clippy::print_stdout,
+    reason = "figures for docs/internals/upgrade-tests.md"
+)]
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

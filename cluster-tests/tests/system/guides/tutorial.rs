@@ -118,7 +118,7 @@ impl Reader {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_commands_take_django_from_development_to_a_rollback() {
+async fn long_commands_take_django_from_development_to_a_rollback() {
     let site = Site::namespaces(1);
     let [server] = site.machines();
     Box::pin(server.init(&[])).await;

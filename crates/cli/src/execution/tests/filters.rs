@@ -104,7 +104,7 @@ fn pending_move_is_neither_resumed_nor_an_end() {
     let expected = "resumed: 0\nwaiting for the check of the live code: 1\n";
     check_ok(&outcome, expected);
     let outcome = server.run(&format!("execution resume {id} --latest"));
-    assert!(outcome.out.contains("waits for the trial"), "{outcome:?}");
+    assert!(outcome.out.contains("waits for the check"), "{outcome:?}");
 
     moving["workflow"]["isMoving"] = json!(true);
     let server = Server::new(&[

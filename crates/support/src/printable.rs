@@ -31,7 +31,7 @@ pub fn line(text: &str) -> String {
     escape(text, &[])
 }
 
-/// Like [`line`], for an error that may quote a traceback. The cause is the last line, so that line comes first, where it
+/// Like [`line()`], for an error that may quote a traceback. The cause is the last line, so that line comes first, where it
 /// survives truncation. Stack frames after it, which some languages print, are skipped.
 pub fn last_line_first(text: &str) -> String {
     /// What Node.js and Rust print after a traceback.

@@ -68,7 +68,7 @@ fn message<T: std::fmt::Debug>(result: Result<T, Error>) -> String {
     result.expect_err("a refusal").to_string()
 }
 
-/// Section 4 of the reference: the order of a create's checks; one that fails leaves nothing.
+/// docs/internals/event-gateway.md, section 4: the order of a create's checks; one that fails leaves nothing.
 #[tokio::test]
 async fn failed_subscription_create_reports_first_error_and_stores_nothing() {
     let (node, _, store) = two_nodes().await;
@@ -190,7 +190,7 @@ async fn path_freed_on_one_node_is_free_on_others() {
     }
 }
 
-/// Section 12 of the reference: what an update may change.
+/// docs/internals/event-gateway.md, section 12: what an update may change.
 #[tokio::test]
 async fn subscription_update_keeps_id_and_creation_order() {
     let (node, _, _) = two_nodes().await;

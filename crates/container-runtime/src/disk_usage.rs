@@ -23,7 +23,7 @@ pub fn tree_bytes(dir: &Path) -> u64 {
 }
 
 /// The bytes of deleted files that the processes of a cgroup keep open, as most libraries do with temporary files.
-/// Those on the devices of volumes do not count.
+/// Files that are on a volume's device, or only memory-mapped, do not count.
 pub fn deleted_bytes(cgroup: &Cgroup, volume_devices: &[u64]) -> u64 {
     let processes = cgroup.processes().into_iter();
     deleted_bytes_of(processes.map(|pid| pid.as_raw_pid()), volume_devices)

@@ -1,5 +1,5 @@
 //! Exports function output over OTLP. The exporter has its own queue and thread, because the SDK's batch processor
-//! limits records rather than bytes and does not report drops.
+//! limits records rather than bytes and does not report drops. The `OTEL_BLRP_*` variables therefore have no effect.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};

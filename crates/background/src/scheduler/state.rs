@@ -22,6 +22,7 @@ use tokio::time::Instant;
 const RANK_DELAY: Duration = Duration::from_millis(500);
 
 /// New schedules begin together at this interval, in milliseconds, so that their progress records share syncs of the store.
+/// If all nodes stop before a new schedule has begun, it may ignore the slots that pass until they restart.
 const BEGIN_INTERVAL_MS: u64 = 1000;
 
 /// New schedules begin this long before a whole second, between the claims of the first- and second-ranked nodes.

@@ -2,6 +2,9 @@
 //! every start.
 //!
 //! Bytecode depends on the interpreter, so a copy's name includes the base image's digest.
+//!
+//! Node.js packages get no such copy, because `NODE_COMPILE_CACHE` saves only 1 to 13% of the CPU time for loading
+//! Express or the S3 client (measured with Node.js 22).
 
 use std::collections::HashMap;
 use std::io::{BufReader, Cursor};

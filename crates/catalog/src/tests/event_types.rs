@@ -112,7 +112,7 @@ async fn concurrent_authorizer_assignment_and_delete_exclude_each_other() {
     assert!(store.list("authorizes/").await.unwrap().entries.is_empty());
 }
 
-/// Section 12 of the reference: paths conflict within a space, method and event type. An `http` subscription and a sync one to
+/// docs/internals/event-gateway.md, section 12: paths conflict within a space, method and event type. An `http` subscription and a sync one to
 /// `http.request` are for the same requests.
 #[tokio::test]
 async fn concurrent_creates_of_conflicting_sync_subscriptions_store_one() {

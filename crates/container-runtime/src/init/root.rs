@@ -135,6 +135,7 @@ pub(super) fn complete(program: &Program, volumes: &Volumes) -> Result<(), Error
     if !program.secret_files.is_empty() {
         mount_secrets(program).context(format_args!("writing {}", program.secrets_dir))?;
     }
+    // A secret file inside a volume leaves an empty file there, as its mount point.
     for (name, path) in &program.secret_mounts {
         let source = Path::new(&program.secrets_dir).join(name);
         mount_file(&source, Path::new(path))

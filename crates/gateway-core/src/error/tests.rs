@@ -51,7 +51,7 @@ fn interrupted_message_says_once_that_function_may_have_run() {
     );
 }
 
-/// Section 7 of the reference: three errors of AWS have messages of their own; other causes are not sent to the client.
+/// docs/internals/event-gateway.md, section 7: three errors of AWS have messages of their own; other causes are not sent to the client.
 #[test]
 fn unknown_aws_credentials_are_reported_to_client() {
     let message = |said: &str, component| {

@@ -14,7 +14,7 @@ use crate::page::Page;
 use crate::qualified::QualifiedFunction;
 use crate::versions::sort_key;
 
-/// Selects functions.
+/// Selects functions. AWS's `MasterRegion` is ignored.
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct FunctionFilter {

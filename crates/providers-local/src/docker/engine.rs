@@ -135,7 +135,7 @@ impl Engine {
 
     /// The open file limit to set for containers, if the engine's default is too low for a web server. An engine may be
     /// unable to exceed its own hard limit, and would then start no container. So this is at most the node's hard limit,
-    /// and applies only to an engine on the same machine.
+    /// and applies only to an engine on the same machine. It overrides Docker's `default-ulimits`.
     pub(super) fn open_files(&self) -> Option<i64> {
         self.local_dir()
             .filter(|_| self.limits_open_files.load(Ordering::Relaxed))?;

@@ -20,7 +20,7 @@ then printf '%s\n%s' "$mark" "$1" >/resolv.conf; fi"#;
 /// How often the update of a container is attempted after one change.
 const ATTEMPTS_MAX: u32 = 12;
 
-/// Updates the containers after each change.
+/// Updates the containers after each change. A change made while the node was stopped is not noticed.
 pub(super) async fn follow(docker: Docker) {
     let mut known = container::resolv_conf_with_servers();
     let mut outdated = HashSet::new();

@@ -15,6 +15,9 @@ pub(super) const SENT_BYTES_MAX: usize = 1200;
 pub(super) const PAYLOAD_BYTES_MAX: usize = SENT_BYTES_MAX - OVERHEAD_BYTES;
 
 /// Maximum UDP payload over IPv4. chitchat fills a message up to this size.
+///
+/// Every message lists all nodes, and a restarted node appears twice for half of `cluster.dead_node_grace`. Above about
+/// 1,400 entries, the list no longer fits, so gossip fails and the nodes stop.
 pub(super) const DATAGRAM_BYTES_MAX: usize = 65_507;
 
 /// The most bytes of a message that one part carries.

@@ -109,8 +109,8 @@ async fn run(arguments: Arguments, sockets: StoredSockets) -> ExitCode {
 /// How long a starting node may continue after a signal to stop.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long systemd is asked to wait while jobs or calls run: until the next request, and for the drain that follows.
-const STOP_EXTENSION: Duration = Duration::from_secs(60);
+/// How much longer than the drain systemd is asked to wait. It covers the time until the next request, and stopping etcd.
+const STOP_MARGIN: Duration = Duration::from_secs(30);
 
 const STOP_EXTENSION_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -189,6 +189,7 @@ async fn serve(
     never = ping_watchdog() => match never {},
         };
     notify_systemd(NotifyState::Stopping);
+    let mut drain_time = handle.drain_timeout();
     let mut work_deadline = handle.work_deadline().filter(|_| finishes_jobs);
     if let Some(until) = work_deadline {
         let report = |jobs: &str| {
@@ -198,19 +199,18 @@ async fn serve(
         };
         tokio::select! {
         () = handle.finish_jobs(until, report) => {}
-        never = extend_stop_timeout(until, Duration::ZERO) => match never {},
+        never = extend_stop_timeout(until, drain_time) => match never {},
         () = signals.next() => {
         tracing::info!("second signal, no longer waiting for running jobs");
         work_deadline = None;
         }
         }
     }
-    let mut volumes_timeout = Duration::ZERO;
     if is_member && signals.expects_restart().await {
         handle.keep_volumes_running();
         socket_store::store(handle.sockets_to_keep());
     } else if let Some(timeout) = handle.volumes_stop_timeout() {
-        volumes_timeout = timeout;
+        drain_time += timeout;
     }
     if has_failed || !is_member {
         handle.mark_unfit_to_serve();
@@ -219,7 +219,7 @@ async fn serve(
     let until = work_deadline.unwrap_or_else(Instant::now);
     tokio::select! {
     () = handle.stop_after_calls(work_deadline) => {}
-    never = extend_stop_timeout(until, volumes_timeout) => match never {},
+    never = extend_stop_timeout(until, drain_time) => match never {},
             // Another signal stops the process at once.
             () = signals.next() => return ExitCode::FAILURE,
         }
@@ -232,11 +232,13 @@ async fn serve(
     }
 }
 
-/// Keeps systemd from killing the node `until` a deadline, and then for the drain and the `extra` time.
-async fn extend_stop_timeout(until: Instant, extra: Duration) -> ! {
-    let micros = u32::try_from((STOP_EXTENSION + extra).as_micros()).unwrap_or(u32::MAX);
+/// Keeps systemd from killing the node `until` a deadline, and then for the time that the drain may take.
+async fn extend_stop_timeout(until: Instant, drain_time: Duration) -> ! {
+    // `NotifyState::ExtendTimeoutUsec` holds at most 71 minutes.
+    let micros = (drain_time + STOP_MARGIN).as_micros();
+    let request = format!("EXTEND_TIMEOUT_USEC={micros}");
     loop {
-        notify_systemd(NotifyState::ExtendTimeoutUsec(micros));
+        notify_systemd(NotifyState::Custom(&request));
         tokio::time::sleep(STOP_EXTENSION_INTERVAL).await;
         if Instant::now() >= until {
             std::future::pending::<!>().await;

@@ -214,8 +214,8 @@ impl ServiceManager {
         }
     }
 
-    /// Handles notifications up to the first that begins with `last`.
-    fn handle_until(&mut self, last: &str) {
+    /// Handles notifications up to the first that begins with `last`, and returns the rest of that one.
+    fn handle_until(&mut self, last: &str) -> String {
         loop {
             let mut text = [0; 256];
             let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(16))];
@@ -236,8 +236,8 @@ impl ServiceManager {
                     self.stored.extend(moved);
                 }
             }
-            if text.starts_with(last) {
-                return;
+            if let Some(rest) = text.strip_prefix(last) {
+                return rest.trim_end().to_owned();
             }
         }
     }
@@ -296,6 +296,22 @@ async fn clients_wait_while_systemd_restarts_a_single_node() {
         let name = format!("socket:[{inode}]");
         assert!(!response.contains(&name), "an instance has a listener");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn systemd_is_asked_to_wait_for_a_long_drain_timeout() {
+    let mut systemd = ServiceManager::new();
+    let options = NodeOptions {
+        env: vec![("HEARTH_NODE__DRAIN_TIMEOUT".to_owned(), "2h".to_owned())],
+        ..systemd.options()
+    };
+    let (_sandbox, node) = single_node(options).await;
+
+    node.term();
+    let micros = systemd.handle_until("EXTEND_TIMEOUT_USEC=");
+    let extension = Duration::from_micros(micros.parse().unwrap());
+    assert!(extension > Duration::from_hours(2), "{extension:?}");
+    assert!(node.exited(WAIT_MAX).await.success());
 }
 
 #[tokio::test(flavor = "multi_thread")]

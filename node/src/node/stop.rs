@@ -27,6 +27,11 @@ impl NodeHandle {
         (!is_limited).then(|| Instant::now() + WORK_TIMEOUT)
     }
 
+    /// The time limit of the drain that follows the wait for work.
+    pub fn drain_timeout(&self) -> Duration {
+        self.settings.node.drain_timeout()
+    }
+
     /// Drains and stops the node. Work that is unfinished after `node.drain_timeout` is cancelled.
     pub async fn stop(self) {
         self.stop_after_calls(None).await;
@@ -43,7 +48,7 @@ impl NodeHandle {
     /// 5. Stop the other instances and the actors, close the inner listener, and leave the cluster.
     pub async fn stop_after_calls(mut self, work_deadline: Option<Instant>) {
         self.sockets.clear();
-        let timeout = self.settings.node.drain_timeout();
+        let timeout = self.drain_timeout();
         let events_margin = EVENTS_MARGIN.min(timeout / 4);
         let mut deadline = Instant::now() + timeout;
         let volumes_timeout = self.volumes_stop_timeout().unwrap_or_default();

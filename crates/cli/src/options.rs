@@ -51,7 +51,7 @@ pub struct Options {
     )]
     pub(crate) context_name: Option<String>,
 
-    /// Use the node of a running `hearth dev`, whatever context or address variables are set
+    /// Use the node of a running `hearth dev`, ignoring contexts and address or token variables
     #[arg(long, global = true, help_heading = HEADING)]
     pub(crate) dev: bool,
 

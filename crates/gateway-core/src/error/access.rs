@@ -88,7 +88,7 @@ impl Error {
     /// The caller has no access to the space.
     pub(crate) fn not_allowed(space: &Space, scope: Scope) -> Self {
         let message = format!(
-            "access denied in space {space}: the caller must be a member, and an API key also needs the scope {}",
+            "access denied in space {space}: the caller must be a member, and an API key must allow this space and have the scope {}",
             scope.as_str()
         );
         Self::refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message)

@@ -4,6 +4,7 @@
 mod recovery;
 
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,9 +21,6 @@ const STEADY_AFTER: Duration = Duration::from_secs(5);
 
 /// How long a check tries to connect to a worker whose start timeout has passed.
 const CHECK_TIME_MIN: Duration = Duration::from_secs(2);
-
-/// The pause between two questions to a database that recovers. It logs each one.
-const RECOVERY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A running worker. Only a release check invokes it, and succeeds if the worker is still running and listening on its
 /// port.
@@ -58,6 +56,8 @@ impl WorkerInstance {
 
     /// Waits until it accepts a connection or is steady. One that does not listen keeps running: a database may be recovering, and
     /// the port of an earlier record may be unused.
+    ///
+    /// A database also gets a few seconds to finish its recovery, because it would reject the connections that wait for this start.
     pub async fn wait_until_started<E>(
         &mut self,
         until: Instant,
@@ -65,16 +65,24 @@ impl WorkerInstance {
     ) -> Result<(), E> {
         self.ready_by = Some(until);
         // An engine accepts at a published port whether or not the worker listens.
-        let Some(address) = self
+        let Some((port, address)) = self
             .port
-            .and(self.address)
-            .filter(|address| !address.ip().is_loopback())
+            .zip(self.address)
+            .filter(|(_, address)| !address.ip().is_loopback())
         else {
             return wait_until_steady(until, ended).await;
         };
-        match wait_ready(address, until.min(Instant::now() + STEADY_AFTER), ended).await {
-            Err(NotReady::Ended(why)) => Err(why),
-            Ok(_) | Err(NotReady::TimedOut(_)) => Ok(()),
+        let mut ended = pin!(ended);
+        let steady_at = until.min(Instant::now() + STEADY_AFTER);
+        match wait_ready(address, steady_at, &mut ended).await {
+            Err(NotReady::Ended(why)) => return Err(why),
+            Err(NotReady::TimedOut(_)) => return Ok(()),
+            Ok(_) => {}
+        }
+        tokio::select! {
+            biased;
+            steady = wait_until_steady(until, ended) => steady,
+            () = recovery::wait(port, address) => Ok(()),
         }
     }
 
@@ -100,12 +108,7 @@ impl WorkerInstance {
 }
 
 async fn wait_until_recovered(port: u16, address: SocketAddr, until: Instant) -> Result<(), Error> {
-    let recovered = async {
-        while recovery::is_recovering(port, address).await {
-            tokio::time::sleep(RECOVERY_INTERVAL).await;
-        }
-    };
-    timeout_at(until, recovered)
+    timeout_at(until, recovery::wait(port, address))
         .await
         .map_err(|_| Error::StartFailed {
             why: format!(
@@ -148,9 +151,93 @@ impl Invoke for WorkerInstance {
 
 #[cfg(test)]
 mod tests {
+    use std::future::pending;
+    use std::net::Ipv4Addr;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+    use tokio::sync::Notify;
     use tokio::time::sleep;
 
     use super::*;
+
+    /// A PostgreSQL server that rejects its first clients, as it does during recovery.
+    struct Database {
+        listener: TcpListener,
+        rejections: usize,
+        clients: AtomicUsize,
+        rejected: Notify,
+    }
+
+    impl Database {
+        async fn rejecting(rejections: usize) -> Self {
+            Self {
+                listener: TcpListener::bind("127.0.0.1:0").await.unwrap(),
+                rejections,
+                clients: AtomicUsize::new(0),
+                rejected: Notify::new(),
+            }
+        }
+
+        async fn serve(&self) {
+            loop {
+                let (mut stream, _) = self.listener.accept().await.unwrap();
+                if !matches!(stream.read(&mut [0; 64]).await, Ok(1..)) {
+                    continue;
+                }
+                if self.clients.fetch_add(1, Ordering::SeqCst) < self.rejections {
+                    let _ = stream.write_all(b"E\0\0\0\x13SFATAL\0C57P03\0\0").await;
+                    self.rejected.notify_one();
+                }
+            }
+        }
+
+        /// Serves clients until a worker that runs this database has started.
+        async fn start(
+            &self,
+            timeout: Duration,
+            ended: impl Future<Output = &'static str>,
+        ) -> Result<(), &'static str> {
+            let port = self.listener.local_addr().unwrap().port();
+            let mut worker = WorkerInstance {
+                // This reaches the listener too, but does not look like a port that an engine has published.
+                address: Some((Ipv4Addr::UNSPECIFIED, port).into()),
+                port: Some(5432),
+                ..WorkerInstance::new(Arc::default())
+            };
+            tokio::select! {
+                started = worker.wait_until_started(Instant::now() + timeout, ended) => started,
+                () = self.serve() => unreachable!("the server never stops"),
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn start_of_a_database_waits_for_its_recovery() {
+        let database = Database::rejecting(2).await;
+        let started = database.start(Duration::from_secs(30), pending()).await;
+        assert_eq!(started, Ok(()));
+        assert_eq!(database.clients.into_inner(), 3);
+    }
+
+    #[tokio::test]
+    async fn slow_recovery_does_not_fail_the_start() {
+        let database = Database::rejecting(usize::MAX).await;
+        let started = database.start(Duration::from_millis(200), pending()).await;
+        assert_eq!(started, Ok(()));
+    }
+
+    #[tokio::test]
+    async fn exit_during_recovery_fails_the_start() {
+        let database = Database::rejecting(usize::MAX).await;
+        let ended = async {
+            database.rejected.notified().await;
+            "exit code 1"
+        };
+        let started = database.start(Duration::from_secs(30), ended).await;
+        assert_eq!(started, Err("exit code 1"));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn only_an_early_exit_fails_the_start_of_a_worker() {

@@ -4,12 +4,16 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use support::Backoff;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 /// A program that does not respond within this time is assumed not to be a known database.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The pauses between probes. Recovery after a clean shutdown takes milliseconds, and the database logs each probe.
+const PAUSES: Backoff = Backoff::capped(Duration::from_millis(25), Duration::from_millis(500));
 
 /// A usual port, a request that needs no password, and what the answer contains until the database is ready.
 const PROBES: [(u16, &[u8], &[u8]); 2] = [
@@ -22,8 +26,15 @@ const PROBES: [(u16, &[u8], &[u8]); 2] = [
     (6379, b"PING\r\n", b"-LOADING"),
 ];
 
-/// Whether the worker with this `port`, which the node reaches at `address`, says that it is not ready.
-pub(super) async fn is_recovering(port: u16, address: SocketAddr) -> bool {
+/// Waits while the worker with this `port`, which the node reaches at `address`, says that it is not ready. The caller limits the wait.
+pub(super) async fn wait(port: u16, address: SocketAddr) {
+    let mut pauses = PAUSES;
+    while is_recovering(port, address).await {
+        pauses.sleep().await;
+    }
+}
+
+async fn is_recovering(port: u16, address: SocketAddr) -> bool {
     let Some((_, request, mark)) = PROBES.into_iter().find(|(usual, ..)| *usual == port) else {
         return false;
     };

@@ -548,6 +548,7 @@ impl Releases {
         let weakened = protection::warnings(&self.catalog, &planner.catalog, release);
         warnings.extend(weakened.boxed().await?);
         warnings.extend(crate::needs::port_warnings(release));
+        warnings.extend(unrestored_files_warning(&live, release));
         warnings.extend(generated_secrets::warnings(&self.catalog, release, &generated).await?);
         Ok(PreparedRelease {
             change,
@@ -570,6 +571,27 @@ fn lifted_group_limits(
             .is_some_and(|earlier| function.record.lifts_group_limit_of(&earlier.record))
     });
     lifted.map(|(id, _)| id.clone()).collect()
+}
+
+/// Warns that a rollback cannot restore the code of processes, because a release does not store their files.
+fn unrestored_files_warning(
+    live: &BTreeMap<FunctionId, ReleasedFunction>,
+    release: &Release,
+) -> Option<String> {
+    let restored = release.restores?;
+    let processes = release.functions.iter().filter(|(id, function)| {
+        let is_replaced = live
+            .get(*id)
+            .is_none_or(|current| current.record != function.record);
+        is_replaced && matches!(function.record.provider, Provider::Process(_))
+    });
+    let ids: Vec<_> = processes.map(|(id, _)| id.as_str()).collect();
+    (!ids.is_empty()).then(|| {
+        format!(
+            "a rollback restores the settings of processes, but not their files; to run the code of release {restored}, restore the files of: {}",
+            ids.join(", ")
+        )
+    })
 }
 
 pub(crate) fn require_unclaimed(application: &Application) -> Result<(), Error> {

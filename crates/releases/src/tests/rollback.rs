@@ -28,6 +28,31 @@ async fn rollbacks_restore_routes_and_removed_functions_and_go_further_back() {
     assert!(shop.refusal(back()).await.contains("no earlier release"));
 }
 
+#[tokio::test(start_paused = true)]
+async fn only_a_rollback_that_replaces_processes_warns_about_their_files() {
+    let shop = Shop::start();
+    let same = serving("same", "/same");
+    let first = json!({"web": serving("one", "/"), "old": serving("old", "/old"), "same": same});
+    shop.apply(deploy(first)).await;
+    let second = deploy(json!({"web": serving("two", "/"), "same": same}));
+    let (plan, begun) = shop.begin(second).await.unwrap();
+    assert_eq!(plan.warnings, [""; 0]);
+    begun.unwrap().run(&shop.runs).await.unwrap();
+
+    let back = || request(ReleaseSource::Rollback(None));
+    let (plan, _) = shop.begin(back()).await.unwrap();
+    let expected = "a rollback restores the settings of processes, but not their files; \
+        to run the code of release 1, restore the files of: old, web";
+    assert_eq!(plan.warnings, [expected]);
+
+    let shop = Shop::with_images(Arc::default());
+    for image in ["web:1", "web:2"] {
+        shop.apply(deploy(json!({"web": container(image)}))).await;
+    }
+    let (plan, _) = shop.begin(back()).await.unwrap();
+    assert_eq!(plan.warnings, [""; 0]);
+}
+
 #[tokio::test]
 async fn rollback_without_a_number_only_cancels_a_deploy_under_way() {
     let shop = Shop::start();

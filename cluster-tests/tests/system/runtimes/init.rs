@@ -4,9 +4,10 @@ use serde_json::json;
 
 use super::support::Host;
 
-/// Waits up to 10 s for the small program, which sets its name when it starts.
-const HAS_STARTED: &str = "for _ in $(seq 100); do
-    grep -x hearth-init /proc/1/comm && break; sleep 0.1; done";
+/// Waits up to 10 s for the small program, which replaces the init process only after the container's program has started.
+/// Both have the same name, so only the two numbers at the end of its arguments show that the small one runs.
+const HAS_STARTED: &str = r"for _ in $(seq 100); do
+    tr '\0' ' ' </proc/1/cmdline | grep -qE ' [0-9]+ [0-9]+ $' && grep -x hearth-init /proc/1/comm && break; sleep 0.1; done";
 const IS_SMALL: &str = "[ $(awk '/^RssAnon/ {print $2}' /proc/1/status) -lt 1024 ] && echo small";
 const OPEN_FILES: &str = "cat /proc/1/environ /proc/1/exe 2>&1 | grep -c 'Permission denied'";
 const KILL_CAPABILITY: &str = "echo $((0x$(awk '/^CapEff/ {print $2}' /proc/1/status) >> 5 & 1))";

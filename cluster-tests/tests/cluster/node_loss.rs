@@ -22,10 +22,9 @@ async fn timing_other_nodes_serve_while_one_is_killed() {
     let (_, home) = sandbox.register_warm(&record, json!({ "ms": 1 })).await;
     let survivors = sandbox.others(home.name());
 
-    let clients = 4;
     let load = Load::start(
         Targets::Each(survivors.clone()),
-        clients,
+        4,
         "sleep",
         |_| json!({ "ms": 20 }),
     );
@@ -46,9 +45,11 @@ async fn timing_other_nodes_serve_while_one_is_killed() {
         );
         assert!(call.ended >= killed, "failed before the kill: {call:?}");
     }
-    // The kernel closes the killed node's sockets one at a time. A client can therefore lose a call on the shared link, and its
-    // next one on a pooled connection that is still open.
-    assert!(failures.len() <= 2 * clients, "{}", counts(&calls));
+    assert!(
+        failures.len() <= 4,
+        "each client had one call in flight: {}",
+        counts(&calls)
+    );
     for survivor in survivors {
         until(
             "the dead node leaves the view",

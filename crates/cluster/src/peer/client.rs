@@ -343,7 +343,12 @@ async fn exchange(
                 return Ok((answer.message, Some(streaming)));
             }
             Err(ExchangeError::Unsent) if is_reused => {}
-            Err(error) => return Err(error.into_error(peer)),
+            Err(error) => {
+                if matches!(error, ExchangeError::Lost(_)) {
+                    connections.stop_reuse();
+                }
+                return Err(error.into_error(peer));
+            }
         }
     }
 }

@@ -48,8 +48,11 @@ pub(super) async fn invoke(
     head.remaining_ms = duration_ms(deadline.saturating_duration_since(Instant::now()));
     let mut timer = Timer::default();
     let beginning = Box::pin(begin(&connections.peer, socket, &head));
-    let (duplex, framing) =
-        until_peer_gone(&connections, &mut timer, deadline, beginning).await??;
+    let begun = until_peer_gone(&connections, &mut timer, deadline, beginning).await?;
+    if matches!(begun, Err(Error::Interrupted { .. })) {
+        connections.stop_reuse();
+    }
+    let (duplex, framing) = begun?;
     let mut exchange = Box::new(Exchange {
         connections,
         duplex,

@@ -136,6 +136,7 @@ async fn run_link(connections: Arc<PeerConnections>, opened: CancellationToken) 
         Some(Ok(())) => {}
         Some(Err(error)) => {
             tracing::debug!(peer, %error, "peer link failed");
+            connections.stop_reuse();
             link.close(&error.to_string());
         }
         None => link.close("it is dead or restarted, or does not answer"),

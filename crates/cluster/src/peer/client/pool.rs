@@ -213,6 +213,15 @@ impl PeerConnections {
         }
     }
 
+    /// Stops reusing the idle connections and the link, after one connection broke. If the peer is dying, or a firewall
+    /// has forgotten them all, each would interrupt another call. A failure to open a new one is safe to retry.
+    pub(super) fn stop_reuse(&self) {
+        self.idle.lock().clear();
+        if let Some(link) = self.link.current() {
+            link.retire();
+        }
+    }
+
     fn end(&self) {
         self.gone.cancel();
         self.idle.lock().clear();

@@ -25,6 +25,7 @@ mod drain;
 mod duplex;
 mod faults;
 mod link;
+mod stale;
 mod stream;
 
 const BOUND: Duration = Duration::from_secs(10);

@@ -45,7 +45,11 @@ pub(super) async fn answer(call: &Call) -> (ReplyHead, Body) {
     (head, body)
 }
 
-async fn call(pair: &Pair, target: &str, request: &RequestStream) -> Result<Body, Error> {
+pub(super) async fn call(
+    pair: &Pair,
+    target: &str,
+    request: &RequestStream,
+) -> Result<Body, Error> {
     let call = Call {
         target: target.to_owned(),
         may_stream: true,
@@ -62,7 +66,7 @@ async fn call(pair: &Pair, target: &str, request: &RequestStream) -> Result<Body
     Ok(body)
 }
 
-fn zeros(pieces: usize) -> RequestChunks {
+pub(super) fn zeros(pieces: usize) -> RequestChunks {
     let piece = Bytes::from(vec![0; 100_000]);
     streams::repeat(piece).take(pieces).map(Ok).boxed()
 }

@@ -14,7 +14,7 @@ fn connections(pair: &Pair) -> Arc<PeerConnections> {
 }
 
 /// Opens the pair's link, and makes it seem that a call is always in flight, so that every small call uses the link.
-async fn open_link(pair: &Pair) -> Arc<Link> {
+pub(super) async fn open_link(pair: &Pair) -> Arc<Link> {
     let connections = connections(pair);
     std::mem::forget(connections.link.count_small_call());
     LinkSlot::request(&connections, &pair.client.tasks);

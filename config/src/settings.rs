@@ -12,6 +12,7 @@ mod containers;
 mod destinations;
 mod docker;
 mod domains;
+mod duration_text;
 mod error;
 mod event_sources;
 mod executions;

@@ -179,7 +179,7 @@ mod humantime_text {
         serializer: S,
     ) -> Result<S::Ok, S::Error> {
         match duration {
-            Some(duration) => serializer.collect_str(&humantime::format_duration(*duration)),
+            Some(duration) => serializer.serialize_str(&crate::time::format_duration(*duration)),
             None => serializer.serialize_none(),
         }
     }

@@ -27,6 +27,26 @@ pub fn format_age(age_ms: u64) -> String {
     }
 }
 
+/// Formats a duration exactly, in the syntax of settings, such as `1h 30m` or `90days`.
+///
+/// A month has 30.44 days in that syntax, so months and years are used only if they make the text shorter.
+#[expect(clippy::disallowed_methods, reason = "this is the replacement")]
+pub fn format_duration(duration: Duration) -> String {
+    const DAY_SECONDS: u64 = 24 * 60 * 60;
+    let with_months = humantime::format_duration(duration).to_string();
+    let days = duration.as_secs() / DAY_SECONDS;
+    if days < 30 {
+        return with_months;
+    }
+    let rest = Duration::new(duration.as_secs() % DAY_SECONDS, duration.subsec_nanos());
+    let with_days = if rest.is_zero() {
+        format!("{days}days")
+    } else {
+        format!("{days}days {}", humantime::format_duration(rest))
+    };
+    std::cmp::min_by_key(with_months, with_days, String::len)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -37,5 +57,25 @@ mod tests {
         assert_eq!(unix_ms(UNIX_EPOCH + second), 1000);
         assert_eq!(unix_ms(UNIX_EPOCH - second), 0);
         assert_eq!(duration_ms(Duration::MAX), u64::MAX);
+    }
+
+    #[test]
+    fn durations_are_formatted_as_people_write_them() {
+        for text in [
+            "0s",
+            "250ms",
+            "1h 30m",
+            "1day",
+            "30days",
+            "31days",
+            "90days",
+            "365days",
+            "45days 12h 1ms",
+            "1month",
+            "50years",
+        ] {
+            let duration = humantime::parse_duration(text).unwrap();
+            assert_eq!(format_duration(duration), text);
+        }
     }
 }

@@ -24,13 +24,13 @@ section! {
         /// password set by `hearth admin recover` works for one hour.
         pub passwords: bool = true,
         /// Lifetime of a token. Clients refresh it afterwards.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub token_ttl: Duration = Duration::from_secs(15 * 60),
         /// Time after which a session expires unless it is refreshed.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub refresh_ttl: Duration = Duration::from_secs(30 * 24 * 3600),
         /// Age at which the cluster rotates its token signing key.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub signing_key_age: Duration = Duration::from_secs(30 * 24 * 3600),
         /// Maximum number of verified tokens in this node's cache.
         pub tokens_cached_max: usize = 10_000,
@@ -47,26 +47,26 @@ section! {
         /// Failed logins of one account or address before further logins are delayed.
         pub login_failures_max: u32 = 5,
         /// Initial delay of a throttled login. It doubles with each further failure.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub login_delay: Duration = Duration::from_secs(1),
         /// Maximum delay of a login.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub login_delay_max: Duration = Duration::from_secs(60),
         /// Time after the last failed login at which the failure count resets.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub login_memory: Duration = Duration::from_secs(15 * 60),
         /// Maximum number of accounts and addresses whose failed logins are tracked. Above this limit, only addresses
         /// are tracked, and the oldest entries are evicted first.
         pub login_subjects_max: usize = 20_000,
         /// Interval at which a node removes expired sessions, signing keys and failed logins.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub sweep_interval: Duration = Duration::from_secs(60),
         /// Interval at which a node cleans up after deleted users. It completes interrupted deletions, and removes
         /// records created by requests that were authorized before the deletion.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub deletion_interval: Duration = Duration::from_secs(5),
         /// Retention period of audit log entries.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub audit_max_age: Duration = Duration::from_secs(90 * 24 * 3600),
         /// Maximum number of audit log entries, at most 200,000. Above this limit, the oldest entries of the user with
         /// the most entries in one space are deleted.
@@ -132,7 +132,7 @@ impl AuthSettings {
         require(
             self.signing_key_age >= self.token_ttl * 2,
             "auth.signing_key_age",
-            humantime::format_duration(self.signing_key_age),
+            protocol::time::format_duration(self.signing_key_age),
             "at least twice auth.token_ttl",
         )?;
         for origin in &self.origins {

@@ -12,10 +12,10 @@ section! {
         /// Maximum retries of an invocation that was not accepted, because there was no connection or the provider throttled it.
         pub retries_max: u32 = 2,
         /// Delay before the first retry. Retries use exponential backoff with up to 50% jitter.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub backoff: Duration = Duration::from_millis(100),
         /// Maximum delay between retries.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub backoff_max: Duration = Duration::from_secs(2),
     }
 }

@@ -24,32 +24,32 @@ section! {
         /// secret and decrypt with all of them (see `hearth cluster rotate-secret`). Without a file, the node creates its own secret and cannot join others.
         pub secret_file: Option<PathBuf> = None,
         /// Interval at which the node checks the secrets file for changes, which need no restart.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub secret_reload_interval: Duration = Duration::from_secs(2),
         /// Addresses of peers, `HOST:PORT`, through which the node joins the cluster. Optional with etcd and `secret_file`: nodes then find each other in the store.
         pub seeds: Vec<String> = Vec::new(),
         /// Interval between gossip rounds. In clusters of more than 8 nodes, it automatically grows to up to 4 times
         /// this value, but not beyond 800 ms.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub gossip_interval: Duration = Duration::from_millis(200),
         /// Threshold of the phi accrual failure detector. With a higher value, it takes longer to declare a silent node
         /// dead.
         pub phi_threshold: f64 = 8.0,
         /// Time for which the state of a dead node is kept.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub dead_node_grace: Duration = Duration::from_secs(600),
         /// Maximum number of instance keys for which a node gossips hints about warm instances.
         pub hints_max: usize = 300,
         /// Maximum number of images that a node gossips.
         pub images_max: usize = 300,
         /// Interval between probes of a peer with invocations in flight, and time limit for each probe.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub probe_interval: Duration = Duration::from_millis(250),
         /// Failed probes after which invocations are no longer routed to a peer.
         pub probe_misses_max: u32 = 2,
         /// Time limit for connecting to a peer that does not respond. While the peer responds on other connections, a
         /// call keeps waiting.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub connect_timeout: Duration = Duration::from_secs(1),
         /// Maximum idle connections to one peer. Beyond 64 each, all peers together keep at most twice this number,
         /// or an eighth of the open file limit.

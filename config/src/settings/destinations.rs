@@ -22,7 +22,7 @@ section! {
         #[serde(with = "size")]
         pub value_max: ByteSize = ByteSize::kib(16),
         /// Time limit for a destination URL to respond.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub timeout: Duration = Duration::from_secs(5),
     }
 }

@@ -18,15 +18,15 @@ section! {
         /// Podman socket. `hearth node` prefers `/var/run/docker.sock`.
         pub host: Option<String> = None,
         /// Time limit for a request to the engine, except pulls.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub call_timeout: Duration = Duration::from_secs(20),
         /// Maximum concurrent requests to the engine. As many image transfers can run besides.
         pub calls_max: usize = 16,
         /// Time limit for pulling an image.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub pull_timeout: Duration = Duration::from_secs(300),
         /// Time limit for resolving a tag at a registry.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub resolve_timeout: Duration = Duration::from_secs(10),
         /// Network of function containers, created if missing. The cluster's ID is appended to its name.
         pub network: String = "hearth".into(),
@@ -37,7 +37,7 @@ section! {
         /// Destinations on other machines that function containers may reach despite the firewall, as `ADDRESS[/BITS][:PORT]`, such as `["10.0.0.5:4222", "[fd00::5]:4222"]`. `169.254.0.0/16` opens all link-local addresses.
         pub firewall_allow: Vec<String> = Vec::new(),
         /// Interval at which the node looks up the addresses of the store, the queue and its peers for the firewall, and restores rules that another program removed.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub firewall_interval: Duration = Duration::from_secs(10),
         /// TCP ports of this machine that function containers may reach despite the firewall, such as `[5432]`.
         pub host_ports: Vec<String> = Vec::new(),
@@ -47,7 +47,7 @@ section! {
         #[serde(with = "size")]
         pub image_disk_max: ByteSize = ByteSize::gib(20),
         /// Interval between connection attempts after the engine was unreachable or failed.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub retry_interval: Duration = Duration::from_secs(1),
         /// Credentials file of the Docker client (`config.json`), for registries that are not in `docker.registries`. The node reads it, and runs its credential helpers, at each pull, so renewed tokens take effect immediately.
         pub credentials_file: Option<PathBuf> = None,

@@ -128,7 +128,7 @@ impl CheckAboveZero for std::time::Duration {
         require(
             !self.is_zero(),
             key,
-            humantime::format_duration(*self),
+            protocol::time::format_duration(*self),
             "a duration above zero, such as 250ms",
         )
     }

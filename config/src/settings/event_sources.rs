@@ -11,10 +11,10 @@ section! {
     pub struct EventSourcesSettings {
         /// Time without a heartbeat from a node after which other nodes take over its mappings. A node writes four
         /// heartbeats in this time.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub lease_timeout: Duration = Duration::from_secs(10),
         /// Long polling wait time for an empty queue, 1 to 20 seconds.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub poll_wait: Duration = Duration::from_secs(20),
         /// Maximum concurrent invocations of a mapping. Its `MaximumConcurrency` and the limits of its function also apply.
         pub concurrency_max: u32 = 1000,
@@ -27,7 +27,7 @@ impl EventSourcesSettings {
         require(
             (1..=20).contains(&self.poll_wait.as_secs()),
             "event_sources.poll_wait",
-            humantime::format_duration(self.poll_wait),
+            protocol::time::format_duration(self.poll_wait),
             "1 to 20 seconds",
         )
     }

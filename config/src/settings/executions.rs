@@ -24,7 +24,7 @@ section! {
         /// executions of the space with the most are deleted.
         pub keep_len_max: usize = 10_000,
         /// Retention period of finished executions.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub keep_age_max: Duration = Duration::from_secs(7 * 24 * 3600),
         /// Maximum number of failed executions whose payloads the cluster keeps for `hearth execution retry`. Above
         /// this limit, the oldest payload of the space with the most is deleted. These executions do not count towards
@@ -34,20 +34,20 @@ section! {
         #[serde(with = "size")]
         pub payloads_bytes_max: ByteSize = ByteSize::mib(64),
         /// Interval at which one of the nodes removes old executions.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub sweep_interval: Duration = Duration::from_secs(60),
         /// How long an `Idempotency-Key` deduplicates executions or events.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub key_window: Duration = Duration::from_secs(24 * 3600),
         /// Maximum number of idempotency keys that the cluster keeps, counted separately for executions and events.
         /// Once this is exceeded by 10%, the oldest keys of the space with the most are deleted before `key_window`
         /// expires.
         pub keys_max: usize = 50_000,
         /// Time that a request with a repeated idempotency key waits for the first request to queue the execution, before it queues the execution itself.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub claim_after: Duration = Duration::from_secs(2),
         /// Maximum delay that a request may set.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub delay_max: Duration = Duration::from_secs(30 * 24 * 3600),
         /// Maximum total size of delayed executions in the config store. One space may use up to 80% of the capacity
         /// that other spaces are not using. An execution with a 200-byte payload counts as 1 to 1.5 KiB. With etcd, the
@@ -60,7 +60,7 @@ section! {
         #[serde(with = "size")]
         pub grouped_bytes_max: ByteSize = ByteSize::mib(384),
         /// Time for which a node tries to store the result of an execution while the config store is unreachable. Afterwards, the attempt counts as interrupted.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub record_timeout: Duration = Duration::from_secs(60),
     }
 }

@@ -29,20 +29,20 @@ section! {
         /// with a fixed idle timeout of 10 minutes. `hearth simulate` shows the effect of other values.
         pub memory_share: f64 = 1.0,
         /// Idle time after which an instance of a function with `scaling.freeze` is frozen.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub freeze_after: Duration = Duration::from_secs(2),
         /// Delay before a function's next start after an instance failed to start. It grows with exponential backoff up
         /// to 30 s.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub start_backoff: Duration = Duration::from_secs(1),
         /// Grace period for a stopping instance to exit before it is killed.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub stop_grace: Duration = Duration::from_secs(2),
         /// Interval at which the node stops idle instances and starts missing ones for `scaling.min`.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub sweep_interval: Duration = Duration::from_secs(1),
         /// Interval at which the node compares its instances with the provider's list, in addition to the provider's events.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub reconcile_interval: Duration = Duration::from_secs(10),
     }
 }

@@ -13,17 +13,17 @@ section! {
         pub failures_max: u32 = 5,
         /// How long invocations of an ejected function are rejected before one is let through as a probe. The time
         /// doubles after each failed probe, up to ten times this value.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub ejection: Duration = Duration::from_secs(5),
         /// Time limit for connecting.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub connect_timeout: Duration = Duration::from_secs(2),
         /// Maximum number of redirects to follow.
         pub redirects_max: usize = 10,
         /// Maximum idle connections to one host.
         pub idle_connections_max: usize = 64,
         /// Time for which an idle connection is kept.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub idle_timeout: Duration = Duration::from_secs(90),
     }
 }

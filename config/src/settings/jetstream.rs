@@ -43,15 +43,15 @@ section! {
         #[serde(with = "size")]
         pub bytes_max: ByteSize = ByteSize::gib(1),
         /// Time limit for a response from NATS, including reconnects. Afterwards, events get 503.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub operation_timeout: Duration = Duration::from_secs(3),
         /// Maximum number of events that are sent to NATS concurrently. Further ones wait, for at most `operation_timeout`.
         pub in_flight_max: usize = 1_024,
         /// Time without a heartbeat of a node after which other nodes take over its deliveries. A node sends five heartbeats in this time.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub session_timeout: Duration = Duration::from_secs(10),
         /// Interval at which a node searches the queue for deliveries that no live node holds.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub sweep_interval: Duration = Duration::from_secs(60),
     }
 }

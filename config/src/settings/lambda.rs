@@ -17,10 +17,10 @@ section! {
         pub region: String = "us-east-1".to_owned(),
         /// Time limit for a runtime to request the next invocation for a free slot, after which the instance is
         /// replaced. After a response, the limit is the remainder of the function's timeout instead.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub next_timeout: Duration = Duration::from_secs(10),
         /// Time limit for a runtime to send a complete request, except for streamed responses.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub request_timeout: Duration = Duration::from_secs(60),
         /// Maximum connections of an instance to its Runtime API, in addition to two per slot.
         pub spare_connections: usize = 16,
@@ -34,13 +34,13 @@ section! {
         #[serde(with = "size")]
         pub answer_max: ByteSize = ByteSize::b(6_291_556),
         /// Maximum difference between the time in a signed request and the node's clock.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub clock_skew_max: Duration = Duration::from_secs(5 * 60),
         /// How long an invocation that returns its log output waits for another log line.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub log_wait: Duration = Duration::from_millis(100),
         /// Maximum `Timeout` that a client may set.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub timeout_max: Duration = Duration::from_secs(900),
         /// Maximum `MemorySize` that a client may set.
         #[serde(with = "size")]

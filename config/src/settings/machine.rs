@@ -24,13 +24,13 @@ section! {
         /// File to which the node writes the cluster's CA certificate for clients, in PEM format.
         pub ca_file: Option<PathBuf> = None,
         /// Time for which the node's certificate is valid. The node renews it after half of that time.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub certificate_lifetime: Duration = Duration::from_secs(90 * 24 * 60 * 60),
         /// Interval at which a member of etcd saves a snapshot in `etcd-snapshots/` of the data directory. The last three are kept.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub snapshot_interval: Duration = Duration::from_secs(6 * 60 * 60),
         /// Interval at which a member of etcd is defragmented, if more than half of its file is unused.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub defragment_interval: Duration = Duration::from_secs(60 * 60),
     }
 }
@@ -48,7 +48,7 @@ impl MachineSettings {
         require(
             self.certificate_lifetime >= Duration::from_secs(10),
             "machine.certificate_lifetime",
-            humantime::format_duration(self.certificate_lifetime),
+            protocol::time::format_duration(self.certificate_lifetime),
             "at least 10s",
         )
     }

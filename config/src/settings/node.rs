@@ -31,13 +31,13 @@ section! {
         /// the lower of the node's CPU affinity and its cgroup's CPU quota.
         pub processors: Option<f64> = None,
         /// Time limit for the start of an instance. It is added to the deadline of each request.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub start_timeout: Duration = Duration::from_secs(30),
         /// Time that a draining node waits for requests and deliveries in flight. Without it, the node first waits up to 15 minutes for running jobs and, if it has a peer, for replacement instances and running calls. The rest of the drain then takes up to 30 s.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub drain_timeout: Option<Duration> = None,
         /// Time for which a draining node still accepts requests, so that peers and load balancers can learn that it is draining.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub drain_delay: Duration = Duration::from_secs(1),
         /// Whether to serve `POST /debug/actors/{name}/kill`, for fault injection tests.
         pub debug_kill: bool = false,

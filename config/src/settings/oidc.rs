@@ -34,11 +34,11 @@ section! {
         /// Groups whose members are admins.
         pub admin_groups: Vec<String> = Vec::new(),
         /// Lifetime of a sign-in, at most 12 hours. A refresh does not extend it.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub session_ttl: Duration = SESSION_TTL_MAX,
         /// Lifetime of API keys created in a single sign-on session, counted from the sign-in. The keys work until then
         /// even if the provider has removed their owner.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub key_ttl: Duration = SESSION_TTL_MAX,
     }
 }
@@ -49,13 +49,13 @@ impl OidcSettings {
         require(
             self.session_ttl <= SESSION_TTL_MAX,
             "oidc.session_ttl",
-            humantime::format_duration(self.session_ttl),
+            protocol::time::format_duration(self.session_ttl),
             "at most 12h",
         )?;
         require(
             self.key_ttl <= KEY_TTL_MAX,
             "oidc.key_ttl",
-            humantime::format_duration(self.key_ttl),
+            protocol::time::format_duration(self.key_ttl),
             "at most 10 years",
         )?;
         for claim in &self.required_claims {

@@ -22,13 +22,13 @@ section! {
         /// Plugins, in the order in which they run. A flag or an environment variable replaces the whole list.
         pub load: Vec<PluginSettings> = Vec::new(),
         /// Time limit for one call of a plugin, including the wait for a free slot.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub timeout: Duration = Duration::from_secs(1),
         /// Maximum memory of one call of a plugin.
         #[serde(with = "size")]
         pub memory_max: ByteSize = ByteSize::mib(64),
         /// Total time limit for all sync plugins in one request, which may contain a batch of events.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub request_timeout: Duration = Duration::from_secs(10),
         /// Maximum concurrent calls of one sync plugin. Further calls wait.
         pub concurrency: usize = 4,
@@ -47,7 +47,7 @@ section! {
         #[serde(with = "size")]
         pub file_max: ByteSize = ByteSize::mib(16),
         /// Interval at which the node checks the plugins' files and reloads changed ones.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub reload_interval: Duration = Duration::from_secs(1),
     }
 }

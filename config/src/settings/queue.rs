@@ -36,23 +36,23 @@ section! {
         /// to its `limits.concurrent`. The last 5% are reserved for spaces with no running delivery.
         pub permits: usize = 100,
         /// Time after which a delivery counts as lost if its task sends no heartbeat.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub lease_timeout: Duration = Duration::from_secs(10),
         /// Delay before the first retry of a delivery. Retries use exponential backoff with up to 50% jitter.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub retry_backoff: Duration = Duration::from_secs(1),
         /// Maximum delay between retries, unless a function requests a longer one with `Retry-After`.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub retry_backoff_max: Duration = Duration::from_secs(300),
         /// `memory`, and system events with any backend: how long rejected deliveries are retried after the event was
         /// accepted. They are safe to retry, because nothing ran.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub retry_for: Duration = Duration::from_secs(60),
         /// `embedded`, `etcd`, `jetstream`: maximum attempts before a delivery becomes a dead letter. Attempts that the
         /// cluster rejected for lack of capacity do not count.
         pub attempts_max: u32 = 10,
         /// `embedded`, `etcd`, `jetstream`: maximum age of an event. Afterwards, its delivery becomes a dead letter without further attempts.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub max_age: Duration = Duration::from_secs(24 * 3600),
         /// `embedded`: maximum size of the queue on this node's disk. Further events get 503. Finishing the queued deliveries may need a few more files.
         #[serde(with = "size")]
@@ -71,10 +71,10 @@ section! {
         #[serde(with = "size")]
         pub dead_bytes_max: ByteSize = ByteSize::mib(64),
         /// `embedded`, `etcd`, `jetstream`: retention period of dead letters.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub dead_age_max: Duration = Duration::from_secs(7 * 24 * 3600),
         /// `etcd`: time without contact between a node and etcd after which other nodes take over its deliveries. Whole seconds, at least 2.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub session_timeout: Duration = Duration::from_secs(10),
         /// `etcd`: maximum size of the queued deliveries of all nodes together, counted as for `bytes_max`. Each node learns the sum within a second. Further events get 503.
         #[serde(with = "size")]
@@ -86,13 +86,13 @@ section! {
         /// overwritten records. Compaction affects all keys in etcd. A large etcd of steady size is compacted only
         /// every 10 minutes. `0s` disables compaction. Defaults to `1m` with the `etcd` backend. With other backends it
         /// defaults to `0s`, and nodes warn as etcd grows.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub compact_after: Option<Duration> = None,
         /// NATS, for the backend `jetstream`.
         pub jetstream: JetStreamSettings = JetStreamSettings::default(),
         /// Interval and time limit of audits, which compare the node's delivery counts with the contents of the queue.
         /// The `hearth_queue_drift` metric reports the result.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub audit_interval: Duration = Duration::from_secs(60),
         /// Maximum number of queued deliveries of system events on this node. Further ones are dropped and counted.
         pub system_len_max: usize = 1_000,
@@ -161,7 +161,7 @@ impl QueueSettings {
         require(
             self.session_timeout >= SESSION_TIMEOUT_MIN && self.session_timeout.subsec_nanos() == 0,
             "queue.session_timeout",
-            humantime::format_duration(self.session_timeout),
+            protocol::time::format_duration(self.session_timeout),
             "whole seconds, at least 2",
         )?;
         above_zero!("queue", self: len_max, bytes_max, permits, lease_timeout, retry_backoff, system_len_max, system_permits);
@@ -180,7 +180,7 @@ impl QueueSettings {
         require(
             self.retry_backoff_max >= self.retry_backoff,
             "queue.retry_backoff_max",
-            humantime::format_duration(self.retry_backoff_max),
+            protocol::time::format_duration(self.retry_backoff_max),
             "at least queue.retry_backoff",
         )?;
         require(

@@ -33,16 +33,16 @@ section! {
         pub space_volumes_mb: u32 = 51_200,
         /// Interval at which nodes synchronize their usage of a limit through the store. A shorter interval enforces
         /// limits more precisely, but needs more writes.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub settle_interval: Duration = Duration::from_millis(250),
         /// How long a request waits for another node's unused capacity before it is rejected.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub wait: Duration = Duration::from_millis(500),
         /// Maximum number of requests per limit that wait for another node's capacity. Further ones are rejected
         /// immediately.
         pub waiting_max: u32 = 1_000,
         /// Time without contact after which other nodes take over a node's share of concurrent requests.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub lost_after: Duration = Duration::from_secs(5),
         /// Maximum number of rate limits, and of concurrency limits, that a node tracks. Requests that would need
         /// another one are rejected.
@@ -58,7 +58,7 @@ impl QuotasSettings {
         require(
             lost_after >= interval * 8,
             "quotas.lost_after",
-            humantime::format_duration(lost_after),
+            protocol::time::format_duration(lost_after),
             "at least 8 times quotas.settle_interval",
         )?;
         for (burst, rate, key) in [

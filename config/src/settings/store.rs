@@ -38,16 +38,16 @@ section! {
         /// Private key of the client certificate, in PEM format.
         pub key_file: Option<PathBuf> = None,
         /// Time limit for an operation, including retries at other endpoints.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub operation_timeout: Duration = Duration::from_secs(3),
         /// Interval at which the watch requests a progress message from a silent server.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub watch_progress_interval: Duration = Duration::from_secs(2),
         /// Time without any message after which the watch is restarted.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub watch_silence_max: Duration = Duration::from_secs(6),
         /// Maximum delay between attempts to restart the watch.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub backoff_max: Duration = Duration::from_secs(2),
     }
 }
@@ -82,7 +82,7 @@ impl EtcdSettings {
 
     fn check(&self) -> Result<(), Error> {
         above_zero!("store.etcd", self: operation_timeout, watch_progress_interval, watch_silence_max, backoff_max);
-        let show = humantime::format_duration(self.watch_silence_max);
+        let show = protocol::time::format_duration(self.watch_silence_max);
         let longer = "longer than store.etcd.watch_progress_interval, ideally three times as long";
         require(
             self.watch_silence_max > self.watch_progress_interval,

@@ -21,14 +21,14 @@ section! {
         /// Overrides the certificate for the config API.
         pub config: CertificateSettings = CertificateSettings::default(),
         /// Time limit for the TLS handshake.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub handshake_timeout: Duration = Duration::from_secs(10),
         /// Interval at which the node checks the files for changes. New connections use the changed certificate.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub reload_interval: Duration = Duration::from_secs(10),
         /// Time for which browsers must use only TLS (`Strict-Transport-Security`). The node sends this header only if all three listeners have a
         /// certificate, because it applies to all ports of a host. 0 disables it.
-        #[serde(with = "humantime_serde")]
+        #[serde(with = "super::duration_text")]
         pub hsts_max_age: Duration = Duration::from_secs(365 * 24 * 60 * 60),
     }
 }

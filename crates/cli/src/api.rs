@@ -372,7 +372,7 @@ impl Api {
         failure.message = format!(
             "{} within {}",
             failure.message,
-            humantime::format_duration(limit)
+            protocol::time::format_duration(limit)
         );
         failure.hint(
             "the node may still have carried out the request; set a longer limit with --timeout",

@@ -62,7 +62,7 @@ pub(crate) async fn run(mut command: Command, limit: Duration) -> Result<(), Fai
         )),
         Ok(Err(error)) => Err(cannot(error)),
         Err(_) => {
-            let limit = humantime::format_duration(limit);
+            let limit = protocol::time::format_duration(limit);
             let message = format!("`{shown}` did not finish within {limit}");
             Err(Failure::new(Exit::Failed, message).hint("set a longer limit with --build-timeout"))
         }

@@ -272,7 +272,7 @@ fn format_error(error: &str) -> String {
 
 /// Formats a duration in whole seconds.
 fn format_duration(duration: Duration) -> String {
-    humantime::format_duration(Duration::from_secs(duration.as_secs())).to_string()
+    protocol::time::format_duration(Duration::from_secs(duration.as_secs()))
 }
 
 /// How to replace a managed machine.

@@ -5,7 +5,7 @@
 use std::fs;
 use std::time::{Duration, UNIX_EPOCH};
 
-use protocol::time::unix_ms;
+use protocol::time::{format_duration, unix_ms};
 use serde::{Deserialize, Serialize};
 
 use crate::Error;
@@ -92,7 +92,7 @@ pub(crate) fn describe_unrecorded(layout: &Layout, now_ms: u64) -> String {
 fn format_time(at_ms: u64, now_ms: u64) -> String {
     let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(at_ms));
     let age = Duration::from_secs(now_ms.saturating_sub(at_ms) / 1000);
-    format!("{time} ({} ago)", humantime::format_duration(age))
+    format!("{time} ({} ago)", format_duration(age))
 }
 
 #[cfg(test)]

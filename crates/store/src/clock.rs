@@ -9,7 +9,7 @@ use std::time::Duration;
 use config::{Keyring, Settings};
 use futures_util::future::{BoxFuture, OptionFuture};
 use protocol::NodeId;
-use protocol::time::duration_ms;
+use protocol::time::{duration_ms, format_duration};
 use serde::{Deserialize, Serialize};
 use support::clock::{self, Offsets};
 use support::failure_log::{FailureLog, FailureSummary};
@@ -280,7 +280,7 @@ impl ClockSync {
         let lag = Duration::from_secs(clock::retention_lag_ms() / 1000);
         if !was_lagging && !lag.is_zero() {
             tracing::warn!(
-                by = %humantime::format_duration(lag),
+                by = %format_duration(lag),
                 "the clock has jumped ahead, and too few other nodes confirm it: for a day, old records are deleted by the time before the jump"
             );
         }

@@ -281,7 +281,7 @@ mod tests {
             &with(r#""every":"0s""#),
             r#"every is "0s", expected whole seconds"#,
         );
-        refuses(&with(r#""every":"400days""#), r#"every is "1year 1month"#);
+        refuses(&with(r#""every":"400days""#), r#"every is "400days""#);
         refuses(
             &with(r#""every":5"#),
             "every: invalid type: integer `5`, expected a string",

@@ -55,7 +55,7 @@ impl Plan {
                 }
                 let is_whole = every.subsec_nanos() == 0 && !every.is_zero();
                 if !is_whole || every > EVERY_MAX {
-                    let shown = humantime::format_duration(every).to_string();
+                    let shown = crate::time::format_duration(every);
                     let expected = "whole seconds, 1s to 366days, such as 30s or 1h 30m";
                     return Err(Invalid::new("every", &shown, expected));
                 }
@@ -63,7 +63,7 @@ impl Plan {
             }
             (Some(_), Some(_)) => Err(Invalid::new(
                 "every",
-                &every.map(|every| humantime::format_duration(every).to_string()),
+                &every.map(crate::time::format_duration),
                 "none, because cron is set",
             )),
             (None, None) => Err(Invalid::missing(

@@ -158,7 +158,7 @@ async fn follow(
             shown = step;
         }
         if began.elapsed() >= WAIT_MAX {
-            let limit = humantime::format_duration(WAIT_MAX);
+            let limit = protocol::time::format_duration(WAIT_MAX);
             let message = format!("release {number} of {app} did not finish within {limit}");
             return Err(unknown_end(Failure::new(Exit::Failed, message)));
         }

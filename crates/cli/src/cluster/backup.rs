@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytesize::ByteSize;
 use clap::{Args, Subcommand};
 use protocol::api::{BackupReport, BackupSchedule, BackupStatus};
-use protocol::time::duration_ms;
+use protocol::time::{duration_ms, format_duration};
 use tokio::time::{Instant, sleep};
 
 use crate::api::{Api, ApiResponse, paths};
@@ -150,7 +150,7 @@ async fn back_up(
             };
         }
         if Instant::now() >= deadline {
-            let wait = humantime::format_duration(wait);
+            let wait = format_duration(wait);
             let message = format!("the backup did not finish within {wait}");
             return Err(Failure::new(Exit::Failed, message)
                 .hint("the backup continues; check its status with `hearth cluster backup`"));
@@ -160,7 +160,7 @@ async fn back_up(
 }
 
 fn describe_schedule(status: &BackupStatus) -> String {
-    let every = humantime::format_duration(Duration::from_millis(status.every_ms));
+    let every = format_duration(Duration::from_millis(status.every_ms));
     let destination = &status.destination;
     let keep = status.keep;
     let mut parts = vec![format!("every {every} to {destination}, keeping {keep}")];

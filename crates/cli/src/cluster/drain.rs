@@ -179,7 +179,7 @@ pub(crate) async fn drain_and_wait(
             return Ok(requested);
         };
         if Instant::now() >= until {
-            let wait = humantime::format_duration(wait);
+            let wait = protocol::time::format_duration(wait);
             let message = format!("node {node} is not empty after {wait}: it waits for {work}");
             return Err(Failure::new(Exit::Failed, message).hint(format!(
                 "the drain continues; rerun this command to keep waiting, or cancel it with `hearth cluster undrain {node}`"

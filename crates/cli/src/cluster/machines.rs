@@ -219,7 +219,7 @@ async fn wait_until(api: &Api, is_done: impl Fn(&Machines) -> bool) -> Result<Ma
     }
     let message = format!(
         "the cluster did not finish the change within {}",
-        humantime::format_duration(SETTLE_TIMEOUT)
+        protocol::time::format_duration(SETTLE_TIMEOUT)
     );
     Err(Failure::new(Exit::Failed, message).hint(
         "the cluster keeps trying; run `hearth cluster machines` or `hearth doctor` to see what is blocking it",

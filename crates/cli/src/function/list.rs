@@ -109,7 +109,7 @@ fn row(record: &Value) -> [String; 8] {
         } else {
             String::new()
         },
-        humantime::format_duration(limits.timeout).to_string(),
+        protocol::time::format_duration(limits.timeout),
         runs(&function),
     ]
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use protocol::api::{Accepted, CheckFunction, FunctionChecked};
 use protocol::application::VersionCheck;
-use protocol::time::duration_ms;
+use protocol::time::{duration_ms, format_duration};
 use protocol::{ErrorCode, FunctionId};
 use reqwest::StatusCode;
 use serde_json::value::{RawValue, to_raw_value};
@@ -155,7 +155,7 @@ impl Invocation {
         console: &mut Console<'_>,
     ) -> Result<(), Failure> {
         let response = &self.response;
-        let took = humantime::format_duration(Duration::from_millis(duration_ms(self.took)));
+        let took = format_duration(Duration::from_millis(duration_ms(self.took)));
         if options.json {
             console.json(&response.text())?;
         }

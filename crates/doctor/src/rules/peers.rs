@@ -175,7 +175,7 @@ fn open_ports(facts: &Facts<'_>, peer: SocketAddr) -> String {
 /// A clock is wrong if it differs from most peers' clocks. In a two-node cluster, both nodes report the difference.
 pub(super) fn clock(facts: &Facts<'_>) -> Outcome {
     if facts.clock_jump_ms > 0 {
-        let jump = humantime::format_duration(Duration::from_secs(facts.clock_jump_ms / 1000));
+        let jump = protocol::time::format_duration(Duration::from_secs(facts.clock_jump_ms / 1000));
         let text = format!(
             "the clock has jumped ahead by {jump}, so old records are kept for up to a day longer"
         );

@@ -181,7 +181,7 @@ fn check_clock(theirs_ms: u64, own_ms: u64) -> Result<(), Error> {
     };
     let cause = format!(
         "the clock of this machine is {} {direction} the cluster's clock, expected at most {CLOCK_SKEW_MAX:?}",
-        humantime::format_duration(skew)
+        protocol::time::format_duration(skew)
     );
     Err(Error::conflict(
         cause,

@@ -60,7 +60,7 @@ impl Process {
     }
 
     pub(super) fn timed_out(&self, limit: Duration) -> Error {
-        let limit = humantime::format_duration(limit);
+        let limit = protocol::time::format_duration(limit);
         self.diagnosis.failure(&format!("timed out after {limit}"))
     }
 

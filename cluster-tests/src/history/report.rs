@@ -82,6 +82,18 @@ impl Outcome {
         }
     }
 
+    /// The lines to print as soon as the scenario ends. They include the violations, because a long run may be interrupted
+    /// before its report.
+    pub fn summary(&self) -> impl fmt::Display {
+        fmt::from_fn(|f| {
+            writeln!(f, "{}: {}", self.name, self.verdict())?;
+            if self.all_promises_held() {
+                return Ok(());
+            }
+            write_details(f, self.name, self)
+        })
+    }
+
     fn row(&self) -> [String; 13] {
         let findings = &self.findings;
         let losses = findings.count(Broken::Lost);
@@ -209,6 +221,16 @@ mod tests {
             took: Duration::from_millis(1_900),
             kept: Some(PathBuf::from("/kept")),
         }
+    }
+
+    #[test]
+    fn summary_has_details_only_if_a_promise_was_broken() {
+        assert_eq!(outcome(&[]).summary().to_string(), "etcd-stop: kept\n");
+        let broken = outcome(&[(Broken::Lost, "e-1 for steady")]);
+        let text = broken.summary().to_string();
+        let start = "etcd-stop: BROKEN\netcd-stop: lost: e-1 for steady\n";
+        assert!(text.starts_with(start), "{text}");
+        assert!(text.ends_with("kept in /kept\n"), "{text}");
     }
 
     #[test]

@@ -129,7 +129,7 @@ async fn run_scenarios(options: &Options) -> history::Report {
         print(&format!("{name}: {} events, seed {seed}\n", size.events));
         let run = tasks.spawn(async move {
             let outcome = history::run(&scenario, size, seed).await;
-            print(&format!("{name}: {}\n", outcome.verdict()));
+            print(&outcome.summary().to_string());
             drop(permit);
             outcome
         });

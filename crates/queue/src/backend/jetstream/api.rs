@@ -299,22 +299,28 @@ impl Api {
         self.api::<Value>(&subject, config).await.map(|_| ())
     }
 
-    /// Calls `each` for the heads of all records of a stream with this subject, oldest first.
+    /// Calls `each` for the heads of all records of a stream, or of those whose subject matches `filter`, oldest first.
+    ///
+    /// Never pass a filter that matches the whole stream. NATS compares it with every subject before it reads the next
+    /// request of this connection, which delays this node's heartbeats if the backlog is large.
     pub(super) async fn heads(
         &self,
         stream: &str,
-        subject: &str,
+        filter: Option<&str>,
         each: impl FnMut(Head) + Send,
     ) -> Result<(), RequestError> {
         // The server removes the consumer after this time, in case it is not deleted below.
         const IDLE_NANOS: u64 = 30_000_000_000;
-        let config = json!({
+        let mut config = json!({
             "stream_name": stream,
             "config": {
-                "deliver_policy": "all", "ack_policy": "none", "headers_only": true, "filter_subject": subject,
+                "deliver_policy": "all", "ack_policy": "none", "headers_only": true,
                 "inactive_threshold": IDLE_NANOS, "mem_storage": true, "num_replicas": 1,
             },
         });
+        if let Some(filter) = filter {
+            config["config"]["filter_subject"] = filter.into();
+        }
         let create = format!("CONSUMER.CREATE.{stream}");
         let Consumer { name } = self.api(&create, &config).await?;
         let result = self.pull(stream, &name, each).await;

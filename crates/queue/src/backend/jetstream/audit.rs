@@ -15,9 +15,7 @@ impl Shared {
         };
         let mut stored = HashSet::with_capacity(batches.len());
         let visit = |head: Head| stored.extend(self.names.batch_key(&head.subject));
-        let stream = &self.names.held;
-        let subjects = self.names.batches();
-        let result = self.api.heads(stream, &subjects, visit).await;
+        let result = self.api.heads(&self.names.held, None, visit).await;
         result.map_err(unavailable)?;
         let mut missing = 0;
         for (key, (batch, then)) in batches {

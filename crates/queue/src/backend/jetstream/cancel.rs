@@ -80,7 +80,9 @@ impl Shared {
                 owner = Some(head.owner);
             }
         };
-        self.api.heads(&self.names.held, &subject, look).await?;
+        self.api
+            .heads(&self.names.held, Some(&subject), look)
+            .await?;
         Ok(owner)
     }
 

@@ -86,8 +86,7 @@ impl Shared {
             }
         };
         let stream = &self.names.held;
-        let subjects = self.names.batches();
-        self.api.heads(stream, &subjects, visit).await?;
+        self.api.heads(stream, None, visit).await?;
         if let Some(mark) = mark {
             self.api.delete(stream, mark).await?;
         }
@@ -225,9 +224,7 @@ impl Shared {
         let visit = |head: Head| {
             subjects.insert(head.subject);
         };
-        self.api
-            .heads(&self.names.dead, &self.names.dlq_subjects(), visit)
-            .await?;
+        self.api.heads(&self.names.dead, None, visit).await?;
         Ok(Some(subjects))
     }
 

@@ -132,7 +132,7 @@ impl Shared {
             let visit = |head: Head| {
                 stored.insert(head.sequence);
             };
-            self.api.heads(stream, &subjects, visit).await?;
+            self.api.heads(stream, None, visit).await?;
             index
                 .letters
                 .retain(|sequence, _| stored.contains(sequence));
@@ -147,11 +147,10 @@ impl Shared {
         usage: DlqUsage,
     ) -> Result<(), RequestError> {
         let stream = &self.names.dead;
-        let subjects = self.names.dlq_subjects();
         let new = index.read_until + 1..=usage.last_sequence;
         let mut sequences = Vec::new();
         let visit = |head: Head| sequences.push(head.sequence);
-        self.api.heads(stream, &subjects, visit).await?;
+        self.api.heads(stream, None, visit).await?;
         sequences.retain(|sequence| new.contains(sequence));
         let mut letters = futures_util::stream::iter(sequences)
             .map(|sequence| self.api.get(stream, sequence))

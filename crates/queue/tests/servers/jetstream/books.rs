@@ -1,5 +1,6 @@
 //! The counts of a node, and what an audit finds when records are missing in NATS.
 
+use futures_util::StreamExt;
 use queue::Outcome;
 use queue::backend::Change;
 use serde_json::json;
@@ -71,4 +72,31 @@ async fn record_that_a_peer_has_ended_during_a_slow_write_is_not_missed() {
     let audit = cut.audit().await.unwrap();
     assert_eq!(audit.drift(), 0, "{}", audit.counts);
     assert_eq!(audit.counts.count(Change::GivenUp), 1);
+}
+
+/// NATS compares a filter with every subject of the backlog, and stores no heartbeat of the node meanwhile.
+#[tokio::test]
+async fn sweep_and_audit_scan_the_stream_without_a_filter() {
+    let nats = Nats::temporary().await;
+    let client = async_nats::connect(nats.url()).await.unwrap();
+    let subject = "$JS.API.CONSUMER.CREATE.hearth-c-held";
+    let mut requests = client.subscribe(subject).await.unwrap();
+    // The response shows that the server has the subscription.
+    client.request("$JS.API.INFO", "".into()).await.unwrap();
+
+    // Opening includes a sweep.
+    let queue = open(options(&nats.url(), "c")).await;
+    queue.audit().await.unwrap();
+    client.publish(subject, "end".into()).await.unwrap();
+
+    let mut scans = 0;
+    while let Some(request) = timeout(PATIENCE, requests.next()).await.unwrap()
+        && request.payload != "end"
+    {
+        let request: serde_json::Value = serde_json::from_slice(&request.payload).unwrap();
+        assert_eq!(request["config"]["headers_only"], true, "{request}");
+        assert!(request["config"]["filter_subject"].is_null(), "{request}");
+        scans += 1;
+    }
+    assert!(scans >= 2, "{scans} scans");
 }

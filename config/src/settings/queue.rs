@@ -91,7 +91,8 @@ section! {
         /// NATS, for the backend `jetstream`.
         pub jetstream: JetStreamSettings = JetStreamSettings::default(),
         /// Interval and time limit of audits, which compare the node's delivery counts with the contents of the queue.
-        /// The `hearth_queue_drift` metric reports the result.
+        /// The `hearth_queue_drift` metric reports the result. Slow audits run less often, so that they take at most a
+        /// fifth of the time.
         #[serde(with = "super::duration_text")]
         pub audit_interval: Duration = Duration::from_secs(60),
         /// Maximum number of queued deliveries of system events on this node. Further ones are dropped and counted.

@@ -5,9 +5,12 @@ use std::time::Duration;
 
 use metrics::{Counter, Gauge};
 use support::maintenance::{Task, TaskStatus};
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::backend::{Audit, Queue};
+
+/// An audit is followed by a pause of at least this many times its duration.
+const PAUSE_FACTOR: u32 = 4;
 
 /// Arguments of [`run`].
 #[derive(Debug)]
@@ -72,11 +75,13 @@ pub async fn run(args: Args) {
     let mut reported = ReportedGauges::default();
     let status = TaskStatus::new(Task::QueueAudit);
     let drift_status = TaskStatus::new(Task::QueueDrift);
-    let mut tick = interval(every);
-    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut pause = Duration::ZERO;
     loop {
-        tick.tick().await;
-        let audit = match timeout(every, queue.audit()).await {
+        sleep(pause).await;
+        let started = Instant::now();
+        let result = timeout(every, queue.audit()).await;
+        pause = pause_after(started.elapsed(), every);
+        let audit = match result {
             Ok(Ok(audit)) => audit,
             Ok(Err(error)) => {
                 meters.failed.increment(1);
@@ -115,6 +120,14 @@ pub async fn run(args: Args) {
             None => {}
         }
     }
+}
+
+/// The time until the next audit. Audits take longer as the backlog grows, so at a fixed interval they would slow down
+/// the deliveries that must shrink it.
+fn pause_after(took: Duration, interval: Duration) -> Duration {
+    // Only a node that was paused takes longer than the timeout.
+    let took = took.min(interval);
+    interval.saturating_sub(took).max(took * PAUSE_FACTOR)
 }
 
 const fn advice(drift: i64) -> &'static str {
@@ -175,6 +188,15 @@ impl Meters {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn slow_audits_take_at_most_a_fifth_of_the_time() {
+        let seconds = Duration::from_secs;
+        for (took, pause) in [(0, 60), (1, 59), (12, 48), (30, 120), (60, 240), (900, 240)] {
+            let found = pause_after(seconds(took), seconds(60));
+            assert_eq!(found, seconds(pause), "after {took} s");
+        }
+    }
 
     #[test]
     fn lasting_drift_is_logged_once() {

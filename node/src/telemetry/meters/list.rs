@@ -424,7 +424,7 @@ pub const METERS: &[Meter] = &[
     counter(
         "hearth_queue_audits_total",
         &[("outcome", &["done", "failed"])],
-        "audits, one per `queue.audit_interval`; `failed` if etcd, NATS or the disk did not respond",
+        "audits, at most one per `queue.audit_interval`; `failed` if etcd, NATS or the disk did not respond",
     ),
     counter(
         "hearth_delivery_leases_lost_total",

@@ -22,6 +22,8 @@ pub enum Reason {
     ApplicationNotFound,
     /// Another release of the application is in progress.
     ReleaseInProgress,
+    /// The change would destroy or expose something. Nothing was changed, and `confirm=true` allows it.
+    ConfirmationRequired,
     /// The function belongs to another application.
     FunctionTaken,
     /// The host belongs to another space.

@@ -28,6 +28,7 @@ mod certificate;
 mod cluster;
 mod command;
 mod command_groups;
+mod confirmation;
 mod console;
 mod context;
 mod credentials;

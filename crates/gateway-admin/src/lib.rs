@@ -13,6 +13,7 @@
 //!   cannot leave them half recorded. If the node dies, a sweep on another node cleans up.
 
 pub mod config_api;
+mod confirmation;
 pub mod deletion;
 mod graceful;
 mod ignored_input;

@@ -260,6 +260,12 @@ impl Error {
         Self::refused(StatusCode::CONFLICT, ErrorCode::Conflict, message)
     }
 
+    /// The request would have this consequence, and the client has not confirmed it.
+    pub fn unconfirmed(consequence: impl Into<String>) -> Self {
+        Self::refused(StatusCode::CONFLICT, ErrorCode::Conflict, consequence)
+            .with_reason(Reason::ConfirmationRequired)
+    }
+
     /// The task that handled a request was lost.
     pub fn lost() -> Self {
         let failure = Failure::new(

@@ -59,5 +59,7 @@ fn describes(message: &str, reason: Reason) -> bool {
         Reason::InitTimeout => has(" in time"),
         Reason::ExtensionInitFailed => message.starts_with("its extension"),
         Reason::ResponseTooLarge => has("answer is larger than"),
+        // Every node that has these reasons also sends them.
+        _ => false,
     }
 }

@@ -126,6 +126,15 @@ impl<T> Call<T> {
         self.query(if force { "force=true" } else { "" })
     }
 
+    /// Adds the parameter that allows a change that destroys or exposes something.
+    pub(crate) fn confirmed(mut self) -> Self {
+        if !self.0.query.is_empty() {
+            self.0.query.push('&');
+        }
+        self.0.query.push_str("confirm=true");
+        self
+    }
+
     pub(crate) fn header(mut self, name: &'static str, value: &HeaderValue) -> Self {
         self.0.headers.push((name, value.clone()));
         self

@@ -1,7 +1,6 @@
 //! `hearth cluster drain` and `undrain`: takes a node out of service for maintenance, and puts it back.
 
 use std::collections::BTreeSet;
-use std::io::{self, BufRead, BufReader, IsTerminal, Read};
 use std::time::Duration;
 
 use clap::Args;
@@ -10,13 +9,13 @@ use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 
 use crate::api::{Api, paths};
+use crate::confirmation;
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::{Options, duration};
 use crate::volume;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-const ANSWER_BYTES_MAX: u64 = 1024;
 
 pub(super) const AFTER_HELP: &str = "The node and its etcd member keep running. Other nodes take over its instances, schedules and SQS mappings, \
  and replicate its code. The node fails its readiness check and forwards any calls that still arrive. It stays \
@@ -65,11 +64,7 @@ pub(super) async fn run(
     let node = &args.node;
     if args.move_volumes {
         volume::move_off(&api, node, console).await?;
-    } else if !args.yes
-        && console.is_watched
-        && io::stdin().is_terminal()
-        && !is_drained(&api, node).await?
-    {
+    } else if !args.yes && confirmation::can_ask(console) && !is_drained(&api, node).await? {
         confirm_stop(node, &volume::used_on(&api, node).await?, console)?;
     }
     let drained = drain_and_wait(&api, node, args.force, args.wait, console).await?;
@@ -101,13 +96,7 @@ fn confirm_stop(
         console.err,
         "These functions have a volume on node {node}, and will be down until you undrain it: {functions}"
     )?;
-    write!(console.err, "Stop them? [y/N] ")?;
-    console.err.flush()?;
-    let mut answer = String::new();
-    BufReader::new(&mut *console.input)
-        .take(ANSWER_BYTES_MAX)
-        .read_line(&mut answer)?;
-    if matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes") {
+    if confirmation::ask("Stop them?", console)? {
         return Ok(());
     }
     Err(

@@ -42,6 +42,8 @@ pub enum Feature {
     ScheduledBackups,
     /// The backup schedule keeps daily or weekly backups.
     BackupRetention,
+    /// Backups are encrypted under the recovery key.
+    EncryptedBackups,
     /// A volume's backups are read from a location other than the scheduled destination.
     RestoreSource,
     /// A subscription, a schedule or a destination calls an alias.
@@ -158,7 +160,7 @@ pub enum Feature {
 
 impl Feature {
     /// The features of this version.
-    pub const ALL: [Self; 75] = [
+    pub const ALL: [Self; 76] = [
         Self::DiskLimit,
         Self::StoredImages,
         Self::LoopLimit,
@@ -178,6 +180,7 @@ impl Feature {
         Self::NodeDrain,
         Self::ScheduledBackups,
         Self::BackupRetention,
+        Self::EncryptedBackups,
         Self::RestoreSource,
         Self::AliasTargets,
         Self::Domains,
@@ -258,6 +261,7 @@ impl Feature {
             Self::NodeDrain => "node.drain",
             Self::ScheduledBackups => "backups.schedule",
             Self::BackupRetention => "backups.retention",
+            Self::EncryptedBackups => "backups.encrypted",
             Self::RestoreSource => "backups.from",
             Self::AliasTargets => "targets.alias",
             Self::Domains => "domains",

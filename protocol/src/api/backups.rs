@@ -50,7 +50,7 @@ pub struct BackupStatus {
     pub last_attempt_at: Option<u64>,
     /// The error and node of the last attempt. Null if it succeeded.
     pub last_error: Option<String>,
-    /// When the newest complete backup began.
+    /// When the newest backup began.
     pub last_success_at: Option<u64>,
     /// The name of the node that took the newest backup.
     pub node: Option<String>,
@@ -60,6 +60,10 @@ pub struct BackupStatus {
     pub bytes: u64,
     /// The number of archives and blobs in the newest backup.
     pub code_count: usize,
+    /// The number of archives and blobs that the newest backup lacks, because no node could provide them.
+    pub missing_code_count: usize,
+    /// Whether the newest backup is encrypted under the recovery key.
+    pub is_encrypted: bool,
     /// Warnings about code missing from the backup, and about old backups that have disappeared or could not be removed.
     pub warnings: Vec<String>,
     /// The name of the node that is taking a backup.

@@ -189,10 +189,10 @@ pub struct VolumeOperation {
     pub backup: Option<VolumeBackup>,
 }
 
-/// The password that encrypts volume backups.
+/// The recovery key, which opens all backups.
 #[derive(Clone, Serialize, Deserialize, ToSchema)]
 pub struct VolumePassword {
-    /// The password of all restic repositories.
+    /// The key. It is also the password of all restic repositories.
     pub password: String,
 }
 

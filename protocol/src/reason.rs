@@ -32,6 +32,8 @@ pub enum Reason {
     HostNotAllowed,
     /// A record refers to a secret that is not set.
     SecretNotSet,
+    /// Backups cannot be scheduled before an admin has taken the recovery key.
+    RecoveryKeyRequired,
     /// A function did not pass its check with the new value of a secret.
     SecretCheckFailed,
     /// The image does not exist, or cannot be fetched now.

@@ -230,7 +230,7 @@ impl Emitter {
     }
 
     /// Queues the events of one request for all their subscribers, or for none. Custom events match subscriptions in
-    /// `space`, or in all spaces if it is `None`. `path` is the decoded request path.
+    /// the [`Registry::scope`] of `space`. `path` is the decoded request path.
     ///
     /// # Errors
     /// Fails if the queue is full, if an event cannot join its group, or if a subscriber needs uncompressed data and the
@@ -319,7 +319,7 @@ impl Emitter {
             .then(|| {
                 registry
                     .subscriptions
-                    .subscribers(space, &event.event_type, path)
+                    .subscribers(registry.scope(space), &event.event_type, path)
             })
             .into_iter()
             .flatten()

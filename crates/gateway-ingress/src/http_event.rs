@@ -137,7 +137,7 @@ fn not_found(registry: &Registry, parts: &Parts, space: Option<&Space>, path: &s
     if parts.method == Method::HEAD
         && registry
             .subscriptions
-            .http_route(space, "GET", path)
+            .http_route(registry.scope(space), "GET", path)
             .is_some()
     {
         let warning =
@@ -345,7 +345,9 @@ fn find(
     paths: &Paths<'_>,
 ) -> Option<(Arc<Subscription>, Params)> {
     let find_in = |space: Option<&Space>, path: &str| {
-        let matched = registry.subscriptions.http_route(space, method, path)?;
+        let matched = registry
+            .subscriptions
+            .http_route(registry.scope(space), method, path)?;
         let subscription = Arc::clone(matched.subscription);
         // A subscription may be loaded before its function, and removed after it. Without the function it is ignored.
         registry.function(&subscription.space, &subscription.function_id)?;
@@ -366,11 +368,12 @@ fn find(
         return find_in(default_space, paths.with_label);
     };
     let labelled: Option<Space> = label.parse().ok();
-    let first = match default_space {
-        Some(_) => labelled
-            .as_ref()
-            .and_then(|space| find_in(Some(space), paths.with_label)),
+    let in_labelled = |path: &str| find_in(Some(labelled.as_ref()?), path);
+    let in_any = match default_space {
+        Some(_) => None,
         None => find_in(None, paths.with_label),
     };
-    first.or_else(|| find_in(Some(labelled.as_ref()?), paths.as_sent))
+    in_any
+        .or_else(|| in_labelled(paths.with_label))
+        .or_else(|| in_labelled(paths.as_sent))
 }

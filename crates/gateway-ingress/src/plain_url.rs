@@ -51,7 +51,7 @@ pub fn is_requested_inside(shared: &GatewayState, parts: &Parts) -> bool {
     let registry = shared.node.registry();
     let path = target.event_path();
     let mut queued = registry.subscriptions.async_subscribers(
-        space.as_ref(),
+        registry.scope(space.as_ref()),
         HTTP_REQUEST,
         parts.method.as_str(),
         &path,

@@ -85,8 +85,9 @@ fn is_subscribed(registry: &Registry, space: Option<&Space>, name: &str, target:
     if name == INVOKE {
         return subscriptions.has_invoke_at(space, &path);
     }
-    let typed = subscriptions.async_subscribers(space, name, "POST", &path);
-    let mut queued = subscriptions.subscribers(space, name, &path).chain(typed);
-    let sync_subscriber = subscriptions.sync_route(space, name, "POST", &route_path);
+    let scope = registry.scope(space);
+    let typed = subscriptions.async_subscribers(scope, name, "POST", &path);
+    let mut queued = subscriptions.subscribers(scope, name, &path).chain(typed);
+    let sync_subscriber = subscriptions.sync_route(scope, name, "POST", &route_path);
     queued.next().is_some() || sync_subscriber.is_some()
 }

@@ -15,6 +15,7 @@ use protocol::{FunctionId, PathTree, Space, Subscription, SubscriptionId};
 use serde::Deserialize;
 use store::{Entry, Revision};
 
+use super::SpaceScope;
 use super::space_map::SpaceMap;
 use crate::persistent_map::PersistentMap;
 use crate::{Index, Versioned};
@@ -132,16 +133,16 @@ pub(crate) struct GroupKey {
 }
 
 impl Subscriptions {
-    /// Finds the subscription for an `http` request. Without a space, all spaces are searched, and the oldest subscription whose
-    /// path matches is taken.
+    /// Finds the subscription for an `http` request. If the scope has several spaces, the oldest subscription whose path
+    /// matches is taken.
     pub fn http_route<'a>(
         &'a self,
-        space: Option<&Space>,
+        scope: impl Into<SpaceScope<'a>>,
         method: &str,
         escaped_path: &'a str,
     ) -> Option<Matched<'a>> {
         let method = Method::from_name(method)?;
-        oldest(self.http.get(&method)?, space, method, escaped_path)
+        oldest(self.http.get(&method)?, scope.into(), method, escaped_path)
     }
 
     /// The subscription for an `http` request in each space that has one.
@@ -161,17 +162,21 @@ impl Subscriptions {
         matches.map(|(subscribed, _)| &subscribed.subscription)
     }
 
-    /// Finds the synchronous typed subscription for a custom event. Without `space`, searches like
-    /// [`Subscriptions::http_route`].
+    /// Finds the synchronous typed subscription for a custom event. Searches like [`Subscriptions::http_route`].
     pub fn sync_route<'a>(
         &'a self,
-        space: Option<&Space>,
+        scope: impl Into<SpaceScope<'a>>,
         event: &str,
         method: &str,
         escaped_path: &'a str,
     ) -> Option<Matched<'a>> {
         let spaces = self.events.get(event)?;
-        oldest(spaces, space, Method::from_name(method)?, escaped_path)
+        oldest(
+            spaces,
+            scope.into(),
+            Method::from_name(method)?,
+            escaped_path,
+        )
     }
 
     /// Whether any route requires a JWT.
@@ -192,19 +197,21 @@ impl Subscriptions {
     /// The typed subscriptions for which an event is queued. Their filters are not applied.
     pub fn async_subscribers<'a>(
         &'a self,
-        space: Option<&'a Space>,
+        scope: impl Into<SpaceScope<'a>>,
         event: &str,
         method: &str,
         decoded_path: &'a str,
     ) -> impl Iterator<Item = &'a Arc<Subscription>> {
+        let scope = scope.into();
         let method = Method::from_name(method);
         let spaces = self.events.get(event).filter(|_| method.is_some());
         spaces
             .into_iter()
-            .flat_map(move |spaces| groups(spaces, space))
+            .flat_map(move |spaces| groups(spaces, scope))
             .flat_map(move |group| group.at(decoded_path))
             .map(|subscribed| &subscribed.subscription)
             .filter(move |subscription| subscription.is_typed() && subscription.method == method)
+            .filter(move |subscription| scope.admits(subscription))
     }
 
     /// Finds the subscription by which a function may be called with an `invoke` event on a path.
@@ -223,7 +230,9 @@ impl Subscriptions {
     /// Whether an `invoke` subscription has this path.
     pub fn has_invoke_at(&self, space: Option<&Space>, decoded_path: &str) -> bool {
         let spaces = self.events.get("invoke");
-        let mut groups = spaces.into_iter().flat_map(|spaces| groups(spaces, space));
+        let mut groups = spaces
+            .into_iter()
+            .flat_map(|spaces| groups(spaces, space.into()));
         groups.any(|group| !group.at(decoded_path).is_empty())
     }
 
@@ -235,7 +244,7 @@ impl Subscriptions {
         escaped_path: &str,
     ) -> bool {
         let all = self.events.values().chain(self.patterns.values());
-        let mut groups = all.flat_map(|spaces| groups(spaces, space));
+        let mut groups = all.flat_map(|spaces| groups(spaces, space.into()));
         groups.any(|group| {
             let answering = group.tree(Method::Post);
             !group.at(decoded_path).is_empty()
@@ -247,10 +256,11 @@ impl Subscriptions {
     /// first. Their filters are not applied. None for `http` and `invoke`, which are not delivered as events.
     pub fn subscribers<'a>(
         &'a self,
-        space: Option<&'a Space>,
+        scope: impl Into<SpaceScope<'a>>,
         event: &'a str,
         decoded_path: &'a str,
     ) -> impl Iterator<Item = &'a Arc<Subscription>> {
+        let scope = scope.into();
         let exact = self.events.get(event).filter(|_| event != "invoke");
         let ends = event.match_indices('.').map(|(at, dot)| at + dot.len());
         let patterns = std::iter::once(0)
@@ -259,11 +269,13 @@ impl Subscriptions {
         exact
             .into_iter()
             .chain(patterns)
-            .flat_map(move |spaces| groups(spaces, space))
+            .flat_map(move |spaces| groups(spaces, scope))
             .flat_map(move |group| group.at(decoded_path))
             .map(|subscribed| &subscribed.subscription)
             .filter(move |subscription| {
-                !subscription.is_typed() && subscription.event.matches(event)
+                !subscription.is_typed()
+                    && subscription.event.matches(event)
+                    && scope.admits(subscription)
             })
     }
 
@@ -388,10 +400,10 @@ pub(crate) fn find_user<'a>(
 }
 
 /// The groups of one space, or of all.
-fn groups<'a>(spaces: &'a Spaces, space: Option<&Space>) -> impl Iterator<Item = &'a Arc<Group>> {
-    let (one, all) = match space {
-        Some(space) => (spaces.get(space), None),
-        None => (None, Some(spaces.values())),
+fn groups<'a>(spaces: &'a Spaces, scope: SpaceScope<'_>) -> impl Iterator<Item = &'a Arc<Group>> {
+    let (one, all) = match scope {
+        SpaceScope::Named(space) => (spaces.get(space), None),
+        SpaceScope::All | SpaceScope::Unnamed(_) => (None, Some(spaces.values())),
     };
     one.into_iter().chain(all.into_iter().flatten())
 }
@@ -399,12 +411,13 @@ fn groups<'a>(spaces: &'a Spaces, space: Option<&Space>) -> impl Iterator<Item =
 /// Finds the oldest subscription whose path matches.
 fn oldest<'a>(
     spaces: &'a Spaces,
-    space: Option<&Space>,
+    scope: SpaceScope<'_>,
     method: Method,
     escaped_path: &'a str,
 ) -> Option<Matched<'a>> {
-    let matches =
-        groups(spaces, space).filter_map(|group| group.tree(method)?.resolve(escaped_path));
+    let matches = groups(spaces, scope)
+        .filter_map(|group| group.tree(method)?.resolve(escaped_path))
+        .filter(|(subscribed, _)| scope.admits(&subscribed.subscription));
     let (subscribed, params) = matches.min_by_key(|(subscribed, _)| subscribed.created)?;
     Some(Matched {
         subscription: &subscribed.subscription,

@@ -64,7 +64,8 @@ pub struct ScheduleRecord {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<serde_json::Value>)]
     pub data: Option<Box<RawValue>>,
-    /// What to do about scheduled times that no node could fire on time.
+    /// What to do about scheduled times that no node could fire on time. Defaults to `once` if the times are at least an hour
+    /// apart, and otherwise to `skip`.
     #[schema(required = false)]
     pub missed: Missed,
     /// What to do if the schedule is due while its previous run is still in progress. Defaults to `allow`.
@@ -100,11 +101,10 @@ impl Record for ScheduleRecord {
 }
 
 /// What to do about scheduled times that no node could fire on time.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Missed {
     /// Skip all missed times.
-    #[default]
     Skip,
     /// Fire once, for the most recent missed time.
     Once,

@@ -2,17 +2,21 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::{Missed, Overlap, ScheduleRecord, cron};
+use super::{Missed, Overlap, Plan, ScheduleRecord, cron};
 use crate::id::{AliasName, FunctionId};
 use crate::subscription::EventType;
 
 /// Response-only fields, which are ignored when a client sends them back.
 const RESPONSE_FIELDS: [&str; 3] = ["space", "next", "last"];
+
+/// By default, a schedule with at least this interval catches up after an outage. A more frequent one soon runs anyway.
+const CATCH_UP_INTERVAL_MIN: Duration = Duration::from_hours(1);
 
 /// Why a record is invalid: the text after `Validation error: `.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -80,22 +84,23 @@ impl ScheduleRecord {
                 )
             })
         });
+        let every = every.transpose()?;
+        let plan = Plan::new(sent.cron.as_deref(), sent.time_zone.as_deref(), every)?;
         let record = Self {
             space,
             schedule_id,
             cron: sent.cron,
             time_zone: sent.time_zone,
-            every: every.transpose()?,
+            every,
             function_id: sent.function_id.map(function_id).transpose()?,
             alias: sent.alias.as_deref().map(alias).transpose()?,
             event_type: sent.event_type.map(event_type).transpose()?,
             data,
-            missed: missed(sent.missed.as_deref())?,
+            missed: missed(sent.missed.as_deref(), &plan)?,
             overlap: sent.overlap.as_deref().map(overlap).transpose()?,
             enabled: sent.enabled.unwrap_or(true),
             metadata: sent.metadata.filter(|metadata| !metadata.is_empty()),
         };
-        record.plan()?;
         // Earlier versions accepted these expressions, and schedules that they stored can still be changed.
         if let Some(expression) = record
             .cron
@@ -142,12 +147,24 @@ fn event_type(name: String) -> Result<EventType, Invalid> {
     Ok(parsed)
 }
 
-fn missed(text: Option<&str>) -> Result<Missed, Invalid> {
+fn missed(text: Option<&str>, plan: &Plan) -> Result<Missed, Invalid> {
     match text {
-        None => Ok(Missed::default()),
+        None => Ok(default_missed(plan)),
         Some("skip") => Ok(Missed::Skip),
         Some("once") => Ok(Missed::Once),
         Some(other) => Err(Invalid::new("missed", &other, "skip or once")),
+    }
+}
+
+fn default_missed(plan: &Plan) -> Missed {
+    /// A fixed time, so that an unchanged manifest always yields the same record.
+    const SINCE_MS: u64 = 1_600_000_000_000;
+    // A cron expression repeats its minutes in each of its hours, so any three slots reveal an interval below an hour.
+    let interval = plan.shortest_interval(SINCE_MS, 3);
+    if interval.is_some_and(|interval| interval < CATCH_UP_INTERVAL_MIN) {
+        Missed::Skip
+    } else {
+        Missed::Once
     }
 }
 
@@ -210,7 +227,7 @@ mod tests {
     fn valid_schedule_is_parsed() {
         parses_to(
             r#"{"scheduleId":"a","cron":"0 3 * * *","timeZone":"Europe/Berlin","eventType":"report.due","data":{"n": 1.10},"space":"x","next":1,"last":{}}"#,
-            r#"{"space":"default","scheduleId":"a","cron":"0 3 * * *","timeZone":"Europe/Berlin","eventType":"report.due","data":{"n": 1.10},"missed":"skip","enabled":true}"#,
+            r#"{"space":"default","scheduleId":"a","cron":"0 3 * * *","timeZone":"Europe/Berlin","eventType":"report.due","data":{"n": 1.10},"missed":"once","enabled":true}"#,
         );
         parses_to(
             r#"{"scheduleId":"b","every":"90s","functionId":"f","missed":"once","enabled":false,"metadata":{"team":"a"},"data":null}"#,
@@ -224,6 +241,30 @@ mod tests {
         let named = named.unwrap();
         assert_eq!(named.schedule_id.as_str(), "c", "the id of the URL");
         assert_eq!(named.event_type(), "hearth.schedule.fired");
+    }
+
+    #[test]
+    fn schedule_with_an_interval_of_an_hour_catches_up_unless_it_says_skip() {
+        for (fields, expected) in [
+            (r#""every":"59m 59s""#, Missed::Skip),
+            (r#""every":"1h""#, Missed::Once),
+            (r#""every":"1h","missed":"skip""#, Missed::Skip),
+            (
+                r#""cron":"17 * * * *","timeZone":"Asia/Kathmandu""#,
+                Missed::Once,
+            ),
+            (
+                r#""cron":"* * * * *","timeZone":"America/New_York""#,
+                Missed::Skip,
+            ),
+            (r#""cron":"0,30 12 * * *""#, Missed::Skip),
+            (r#""cron":"0 3,4 * * MON""#, Missed::Once),
+            (r#""cron":"0 0 3 1 1 * 2090""#, Missed::Once),
+        ] {
+            let body = format!(r#"{{"functionId":"f",{fields}}}"#);
+            let record = ScheduleRecord::parse("default", Some("a"), body.as_bytes()).unwrap();
+            assert_eq!(record.missed, expected, "{fields}");
+        }
     }
 
     #[test]

@@ -24,6 +24,7 @@ export function ScheduleEditor({ space, schedule, onDone }) {
       data: parseJson('The data', data),
       enabled: Boolean(enabled),
       missed: schedule?.missed,
+      overlap: schedule?.overlap,
       metadata: schedule?.metadata,
     };
     if (schedule) await request('PUT', spacePath(space, 'schedules', scheduleId), record);

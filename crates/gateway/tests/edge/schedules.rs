@@ -101,7 +101,7 @@ async fn a_schedule_is_created_read_listed_updated_and_deleted() {
     let off = sandbox
         .admin(put(r#"{"every":"1h","functionId":"g","enabled":false}"#))
         .await;
-    let expected = json!({"space": "default", "scheduleId": "nightly", "every": "1h", "functionId": "g", "missed": "skip", "enabled": false});
+    let expected = json!({"space": "default", "scheduleId": "nightly", "every": "1h", "functionId": "g", "missed": "once", "enabled": false});
     assert_eq!(
         (
             off.status,

@@ -46,6 +46,7 @@ pub mod peer;
 pub mod quota;
 pub mod reason;
 mod record;
+pub mod redaction;
 pub mod retention;
 pub mod schedule;
 mod schema;

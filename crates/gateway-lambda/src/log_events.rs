@@ -66,6 +66,7 @@ pub async fn filter_log_events(
     body: &[u8],
     caller: LambdaCaller,
 ) -> Result<Response<AnswerBody>, Error> {
+    let is_viewer = caller.caller.is_viewer(&caller.caller.home_space());
     let context = Context::new(id, caller, shared);
     context.may(Scope::Read)?;
     let request = Request::read(body)?;
@@ -83,10 +84,11 @@ pub async fn filter_log_events(
         since_ms: cursor.at_ms,
         until_ms: request.end_time.unwrap_or(u64::MAX).min(settled_ms),
         text: pattern.required_term().map(str::to_owned),
+        matches_redacted: is_viewer && pattern.required_term().is_some(),
         ..Filter::new(context.space, limit)
     };
     let found = shared.services()?.monitor.oldest_lines(filter).await;
-    let found = found.map_err(|missing| {
+    let mut found = found.map_err(|missing| {
         let message = format!(
             "node {} did not return complete results: {}. Try again, or use a shorter period; hearth logs \
              shows the lines of the other nodes",
@@ -94,6 +96,12 @@ pub async fn filter_log_events(
         );
         Error::aws(AwsKind::Service, message)
     })?;
+    if is_viewer {
+        // Both the pattern and the checksum in an event's ID would reveal hidden text.
+        for line in &mut found.lines {
+            line.text = protocol::redaction::redact_text(&line.text).into_owned();
+        }
+    }
     let page = paging::page(&found, cursor, |stream, text| {
         request.wants_stream(stream) && pattern.matches(text)
     });

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use protocol::redaction::redact_text;
 use protocol::{FunctionId, Space, Version};
 use redb::{Database, ReadableDatabase, ReadableTable};
 use serde::de::DeserializeOwned;
@@ -34,6 +35,9 @@ pub struct Filter {
     pub until_ms: u64,
     /// A part of a line, or of a call's path, error or id. The case of ASCII letters is ignored.
     pub text: Option<String>,
+    /// Whether `text` is matched only against what a viewer may see. The records themselves are not redacted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub matches_redacted: bool,
     /// Only the lines of this invocation.
     pub invocation: Option<String>,
     /// Only calls with this outcome.
@@ -160,6 +164,7 @@ struct Newest<'a, T> {
 /// An ASCII case-insensitive substring matcher.
 struct TextMatcher {
     wanted: Option<String>,
+    matches_redacted: bool,
     lowercase: String,
 }
 
@@ -172,6 +177,7 @@ impl Filter {
             since_ms: 0,
             until_ms: u64::MAX,
             text: None,
+            matches_redacted: false,
             invocation: None,
             status: None,
             version: None,
@@ -409,6 +415,7 @@ impl TextMatcher {
     fn new(filter: &Filter) -> Self {
         Self {
             wanted: filter.text.as_deref().map(str::to_ascii_lowercase),
+            matches_redacted: filter.matches_redacted,
             lowercase: String::new(),
         }
     }
@@ -417,7 +424,11 @@ impl TextMatcher {
         let Some(wanted) = &self.wanted else {
             return true;
         };
-        text.clone_into(&mut self.lowercase);
+        if self.matches_redacted {
+            redact_text(text).as_ref().clone_into(&mut self.lowercase);
+        } else {
+            text.clone_into(&mut self.lowercase);
+        }
         self.lowercase.make_ascii_lowercase();
         self.lowercase.contains(wanted.as_str())
     }

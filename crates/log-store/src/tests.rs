@@ -132,6 +132,40 @@ async fn lines_are_found_after_a_restart() {
 }
 
 #[tokio::test]
+async fn viewer_search_does_not_match_hidden_text() {
+    let dir = tempfile::tempdir().unwrap();
+    let now = now_ms();
+    let store = start(dir.path());
+    for text in [
+        "cart failed, Cookie: s3cret",
+        r#"{"headers":{"x-key":"s3cret"},"path":"/cart"}"#,
+    ] {
+        add_line(&store, key("shop", "web"), now, text);
+        let call = Call {
+            started_at_ms: now,
+            error: Some(text),
+            ..Call::default()
+        };
+        store.add_call(key("shop", "web"), &call);
+    }
+    for (text, matches_redacted, count) in [("s3c", false, 2), ("s3c", true, 0), ("cart", true, 2)]
+    {
+        let filter = || Filter {
+            function: Some("web".parse().unwrap()),
+            text: Some(text.to_owned()),
+            matches_redacted,
+            ..shop()
+        };
+        let counts = [
+            store.lines(filter()).await.unwrap().records.len(),
+            store.oldest_lines(filter()).await.unwrap().records.len(),
+            store.calls(filter()).await.unwrap().records.len(),
+        ];
+        assert_eq!(counts, [count; 3], "{text} {matches_redacted}");
+    }
+}
+
+#[tokio::test]
 async fn calls_have_their_release_and_are_selected_by_status() {
     let dir = tempfile::tempdir().unwrap();
     let now = now_ms();

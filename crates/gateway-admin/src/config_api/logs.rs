@@ -3,6 +3,8 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use accounts::Caller;
+use axum::Extension;
 use axum::body::{Body, Bytes};
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
@@ -13,6 +15,7 @@ use monitor::api::CallList;
 use monitor::{Filter, StatusFilter};
 use protocol::api::Errors;
 use protocol::application::Application;
+use protocol::redaction::redact_text;
 use protocol::{Function, FunctionId, Space, Version};
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -120,11 +123,12 @@ pub(super) async fn read_function_logs(
     State(shared): State<Arc<GatewayState>>,
     PathParams((space, id)): PathParams<(String, String)>,
     Query(query): Query<LogsQuery>,
+    Extension(caller): Extension<Caller>,
 ) -> Result<Response, Error> {
     let function = match shared.catalog().get::<Function>(&space, &id).await {
         Ok(stored) => stored.record,
         Err(error @ catalog::Error::NotFound { .. }) if !query.follow => {
-            let found = Box::pin(search_removed(&shared, &space, &id, query)).await?;
+            let found = Box::pin(search_removed(&shared, &caller, &space, &id, query)).await?;
             return found.ok_or_else(|| error.into());
         }
         Err(error) => return Err(error.into()),
@@ -137,7 +141,7 @@ pub(super) async fn read_function_logs(
         let why = "follow=true cannot be combined with untilMs or limit";
         return Err(Error::invalid(why));
     }
-    let filter = query.into_filter(space.clone(), Some(id.clone()), LINES_MAX)?;
+    let filter = query.into_filter(&caller, space.clone(), Some(id.clone()), LINES_MAX)?;
     if is_narrowed && !follow {
         return search(&shared, filter).await;
     }
@@ -181,6 +185,7 @@ async fn search_space_logs(
     State(shared): State<Arc<GatewayState>>,
     PathParams(space): PathParams<Space>,
     Query(query): Query<SpaceLogsQuery>,
+    Extension(caller): Extension<Caller>,
 ) -> Result<Response, Error> {
     let query = LogsQuery {
         follow: false,
@@ -190,7 +195,7 @@ async fn search_space_logs(
         until_ms: query.until_ms,
         limit: query.limit,
     };
-    let filter = query.into_filter(space, None, LINES_MAX)?;
+    let filter = query.into_filter(&caller, space, None, LINES_MAX)?;
     search(&shared, filter).await
 }
 
@@ -210,6 +215,7 @@ async fn list_calls(
     State(shared): State<Arc<GatewayState>>,
     PathParams(space): PathParams<Space>,
     Query(query): Query<CallsQuery>,
+    Extension(caller): Extension<Caller>,
 ) -> Result<JsonLine<CallList>, Error> {
     let common = LogsQuery {
         search: query.search,
@@ -218,7 +224,7 @@ async fn list_calls(
         limit: query.limit.or(Some(CALLS_DEFAULT)),
         ..LogsQuery::default()
     };
-    let mut filter = common.into_filter(space, query.function, CALLS_MAX)?;
+    let mut filter = common.into_filter(&caller, space, query.function, CALLS_MAX)?;
     filter.status = query.status.as_deref().map(status_filter).transpose()?;
     filter.version = query.version;
     if let Some(id) = &filter.function {
@@ -240,6 +246,7 @@ impl LogsQuery {
 
     fn into_filter(
         self,
+        caller: &Caller,
         space: Space,
         function: Option<FunctionId>,
         limit_max: usize,
@@ -265,6 +272,7 @@ impl LogsQuery {
             function,
             since_ms,
             until_ms,
+            matches_redacted: self.search.is_some() && caller.is_viewer(&space),
             text: self.search,
             invocation: self.invocation,
             ..Filter::new(space, limit)
@@ -285,6 +293,7 @@ fn status_filter(text: &str) -> Result<StatusFilter, Error> {
 /// Searches the lines of a function that a release has removed; `None` if the nodes have none.
 async fn search_removed(
     shared: &GatewayState,
+    caller: &Caller,
     space: &str,
     id: &str,
     query: LogsQuery,
@@ -295,7 +304,7 @@ async fn search_removed(
     if !has_kept_records(shared, &space, &id).await? {
         return Ok(None);
     }
-    let filter = query.into_filter(space, Some(id), LINES_MAX)?;
+    let filter = query.into_filter(caller, space, Some(id), LINES_MAX)?;
     search(shared, filter).await.map(Some)
 }
 
@@ -366,12 +375,20 @@ fn selected_lines(lines: &[u8], filter: &Filter) -> Bytes {
     let wanted = filter.text.as_deref().map(str::to_ascii_lowercase);
     let wanted = wanted.as_deref();
     let invocation = filter.invocation.as_deref();
+    let contains = |line: &str, text: &str| {
+        let shown = if filter.matches_redacted {
+            redact_text(line)
+        } else {
+            line.into()
+        };
+        shown.to_ascii_lowercase().contains(text)
+    };
     let selected = lines.split_inclusive(|byte| *byte == b'\n').filter(|line| {
         serde_json::from_slice::<LogLine<'_>>(line).is_ok_and(|line| {
             line.at_ms >= filter.since_ms
                 && invocation
                     .is_none_or(|id| line.invocations.iter().any(|invocation| invocation == id))
-                && wanted.is_none_or(|text| line.text.to_ascii_lowercase().contains(text))
+                && wanted.is_none_or(|text| contains(&line.text, text))
         })
     });
     selected.collect::<Vec<_>>().concat().into()
@@ -401,5 +418,24 @@ mod tests {
         assert_eq!(select(Some("a"), None), expected.as_bytes());
         assert_eq!(select(None, Some("bOTH")), format!("{}\n", lines[2]));
         assert_eq!(select(Some("c"), None), "");
+    }
+
+    #[test]
+    fn viewer_follows_lines_by_their_visible_text_only() {
+        let line = br#"{"text":"GET /cart cookie: s3cret"}"#;
+        for (text, is_viewer, is_found) in [
+            ("s3c", false, true),
+            ("s3c", true, false),
+            ("cart", true, true),
+        ] {
+            let mut filter = Filter::new(Space::default_space(), 1);
+            filter.text = Some(text.to_owned());
+            filter.matches_redacted = is_viewer;
+            assert_eq!(
+                !selected_lines(line, &filter).is_empty(),
+                is_found,
+                "{text}"
+            );
+        }
     }
 }

@@ -19,7 +19,9 @@ async fn viewer_reads_records_without_their_credentials() {
     config(Call::new("PUT", &path), member, 403).await;
     config(Call::new("PUT", &path), OPERATOR, 200).await;
     let provider = json!({"url": "http://a.example/s3cret", "headers": {"x-key": "s3cret"}});
-    let record = json!({"functionId": "f", "type": "http", "provider": provider});
+    let metadata = json!({"cookie": "s3cret", "team": "a"});
+    let record =
+        json!({"functionId": "f", "type": "http", "provider": provider, "metadata": metadata});
     let create = || Call::post("/v1/spaces/team/functions", record.to_string());
     let refused = config(create(), viewer, 403).await;
     assert!(refused.text().contains("is a viewer"), "{refused:?}");
@@ -36,6 +38,19 @@ async fn viewer_reads_records_without_their_credentials() {
         assert!(
             shown.contains("x-key") && !shown.contains("s3cret"),
             "{shown}"
+        );
+    }
+    for (query, token, count) in [
+        ("cookie=s3cret", member, 1),
+        ("cookie=s3cret", viewer, 0),
+        ("team=a", viewer, 1),
+    ] {
+        let list = Call::get(&format!("/v1/spaces/team/functions?metadata.{query}"));
+        let found = config(list, token, 200).await.json();
+        assert_eq!(
+            found["functions"].as_array().unwrap().len(),
+            count,
+            "{query}"
         );
     }
     let probe = Call::post("/v1/spaces/team/events/match", r#"{"eventType":"a.b"}"#);

@@ -40,14 +40,14 @@ const HIDDEN_FIELDS: [&str; 7] = [
 const HIDDEN_BESIDE: [(&str, &str); 2] = [("query", "headers"), ("authorizer", "requestId")];
 
 /// The recursion limit for JSON embedded in JSON strings.
-const EMBEDDINGS_MAX: u8 = 2;
+pub(super) const EMBEDDINGS_MAX: u8 = 2;
 
 pub(super) fn redact(value: &mut Value) {
     redact_value(value, EMBEDDINGS_MAX);
 }
 
 /// Redacts a chunk of a stream, which must contain whole log lines or a whole report.
-pub(super) fn redact_lines(piece: &[u8]) -> String {
+pub fn redact_lines(piece: &[u8]) -> String {
     let piece = String::from_utf8_lossy(piece);
     let redacted = |line: &str| redact_text(line, EMBEDDINGS_MAX).unwrap_or_else(|| line.into());
     let lines: Vec<_> = piece.split('\n').map(redacted).collect();
@@ -106,7 +106,7 @@ fn hide_headers(headers: &mut Value) {
 
 /// Returns `None` if the text has no field to hide. Text that is not JSON, such as a truncated payload, is cut at the
 /// first such field.
-fn redact_text(text: &str, embeddings: u8) -> Option<String> {
+pub(super) fn redact_text(text: &str, embeddings: u8) -> Option<String> {
     let mut colons = text.match_indices(':').map(|(at, _)| at);
     let colon = colons.find(|at| ends_with_field(&text[..*at]))?;
     if embeddings > 0

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::id::Space;
-use crate::json::{read_fields, read_object};
+use crate::json::{UnknownField, read_fields, read_object, reject_mistakes};
 use crate::record::Record;
 use crate::subscription::{METHOD_TAG, Method, PATH_BYTES_MAX, escape_segment};
 
@@ -100,7 +100,7 @@ impl fmt::Display for CorsId {
 #[error("{0}")]
 pub struct Invalid(pub String);
 
-/// A record as a client sends it; its space, its id and unknown fields are ignored.
+/// A record as a client sends it; its space and its id are ignored.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct RawCorsRecord {
@@ -120,6 +120,7 @@ impl CorsRecord {
     /// [`Invalid`], with one line for each invalid field.
     pub fn parse(space: &str, body: &[u8]) -> Result<Self, Invalid> {
         let record = read_object(body, &["metadata"]).map_err(Invalid)?;
+        reject_mistakes(&UnknownField::all::<Self>(&record, "")).map_err(Invalid)?;
         let sent: RawCorsRecord = read_fields(record).map_err(Invalid)?;
         let mut lines = Vec::new();
         let mut add = |field: &str, tag: &str| {

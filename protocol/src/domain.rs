@@ -15,7 +15,7 @@ pub mod pattern;
 mod public;
 pub mod restriction;
 mod spec;
-mod stored;
+pub(crate) mod stored;
 
 pub use name::DomainName;
 pub use public::{PublicPath, may_ascend};

@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 use crate::event::{SYSTEM_PREFIX, TYPED_SYSTEM_PREFIX};
 use crate::feature::Feature;
 use crate::id::{FunctionId, Space};
-use crate::json::{read_fields, read_object};
+use crate::json::{UnknownField, read_fields, read_object, reject_mistakes};
 use crate::record::Record;
 use crate::subscription::EventType;
 
@@ -59,7 +59,7 @@ pub enum Invalid {
     UnknownAuthorizer,
 }
 
-/// A record as a client sends it; its space and unknown fields are ignored.
+/// A record as a client sends it; its space is ignored.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct RawEventType {
@@ -75,6 +75,7 @@ impl EventTypeRecord {
     /// [`Invalid`], with one line for each invalid field.
     pub fn parse(space: &str, name: Option<&str>, body: &[u8]) -> Result<Self, Invalid> {
         let record = read_object(body, &["metadata"]).map_err(Invalid::Validation)?;
+        reject_mistakes(&UnknownField::all::<Self>(&record, "")).map_err(Invalid::Validation)?;
         let sent: RawEventType = read_fields(record).map_err(Invalid::Validation)?;
         let name = name.map_or_else(|| sent.name.unwrap_or_default(), str::to_owned);
         let mut lines = Vec::new();

@@ -1,13 +1,17 @@
 //! Reads records from JSON that a client or a person wrote.
 
+use std::iter::once;
+
 use serde::de::value::{self, MapAccessDeserializer, MapDeserializer, SeqDeserializer};
 use serde::de::{DeserializeOwned, Deserializer, Error as _, IntoDeserializer, Visitor};
 use serde::forward_to_deserialize_any;
 use serde_json::{Error, Value};
 
 mod exported;
+mod unknown;
 
 pub use exported::read_exported;
+pub use unknown::{UnknownField, reject_mistakes};
 
 /// A JSON value to deserialize into a record. JSON has one kind of number, so integer fields accept `4000.0` as 4000. Fields that
 /// store JSON as it was sent are not affected.
@@ -133,19 +137,43 @@ impl<'de> IntoDeserializer<'de, Error> for LenientJson<'de> {
 
 /// The names of the fields that a type reads.
 pub fn fields<T: DeserializeOwned>() -> &'static [&'static str] {
+    fields_at::<T>(&[])
+}
+
+/// The names of the fields that a type reads in the object at a path. Empty unless that object is read as a struct.
+fn fields_at<T: DeserializeOwned>(path: &[&str]) -> &'static [&'static str] {
     let mut names: &[&str] = &[];
     // Derived code passes its field names to `deserialize_struct`. The error that follows is expected.
-    let _ = T::deserialize(Fields(&mut names));
+    let _ = T::deserialize(Fields {
+        path,
+        names: &mut names,
+    });
     names
 }
 
-struct Fields<'a>(&'a mut &'static [&'static str]);
+/// A document that contains only one path, and records the fields of the struct at its end.
+struct Fields<'a> {
+    path: &'a [&'a str],
+    names: &'a mut &'static [&'static str],
+}
 
 impl<'de> Deserializer<'de> for Fields<'_> {
     type Error = value::Error;
 
-    fn deserialize_any<V: Visitor<'de>>(self, _visitor: V) -> Result<V::Value, value::Error> {
-        Err(value::Error::custom("there is no value"))
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, value::Error> {
+        let Some((name, path)) = self.path.split_first() else {
+            return Err(value::Error::custom("there is no value"));
+        };
+        let value = Fields { path, ..self };
+        if name.parse::<usize>().is_ok() {
+            visitor.visit_seq(SeqDeserializer::new(once(value)))
+        } else {
+            visitor.visit_map(MapDeserializer::new(once((*name, value))))
+        }
+    }
+
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, value::Error> {
+        visitor.visit_some(self)
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -154,13 +182,23 @@ impl<'de> Deserializer<'de> for Fields<'_> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, value::Error> {
-        *self.0 = fields;
+        if self.path.is_empty() {
+            *self.names = fields;
+        }
         self.deserialize_any(visitor)
     }
 
     forward_to_deserialize_any! {
-        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf option unit unit_struct
+        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf unit unit_struct
         newtype_struct seq tuple tuple_struct map enum identifier ignored_any
+    }
+}
+
+impl IntoDeserializer<'_> for Fields<'_> {
+    type Deserializer = Self;
+
+    fn into_deserializer(self) -> Self {
+        self
     }
 }
 

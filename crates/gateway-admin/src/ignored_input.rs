@@ -1,5 +1,5 @@
 //! Middleware that compares a request with the OpenAPI description of its route, and warns about query parameters, headers and
-//! bodies that the route ignores. It rejects the request if ignoring them could lose data.
+//! bodies that the route ignores. It rejects the request if they are evidently mistakes, or if ignoring them could lose data.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -28,6 +28,14 @@ const SIGN_IN_CALLBACK: &str = "/api/v1/oidc/callback";
 
 /// Some clients send `{}` or `null` in place of an empty body.
 const PLACEHOLDER_BYTES_MAX: u64 = 4;
+
+/// The ends of Event Gateway's routes that change a record without taking a body. Its clients may send one anyway.
+const EVENT_GATEWAY_RECORDS: [&str; 4] = [
+    "/functions/{id}",
+    "/subscriptions/{id}",
+    "/eventtypes/{name}",
+    "/cors/{id}",
+];
 
 /// What an API does with a query parameter that selects records, on a route that does not take it.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -95,6 +103,13 @@ impl RouteInputs {
             }
         }
         if !inputs.has_body && request.body().size_hint().lower() > PLACEHOLDER_BYTES_MAX {
+            if is_own_change(request) {
+                let method = request.method();
+                let path = request.uri().path();
+                return Err(Error::invalid(format!(
+                    "{method} {path} has no fields, expected an empty body"
+                )));
+            }
             found.push("the body was ignored, because this route takes none".to_owned());
         }
         Ok(found)
@@ -135,7 +150,14 @@ impl RouteInputs {
                 )));
             }
         }
-        Ok(warnings::unknown_parameters(&ignored, &known))
+        for (name, _) in ignored.iter().filter(|(name, _)| !name.starts_with('_')) {
+            if let Some(nearest) = protocol::nearest(name, known.iter().copied()) {
+                return Err(Error::invalid(format!(
+                    "{method} {path} does not take the query parameter {name:?}; the nearest is {nearest:?}"
+                )));
+            }
+        }
+        Ok(warnings::unknown_parameters(&ignored))
     }
 }
 
@@ -187,6 +209,15 @@ fn asks_for_dry_run(name: &str, value: &str) -> bool {
     name.replace(['-', '_'], "").eq_ignore_ascii_case("dryrun")
         && value != "0"
         && !value.eq_ignore_ascii_case("false")
+}
+
+/// Whether a request changes something through a route that no other product defines.
+fn is_own_change(request: &Request) -> bool {
+    let route = request.extensions().get::<MatchedPath>();
+    let route = route.map_or("", MatchedPath::as_str);
+    !request.method().is_safe()
+        && route.starts_with("/v1/")
+        && !EVENT_GATEWAY_RECORDS.iter().any(|end| route.ends_with(end))
 }
 
 fn is_destructive(request: &Request) -> bool {

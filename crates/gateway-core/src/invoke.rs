@@ -14,6 +14,7 @@ use http1::server::Incoming;
 use protocol::api::{InvokeBody, InvokeRequest};
 use protocol::event::is_json;
 use protocol::invocation::{Chain, TraceContext};
+use protocol::json::{UnknownField, reject_mistakes};
 use protocol::text::InvalidText;
 use protocol::{Component, Effect, ErrorCode, Failure, InvocationId, Qualifier, Space};
 use serde_json::error::Category;
@@ -136,7 +137,7 @@ fn prepare(
 
 fn query_warning(uri: &Uri) -> Option<String> {
     uri.query()?;
-    let warning = warnings::unknown_parameters(&warnings::query_parameters(uri), &[])?;
+    let warning = warnings::unknown_parameters(&warnings::query_parameters(uri))?;
     Some(format!("{warning}; put options in the body"))
 }
 
@@ -235,7 +236,7 @@ fn respond(
     }
 }
 
-/// Parses the body, and adds warnings about its other fields to `ignored`.
+/// Parses the body. Unknown fields that are evidently mistakes are rejected, and the others cause a warning in `ignored`.
 fn parse_body<'a>(body: &'a [u8], ignored: &mut Vec<String>) -> Result<InvokeRequest<'a>, Error> {
     // Validating the whole body as UTF-8 once is cheaper than validating each string.
     let parsed = std::str::from_utf8(body)
@@ -243,8 +244,11 @@ fn parse_body<'a>(body: &'a [u8], ignored: &mut Vec<String>) -> Result<InvokeReq
     let parsed: InvokeBody<'a> = parsed.map_err(|_| explain_parse_error(body))?;
     if !parsed.unknown.is_empty() {
         let names = parsed.unknown.iter();
-        let names = names.map(|name| warnings::with_suggestion(name, InvokeRequest::FIELDS));
-        ignored.extend(warnings::unknown_fields(names));
+        let unknown: Vec<_> = names
+            .map(|name| UnknownField::new(name, &InvokeRequest::FIELDS))
+            .collect();
+        reject_mistakes(&unknown).map_err(Error::invalid)?;
+        ignored.extend(warnings::unknown_fields(unknown));
     }
     for name in parsed.shadowed {
         ignored.push(format!(

@@ -34,15 +34,6 @@ pub fn attach<B>(
     response
 }
 
-/// Quotes an unknown name, and suggests the known name that was probably meant.
-pub fn with_suggestion<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> String {
-    let quoted = format!("{:?}", format!("{name:.100}"));
-    match protocol::nearest(name, known) {
-        Some(nearest) => format!("{quoted} (the nearest is {nearest:?})"),
-        None => quoted,
-    }
-}
-
 /// The warning about unknown fields of a body, if there are any. The names are already quoted.
 pub fn unknown_fields(names: impl IntoIterator<Item = impl Display>) -> Option<String> {
     list(names).map(|names| format!("unknown fields were ignored: {names}"))
@@ -50,11 +41,11 @@ pub fn unknown_fields(names: impl IntoIterator<Item = impl Display>) -> Option<S
 
 /// The warning about query parameters that a route does not take, if there are any. It leaves out names that start with `_`,
 /// which clients add to bypass caches.
-pub fn unknown_parameters(ignored: &[(String, String)], known: &[&str]) -> Option<String> {
+pub fn unknown_parameters(ignored: &[(String, String)]) -> Option<String> {
     let names = ignored
         .iter()
         .filter(|(name, _)| !name.starts_with('_'))
-        .map(|(name, _)| with_suggestion(name, known.iter().copied()));
+        .map(|(name, _)| format!("{:?}", format!("{name:.100}")));
     list(names).map(|names| format!("unknown query parameters were ignored: {names}"))
 }
 

@@ -11,6 +11,7 @@ use crate::feature::Feature;
 use crate::function::{Function, Text};
 use crate::id::{AliasName, FunctionId, Space};
 use crate::invocation::Call;
+use crate::json::UnknownField;
 use crate::record::Record;
 use crate::schedule::ScheduleRecord;
 use crate::subscription::Subscription;
@@ -86,8 +87,10 @@ impl ApplicationSpec {
 impl FunctionSpec {
     fn records(&self, space: &Space, id: &FunctionId) -> Result<ReleasedFunction, FieldError> {
         let body = Value::Object(self.function.clone()).to_string();
-        let mut record = Function::parse(space.as_str(), Some(id.as_str()), body.as_bytes())
-            .map_err(|why| ("function", why.to_string()))?;
+        let (mut record, unknown) =
+            Function::parse_with_unknown(space.as_str(), Some(id.as_str()), body.as_bytes())
+                .map_err(|why| ("function", why.to_string()))?;
+        reject_unknown("function", &unknown)?;
         record.fill_hops_max(None);
         record.default_freeze();
         if let (Some(_), Some(domain)) = (&record.health, self.domains.first()) {
@@ -137,6 +140,8 @@ impl FunctionSpec {
         }
         function.domains = Domain::of_spec(self, space, id)?;
         for fields in &self.subscriptions {
+            let sent = Value::Object(fields.clone());
+            reject_unknown("subscriptions", &Subscription::unknown_fields(&sent))?;
             let body = with_target(fields, id);
             let mut subscription = Subscription::parse(space.as_str(), body.as_bytes())
                 .map_err(|why| ("subscriptions", why.to_string()))?;
@@ -209,6 +214,12 @@ None => Ok(()), }
     }
 }
 
+/// An application tolerates no unknown field, since no client of Event Gateway sends one.
+fn reject_unknown(field: &'static str, unknown: &[UnknownField]) -> Result<(), FieldError> {
+    let first = unknown.first();
+    first.map_or(Ok(()), |unknown| Err((field, unknown.rejection())))
+}
+
 /// Returns a trigger's JSON with the function's live alias as its target.
 fn with_target(fields: &Map<String, Value>, id: &FunctionId) -> String {
     let mut fields = fields.clone();
@@ -276,6 +287,18 @@ mod tests {
             assert_eq!(path, format!("functions.web.{field}"));
             let expected = format!("functions.web.{field}: ");
             assert!(why.starts_with(&expected), "{why}");
+        }
+    }
+
+    #[test]
+    fn fields_that_event_gateway_routes_tolerate_are_rejected() {
+        let webhook = json!({"type": "http", "provider": {"url": "http://a.example"}, "colour": 1});
+        for fields in [
+            json!({"function": webhook}),
+            json!({"subscriptions": [{"event": "a", "colour": 1}]}),
+        ] {
+            let why = web(fields).unwrap_err().message;
+            assert!(why.contains(r#"unknown field "colour", expected"#), "{why}");
         }
     }
 

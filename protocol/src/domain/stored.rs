@@ -8,7 +8,7 @@ use crate::id::{AliasName, FunctionId, Space};
 use crate::jwt::JwtRequirement;
 
 /// The field that only the stored form has.
-pub(super) const HIDDEN_FIELD: &str = "effectiveJwt";
+pub(crate) const HIDDEN_FIELD: &str = "effectiveJwt";
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::cloud::check_url;
-use super::parse::{Invalid, UnknownField};
+use super::parse::Invalid;
+use crate::json::UnknownField;
 
 /// `provider` of type `awslambda`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

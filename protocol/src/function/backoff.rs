@@ -114,7 +114,7 @@ mod tests {
             ),
             (
                 json!({"initial": 9}),
-                "unknown field \"delivery.backoff.initial\" for type process",
+                "unknown field \"delivery.backoff.initial\" for type process, expected one of initialSeconds, maxSeconds",
             ),
         ] {
             assert_eq!(parse(&sent).unwrap_err().0, expected);

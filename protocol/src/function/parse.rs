@@ -1,7 +1,6 @@
 //! Reads a function record from a client's JSON, with the checks and messages Event Gateway's clients know.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -18,7 +17,7 @@ use super::{
     TOKEN_VARIABLE, TYPES, Text, URL_VARIABLE,
 };
 use crate::id::{FunctionId, InvalidId, Space};
-use crate::json::{self, LenientJson};
+use crate::json::{self, LenientJson, UnknownField};
 use crate::origin::redact_quoted_urls;
 use crate::quota::check_calls;
 use crate::secret;
@@ -31,26 +30,7 @@ mod tests;
 #[error("{0}")]
 pub struct Invalid(pub String);
 
-/// A field that the record's type does not have.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct UnknownField {
-    /// The field's path, such as `provider.regoin`.
-    pub path: String,
-    /// The field that was probably meant.
-    pub nearest: Option<&'static str>,
-}
-
-impl fmt::Display for UnknownField {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "\"{}\"", self.path)?;
-        match self.nearest {
-            Some(nearest) => write!(f, " (the nearest is \"{nearest}\")"),
-            None => Ok(()),
-        }
-    }
-}
-
-/// The function types inherited from Event Gateway, which ignore unknown fields for compatibility.
+/// The function types inherited from Event Gateway, which tolerate unknown fields that its clients may send.
 const ORIGINAL_TYPES: [&str; 5] = ["http", "awslambda", "awskinesis", "awsfirehose", "awssqs"];
 
 /// Maximum number of statuses in `delivery.retryOn`.
@@ -140,11 +120,15 @@ impl Function {
         };
         let provider = read_provider(type_name, sent.provider.as_ref(), &mut unknown)?;
         let is_strict = !ORIGINAL_TYPES.contains(&type_name);
-        if let Some(UnknownField { path, nearest }) = unknown.first().filter(|_| is_strict) {
-            let hint =
-                nearest.map_or_else(String::new, |name| format!("; the nearest is \"{name}\""));
+        let is_rejected = |field: &&UnknownField| {
+            // Event Gateway's records have no other sections than the provider.
+            let name = field.path.strip_prefix("provider.").unwrap_or(&field.path);
+            is_strict || field.is_mistake() || name.contains('.')
+        };
+        if let Some(field) = unknown.iter().find(is_rejected) {
+            let hint = field.hint();
             return Err(Invalid(format!(
-                "unknown field \"{path}\" for type {type_name}{hint}"
+                "unknown field {field} for type {type_name}{hint}"
             )));
         }
         let id = id.or(sent.function_id.as_deref()).unwrap_or("");
@@ -629,16 +613,9 @@ fn read<T: DeserializeOwned>(
     let tracked = serde_path_to_error::Deserializer::new(LenientJson(value), &mut track);
     let result = serde_ignored::deserialize(tracked, |path| {
         let path = path.to_string().replace("?.", "");
-        // Only the fields of `T` itself are known here, so nested fields get no suggestion.
-        let names = if path.contains('.') {
-            &[]
-        } else {
-            json::fields::<T>()
-        };
-        unknown.push(UnknownField {
-            nearest: crate::nearest(&path, names.iter().copied()),
-            path: join(&path),
-        });
+        let mut field = UnknownField::within::<T>(&path);
+        field.path = join(&field.path);
+        unknown.push(field);
     });
     result.map_err(|error| match join(&track.path().to_string()) {
         path if path.is_empty() => Invalid(error.to_string()),

@@ -12,7 +12,7 @@ use super::{
 use crate::domain::restriction;
 use crate::function::{check_delivery, check_retry_on};
 use crate::id::{AliasName, FunctionId, InvalidId, Space};
-use crate::json;
+use crate::json::{self, UnknownField};
 use crate::jwt::JwtRequirement;
 
 mod typed;
@@ -34,7 +34,7 @@ pub enum Invalid {
     UnknownAuthorizer(String),
 }
 
-/// A record as a client sends it; its space, its id and unknown fields are ignored.
+/// A record as a client sends it; its space and its id are ignored.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct RawSubscription {
@@ -82,6 +82,7 @@ impl Subscription {
     pub fn parse(space: &str, body: &[u8]) -> Result<Self, Invalid> {
         let sections = ["cors", "metadata", "filter", "delivery", "jwt"];
         let record = json::read_object(body, &sections).map_err(Invalid::Validation)?;
+        json::reject_mistakes(&Self::unknown_fields(&record)).map_err(Invalid::Validation)?;
         let mut sent: RawSubscription =
             json::read_fields(json::LenientJson(&record)).map_err(Invalid::Validation)?;
         let requires = sent.requires.take().unwrap_or_default();
@@ -95,6 +96,13 @@ impl Subscription {
         subscription.check_jwt()?;
         subscription.check_delivery()?;
         Ok(subscription)
+    }
+
+    /// Lists the fields of a request that a subscription does not have. [`Subscription::parse`] tolerates some of them.
+    pub fn unknown_fields(sent: &Value) -> Vec<UnknownField> {
+        let mut unknown = UnknownField::all::<Self>(sent, "");
+        unknown.extend(UnknownField::all::<Cors>(&sent["cors"], "cors."));
+        unknown
     }
 
     fn check_authorizer(&self) -> Result<(), Invalid> {

@@ -37,10 +37,7 @@ impl ApiRecord for CorsRecord {
 
     fn warnings(&self, sent: &Value) -> Vec<String> {
         let mut found = Vec::from_iter(path_warnings::of_pattern(&self.path));
-        found.extend(record_warnings::unknown(
-            sent,
-            protocol::json::fields::<Self>(),
-        ));
+        found.extend(record_warnings::unknown::<Self>(sent));
         found
     }
 

@@ -35,10 +35,7 @@ impl ApiRecord for EventTypeRecord {
             "name",
             self.name.as_str(),
         ));
-        found.extend(record_warnings::unknown(
-            sent,
-            protocol::json::fields::<Self>(),
-        ));
+        found.extend(record_warnings::unknown::<Self>(sent));
         found
     }
 

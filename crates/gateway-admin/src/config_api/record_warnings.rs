@@ -5,8 +5,10 @@ use std::fmt::Display;
 use config::settings::LimitsSettings;
 use gateway_core::warnings;
 use protocol::application::ApplicationSpec;
-use protocol::subscription::{Cors, Method};
-use protocol::{Function, Space, Subscription, json};
+use protocol::json::UnknownField;
+use protocol::subscription::Method;
+use protocol::{Function, Space, Subscription};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::path_warnings;
@@ -24,13 +26,9 @@ pub(super) fn overridden(sent: &Value, field: &str, used: &str) -> Option<String
     })
 }
 
-/// The warning for the fields of an object that are not among the known ones.
-pub(super) fn unknown(sent: &Value, known: &[&str]) -> Option<String> {
-    let names = sent.as_object()?.keys();
-    let names = names.filter(|name| !known.contains(&name.as_str()));
-    warnings::unknown_fields(
-        names.map(|name| warnings::with_suggestion(name, known.iter().copied())),
-    )
+/// The warning for the fields of a body that a `T` does not have.
+pub(super) fn unknown<T: DeserializeOwned>(sent: &Value) -> Option<String> {
+    warnings::unknown_fields(UnknownField::all::<T>(sent, ""))
 }
 
 pub(super) fn of_function(
@@ -79,9 +77,7 @@ pub(super) fn of_subscription(subscription: &Subscription, sent: &Value) -> Vec<
     } else {
         path_warnings::of_literal(&subscription.path)
     });
-    found.extend(unknown(sent, json::fields::<Subscription>()));
-    let in_cors = unknown(&sent["cors"], json::fields::<Cors>());
-    found.extend(in_cors.map(|warning| format!("cors: {warning}")));
+    found.extend(warnings::unknown_fields(Subscription::unknown_fields(sent)));
     let mut warn = |text: &str| found.push(text.to_owned());
     if subscription.is_typed() {
         if sent["event"]
@@ -129,13 +125,7 @@ pub(super) fn of_application(
     let mut all = Vec::new();
     for (id, released) in spec.records(space).unwrap_or_default() {
         let sent = &spec.functions[&id];
-        let body = Value::Object(sent.function.clone())
-            .to_string()
-            .into_bytes();
-        let mut found = Function::parse_with_unknown(space.as_str(), Some(id.as_str()), &body)
-            .map(|(_, unknown)| Vec::from_iter(warnings::unknown_fields(unknown)))
-            .unwrap_or_default();
-        found.extend(unexpanded_references(&released.record));
+        let mut found = Vec::from_iter(unexpanded_references(&released.record));
         if sent.domains.is_empty() {
             found.extend(unreachable_body_limit(&released.record, limits));
         }

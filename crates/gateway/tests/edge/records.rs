@@ -78,9 +78,9 @@ async fn ignored_unknown_fields_are_listed_in_warning_header() {
     let expected = r#"unknown fields were ignored: "provider.retires""#;
     assert_eq!(created.header(warning), Some(expected));
     let path = format!("{FUNCTIONS}/f");
-    let body = r#"{"type":"http","provider":{"url":"http://a.example/b"},"metdata":{}}"#;
+    let body = r#"{"type":"http","provider":{"url":"http://a.example/b"},"comment":{}}"#;
     let replaced = sandbox.admin(Call::new("PUT", &path).body(body)).await;
-    let expected = r#"unknown fields were ignored: "metdata" (the nearest is "metadata")"#;
+    let expected = r#"unknown fields were ignored: "comment""#;
     assert_eq!(replaced.header(warning), Some(expected), "{replaced:?}");
     let body =
         r#"{"functionId":"g","provider":{"type":"http","url":"http://a.example/b","more":1}}"#;

@@ -24,7 +24,10 @@ async fn ignored_parameters_headers_and_bodies_are_reported() {
         (pause().header("space", "other"), &["Space header"]),
         (pause().header("idempotency-key", "k"), &["idempotency-key"]),
         (pause().header("if-match", "\"1\""), &["if-match"]),
-        (pause().body(r#"{"seconds":5}"#), &["body was ignored"]),
+        (
+            call("GET", "functions").body(r#"{"a":5}"#),
+            &["body was ignored"],
+        ),
     ] {
         sandbox.admin(request).await.has_warnings(200, warnings);
     }
@@ -37,7 +40,11 @@ async fn ignored_parameters_headers_and_bodies_are_reported() {
         let answer = call("GET", "executions?limit=1&staus=failed")
             .send(address)
             .await;
-        answer.has_warnings(200, &[r#""staus" (the nearest is "status")"#]);
+        assert_eq!(answer.status, 400);
+        assert!(
+            answer.text().contains(r#"the nearest is \"status\""#),
+            "{answer:?}"
+        );
     }
 }
 
@@ -52,6 +59,10 @@ async fn ignored_input_that_could_lose_data_is_rejected() {
         (purge.header("space", "default"), "Space header"),
         (call("DELETE", "functions/f?dryRun=true"), "has no dry run"),
         (call("POST", "applications/shop/rollback?dry_run"), "dryRun"),
+        (
+            call("POST", "functions/f/pause").body(r#"{"seconds":5}"#),
+            "has no fields",
+        ),
     ] {
         let answer = sandbox.admin(request).await;
         assert_eq!(answer.status, 400);
@@ -59,6 +70,9 @@ async fn ignored_input_that_could_lose_data_is_rejected() {
     }
     let deleted = sandbox.admin(delete().header("space", "default")).await;
     deleted.has_warnings(204, &[]);
+    sandbox.register("f").await;
+    let deleted = sandbox.admin(delete().body(r#"{"functionId":"f"}"#)).await;
+    deleted.has_warnings(204, &["body was ignored"]);
 }
 
 #[tokio::test]
@@ -123,8 +137,8 @@ async fn subscription_fields_without_effect_are_reported() {
     let sandbox = Sandbox::start();
     sandbox.register("f").await;
     for (field, value, warning) in [
-        ("authorizer", json!("f"), r#"nearest is "authorizerId""#),
-        ("cors", json!({"origin": []}), r#"nearest is "origins""#),
+        ("comment", json!("a"), r#"ignored: "comment""#),
+        ("cors", json!({"maxAge": 5}), r#"ignored: "cors.maxAge""#),
         ("space", json!("other"), r#"the URL selects "default""#),
         ("filter", json!({"source": "a"}), "filter has no effect"),
         ("type", json!("async"), "type was ignored"),
@@ -134,6 +148,89 @@ async fn subscription_fields_without_effect_are_reported() {
         record[field] = value;
         let create = call("POST", "subscriptions").body(record.to_string());
         sandbox.admin(create).await.has_warnings(201, &[warning]);
+    }
+}
+
+#[tokio::test]
+async fn misspelled_guard_or_limit_is_rejected_and_nothing_is_stored() {
+    let sandbox = Sandbox::start();
+    sandbox.register("f").await;
+    let route = || http("GET", "/a", "f");
+    let function =
+        || json!({"functionId": "g", "type": "http", "provider": {"url": "http://a.example/"}});
+    let cors = json!({"method": "GET", "path": "/a"});
+    for (kind, mut record, field, value, expected) in [
+        (
+            "subscriptions",
+            route(),
+            "authorizer",
+            json!("f"),
+            r#"nearest is "authorizerId""#,
+        ),
+        (
+            "subscriptions",
+            route(),
+            "JWT",
+            json!({}),
+            r#"nearest is "jwt""#,
+        ),
+        (
+            "subscriptions",
+            route(),
+            "basicAuth",
+            json!({}),
+            "expected one of",
+        ),
+        (
+            "subscriptions",
+            route(),
+            "cors",
+            json!({"origin": []}),
+            r#"nearest is "origins""#,
+        ),
+        (
+            "eventtypes",
+            json!({"name": "a"}),
+            "authorizer",
+            json!("f"),
+            r#"nearest is "authorizerId""#,
+        ),
+        (
+            "cors",
+            cors,
+            "origins",
+            json!([]),
+            r#"nearest is "allowedOrigins""#,
+        ),
+        ("functions", function(), "jwt", json!({}), "expected one of"),
+        (
+            "functions",
+            function(),
+            "limits",
+            json!({"timeout": 5}),
+            r#"nearest is "timeoutMs""#,
+        ),
+        (
+            "functions",
+            function(),
+            "limits",
+            json!({"colour": 5}),
+            "limits.colour",
+        ),
+    ] {
+        record[field] = value;
+        let before = sandbox.admin(call("GET", kind)).await.json();
+        let answer = sandbox
+            .admin(call("POST", kind).body(record.to_string()))
+            .await;
+        assert_eq!(answer.status, 400, "{record}");
+        let message = answer.json()["errors"][0]["message"].take();
+        let message = message.as_str().unwrap();
+        assert!(
+            message.contains(field) && message.contains(expected),
+            "{message}"
+        );
+        assert_eq!(sandbox.admin(call("GET", kind)).await.json(), before);
     }
 }
 

@@ -31,6 +31,14 @@ mod tests {
     }
 
     #[test]
+    fn no_route_ignores_a_field_of_the_manifest() {
+        for name in fields::<File>() {
+            let field = protocol::json::UnknownField::new(name, &[]);
+            assert!(field.is_mistake(), "add {name} to OWN_NAMES in protocol");
+        }
+    }
+
+    #[test]
     fn schema_has_the_fields_of_the_parser() {
         let definitions = definitions();
         let check = |name: &str, parsed: &[&str]| {

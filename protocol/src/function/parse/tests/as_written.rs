@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Event Gateway's types ignore unknown fields, but report them to the sender.
+/// Event Gateway's types report unknown fields to the sender, and reject those that are evidently mistakes.
 #[test]
 fn unknown_field_suggests_the_nearest_name() {
     let record = |provider: &str, rest: &str| {
@@ -17,11 +17,16 @@ fn unknown_field_suggests_the_nearest_name() {
     };
     assert_eq!(unknown(&record("", "")), "");
     assert_eq!(
-        unknown(&record(
-            r#","awsSecretKey":"hidden","colour":1"#,
-            r#","metdata":{"a":"b"}"#
-        )),
-        r#""metdata" (the nearest is "metadata"), "provider.awsSecretKey" (the nearest is "awsSecretAccessKey"), "provider.colour""#
+        unknown(&record(r#","colour":1"#, r#","comment":"a""#)),
+        r#""comment", "provider.colour""#
+    );
+    refuses(
+        &record(r#","awsSecretKey":"hidden""#, ""),
+        r#"unknown field "provider.awsSecretKey" for type awslambda; the nearest is "awsSecretAccessKey""#,
+    );
+    refuses(
+        &record("", r#","metdata":{"a":"b"}"#),
+        r#"unknown field "metdata" for type awslambda; the nearest is "metadata""#,
     );
     refuses(
         r#"{"functionId":"f","type":"process","provider":{"comand":["x"],"command":["x"]}}"#,

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use ignore::WalkBuilder;
-use manifest::build_context::{SKIPPED_DIRS, excludes, is_ignored, read_rules};
+use manifest::build_context::{IgnoreRules, SKIPPED_DIRS, is_ignored};
 use support::data_dir::is_data_dir;
 
 use crate::console::Console;
@@ -62,9 +62,9 @@ pub(crate) fn exclude(
         .chain([dir.join(".dockerignore")])
     {
         let shown = file.display();
-        let rules = read_rules(&file)
+        let rules = IgnoreRules::read(&file)
             .map_err(|error| Failure::usage(format!("cannot read {shown}: {error}")))?;
-        for path in paths.iter().filter(|path| !excludes(&rules, path)) {
+        for path in paths.iter().filter(|path| !rules.excludes(path)) {
             let pattern = literal_pattern(path);
             append(&file, &pattern, content).map_err(|error| {
                 Failure::usage(format!("cannot add {pattern} to {shown}: {error}")).hint(format!(

@@ -8,8 +8,8 @@ use std::io;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
-use ignore::WalkBuilder;
 use manifest::Files;
+use manifest::build_context::IgnoreRules;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 use support::data_dir::is_data_dir;
@@ -21,8 +21,8 @@ mod tests;
 const BYTES_MAX: u64 = 256 << 20;
 const ENTRIES_MAX: usize = 20_000;
 
-/// Entries of a directory that usually hold credentials. They are copied only if `files` names them.
-const PRIVATE_NAMES: [&str; 2] = [".env", ".git"];
+/// The most omitted paths that one message names.
+const LISTED_MAX: usize = 20;
 
 /// A temporary build context, whose Dockerfile adds files to an image.
 #[derive(Debug)]
@@ -34,8 +34,17 @@ pub(crate) struct Layer {
     hasher: Sha256,
     bytes: u64,
     entries: usize,
-    /// The entries of directories that were left out, because they may hold credentials.
-    pub(super) skipped: Vec<PathBuf>,
+    /// The entries of directories that were left out because they may hold credentials.
+    private: Vec<PathBuf>,
+    /// The entries that a `.dockerignore` excludes.
+    ignored: Vec<PathBuf>,
+}
+
+/// A file or directory that `files` names.
+struct Source {
+    root: PathBuf,
+    copy: PathBuf,
+    rules: IgnoreRules,
 }
 
 impl Layer {
@@ -50,7 +59,8 @@ impl Layer {
             hasher: Sha256::new(),
             bytes: 0,
             entries: 0,
-            skipped: Vec::new(),
+            private: Vec::new(),
+            ignored: Vec::new(),
         };
         let mut dockerfile = format!("FROM {base}\n");
         for (index, (target, source)) in files.iter().enumerate() {
@@ -69,6 +79,10 @@ impl Layer {
             let paths = json!([format!("{index}/"), format!("{destination}/")]);
             writeln!(dockerfile, "COPY {paths}").map_err(io::Error::other)?;
         }
+        for named in files.values().filter_map(|path| path.canonicalize().ok()) {
+            layer.private.retain(|path| *path != named);
+            layer.ignored.retain(|path| *path != named);
+        }
         layer.hash(dockerfile.as_bytes());
         fs::write(layer.dir.path().join("Dockerfile"), dockerfile)?;
         Ok(layer)
@@ -85,13 +99,26 @@ impl Layer {
         })
     }
 
+    /// Lists the entries that were left out.
     pub(crate) fn warn_of_skipped(&self, console: &mut Console<'_>) -> io::Result<()> {
-        for path in &self.skipped {
-            writeln!(
-                console.err,
-                "warning: {} is left out of the image, because it may contain secrets",
-                path.display()
-            )?;
+        let here = std::env::current_dir().unwrap_or_default();
+        for (paths, why) in [
+            (&self.private, "to keep secrets out"),
+            (&self.ignored, "by .dockerignore"),
+        ] {
+            let listed = paths.iter().take(LISTED_MAX);
+            let listed = listed.map(|path| path.strip_prefix(&here).unwrap_or(path));
+            let mut names = Vec::from_iter(listed.map(|path| path.display().to_string()));
+            if paths.len() > LISTED_MAX {
+                names.push(format!("and {} more", paths.len() - LISTED_MAX));
+            }
+            if !names.is_empty() {
+                writeln!(
+                    console.err,
+                    "left out of the image {why}: {}",
+                    names.join(", ")
+                )?;
+            }
         }
         Ok(())
     }
@@ -111,28 +138,51 @@ impl Layer {
     fn add_tree(&mut self, source: &Path, copy: &Path) -> io::Result<()> {
         // The source itself may be a link, but links below it are copied as links.
         let root = source.canonicalize().map_err(|error| at(source, &error))?;
-        let walk = WalkBuilder::new(&root)
-            .standard_filters(false)
-            .sort_by_file_name(Ord::cmp)
-            .filter_entry(|entry| {
-                let parent = entry.path().parent().filter(|_| entry.depth() > 1);
-                !parent.is_some_and(is_private)
-            })
-            .build();
-        for entry in walk {
-            let entry = entry.map_err(io::Error::other)?;
+        if is_data_dir(&root) {
+            return Err(at(&root, &"it holds the secrets of a node"));
+        }
+        self.add(&root, copy).map_err(|error| at(&root, &error))?;
+        if !root.is_dir() {
+            return Ok(());
+        }
+        let file = root.join(".dockerignore");
+        let rules = IgnoreRules::read(&file).map_err(|error| at(&file, &error))?;
+        let copy = copy.to_owned();
+        self.add_entries(&Source { root, copy, rules }, Path::new(""))
+    }
+
+    /// Copies the content of `dir`, which is relative to the source.
+    fn add_entries(&mut self, source: &Source, dir: &Path) -> io::Result<()> {
+        let local = source.root.join(dir);
+        let entries = fs::read_dir(&local).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+        let mut entries = entries.map_err(|error| at(&local, &error))?;
+        entries.sort_by_key(fs::DirEntry::file_name);
+        for entry in entries {
             let path = entry.path();
-            let is_root = entry.depth() == 0;
-            if is_data_dir(path) && is_root {
-                return Err(at(path, &"it holds the secrets of a node"));
-            }
-            if is_private(path) && !is_root {
-                self.skipped.push(path.to_owned());
+            let relative = dir.join(entry.file_name());
+            let is_dir = entry.file_type()?.is_dir();
+            let is_ignored = source.rules.excludes(&relative);
+            if is_private(&path) {
+                self.private.push(path);
                 continue;
             }
-            let relative = path.strip_prefix(&root).map_err(io::Error::other)?;
-            let copy: PathBuf = copy.join(relative).components().collect();
-            self.add(path, &copy).map_err(|error| at(path, &error))?;
+            if is_ignored && !(is_dir && source.rules.may_include_below(&relative)) {
+                self.ignored.push(path);
+                continue;
+            }
+            let copy = source.copy.join(&relative);
+            self.add(&path, &copy).map_err(|error| at(&path, &error))?;
+            if !is_dir {
+                continue;
+            }
+            let ignored_before = self.ignored.len();
+            self.add_entries(source, &relative)?;
+            // No exception has matched if the copy is still empty.
+            if is_ignored && fs::remove_dir(&copy).is_ok() {
+                self.entries -= 1;
+                self.ignored.truncate(ignored_before);
+                self.ignored.push(path);
+            }
         }
         Ok(())
     }
@@ -187,8 +237,10 @@ impl Layer {
     }
 }
 
+/// Whether an entry usually holds credentials. It is then copied only if `files` names it.
 fn is_private(path: &Path) -> bool {
-    PRIVATE_NAMES.iter().any(|name| path.ends_with(name)) || is_data_dir(path)
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    matches!(&*name, ".env" | ".git" | ".npmrc") || name.starts_with(".env.") || is_data_dir(path)
 }
 
 fn create_dir(path: &Path) -> io::Result<()> {

@@ -61,9 +61,59 @@ fn directory_brings_neither_credentials_nor_the_targets_of_its_links() {
     symlink("../app[1].conf", init.join("link")).unwrap();
     let layer = Layer::stage("base:1", &files).unwrap();
     let copy = layer.context().join("1");
-    assert_eq!(layer.skipped.len(), 2);
+    assert_eq!(layer.private.len(), 2);
     assert!(!copy.join(".env").exists() && !copy.join(".git").exists());
     assert!(copy.join("link").is_symlink());
+}
+
+/// The files and directories below `dir`.
+fn tree(dir: &Path) -> Vec<String> {
+    let mut walk = ignore::WalkBuilder::new(dir);
+    let walk = walk.standard_filters(false).sort_by_file_name(Ord::cmp);
+    let name = |path: &Path| path.strip_prefix(dir).unwrap().display().to_string();
+    let entries = walk.build().skip(1);
+    entries.map(|entry| name(entry.unwrap().path())).collect()
+}
+
+#[test]
+fn directory_follows_its_own_dockerignore_and_named_paths_are_taken() {
+    let dir = tempfile::tempdir().unwrap();
+    let root = dir.path().canonicalize().unwrap();
+    for name in [
+        ".env.production",
+        ".env.public",
+        "api/.npmrc",
+        "api/main.js",
+        "cache/a/b",
+        "dist/app.js",
+        "logs/keep",
+        "logs/today",
+    ] {
+        write(&root.join(name), "", 0o644);
+    }
+    let rules = ".*\ncache\ndist\nlogs\n!**/keep\n!.env.production\n";
+    write(&root.join(".dockerignore"), rules, 0o644);
+    let files = [
+        ("/app", "."),
+        ("/app/.env", ".env.public"),
+        ("/www", "dist"),
+    ];
+    let files = files.map(|(target, source)| (target.to_owned(), root.join(source)));
+    let layer = Layer::stage("base:1", &files.into()).unwrap();
+    let copies = Vec::from_iter(layer.copies().map(|(_, copy)| tree(&copy).join(" ")));
+    assert_eq!(copies, ["api api/main.js logs logs/keep", ".env", "app.js"]);
+    let private = [".env.production", "api/.npmrc"];
+    assert_eq!(layer.private, private.map(|name| root.join(name)));
+    let ignored = [".dockerignore", "cache", "logs/today"];
+    assert_eq!(layer.ignored, ignored.map(|name| root.join(name)));
+}
+
+#[test]
+fn invalid_dockerignore_stops_the_build() {
+    let (dir, files) = project();
+    write(&dir.path().join("init/.dockerignore"), "[key", 0o644);
+    let error = Layer::stage("base:1", &files).unwrap_err().to_string();
+    assert!(error.contains(".dockerignore: line 1 is"), "{error}");
 }
 
 #[test]

@@ -12,7 +12,7 @@ use super::report::Report;
 use super::service::Service;
 use super::table::{quoted, shell_word};
 use super::variables::{
-    MARK, Origin, Piece, Reference, Variable, pieces, placeholder, placeholders, reveal,
+    MARK, Origin, Piece, Reference, Usage, Variable, pieces, placeholder, placeholders, reveal,
 };
 use super::yaml::relative;
 
@@ -65,6 +65,8 @@ struct Uses {
     /// Whether a service writes `${NAME}`, rather than listing the name only.
     is_interpolated: bool,
     is_required: bool,
+    /// Whether some text depends on the variable having a value, as in `${NAME:+TEXT}`.
+    is_condition: bool,
     is_blank: bool,
 }
 
@@ -301,6 +303,19 @@ impl Secrets {
                 None => report.unset(&name),
             }
         }
+        // A blank line of an `env_file` is the same variable, and must get the same value.
+        for (name, variable) in services.iter_mut().flat_map(|service| &mut service.env) {
+            let is_unset = |other: &Reference| other.name == *name && other.value.is_none();
+            if variable.value.is_empty()
+                && matches!(
+                    variable.origin,
+                    Origin::EnvLine(_) | Origin::ImportableLine(_)
+                )
+                && let Some(index) = self.references.iter().position(is_unset)
+            {
+                variable.value = placeholder(index);
+            }
+        }
         for (index, reference) in self.references.iter().enumerate() {
             let name = kept
                 .get(&reference.name)
@@ -350,15 +365,23 @@ impl Secrets {
                     placeholders(text).filter(|index| self.references[*index].value.is_none())
                 {
                     let reference = &self.references[index];
+                    if reference.usage == Usage::Optional {
+                        continue;
+                    }
                     let uses = all.entry(reference.name.clone()).or_default();
                     uses.keys.insert(key.to_owned());
                     uses.services.insert(service.name.clone());
                     uses.is_in_database |= service.is_database();
                     uses.is_url_password |= text.contains(&format!(":{}@", placeholder(index)));
                     uses.is_interpolated |= !service.inherited.contains(key);
-                    uses.is_required |= reference.is_required;
+                    uses.is_required |= reference.usage == Usage::Required;
                     uses.is_blank |= reference.is_blank;
                 }
+            }
+        }
+        for reference in &self.references {
+            if let Some(uses) = all.get_mut(&reference.name) {
+                uses.is_condition |= reference.usage == Usage::Condition;
             }
         }
         all
@@ -399,7 +422,7 @@ impl Secrets {
             name: name.to_owned(),
             value: Some(value.to_owned()),
             origin: origin.clone(),
-            is_required: false,
+            usage: Usage::Plain,
             is_blank: false,
         });
         self.name_reference(index, relation);
@@ -508,6 +531,9 @@ impl Secrets {
 impl Uses {
     /// Returns `None` if the variable stays empty. `own_words` are the words of the services' names.
     fn classify(&self, name: &str, own_words: &str) -> Option<Secret> {
+        if self.is_condition && !self.is_required {
+            return None;
+        }
         let names = || self.keys.iter().map(String::as_str).chain([name]);
         let is_secret = self.is_url_password || names().any(is_secret_name);
         let is_user = words(name).any(|word| has_word("USER USERNAME", word));

@@ -210,19 +210,19 @@ impl Storage<'_> {
         Ok(())
     }
 
-    /// Docker keeps a database's files in an anonymous volume if the service mounts none.
+    /// Docker keeps a database's files in an anonymous volume unless the service mounts something there.
     fn add_image_volume(&mut self, mounts: &mut Mounts, service: &Service) {
         let path = service
             .known
             .and_then(|known| known.data_path(&service.image));
-        let Some(path) = path.filter(|_| mounts.volumes.is_empty()) else {
-            return;
-        };
-        if service
-            .mounts
-            .iter()
-            .any(|mount| Path::new(&mount.target).starts_with(path))
-        {
+        let Some(path) = path else { return };
+        // A config file inside the directory keeps no data.
+        let is_covered = service.mounts.iter().any(|mount| {
+            let target = Path::new(&mount.target);
+            let is_volume = mounts.volumes.values().any(|other| *other == mount.target);
+            Path::new(path).starts_with(target) || (is_volume && target.starts_with(path))
+        });
+        if is_covered {
             return;
         }
         let name = format!("{}-data", service.name);

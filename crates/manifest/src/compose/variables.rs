@@ -58,10 +58,22 @@ pub(super) struct Reference {
     /// The value without placeholders, or `None` if the variable is unset.
     pub(super) value: Option<String>,
     pub(super) origin: Origin,
-    /// Whether Compose would reject the file without a value.
-    pub(super) is_required: bool,
+    pub(super) usage: Usage,
     /// Whether the variable is present but empty, as in a copied `.env.example`. It then counts as unset.
     pub(super) is_blank: bool,
+}
+
+/// What a reference does if its variable has no value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Usage {
+    /// `${NAME}` is empty.
+    Plain,
+    /// `${NAME:?}` makes Compose reject the file.
+    Required,
+    /// `${NAME:-}` is empty on purpose, so it gets a secret only if another reference needs one.
+    Optional,
+    /// `${NAME:+TEXT}` drops its text, which a secret cannot bring back.
+    Condition,
 }
 
 /// A part of an interpolated text.
@@ -148,7 +160,7 @@ impl Variables {
 
     /// Returns the value of a variable that a service lists by name only.
     pub(super) fn inherit(&mut self, name: &str, at: &Location) -> String {
-        self.refer(name, self.values.get(name).cloned(), false, at)
+        self.refer(name, self.values.get(name).cloned(), Usage::Plain, at)
     }
 
     /// Replaces the placeholders in a value that cannot refer to a secret, such as a port or a path.
@@ -162,18 +174,17 @@ impl Variables {
         report: &mut Report,
     ) -> Result<String, Error> {
         let used = placeholders(text).map(|index| &self.references[index]);
-        for Reference {
-            name, is_required, ..
-        } in used.filter(|used| used.value.is_none())
-        {
-            if *is_required {
+        for Reference { name, usage, .. } in used.filter(|used| used.value.is_none()) {
+            if *usage == Usage::Required {
                 return Err(at
                     .error(format!("the required variable {name} is not set"))
                     .hint(
                         "set it in .env or in your shell, or name another file with --env-file",
                     ));
             }
-            report.unset(name);
+            if *usage == Usage::Plain {
+                report.unset(name);
+            }
         }
         Ok(reveal(text, &self.references))
     }
@@ -287,30 +298,36 @@ impl Variables {
             return Err(at.error(format!("the variables expand to more than {mib} MiB")));
         }
         if modifier.starts_with(':') {
-            variable.take_if(|variable| variable.value.is_empty());
+            variable.take_if(|variable| reveal(&variable.value, &self.references).is_empty());
         }
         let operation = modifier.strip_prefix(':').unwrap_or(modifier);
-        let is_required = operation.starts_with('?');
+        let usage = if operation.starts_with('?') {
+            Usage::Required
+        } else {
+            Usage::Plain
+        };
         if name.is_empty() || !(modifier.is_empty() || operation.starts_with(['-', '+', '?'])) {
             return Err(at.error(
                 "the reference is not valid, expected ${NAME} or ${NAME:-DEFAULT}; write $$ for a dollar sign",
             ));
         }
         if let Some(replacement) = operation.strip_prefix('+') {
-            return variable.map_or(Ok(String::new()), |_| {
-                self.expand(replacement, at, depth + 1)
-            });
+            if variable.is_some() {
+                return self.expand(replacement, at, depth + 1);
+            }
+            self.refer(name, None, Usage::Condition, at);
+            return Ok(String::new());
         }
         if let (None, Some(default)) = (&variable, operation.strip_prefix('-')) {
             if default.is_empty() {
-                return Ok(String::new());
+                return Ok(self.refer(name, None, Usage::Optional, at));
             }
             variable = Some(Variable {
                 value: self.expand(default, at, depth + 1)?,
                 origin: Origin::Default(at.clone()),
             });
         }
-        Ok(self.refer(name, variable, is_required, at))
+        Ok(self.refer(name, variable, usage, at))
     }
 
     fn is_secret(&self, name: &str, value: &str, origin: &Origin) -> bool {
@@ -324,7 +341,7 @@ impl Variables {
         &mut self,
         name: &str,
         variable: Option<Variable>,
-        is_required: bool,
+        usage: Usage,
         at: &Location,
     ) -> String {
         let is_blank = is_secret_name(name)
@@ -344,7 +361,7 @@ impl Variables {
             name: name.to_owned(),
             value,
             origin,
-            is_required,
+            usage,
             is_blank,
         });
         placeholder(self.references.len() - 1)

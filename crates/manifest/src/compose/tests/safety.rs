@@ -240,3 +240,66 @@ fn review_finds_open_comments_and_a_changed_compose_file() {
         "compose.yaml has changed since it was converted",
     );
 }
+
+#[test]
+fn database_gets_its_data_volume_unless_a_mount_covers_it() {
+    for (image, mount, expected) in [
+        (
+            "postgres:17",
+            "./backups:/backups",
+            &["/backups", "/var/lib/postgresql/data"][..],
+        ),
+        ("redis:8", "./redis.conf:/data/redis.conf", &["/data"]),
+        (
+            "postgres:17",
+            "data:/var/lib/postgresql",
+            &["/var/lib/postgresql"],
+        ),
+        (
+            "postgres:18",
+            "data:/var/lib/postgresql/18",
+            &["/var/lib/postgresql/18"],
+        ),
+        ("redis:8", "data:/data", &["/data"]),
+    ] {
+        let compose = format!("services:\n  db:\n    image: {image}\n    volumes: [{mount}]\n");
+        let (_, functions) = converted(&compose, &[("redis.conf", "save 60 1")]);
+        let volumes = functions["db"]["volumes"].as_object().unwrap().values();
+        let paths = Vec::from_iter(volumes.map(|volume| volume["path"].as_str().unwrap()));
+        assert_eq!(paths, expected, "{image} {mount}");
+    }
+}
+
+#[test]
+fn blank_password_has_one_value_in_all_services() {
+    let convert = |url: &str| {
+        let compose = format!(
+            r#"
+services:
+  app:
+    image: app
+    env_file: .env
+    environment:
+      REDIS_URL: "{url}"
+  redis:
+    image: redis:8
+    command: [redis-server, --requirepass, "${{REDIS_PASSWORD}}"]
+"#
+        );
+        converted(&compose, &[(".env", "REDIS_PASSWORD=\n")]).1
+    };
+    let generated = convert("redis://:${REDIS_PASSWORD:-}@redis");
+    assert_eq!(
+        generated["redis"]["command"][2]["template"],
+        "${REDIS_PASSWORD}"
+    );
+    let secret = json!({"name": "REDIS_PASSWORD", "env": "REDIS_PASSWORD"});
+    assert_eq!(generated["app"]["secrets"], json!([secret]));
+    let url = &generated["app"]["env"]["REDIS_URL"]["template"];
+    assert_eq!(url, "redis://:${REDIS_PASSWORD|url}@redis");
+
+    let blank = convert("redis://${REDIS_PASSWORD:+:${REDIS_PASSWORD}@}redis");
+    assert_eq!(blank["redis"]["command"][2], "");
+    assert_eq!(blank["app"]["env"]["REDIS_PASSWORD"], "");
+    assert_eq!(blank["app"]["env"]["REDIS_URL"], "redis://redis");
+}

@@ -252,6 +252,9 @@ pub struct Secret {
     pub created_at: String,
     /// When the value was last set.
     pub updated_at: String,
+    /// Until when the previous value can be restored. Absent if there is none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restorable_until: Option<String>,
     /// The functions that use the secret, as known to the responding node.
     pub functions: Vec<FunctionId>,
     /// The workers among `functions`. A new value is not tested on workers. Absent if there are none.

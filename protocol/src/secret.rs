@@ -49,6 +49,21 @@ pub struct SecretRecord {
     pub created_at_ms: u64,
     /// When the value was last set.
     pub updated_at_ms: u64,
+    /// The value that this one replaced. Read it with [`Self::restorable`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous: Option<PreviousValue>,
+}
+
+/// A replaced value of a secret, which can be restored for a while.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PreviousValue {
+    /// The sealed value, in base64.
+    pub sealed: String,
+    /// The version of the record that this belongs to. An older node keeps the whole field when it sets a new value.
+    pub replaced_by: String,
+    /// When the value is deleted, in milliseconds since 1970.
+    pub expires_at_ms: u64,
 }
 
 impl Record for SecretRecord {
@@ -71,6 +86,13 @@ impl SecretRecord {
         STANDARD.decode(&self.sealed).ok()
     }
 
+    /// The value before the current one, unless it has expired.
+    pub fn restorable(&self, now_ms: u64) -> Option<&PreviousValue> {
+        let previous = self.previous.as_ref()?;
+        (previous.replaced_by == self.version && now_ms < previous.expires_at_ms)
+            .then_some(previous)
+    }
+
     /// Replaces the sealed value.
     pub fn set_sealed(&mut self, sealed: &[u8]) {
         self.sealed = STANDARD.encode(sealed);
@@ -85,6 +107,12 @@ impl fmt::Debug for SecretRecord {
             .field("name", &self.name)
             .field("version", &self.version)
             .finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for PreviousValue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PreviousValue").finish_non_exhaustive()
     }
 }
 

@@ -202,7 +202,8 @@ impl Backup {
                 let Some(last) = page.last() else { break };
                 after = Some(last.key.clone());
                 for entry in page {
-                    let value = parsed(&entry)?;
+                    let mut value = parsed(&entry)?;
+                    seal::remove_previous_value(&entry.key, &mut value);
                     records.insert(entry.key, value);
                 }
             }
@@ -229,6 +230,7 @@ impl Backup {
         let mut records = records.clone();
         let backup_key = records.remove(vault::RECORD);
         for (key, value) in &mut records {
+            seal::remove_previous_value(key, value);
             check(key, value)?;
             self.check_archives(key, value).await?;
         }

@@ -16,7 +16,10 @@ use vault::Plaintext;
 use crate::records::describe;
 use crate::registry::{RegisteredFunction, Registry, Role};
 use crate::secret_guards::ANY_SECRET;
-use crate::{Catalog, Change, Error, Guarded, Index, Rules, Versioned, WrittenRecord, guards};
+use crate::{
+    Catalog, Change, Error, Guarded, Index, PreviousSecrets, Rules, Versioned, WrittenRecord,
+    guards,
+};
 
 /// The maximum number of functions listed in an error.
 const NAMED_MAX: usize = 5;
@@ -134,13 +137,16 @@ impl Secrets<'_> {
                 self.catalog.authorize_secret(space, &secret.name)?;
                 let key = secret.key();
                 let before = self.catalog.store.get(&key).await?;
-                let previous = before.as_ref().and_then(Versioned::<SecretRecord>::read);
-                let secret = SecretRecord {
-                    created_at_ms: previous
-                        .map_or(now_ms, |previous| previous.record.created_at_ms),
+                let mut secret = SecretRecord {
+                    created_at_ms: now_ms,
                     updated_at_ms: now_ms,
                     ..secret.clone()
                 };
+                if let Some(old) = before.as_ref().and_then(Versioned::<SecretRecord>::read) {
+                    secret.created_at_ms = old.record.created_at_ms;
+                    let previous = PreviousSecrets(self.catalog).carry_over(&old.record, &secret);
+                    secret.previous = previous.await?;
+                }
                 change.require_unchanged(key.clone(), before.as_ref());
                 change.rewrite::<SecretRecord>(key, before.as_ref(), secret.encode(None));
                 written.push((secret, before.is_none()));
@@ -352,6 +358,7 @@ fn without_value(space: &Space, name: &SecretName) -> SecretRecord {
         name: name.clone(),
         version: format!("{:032x}", rand::random::<u128>()),
         follows: None,
+        previous: None,
         sealed: String::new(),
         created_at_ms: 0,
         updated_at_ms: 0,

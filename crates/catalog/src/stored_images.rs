@@ -186,6 +186,17 @@ impl<'a> Images<'a> {
         Ok(())
     }
 
+    /// Whether a space has stored images.
+    ///
+    /// # Errors
+    /// Fails if the store is unavailable.
+    pub async fn has_names(self, space: &Space) -> Result<bool, Error> {
+        match self.catalog.packages() {
+            Some(packages) => Ok(!packages.image_names(Some(space)).await?.is_empty()),
+            None => Ok(false),
+        }
+    }
+
     /// Publishes this node's imported images to the cluster. They stay local if any node is too old to store images.
     pub(crate) async fn publish_imports(
         self,

@@ -40,7 +40,7 @@ const COMMANDS: [(SpaceUse, &[&str]); 4] = [
         "schedule create", "schedule list", "schedule get", "schedule enable", "schedule disable", "schedule delete",
         "domain add", "domain list", "domain remove",
         "certificate list", "certificate upload", "certificate remove", "certificate retry",
-        "image list", "image delete", "calls", "run", "exec", "proxy", "secret import",
+        "image list", "image delete", "calls", "run", "exec", "proxy", "secret import", "secret restore",
         "secret set", "secret list", "secret delete", "key create", "admin join", "admin leave", "space get", "space set",
         "audit", "trust add", "trust list", "trust remove",
         "volume list", "volume backup", "volume backups", "volume restore", "volume move", "volume delete",

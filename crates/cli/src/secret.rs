@@ -59,6 +59,9 @@ pub enum SecretCommand {
     /// Set a secret, and replace the instances that use it
     Set(SetArgs),
 
+    /// Restore the value that a secret had before its last change, for up to a week
+    Restore(RestoreArgs),
+
     /// Import secrets from a .env file
     Import(ImportArgs),
 
@@ -94,6 +97,16 @@ pub struct ImportArgs {
     /// Path to the .env file, or `-` for standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
+
+    #[command(flatten)]
+    check: CheckArgs,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct RestoreArgs {
+    /// Name of the secret
+    #[arg(value_name = "NAME", value_parser = name)]
+    name: SecretName,
 
     #[command(flatten)]
     check: CheckArgs,
@@ -164,6 +177,7 @@ pub(crate) async fn run(
 ) -> Result<(), Failure> {
     match command {
         SecretCommand::Set(args) => set(options, args, console).await,
+        SecretCommand::Restore(args) => restore(options, args, console).await,
         SecretCommand::Import(args) => import(options, args, console).await,
         SecretCommand::List => list(options, console).await,
         SecretCommand::Delete(args) => {
@@ -225,6 +239,22 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
         }
     };
     Ok(console.text(&message)?)
+}
+
+async fn restore(
+    options: &Options,
+    args: &RestoreArgs,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let name = args.name.as_str();
+    let space = &options.space;
+    foreign::check(options, &[name], args.check.yes).await?;
+    let call = paths::restore_secret(space, name).post();
+    let response = args.check.send(options, call).await?;
+    let message = format!(
+        "restored the previous value of {name} in space {space}; to undo this, repeat the command"
+    );
+    records::confirm(options, &response, &message, console)
 }
 
 /// Detects Windows text encodings. The value is not converted, because a binary key may start with the same bytes.

@@ -222,6 +222,7 @@ fn all_records() -> OpenApiRouter<Arc<GatewayState>> {
         .routes(routes!(connect::connect))
         .routes(routes!(secrets::list, secrets::set_several))
         .routes(routes!(secrets::set, secrets::delete))
+        .routes(routes!(secrets::restore))
 }
 
 fn versions() -> OpenApiRouter<Arc<GatewayState>> {

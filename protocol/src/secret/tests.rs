@@ -119,6 +119,7 @@ fn a_record_shows_nothing_of_its_value() {
         name: "a".parse().unwrap(),
         version: "v".to_owned(),
         follows: None,
+        previous: None,
         sealed: String::new(),
         created_at_ms: 1,
         updated_at_ms: 2,

@@ -24,6 +24,13 @@ export function SecretsPage({ space }) {
     return `Saved ${name}.`;
   }
 
+  /** @param {string} name */
+  async function restore(name) {
+    await request('POST', spacePath(space, 'secrets', name, 'restore'));
+    list.reload();
+    return `Restored ${name}.`;
+  }
+
   /** @param {string} [name] */
   const fields = (name) => html`
     <${Field} label="Name" name="name" defaultValue=${name} readOnly=${Boolean(name)} required />
@@ -37,8 +44,14 @@ export function SecretsPage({ space }) {
     {
       title: 'Actions',
       kind: 'actions',
-      cell: ({ name }) => html`
+      cell: ({ name, restorableUntil }) => html`
         <${DialogButton} label="Replace" title="Replace ${name}" submit="Save" onSubmit=${save}>${fields(name)}<//>
+        ${
+          restorableUntil &&
+          html`<${DialogButton} label="Restore" title="Restore ${name}" onSubmit=${() => restore(name)}>
+          <p>The secret gets its previous value back, and the functions that use it are restarted.</p>
+        <//>`
+        }
         <${DeleteButton} name=${name} target=${spacePath(space, 'secrets', name)} onDone=${list.reload} />
       `,
     },

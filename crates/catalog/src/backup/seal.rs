@@ -17,6 +17,15 @@ pub(super) fn is_sealed(key: &str) -> bool {
         || key.starts_with(AlertTarget::PREFIX)
 }
 
+/// Removes the previous value of a secret. It stays in its cluster, where it expires.
+pub(super) fn remove_previous_value(key: &str, value: &mut Value) {
+    if key.starts_with(SecretRecord::PREFIX)
+        && let Some(fields) = value.as_object_mut()
+    {
+        fields.remove("previous");
+    }
+}
+
 impl Backup {
     /// Re-encrypts imported secrets for this cluster. Secrets that already exist in the same version are left
     /// unchanged.

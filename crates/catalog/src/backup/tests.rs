@@ -98,6 +98,7 @@ async fn put_secret(backup: &Backup, version: &str, value: &[u8]) {
         name: "db".parse().unwrap(),
         version: version.to_owned(),
         follows: None,
+        previous: None,
         sealed: String::new(),
         created_at_ms: 1,
         updated_at_ms: 1,
@@ -113,6 +114,27 @@ async fn opened(backup: &Backup) -> Plaintext {
     let secret: SecretRecord = serde_json::from_slice(&entry.value).unwrap();
     let sealed = secret.sealed().unwrap();
     backup.vault.open_record(key, &sealed).await.unwrap()
+}
+
+#[tokio::test]
+async fn export_and_import_leave_out_previous_values() {
+    const KEY: &str = "secrets/default/db";
+    let from = backup();
+    put_secret(&from, "2", b"new").await;
+    let exported = from.export().await.unwrap();
+    let mut with_previous = exported.clone();
+    let record = with_previous.get_mut(KEY).unwrap();
+    record["previous"] = json!({"sealed": "AA==", "replacedBy": "2", "expiresAtMs": u64::MAX});
+    from.store
+        .put(KEY, record.to_string().into(), None)
+        .await
+        .unwrap();
+    assert_eq!(from.export().await.unwrap(), exported);
+
+    let into = backup();
+    into.import(&with_previous, "test", None).await.unwrap();
+    let entry = into.store.get(KEY).await.unwrap().unwrap();
+    assert!(entry.decode::<SecretRecord>().unwrap().previous.is_none());
 }
 
 #[tokio::test]

@@ -197,3 +197,61 @@ async fn new_value_is_tried_on_functions_with_health_and_servers_with_a_domain()
         .collect();
     assert_eq!(ids, ["checked", "site"]);
 }
+
+async fn previous(node: &TestCatalog) -> Option<Plaintext> {
+    let secrets = crate::PreviousSecrets(&node.catalog);
+    secrets
+        .open(&Space::default_space(), &name("db"))
+        .await
+        .unwrap()
+}
+
+#[tokio::test]
+async fn previous_value_survives_a_repeated_set_and_a_key_rotation() {
+    let (node, other, _) = two_nodes().await;
+    set(&node, "db", "first").await.unwrap();
+    assert_eq!(previous(&node).await, None);
+    set(&node, "db", "second").await.unwrap();
+    node.catalog.vault.rotate().await.unwrap();
+    set(&other, "db", "second").await.unwrap();
+    assert_eq!(previous(&node).await, Some(plain("first")));
+
+    let deleted = node.catalog.delete::<SecretRecord>("default", "db", None);
+    deleted.await.unwrap();
+    set(&node, "db", "third").await.unwrap();
+    assert_eq!(previous(&node).await, None);
+}
+
+#[tokio::test]
+async fn previous_value_is_deleted_after_a_week_and_the_version_stays() {
+    const DAY_MS: u64 = 86_400_000;
+    let (node, _, store) = two_nodes().await;
+    set(&node, "db", "first").await.unwrap();
+    let secret = set(&node, "db", "second").await.unwrap().stored.record;
+    for (days, is_kept) in [(6, true), (8, false)] {
+        let secrets = crate::PreviousSecrets(&node.catalog);
+        secrets
+            .delete_expired(secret.updated_at_ms + days * DAY_MS)
+            .await
+            .unwrap();
+        let entry = store.get("secrets/default/db").await.unwrap().unwrap();
+        let stored: SecretRecord = entry.decode().unwrap();
+        assert_eq!(stored.previous.is_some(), is_kept, "{days}");
+        assert_eq!(
+            (&stored.version, &stored.sealed),
+            (&secret.version, &secret.sealed)
+        );
+    }
+}
+
+#[tokio::test]
+async fn value_that_an_older_node_carried_along_is_not_restored() {
+    let (node, _, store) = two_nodes().await;
+    set(&node, "db", "first").await.unwrap();
+    let secret = set(&node, "db", "second").await.unwrap().stored.record;
+    let mut record = json!(*secret);
+    record["version"] = json!("set by an older node");
+    let value = record.to_string().into();
+    store.put("secrets/default/db", value, None).await.unwrap();
+    assert_eq!(previous(&node).await, None);
+}

@@ -152,6 +152,7 @@ paths! {
     schedule(space: &Space, id: &str) = schedules(space) / id;
     secrets(space: &Space) = space(space) / "secrets";
     secret(space: &Space, name: &str) = secrets(space) / name;
+    restore_secret(space: &Space, name: &str) = secret(space, name) / "restore";
     trust_rules(space: &Space) = space(space) / "trust-rules";
     trust_rule(space: &Space, name: &str) = trust_rules(space) / name;
     domains(space: &Space) = space(space) / "domains";

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use manifest::{Edition, Project};
+use manifest::Project;
 use protocol::Reason;
 
 use crate::api::types::Applications;
@@ -14,7 +14,7 @@ use crate::project_space::{hint_at_joining, nearest_manifest};
 /// Checks that each of these secrets is new, unused, or used by the application in the current directory.
 ///
 /// # Errors
-/// With `edition = 2`, when only other applications use one, unless the user `is_sure`. Older manifests get a warning.
+/// When only other applications use one, unless the user `is_sure`.
 pub(super) async fn check(options: &Options, names: &[&str], is_sure: bool) -> Result<(), Failure> {
     let dir = nearest_manifest(Path::new(".")).filter(|_| !is_sure);
     let project = dir.and_then(|dir| Project::read(&dir, options.environment.as_deref()).ok());
@@ -65,10 +65,6 @@ pub(super) async fn check(options: &Options, names: &[&str], is_sure: bool) -> R
             owners.join(", "),
             own.name
         );
-        if own.edition < Edition::Second {
-            options.warnings.add(&message);
-            continue;
-        }
         return Err(Failure::new(Exit::Failed, message).hint("nothing was changed; give this application its own `space` in hearth.toml, or pass --yes to replace the secret"));
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Sets, lists and deletes secrets. No route returns their values.
+//! Sets, restores, lists and deletes secrets. No route returns their values.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,15 +10,19 @@ use axum::extract::{Query, Request, State};
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use catalog::{Versioned, WrittenRecord};
+use catalog::{PreviousSecrets, Versioned, WrittenRecord};
 use gateway_core::{AuditNote, Error, GatewayState, PathParams, warnings};
 use http::StatusCode;
 use protocol::api::{self, Errors};
 use protocol::event::rfc3339;
 use protocol::one_off::{OneOff, json_line};
-use protocol::{ErrorCode, Failure, Function, FunctionId, Reason, SecretName, SecretRecord, Space};
+use protocol::{
+    Component, Effect, ErrorCode, Failure, Function, FunctionId, Reason, SecretName, SecretRecord,
+    Space,
+};
 use serde::Deserialize;
 use serde_json::{Map, Value};
+use support::clock::now_ms;
 use utoipa::{IntoParams, ToSchema};
 use vault::Plaintext;
 
@@ -143,6 +147,49 @@ pub(super) async fn set_several(
         .map(|secret| secret_view(&shared, &secret.stored))
         .collect();
     let response = JsonLine(api::Secrets { secrets }).into_response();
+    Ok(warnings::attach(response, notes))
+}
+
+/// Restore the previous value of a secret.
+///
+/// A replaced value is kept for a week. It is tried like a new value, and the current one becomes the previous value.
+#[utoipa::path(
+    post,
+    operation_id = "restore_secret",
+    path = "/v1/spaces/{space}/secrets/{name}/restore",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), ("name" = SecretName, Path, description = "The secret's name"), SetOptions),
+    responses(
+        (status = 200, description = "The value is restored", body = api::Secret),
+        (status = 404, description = "There is no such secret", body = Errors),
+        (status = 409, description = "The secret has no previous value, or a function fails its check with it", body = Errors),
+    ),
+)]
+pub(super) async fn restore(
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, name)): PathParams<(String, String)>,
+    Extension(caller): Extension<Caller>,
+    request: Request,
+) -> Result<Response, Error> {
+    let space = parse_id(&space)?;
+    let name = parse_id(&name)?;
+    let is_forced = is_forced(&request)?;
+    let Some(value) = PreviousSecrets(shared.catalog())
+        .open(&space, &name)
+        .await?
+    else {
+        let message =
+            format!("secret {name} has no previous value; a replaced value is kept for a week");
+        return Err(Failure::new(
+            ErrorCode::Conflict,
+            Component::Gateway,
+            Effect::Refused,
+            message,
+        )
+        .into());
+    };
+    let (written, notes) = store(&shared, &caller, &space, vec![(name, value)], is_forced).await?;
+    let response = JsonLine(secret_view(&shared, &written[0].stored)).into_response();
     Ok(warnings::attach(response, notes))
 }
 
@@ -334,6 +381,9 @@ fn secret_view(shared: &GatewayState, stored: &Versioned<SecretRecord>) -> api::
         version: secret.version.clone(),
         created_at: rfc3339(secret.created_at_ms),
         updated_at: rfc3339(secret.updated_at_ms),
+        restorable_until: secret
+            .restorable(now_ms())
+            .map(|previous| rfc3339(previous.expires_at_ms)),
         functions: shared.catalog().secrets().functions_using(secret),
         workers: shared.catalog().secrets().residents_using(secret),
         domains: shared.catalog().secrets().domains_using(secret),
@@ -367,6 +417,7 @@ mod tests {
             name: "key".parse().unwrap(),
             version: "1".to_owned(),
             follows: None,
+            previous: None,
             sealed: "A".repeat(HEAD_BYTES_MAX),
             created_at_ms: 0,
             updated_at_ms: 0,

@@ -69,3 +69,27 @@ async fn new_value_follows_the_old_one_unless_it_is_forced() {
     put(&sandbox, "db?force=true", &json!({"value": "c"})).await;
     assert_eq!(follows().await, Value::Null);
 }
+
+#[tokio::test]
+async fn restore_swaps_the_current_and_the_previous_value() {
+    let sandbox = Sandbox::start();
+    let restore = async || {
+        let call = Call::new("POST", &format!("{SECRETS}/db/restore"));
+        sandbox.admin(call).await.status
+    };
+    let previous = async || {
+        let secrets = catalog::PreviousSecrets(&sandbox.node.records().catalog);
+        let space = protocol::Space::default_space();
+        let value = secrets.open(&space, &"db".parse().unwrap()).await;
+        value.unwrap().unwrap().expose().to_vec()
+    };
+    assert_eq!(restore().await, 404);
+    put(&sandbox, "db", &json!({"value": "right"})).await;
+    assert_eq!(restore().await, 409);
+    let (_, replaced) = put(&sandbox, "db", &json!({"value": "wrong"})).await;
+    assert!(replaced["restorableUntil"].is_string(), "{replaced}");
+    for expected in [b"wrong", b"right"] {
+        assert_eq!(restore().await, 200);
+        assert_eq!(previous().await, expected);
+    }
+}

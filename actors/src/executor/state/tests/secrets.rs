@@ -15,6 +15,7 @@ fn with_secret(mut fields: Value, version: &str, follows: Option<&str>) -> Arc<R
         name: "db".parse().unwrap(),
         version: version.to_owned(),
         follows: follows.map(str::to_owned),
+        previous: None,
         sealed: String::new(),
         created_at_ms: 1,
         updated_at_ms: 1,

@@ -115,6 +115,7 @@ fn secret(name: &str, revision: u64) -> Entry {
         name: name.parse().unwrap(),
         version: revision.to_string(),
         follows: None,
+        previous: None,
         sealed: String::new(),
         created_at_ms: 1,
         updated_at_ms: 1,

@@ -332,7 +332,7 @@ await step('the list of users names the spaces of a viewer', async () => {
 });
 
 await step('a viewer is offered no rollback, call or event, and cannot end a workflow', async () => {
-  await api('PATCH', `/v1/users/${ada.id}`, { role: 'member' });
+  await api('PATCH', `/v1/users/${ada.id}?confirm=true`, { role: 'member' });
   await visit(page, 'applications/site');
   await page.reload();
   await see(page, 'Release 4');

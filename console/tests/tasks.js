@@ -208,7 +208,7 @@ await step('a member sees the space and no nodes; the session is only in the tab
   assert.equal(await saved(), null);
   await signIn(member, 'bob@example.com');
   const { members } = await api('GET', `${SPACE}/members`);
-  await api('DELETE', `${survivors[0].config}/v1/users/${members[0].id}`);
+  await api('DELETE', `${survivors[0].config}/v1/users/${members[0].id}?confirm=true`);
   await visit(member, 'functions');
   await see(member, 'Closing this tab signs you out');
   assert.equal(await saved(), null);

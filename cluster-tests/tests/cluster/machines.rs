@@ -265,7 +265,10 @@ async fn token_of_former_admin(node: &Node) -> String {
     let session = token_of(log_in.json(&login)).await;
     let create = node.client().post(node.config_url("/v1/cluster/tokens"));
     let token = token_of(create.bearer_auth(session)).await;
-    let path = format!("/v1/users/{}", user.json()["id"].as_str().expect("an id"));
+    let path = format!(
+        "/v1/users/{}?confirm=true",
+        user.json()["id"].as_str().expect("an id")
+    );
     let demotion = json!({"role": "member"});
     node.config(Method::PATCH, &path, Some(&demotion)).await;
     token

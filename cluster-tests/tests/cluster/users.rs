@@ -506,7 +506,7 @@ async fn admins_manage_users_members_and_spaces() {
     let (status, listed) = call("GET users?limit=1", Value::Null).await;
     assert_eq!((status, &listed["users"]), (200, &json!([ada])));
     let change = json!({ "role": "member", "password": "password456" });
-    let (status, changed) = call(&format!("PATCH {user}"), change).await;
+    let (status, changed) = call(&format!("PATCH {user}?confirm=true"), change).await;
     assert_eq!((status, &changed["role"]), (200, &json!("member")));
     round.login("ada@example.com", "password456").await;
 

@@ -183,6 +183,32 @@ impl Accounts {
         self.change_user(id, &[], |record| record.role = role).await
     }
 
+    /// Whether this user is the only active admin.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub async fn is_last_admin(&self, user: &User) -> Result<bool, Error> {
+        const PAGE_LEN: usize = 1000;
+        let is_admin = |user: &User| user.role == Role::Admin && user.state == UserState::Active;
+        if !is_admin(user) {
+            return Ok(false);
+        }
+        let mut after = None;
+        loop {
+            let mut page = self.users(after.as_ref(), PAGE_LEN).await?;
+            if page
+                .iter()
+                .any(|other| other.id != user.id && is_admin(other))
+            {
+                return Ok(false);
+            }
+            if page.len() < PAGE_LEN {
+                return Ok(true);
+            }
+            after = page.pop().map(|last| last.id);
+        }
+    }
+
     /// Sets the limits of a user.
     ///
     /// # Errors

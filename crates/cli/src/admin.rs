@@ -6,13 +6,13 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use crate::api::{Api, ApiResponse, Call, paths};
+use crate::confirmation;
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
 use crate::password::{PasswordArgs, read_secret};
 use crate::records::{confirm, text};
-use crate::replaced::PreviousRecord;
-use crate::space::{LimitArgs, shown};
+use crate::space::{LimitArgs, require_existing, shown};
 use crate::table::table;
 use crate::user::print_message;
 
@@ -45,8 +45,8 @@ pub enum AdminCommand {
     /// Set the rate and concurrency limits of a user
     SetLimits(SetLimitsArgs),
 
-    /// Delete a user and all of their functions
-    DeleteUser(UserArgs),
+    /// Delete a user and everything in their personal space
+    DeleteUser(DeleteArgs),
 
     /// Add a user to the space, as a member or a viewer
     Join(JoinArgs),
@@ -92,6 +92,21 @@ pub struct RoleArgs {
     /// Role of the user
     #[arg(value_name = "ROLE", value_parser = ["admin", "member"])]
     role: String,
+
+    /// Demote the last admin without asking
+    #[arg(long)]
+    yes: bool,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct DeleteArgs {
+    /// Email address or ID of the user
+    #[arg(value_name = "USER")]
+    user: String,
+
+    /// Do not ask, even if the user's space is not empty or the user is the last admin
+    #[arg(long)]
+    yes: bool,
 }
 
 #[derive(Debug, Clone, Args)]
@@ -147,7 +162,9 @@ pub(crate) async fn run(
         AdminCommand::SetRole(args) => {
             let id = user_id(options, &args.user).await?;
             let body = json!({ "role": args.role });
-            let response = send(options, paths::user(&id).patch().json(&body)).await?;
+            let call = || paths::user(&id).patch().json(&body);
+            let response =
+                confirmation::request(&Api::config(options)?, call, args.yes, console).await?;
             let done = format!("set the role of {} to {}", args.user, args.role);
             confirm(options, &response, &done, console)
         }
@@ -159,22 +176,24 @@ pub(crate) async fn run(
             confirm(options, &response, &done, console)
         }
         AdminCommand::SetLimits(args) => {
-            let limits = args.limits.change(&[]).ok_or_else(|| {
-                Failure::usage("no limit given: see hearth admin set-limits --help")
-            })?;
-            let id = user_id(options, &args.user).await?;
-            let path = paths::user(&id);
-            let body = json!({ "limits": limits });
-            let previous = PreviousRecord::read(options, &path).await?;
-            let response = send(options, path.patch().json(&body)).await?;
-            previous.report(options, &format!("user {}", args.user), &response, console)?;
+            let path = paths::user(&user_id(options, &args.user).await?);
+            let limits = args
+                .limits
+                .change(options, &path, &[])
+                .await?
+                .ok_or_else(|| {
+                    Failure::usage("no limit given: see hearth admin set-limits --help")
+                })?;
+            let response = send(options, path.patch().json(&json!({ "limits": limits }))).await?;
             let limits = shown(&response.json::<Value>()?["limits"]);
             let done = format!("limits of {}: {limits}", args.user);
             confirm(options, &response, &done, console)
         }
         AdminCommand::DeleteUser(args) => {
             let id = user_id(options, &args.user).await?;
-            let response = send(options, paths::user(&id).delete()).await?;
+            let call = || paths::user(&id).delete();
+            let response =
+                confirmation::request(&Api::config(options)?, call, args.yes, console).await?;
             writeln!(
                 console.err,
                 "everything in the user's space u-{id} is deleted too"
@@ -204,6 +223,10 @@ pub(crate) async fn run(
 async fn leave(options: &Options, name: &str, console: &mut Console<'_>) -> Result<(), Failure> {
     let id = user_id(options, name).await?;
     let space = &options.space;
+    if space.as_str() == format!("u-{id}") {
+        let message = format!("{name} owns space {space}, and cannot leave it");
+        return Err(Failure::new(Exit::Failed, message));
+    }
     let response = send(options, paths::member(space, &id).delete()).await?;
     let user = send(options, paths::user(&id).get()).await?;
     let user: Value = user.json()?;
@@ -212,13 +235,13 @@ async fn leave(options: &Options, name: &str, console: &mut Console<'_>) -> Resu
             console.err,
             "warning: {name} is an admin, and still has access to every space"
         )?;
-    } else if space.as_str() == format!("u-{id}") {
-        writeln!(
-            console.err,
-            "warning: {name} owns space {space}, and still has access to it"
-        )?;
     }
     if response.is_unchanged() {
+        // Without a chosen space that exists, the admin probably meant another one.
+        if options.chosen_space().is_some() && require_existing(options, space).await.is_ok() {
+            let done = format!("nothing changed: {name} is not in space {space}");
+            return confirm(options, &response, &done, console);
+        }
         let message = format!("nobody was removed: {name} is not in space {space}");
         let spaces = [spaces_of(&user, "spaces"), spaces_of(&user, "viewerSpaces")].concat();
         let hint = if spaces.is_empty() {
@@ -386,6 +409,8 @@ mod tests {
     fn removal_of_nothing_says_so() {
         for (line, code, expected) in [
             ("admin leave 7 --space taem", 1, "7 is not in space taem"),
+            ("admin leave 7 --space shop", 0, ""),
+            ("admin leave 7 --space u-7", 1, "cannot leave it"),
             ("admin leave 7", 1, "with --space: team"),
             ("admin leave 7", 1, "still has access to every space"),
             ("cluster undrain n2", 0, "nothing changed"),
@@ -395,6 +420,7 @@ mod tests {
             let server = Server::new(&[
                 ("204 No Content", &["x-hearth-unchanged: true"], ""),
                 ("200 OK", &[], r#"{"role":"admin","spaces":["team"]}"#),
+                ("200 OK", &[], r#"{"spaces":["default","shop","team"]}"#),
             ]);
             let outcome = server.run(line);
             assert_eq!(outcome.code, code, "{outcome:?}");

@@ -69,7 +69,7 @@ pub struct SetArgs {
     #[arg(long, value_name = "HEADER[=VALUE]:VERSION", value_parser = canary)]
     canary_header: Option<Canary>,
 
-    /// Description of the alias
+    /// Description of the alias [default: unchanged]
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
 
@@ -174,13 +174,16 @@ fn set_request(args: &SetArgs) -> Result<Value, Failure> {
 }
 
 async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Result<(), Failure> {
-    let body = set_request(args)?;
+    let mut body = set_request(args)?;
     let path = alias_path(options, &args.alias);
-    let call = path.put().json(&body).graceful(!args.immediate);
     options
         .warnings
         .add_repeated_keys("--weight", &args.weights);
     let mut previous = PreviousRecord::read(options, &path).await?;
+    if args.description.is_none() && previous.0["description"].is_string() {
+        body["description"] = previous.0["description"].clone();
+    }
+    let call = path.put().json(&body).graceful(!args.immediate);
     // Leaving these out is how a canary ends, and the command prints the new routing anyway.
     if let Some(fields) = previous.0.as_object_mut() {
         fields.retain(|field, _| !["weights", "canary"].contains(&field.as_str()));

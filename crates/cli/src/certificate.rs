@@ -12,7 +12,6 @@ use crate::console::{Console, shown};
 use crate::failure::Failure;
 use crate::options::Options;
 use crate::records::{self, List, fetch_or_print, text};
-use crate::replaced::PreviousRecord;
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum CertificateCommand {
@@ -68,11 +67,11 @@ pub struct EnableArgs {
     #[arg(long, value_name = "ADDRESS")]
     email: String,
 
-    /// ACME directory of the certificate authority
-    #[arg(long, value_name = "URL", default_value = LETS_ENCRYPT)]
-    directory: String,
+    /// ACME directory of the certificate authority [default: the current one, or Let's Encrypt]
+    #[arg(long, value_name = "URL")]
+    directory: Option<String>,
 
-    /// PEM file with the CA certificates to trust for the ACME directory [default: each node's system certificates]
+    /// PEM file with the CA certificates to trust for the ACME directory [default: unchanged for the same directory, or each node's system certificates]
     #[arg(long, value_name = "FILE")]
     directory_ca: Option<PathBuf>,
 }
@@ -126,28 +125,30 @@ async fn acme(
     command: &AcmeCommand,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let mut previous = None;
     let call = match command {
         AcmeCommand::Show => paths::acme().get(),
         AcmeCommand::Disable => paths::acme().delete(),
         AcmeCommand::Enable(args) => {
-            let directory_ca = args.directory_ca.as_ref();
-            let settings = AcmeSettings {
+            let ca_file = args.directory_ca.as_ref();
+            let mut directory_ca = ca_file.map(|file| read_pem(file, console)).transpose()?;
+            let mut directory = args.directory.clone();
+            let current = Api::config(options)?.request(paths::acme().get()).await?;
+            if let Some(current) = current.json::<AcmeReport>()?.acme
+                && directory
+                    .as_ref()
+                    .is_none_or(|url| *url == current.directory)
+            {
+                directory = Some(current.directory);
+                directory_ca = directory_ca.or(current.directory_ca);
+            }
+            paths::acme().put().json(&AcmeSettings {
                 email: args.email.clone(),
-                directory: args.directory.clone(),
-                directory_ca: directory_ca
-                    .map(|file| read_pem(file, console))
-                    .transpose()?,
-            };
-            let body = json!(settings);
-            previous = Some(PreviousRecord::read(options, &paths::acme()).await?);
-            paths::acme().put().json(&body)
+                directory: directory.unwrap_or_else(|| LETS_ENCRYPT.to_owned()),
+                directory_ca,
+            })
         }
     };
     let response = Api::config(options)?.request(call).await?;
-    if let Some(previous) = previous {
-        previous.report(options, "the cluster", &response, console)?;
-    }
     if response.is_unchanged() {
         writeln!(console.err, "nothing changed: ACME was not enabled")?;
     }
@@ -243,6 +244,32 @@ mod tests {
         assert_eq!(request.line, "PUT /v1/spaces/default/certificates/shop.dev");
         let sent: Value = serde_json::from_str(&request.body).unwrap();
         assert_eq!(sent, json!({"chain": "CHAIN", "key": "KEY"}));
+    }
+
+    #[test]
+    fn new_email_keeps_the_acme_directory_and_its_ca() {
+        let current =
+            json!({"email": "old@shop.dev", "directory": "https://ca.test", "directoryCa": "PEM"});
+        let report = json!({ "acme": current }).to_string();
+        for (option, directory, ca) in [
+            ("", "https://ca.test", json!("PEM")),
+            (
+                "--directory https://other.test",
+                "https://other.test",
+                Value::Null,
+            ),
+        ] {
+            let server = Server::new(&[("200 OK", &[], &report)]);
+            server.run(&format!(
+                "certificate acme enable --email new@shop.dev {option}"
+            ));
+            let sent: Value = serde_json::from_str(&server.last_request().body).unwrap();
+            assert_eq!(sent["email"], "new@shop.dev");
+            assert_eq!(
+                (&sent["directory"], &sent["directoryCa"]),
+                (&json!(directory), &ca)
+            );
+        }
     }
 
     #[test]

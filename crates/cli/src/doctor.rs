@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use protocol::Space;
 use protocol::api::{Finding, Findings, Severity};
 use reqwest::StatusCode;
 
@@ -18,7 +17,7 @@ With --space, check only the functions and schedules of that space. Its members 
 
 Exit codes:
   0   No check found an error; there may be warnings
-  1   A check found an error, or the node does not respond
+  1   A check found an error, the space does not exist, or the node does not respond
   64  Invalid usage or input; no request was sent
   77  Not authorised: without --space, the command needs an admin's token";
 
@@ -37,11 +36,8 @@ pub(crate) async fn run(options: &Options, console: &mut Console<'_>) -> Result<
     let report: Findings = response.json()?;
     if let Some(space) = options.explicit_space()
         && report.findings.is_empty()
-        && is_empty_space(options, space).await
     {
-        options.warnings.add(&format!(
-            "space {space} is empty, so there was nothing to check; `hearth space list` shows your spaces"
-        ));
+        crate::space::require_existing(options, space).await?;
     }
     print(options, &report, &response.text(), console)
 }
@@ -96,15 +92,6 @@ async fn request(options: &Options) -> Result<ApiResponse, Failure> {
         return Err(response.failure().hint(hint));
     }
     response.accept()
-}
-
-/// Whether the space is known to have no records. Spaces are created on first use, so a misspelled name is not an error.
-async fn is_empty_space(options: &Options, space: &Space) -> bool {
-    let Ok(api) = Api::config(options) else {
-        return false;
-    };
-    let list = api.fetch(paths::spaces().get().timeout(TIMEOUT)).await;
-    list.is_ok_and(|list| !list.spaces.iter().any(|name| name == space.as_str()))
 }
 
 fn print(
@@ -187,10 +174,10 @@ mod tests {
     }
 
     #[test]
-    fn misspelled_space_causes_a_warning() {
+    fn misspelled_space_fails() {
         let server = Server::new(&[("200 OK", &[], PASSED), ("200 OK", &[], SPACES)]);
         let outcome = server.run("doctor --space taem");
-        assert_eq!(outcome.code, 0);
+        assert_eq!((outcome.code, outcome.out.as_str()), (1, ""));
         assert!(outcome.err.contains("space taem is empty"), "{outcome:?}");
     }
 

@@ -185,8 +185,8 @@ async fn warn_of_default_format(options: &Options, id: &FunctionId) {
         _ => return,
     };
     options.warnings.add(&format!(
-        "function {id} gets every request {effect}; if it is {program}, repeat `hearth function register` with \
-         `--update --event-format {format}`, or set `eventFormat = \"{format}\"` in its hearth.toml"
+        "function {id} gets every request {effect}; if it is {program}, run `hearth function register {id} \
+         --update --event-format {format}`, or set `eventFormat = \"{format}\"` in its hearth.toml"
     ));
 }
 

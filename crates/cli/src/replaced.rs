@@ -104,7 +104,7 @@ mod tests {
         let after = r#"{"env":{"B":"2"},"next":"2","same":1,"added":1}"#;
         for (line, subject) in [
             (
-                "function register f --image i --update",
+                "function register f --min 1 --update",
                 "function f in space default",
             ),
             (
@@ -115,26 +115,36 @@ mod tests {
                 "alias set f live --version 1",
                 "alias f:live in space default",
             ),
-            ("space set --rate 1 --space team", "space team"),
-            ("admin set-limits 7 --rate 1", "user 7"),
-            (
-                "certificate acme enable --email a@example.com",
-                "the cluster",
-            ),
         ] {
             let outcome = Server::new(&[("200 OK", &[], before), ("200 OK", &[], after)]).run(line);
             let expected = format!(
                 "changed fields of {subject}: env.B\nwarning: the update removed fields that it did not set from {subject}: env.A, limits.queued\n"
             );
             assert_eq!((outcome.code, outcome.err), (0, expected), "{line}");
-
-            let write_only =
-                Server::new(&[("403 Forbidden", &[], before), ("200 OK", &[], after)]).run(line);
-            assert_eq!(
-                (write_only.code, write_only.err.as_str()),
-                (0, ""),
-                "{line}"
-            );
         }
+    }
+
+    #[test]
+    fn update_stops_if_it_cannot_read_the_settings_to_keep() {
+        for (line, code) in [
+            ("function register f --image i --update", 77),
+            ("schedule create s --every 1m --event e --update", 77),
+            ("alias set f live --version 1", 0),
+        ] {
+            let server = Server::new(&[("403 Forbidden", &[], "{}"), ("200 OK", &[], "{}")]);
+            assert_eq!(server.run(line).code, code, "{line}");
+        }
+    }
+
+    #[test]
+    fn alias_keeps_its_description() {
+        let server = Server::new(&[("200 OK", &[], r#"{"description":"shop"}"#)]);
+        server.run("alias set f live --version 2");
+        assert!(
+            server
+                .last_request()
+                .body
+                .contains(r#""description":"shop""#)
+        );
     }
 }

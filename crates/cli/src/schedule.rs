@@ -21,7 +21,7 @@ use create::CreateArgs;
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum ScheduleCommand {
-    /// Create a schedule, or replace one with `--update`
+    /// Create a schedule, or change one with `--update`
     Create(Box<CreateArgs>),
 
     /// List the schedules in the space, with their next and last runs

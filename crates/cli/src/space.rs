@@ -1,15 +1,15 @@
 //! `hearth space …`: lists spaces, and shows and changes the settings of one.
 
 use clap::{Args, Subcommand};
+use protocol::Space;
 use serde_json::{Map, Value, json};
 
 use crate::api::types::SpaceList;
-use crate::api::{Api, paths};
+use crate::api::{Api, ApiPath, paths};
 use crate::console::Console;
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::options::Options;
 use crate::records;
-use crate::replaced::PreviousRecord;
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum SpaceCommand {
@@ -64,7 +64,7 @@ pub struct SetArgs {
     viewer_groups: Option<Vec<String>>,
 }
 
-/// Limits of a space (invocations) or a user (requests). Together they replace all previous limits.
+/// Limits of a space (invocations) or a user (requests).
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LimitArgs {
     /// Maximum calls per second across the cluster
@@ -79,26 +79,55 @@ pub(crate) struct LimitArgs {
     #[arg(long, value_name = "N")]
     concurrent: Option<u32>,
 
-    /// Remove all limits; any other limit option also replaces all current limits
+    /// Remove all limits, except those that this command sets
     #[arg(long)]
     no_limits: bool,
 }
 
 impl LimitArgs {
-    /// Builds the request's `limits` field, including `more`. Returns `None` if no limit changes.
-    pub(crate) fn change(&self, more: &[(&str, Option<u32>)]) -> Option<Value> {
-        let mut limits = Map::new();
-        if let Some(per_second) = self.rate {
-            let mut rate = Map::new();
-            rate.insert("perSecond".to_owned(), per_second.into());
-            rate.extend(self.burst.map(|burst| ("burst".to_owned(), burst.into())));
-            limits.insert("rate".to_owned(), rate.into());
-        }
+    /// Builds the request's `limits` field from these options and `more`. The API replaces all limits, so the others are
+    /// read from the record at `path`. Returns `None` if no limit changes.
+    pub(crate) async fn change(
+        &self,
+        options: &Options,
+        path: &ApiPath,
+        more: &[(&str, Option<u32>)],
+    ) -> Result<Option<Value>, Failure> {
         let concurrent = ("concurrent", self.concurrent);
-        let set = std::iter::once(&concurrent).chain(more);
-        limits.extend(set.filter_map(|(name, set)| Some(((*name).to_owned(), (*set)?.into()))));
-        (self.no_limits || !limits.is_empty()).then(|| limits.into())
+        let named = std::iter::once(&concurrent).chain(more);
+        let named = Vec::from_iter(named.filter_map(|(name, limit)| Some((*name, (*limit)?))));
+        let mut limits = Value::Object(Map::new());
+        if !self.no_limits {
+            if named.is_empty() && self.rate.is_none() {
+                return Ok(None);
+            }
+            let current: Value = Api::config(options)?.request(path.get()).await?.json()?;
+            if current["limits"].is_object() {
+                limits = current["limits"].clone();
+            }
+        }
+        for (name, limit) in named {
+            limits[name] = limit.into();
+        }
+        for (name, limit) in [("perSecond", self.rate), ("burst", self.burst)] {
+            if let Some(limit) = limit {
+                limits["rate"][name] = limit.into();
+            }
+        }
+        Ok(Some(limits))
     }
+}
+
+/// Fails if the space is known to have no records. Spaces are created on first use, so the API accepts a misspelled name.
+pub(crate) async fn require_existing(options: &Options, space: &Space) -> Result<(), Failure> {
+    let list = Api::config(options)?.fetch(paths::spaces().get()).await;
+    if list.is_ok_and(|list| !list.spaces.iter().any(|name| name == space.as_str())) {
+        let message = format!("space {space} is empty or does not exist");
+        return Err(
+            Failure::new(Exit::Failed, message).hint("`hearth space list` shows your spaces")
+        );
+    }
+    Ok(())
 }
 
 pub(crate) async fn run(
@@ -144,7 +173,8 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
     let mut body = Map::new();
     let events = args.events.clone().map(Value::from);
     body.extend(events.map(|events| ("events".to_owned(), events)));
-    let limits = args.limits.change(&more);
+    let path = paths::space(&options.space);
+    let limits = args.limits.change(options, &path, &more).await?;
     body.extend(limits.map(|limits| ("limits".to_owned(), limits)));
     let lists = [
         ("domains", &args.domains),
@@ -171,20 +201,8 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
             "no change given: see hearth space set --help",
         ));
     }
-    let path = paths::space(&options.space);
     let call = path.patch().json(&body);
-    let mut previous = PreviousRecord::read(options, &path).await?;
-    // The response omits a list that was cleared on purpose, which deserves no warning.
-    if let Some(fields) = previous.0.as_object_mut() {
-        fields.retain(|field, _| body.get(field) != Some(&Value::Array(Vec::new())));
-    }
     let response = Api::config(options)?.request(call).await?;
-    previous.report(
-        options,
-        &format!("space {}", options.space),
-        &response,
-        console,
-    )?;
     if options.json {
         return Ok(console.json(&response.text())?);
     }
@@ -218,6 +236,36 @@ mod tests {
         let outcome = server.run("space list");
         check_ok(&outcome, "");
         assert!(outcome.err.contains("no spaces to list"), "{outcome:?}");
+    }
+
+    #[test]
+    fn only_named_limits_change() {
+        let current = r#"{"limits":{"concurrent":3,"rate":{"burst":8,"perSecond":5}}}"#;
+        for (line, expected) in [
+            (
+                "space set --queued 9",
+                r#"{"concurrent":3,"queued":9,"rate":{"burst":8,"perSecond":5}}"#,
+            ),
+            (
+                "admin set-limits 7 --rate 6",
+                r#"{"concurrent":3,"rate":{"burst":8,"perSecond":6}}"#,
+            ),
+            ("space set --no-limits --queued 9", r#"{"queued":9}"#),
+        ] {
+            let server = Server::new(&[("200 OK", &[], current)]);
+            assert_eq!(server.run(line).code, 0);
+            assert_eq!(
+                server.last_request().body,
+                format!(r#"{{"limits":{expected}}}"#)
+            );
+        }
+    }
+
+    #[test]
+    fn unreadable_limits_are_not_replaced() {
+        let server = Server::new(&[("403 Forbidden", &[], "{}"), ("200 OK", &[], "{}")]);
+        assert_eq!(server.run("space set --queued 9").code, 77);
+        assert_eq!(server.request().line, "GET /v1/spaces/default");
     }
 
     #[test]

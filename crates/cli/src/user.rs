@@ -3,15 +3,16 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use protocol::Reason;
 use serde::Deserialize;
 use serde_json::json;
 
 use crate::api::{Api, ApiResponse, Call, paths};
 use crate::console::Console;
-use crate::credentials;
 use crate::failure::Failure;
 use crate::options::Options;
 use crate::password::{PasswordArgs, read_new_password};
+use crate::{confirmation, credentials};
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum UserCommand {
@@ -24,8 +25,12 @@ pub enum UserCommand {
     /// Change your password and revoke all your sessions
     Password(ChangeArgs),
 
-    /// Delete your account and all your functions
-    Delete,
+    /// Delete your account and everything in your personal space
+    Delete {
+        /// Do not ask, even if your space is not empty or you are the last admin
+        #[arg(long)]
+        yes: bool,
+    },
 }
 
 #[derive(Debug, Clone, Args)]
@@ -62,8 +67,15 @@ pub(crate) async fn run(
         }
         UserCommand::Me => me(options, console).await,
         UserCommand::Password(args) => change_password(options, args, console).await,
-        UserCommand::Delete => {
-            let response = send(options, paths::me().delete()).await?;
+        UserCommand::Delete { yes } => {
+            // This route asks for a confirmation only on request.
+            let response = match send(options, paths::me().delete().query("confirm=false")).await {
+                Err(rejection) if rejection.has_reason(Reason::ConfirmationRequired) => {
+                    confirmation::obtain(rejection, *yes, console)?;
+                    send(options, paths::me().delete()).await?
+                }
+                result => result?,
+            };
             credentials::forget(options)?;
             print_message(options, &response, console)
         }

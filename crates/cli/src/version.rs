@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::api::{Api, paths};
 use crate::console::Console;
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::function::function_id;
 use crate::options::Options;
 use crate::table::table;
@@ -102,16 +102,20 @@ async fn publish(
     let call = paths::new_version(&options.space, id).post().json(&body);
     let response = Api::config(options)?.request(call).await?;
     let is_new = response.status == StatusCode::CREATED;
-    if !is_new && args.description.is_some() {
-        options
-            .warnings
-            .add("--description was ignored, because no new version was published");
+    let published: Value = response.json()?;
+    let version = &published["version"];
+    if let Some(description) = &args.description
+        && !is_new
+        && published["description"] != *description
+    {
+        let message = format!(
+            "{id} has not changed since {id}:{version}, whose description cannot be replaced"
+        );
+        return Err(Failure::new(Exit::Failed, message).hint("leave out --description"));
     }
     if options.json {
         return Ok(console.json(&response.text())?);
     }
-    let published: Value = response.json()?;
-    let version = &published["version"];
     let space = &options.space;
     let message = if is_new {
         format!("published {id}:{version} in space {space}")

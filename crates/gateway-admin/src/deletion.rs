@@ -1,16 +1,17 @@
-//! Removes the records of deleted users, whose credentials are already revoked. Any node can finish an interrupted
-//! deletion.
+//! Deletes users: checks what would be lost, revokes their credentials, and removes their records. Any node can finish
+//! an interrupted deletion.
 
 use std::borrow::Borrow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use accounts::{Accounts, UserId};
+use accounts::{Accounts, User, UserId, UserState};
 use boxed_async::boxed_async;
 use catalog::{Catalog, Rules};
 use gateway_core::{Error, GatewayState};
+use protocol::package::LayerVersion;
 use protocol::{
-    CorsRecord, Domain, EventSourceMapping, EventTypeRecord, Function, ScheduleRecord,
+    CorsRecord, Domain, EventSourceMapping, EventTypeRecord, Function, Record, ScheduleRecord,
     SecretRecord, Space, Subscription,
 };
 use support::failure_log::{FailureLog, FailureSummary};
@@ -134,6 +135,53 @@ async fn delete_all<R: Rules>(catalog: &Catalog, space: &str) -> Result<(), cata
         }
     }
     Ok(())
+}
+
+/// Requires that deleting the user destroys no records and leaves an admin.
+pub(crate) async fn require_harmless(shared: &GatewayState, user: &User) -> Result<(), Error> {
+    if user.state == UserState::Deleting {
+        return Ok(());
+    }
+    let mut losses = Vec::new();
+    if shared.accounts()?.is_last_admin(user).await? {
+        losses.push("removes the last admin".to_owned());
+    }
+    let space = user.id.own_space();
+    if let Some(contents) = describe_contents(shared.catalog(), &space).await? {
+        losses.push(format!("permanently deletes space {space} with {contents}"));
+    }
+    if losses.is_empty() {
+        return Ok(());
+    }
+    let message = format!("deleting {} {}", user.email, losses.join(", and "));
+    Err(Error::unconfirmed(message))
+}
+
+/// Returns `None` for an empty space. Counts in the store, because this node's registry may lag.
+async fn describe_contents(
+    catalog: &Catalog,
+    space: &Space,
+) -> Result<Option<String>, catalog::Error> {
+    let name = space.as_str();
+    let store = catalog.store();
+    let mut counts = Vec::new();
+    for (noun, prefix) in [
+        ("function", Function::prefix_of(name)),
+        ("secret", SecretRecord::prefix_of(name)),
+        ("layer version", LayerVersion::prefix_of(name)),
+    ] {
+        match store.list(&prefix).await?.entries.len() {
+            0 => {}
+            1 => counts.push(format!("1 {noun}")),
+            count => counts.push(format!("{count} {noun}s")),
+        }
+    }
+    if counts.is_empty() {
+        let has_others =
+            catalog.spaces().contains(space) || catalog.images().has_names(space).await?;
+        return Ok(has_others.then(|| "everything in it".to_owned()));
+    }
+    Ok(Some(counts.join(", ")))
 }
 
 /// Revokes all access of a user, and starts to remove its records. Returns its email.

@@ -191,7 +191,7 @@ async fn command_ends_when_its_user_loses_access() {
         .await
         .unwrap();
     assert_eq!(running.status(), 200);
-    let path = format!("/v1/users/{}", user["id"].as_str().unwrap());
+    let path = format!("/v1/users/{}?confirm=true", user["id"].as_str().unwrap());
     let demotion = json!({"role": "member"});
     let demoted = node.config(Method::PATCH, &path, Some(&demotion)).await;
     assert_eq!(demoted.status, 200, "{demoted:?}");

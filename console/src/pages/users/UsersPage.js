@@ -15,6 +15,7 @@ import { useResource } from '../../lib/resource.js';
 import { userName } from '../../lib/user-name.js';
 
 const ROLES = ['member', 'admin'];
+const LAST_ADMIN = 'This page lists no other admin. Without one, managing the cluster needs the admin token.';
 
 /** @param {Api['User']} user */
 const listSpaces = ({ spaces, viewerSpaces = [] }) => [...spaces, ...viewerSpaces.map((space) => `${space} (viewer)`)];
@@ -24,11 +25,16 @@ export function UsersPage({ space, query }) {
   /** @type {Resource<Api['Users']>} */
   const list = useResource(withQuery('/v1/users', { after: query.after }));
 
+  /** @param {Api['User']} user */
+  const mayBeLastAdmin = (user) =>
+    user.role === 'admin' &&
+    !list.data?.users.some(({ id, role, state }) => id !== user.id && role === 'admin' && state === 'active');
+
   /** @param {Api['User']} [user] the one to change */
   const saver = (user) => async (/** @type {Fields} */ fields) => {
     const body = { ...fields, password: fields.password || undefined };
     const { email } = await (user
-      ? request('PATCH', `/v1/users/${user.id}`, body)
+      ? request('PATCH', `/v1/users/${user.id}?confirm=${mayBeLastAdmin(user)}`, body)
       : request('POST', '/v1/users', body));
     list.reload();
     return `Saved ${email}.`;
@@ -48,12 +54,12 @@ export function UsersPage({ space, query }) {
         ${
           !user.identity &&
           html`<${DialogButton} label="Edit" title="Edit ${user.email}" submit="Save" onSubmit=${saver(user)}>
-          <${Field} label="Role" name="role" options=${ROLES} defaultValue=${user.role} />
+          <${Field} label="Role" name="role" options=${ROLES} defaultValue=${user.role} hint=${mayBeLastAdmin(user) ? LAST_ADMIN : undefined} />
           <${Field} label="New password" name="password" type="password" autocomplete="new-password" hint="Leave it empty to keep the password." />
         <//>`
         }
-        <${DeleteButton} name=${user.email} target="/v1/users/${user.id}" onDone=${list.reload}>
-          The user's keys, and everything in the user's own space, are deleted as well.
+        <${DeleteButton} name=${user.email} target="/v1/users/${user.id}?confirm=true" onDone=${list.reload}>
+          The user's keys, and everything in the user's own space, are deleted as well. ${mayBeLastAdmin(user) && LAST_ADMIN}
         <//>
       `,
     },

@@ -126,9 +126,11 @@ fn from_options(
         metadata: None,
     };
     let body = serde_json::to_vec(&function).expect("a record has a JSON form");
-    // The node runs the same check, but invalid input should fail without a request.
-    Function::parse(options.space.as_str(), None, &body)
-        .map_err(|error| Failure::usage(error.to_string()))?;
+    // The node runs the same check, but invalid input should fail without a request. An update is only part of a record.
+    if !args.update {
+        Function::parse(options.space.as_str(), None, &body)
+            .map_err(|error| Failure::usage(error.to_string()))?;
+    }
     Ok(Record {
         id: id.clone(),
         body,
@@ -164,9 +166,13 @@ fn provider(args: &RegisterArgs) -> Result<Provider, Failure> {
     let env = args.env.iter().cloned();
     let env = env.map(|(name, value)| (name, value.into())).collect();
     let secrets = args.secret.clone();
-    match (&args.image, &args.url) {
+    let is_webhook =
+        args.url.is_some() || !args.header.is_empty() || !args.secret_header.is_empty();
+    // An update without a source keeps the stored one, which an empty image stands for.
+    let kept = (args.update && !args.process && !is_webhook).then(String::new);
+    match (args.image.clone().or(kept), &args.url) {
         (Some(image), _) => Ok(Provider::Container(ContainerProvider {
-            image: image.clone(),
+            image,
             digest: None,
             contract,
             port: args.port,

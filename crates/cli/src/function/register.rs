@@ -7,6 +7,7 @@ use protocol::function::SecretHeader;
 use protocol::id::InvalidId;
 use protocol::{Destination, Function, FunctionId, Reason, SecretUse};
 use reqwest::StatusCode;
+use reqwest::header::ETAG;
 
 use super::record;
 use crate::api::{Api, paths};
@@ -15,6 +16,8 @@ use crate::failure::Failure;
 use crate::options::{Options, function_and_alias, pair};
 use crate::placement;
 use crate::replaced::PreviousRecord;
+
+mod update;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -32,7 +35,9 @@ Examples:
   # Report failed deliveries to another function, and successes to a URL.
   hearth function register pay --image pay:3 --on-failure function:alarm \\
     --on-success https://example.com/paid
-  # Edit a record and replace it.
+  # Change one setting.
+  hearth function register hello --update --memory-mb 256
+  # Edit a record and replace it, for example to remove a setting.
   hearth function get hello > hello.json
   hearth function register --file hello.json --update
 
@@ -85,7 +90,7 @@ pub struct RegisterArgs {
     ])]
     pub(super) file: Option<PathBuf>,
 
-    /// Replace an existing function; settings that you omit are removed
+    /// Change an existing function; settings that you omit keep their values, unless --file replaces the whole record
     #[arg(long)]
     pub(crate) update: bool,
 
@@ -181,7 +186,7 @@ pub struct RegisterArgs {
     #[arg(long, value_name = "N", help_heading = SCALING)]
     pub(super) idle_seconds: Option<u32>,
 
-    /// Freeze idle containers until their next invocation [default: true for the lambda contract; with --update: unchanged]
+    /// Freeze idle containers until their next invocation [default: true for the lambda contract]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = SCALING)]
     pub(super) freeze: Option<bool>,
 
@@ -214,7 +219,7 @@ pub struct RegisterArgs {
     #[arg(long, value_name = "DESTINATION", value_parser = destination, help_heading = SCALING)]
     pub(super) on_failure: Option<Destination>,
 
-    /// Stop an event loop after this many hops; 0 disables the limit [default: 1000; with --update: unchanged]
+    /// Stop an event loop after this many hops; 0 disables the limit [default: 1000]
     #[arg(long, value_name = "N", help_heading = SCALING)]
     pub(super) hops_max: Option<u32>,
 
@@ -242,6 +247,8 @@ pub struct RegisterArgs {
     #[arg(long, help_heading = SANDBOX)]
     pub(super) no_network: bool,
 }
+
+const REGISTER_HINT: &str = "to register a new function, leave out --update";
 
 const CODE: &str = "Code";
 const HEALTH: &str = "Health";
@@ -292,7 +299,7 @@ pub(super) enum EventFormat {
     Sns,
 }
 
-/// Registers the function, or replaces its record.
+/// Registers the function, or updates it.
 ///
 /// # Errors
 /// When the record is not valid, the API rejects it, or does not respond.
@@ -301,39 +308,43 @@ pub(super) async fn run(
     args: &RegisterArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let record = record::read(options, args, console)?;
+    let mut record = record::read(options, args, console)?;
     let space = &options.space;
     let function = paths::function(space, &record.id);
     warn_of_ignored_options(options, args);
     let mut previous = None;
-    if args.update {
-        let stored = previous.insert(PreviousRecord::read(options, &function).await?);
-        if args.file.is_none() && super::has_volumes(&stored.0) {
-            let id = &record.id;
-            let message = format!(
-                "function {id} has volumes, which updating it from command-line options would detach"
-            );
-            return Err(Failure::usage(message).hint(format!(
-                "use `hearth up`, or edit the output of `hearth function get {id} --json` and pass it with --file"
-            )));
-        }
-    }
-    let call = if args.update {
+    let call = if !args.update {
+        paths::functions(space).post().raw_json(record.body.clone())
+    } else if args.file.is_some() {
+        previous = Some(PreviousRecord::read(options, &function).await?);
         function.put().raw_json(record.body.clone())
     } else {
-        paths::functions(space).post().raw_json(record.body.clone())
+        let stored = Api::config(options)?.request(function.get()).await;
+        let stored = stored.map_err(|failure| {
+            if failure.has_reason(Reason::RecordNotFound) {
+                return failure.hint(REGISTER_HINT);
+            }
+            failure
+        })?;
+        let current = previous.insert(PreviousRecord(stored.json()?));
+        record.body = update::merge(current.0.clone(), &record.body)?;
+        let call = function.put().raw_json(record.body.clone());
+        match stored.headers.get(ETAG) {
+            Some(tag) => call.header("if-match", tag),
+            None => call,
+        }
     };
     let response = Api::config(options)?.call(call).await?;
     if !response.status.is_success() {
         let failure = response.failure();
         return Err(match response.status {
             StatusCode::NOT_FOUND if args.update && failure.has_reason(Reason::RecordNotFound) => {
-                failure.hint("to register a new function, leave out --update")
+                failure.hint(REGISTER_HINT)
             }
             StatusCode::BAD_REQUEST | StatusCode::CONFLICT
                 if failure.has_reason(Reason::RecordExists) =>
             {
-                failure.hint("to replace its record, add --update")
+                failure.hint("to change it, add --update")
             }
             _ => failure,
         });

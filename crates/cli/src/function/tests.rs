@@ -209,10 +209,50 @@ fn update_puts_the_record() {
 }
 
 #[test]
-fn update_from_options_does_not_drop_volumes() {
-    let server = Server::new(&[("200 OK", &[], r#"{"volumes":{"data":{}}}"#)]);
-    let outcome = server.run("function register db --image db:2 --update");
-    assert!(outcome.err.contains("db has volumes"), "{outcome:?}");
+fn update_changes_only_what_it_names() {
+    let secret = |name: &str, env: &str| json!({"name": name, "env": env});
+    let stored = json!({
+        "space": "default", "functionId": "db", "type": "container",
+        "provider": {"image": "db:1", "digest": "sha256:00ff", "env": {"A": "1"}, "secrets": [secret("a", "X"), secret("b", "Y")]},
+        "scaling": {"max": 50},
+        "sandbox": {"network": false},
+        "delivery": {"attempts": 3, "onFailure": {"event": "failed"}},
+        "volumes": {"data": {"path": "/data"}},
+    });
+    let secrets = json!([secret("b", "Y"), secret("c", "X")]);
+    for (options, section, expected) in [
+        ("--min 20", "/scaling", json!({"min": 20, "max": 50})),
+        ("--env B=2", "/provider/env", json!({"A": "1", "B": "2"})),
+        ("--secret c=env:X", "/provider/secrets", secrets),
+        (
+            "--on-failure https://a.test",
+            "/delivery/onFailure",
+            json!({"url": "https://a.test"}),
+        ),
+        (
+            "--image db:2",
+            "/provider",
+            json!({"image": "db:2", "env": {"A": "1"}, "secrets": stored["provider"]["secrets"]}),
+        ),
+    ] {
+        let server = Server::new(&[("200 OK", &[r#"etag: "7""#], &stored.to_string())]);
+        let outcome = server.run(&format!("function register db --update {options}"));
+        assert_eq!(outcome.code, 0, "{outcome:?}");
+        let request = server.last_request();
+        assert_eq!(request.header("if-match"), Some(r#""7""#));
+        let mut record = stored.clone();
+        *record.pointer_mut(section).unwrap() = expected;
+        assert_eq!(
+            serde_json::from_str::<Value>(&request.body).unwrap(),
+            record
+        );
+    }
+    let server = Server::new(&[("200 OK", &[], &stored.to_string())]);
+    let outcome = server.run("function register db --update --url https://a.test");
+    assert!(
+        outcome.err.contains("has the type container"),
+        "{outcome:?}"
+    );
     assert_eq!(server.request().line, "GET /v1/spaces/default/functions/db");
 }
 
@@ -223,7 +263,7 @@ fn register_and_update_hint_at_each_other() {
     assert_eq!(outcome.code, 1);
     assert_eq!(
         outcome.err,
-        "hearth: Function \"hello\" already registered.\nhint: to replace its record, add --update\n"
+        "hearth: Function \"hello\" already registered.\nhint: to change it, add --update\n"
     );
     let missing = r#"{"errors":[{"message":"Function \"hello\" not found."}]}"#;
     let server = Server::new(&[("404 Not Found", &[], missing)]);

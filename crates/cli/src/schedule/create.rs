@@ -1,11 +1,14 @@
 //! `hearth schedule create`.
 
+use std::collections::BTreeMap;
+
 use clap::Args;
 use protocol::{AliasName, FunctionId, Reason, ScheduleId, ScheduleRecord};
-use reqwest::StatusCode;
+use reqwest::header::ETAG;
+use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Map, Value};
 
-use crate::api::{Api, paths};
+use crate::api::{Api, ApiResponse, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::{Options, function_and_alias, pair};
@@ -76,12 +79,12 @@ pub struct CreateArgs {
     #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
     metadata: Vec<(String, String)>,
 
-    /// Replace an existing schedule
+    /// Change an existing schedule; options that you omit keep their values
     #[arg(long)]
     pub(crate) update: bool,
 }
 
-/// Creates the schedule, or replaces its record.
+/// Creates the schedule, or changes it.
 ///
 /// # Errors
 /// When the record is not valid, the API rejects it, or does not respond.
@@ -99,33 +102,32 @@ pub(super) async fn run(
     options
         .warnings
         .add_repeated_keys("--metadata", &args.metadata);
-    let previous = if args.update {
-        Some(PreviousRecord::read(options, &path).await?)
-    } else {
-        None
-    };
-    let call = if args.update {
-        path.put().raw_json(body)
-    } else {
-        paths::schedules(&options.space).post().raw_json(body)
-    };
-    let response = Api::config(options)?.call(call).await?;
-    if !response.status.is_success() {
-        let failure = response.failure();
-        return Err(match response.status {
-            StatusCode::NOT_FOUND if args.update && failure.has_reason(Reason::RecordNotFound) => {
-                failure.hint("to create a new schedule, leave out --update")
+    let api = Api::config(options)?;
+    let response = if args.update {
+        let stored = api.call(path.get()).await?;
+        let stored = stored.accept().map_err(|failure| {
+            if failure.has_reason(Reason::RecordNotFound) {
+                return failure.hint("to create a new schedule, leave out --update");
             }
-            StatusCode::CONFLICT if failure.has_reason(Reason::RecordExists) => {
-                failure.hint("to replace its record, add --update")
-            }
-            _ => failure,
-        });
-    }
-    if let Some(previous) = previous {
+            failure
+        })?;
+        let mut call = path.put().json(&merge(&stored, &body)?);
+        if let Some(tag) = stored.headers.get(ETAG) {
+            call = call.header("if-match", tag);
+        }
+        let response = api.request(call).await?;
         let subject = format!("schedule {id} in space {}", options.space);
-        previous.report(options, &subject, &response, console)?;
-    }
+        PreviousRecord(stored.json()?).report(options, &subject, &response, console)?;
+        response
+    } else {
+        let call = paths::schedules(&options.space).post().raw_json(body);
+        api.request(call).await.map_err(|failure| {
+            if failure.has_reason(Reason::RecordExists) {
+                return failure.hint("to change it, add --update");
+            }
+            failure
+        })?
+    };
     if options.json {
         return Ok(console.json(&response.text())?);
     }
@@ -137,6 +139,31 @@ pub(super) async fn run(
     };
     console.text(&format!("{verb} {id} in space {}{next}", options.space))?;
     Ok(())
+}
+
+/// Applies the given options to the stored record. Values stay text, so that numbers in the data do not change.
+fn merge(stored: &ApiResponse, given: &[u8]) -> Result<BTreeMap<String, Box<RawValue>>, Failure> {
+    let mut record: BTreeMap<String, Box<RawValue>> = stored.json()?;
+    let mut given: BTreeMap<String, Box<RawValue>> =
+        serde_json::from_slice(given).expect("the options form a JSON object");
+    for (field, replaced) in [
+        ("cron", "every"),
+        ("every", "cron"),
+        ("every", "timeZone"),
+        ("functionId", "alias"),
+    ] {
+        if given.contains_key(field) {
+            record.remove(replaced);
+        }
+    }
+    if let (Some(old), Some(new)) = (record.get("metadata"), given.get_mut("metadata")) {
+        let entries = [old.get(), new.get()].map(serde_json::from_str::<Map<String, Value>>);
+        let entries: Map<_, _> = entries.into_iter().flatten().flatten().collect();
+        *new = to_raw_value(&entries).expect("metadata has string keys");
+    }
+    record.retain(|field, _| !matches!(field.as_str(), "next" | "last"));
+    record.append(&mut given);
+    Ok(record)
 }
 
 /// A record with only the given options, and with the data unchanged.

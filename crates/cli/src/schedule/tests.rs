@@ -64,7 +64,20 @@ fn invalid_arguments_are_refused_without_a_request() {
 }
 
 #[test]
-fn an_update_replaces_and_says_how_to_create() {
+fn update_keeps_what_it_does_not_name() {
+    let stored = r#"{"cron":"0 3 * * *","timeZone":"Europe/Berlin","data":{"n":1.10},"enabled":false,"metadata":{"a":"1"},"next":"soon"}"#;
+    let server = Server::new(&[("200 OK", &[r#"etag: "7""#], stored)]);
+    server.run("schedule create a --every 1h --event e --metadata b=2 --update");
+    let request = server.last_request();
+    assert_eq!(
+        request.body,
+        r#"{"data":{"n":1.10},"enabled":false,"eventType":"e","every":"1h","metadata":{"a":"1","b":"2"},"scheduleId":"a"}"#
+    );
+    assert_eq!(request.header("if-match"), Some(r#""7""#));
+}
+
+#[test]
+fn an_update_puts_the_record_and_says_how_to_create() {
     let server = Server::new(&[("200 OK", &[], RECORD)]);
     let outcome = server.run("schedule create a --every 1s --event e --update");
     assert!(

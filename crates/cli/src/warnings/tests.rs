@@ -63,7 +63,6 @@ fn ignored_input_gets_a_warning_and_the_command_succeeds() {
         ("event-type create e --metadata a=1 --metadata a=2", "--metadata sets a"),
         ("subscription create e f --metadata a=1 --metadata a=2", "--metadata sets a"),
         ("schedule create s --every 1m --event e --metadata a=1 --metadata a=2", "--metadata sets a"),
-        ("version publish f --description new", "--description was ignored"),
         ("schema --space team", "--space has no effect"),
         ("audit --limit 1", "raise --limit"),
     ];

@@ -15,7 +15,8 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::{JsonLine, no_content_response, read_json, removed};
-use crate::deletion::begin_delete;
+use crate::confirmation::Confirmation;
+use crate::deletion::{begin_delete, require_harmless};
 
 /// The default number of users on a page.
 const PAGE_LEN: usize = 100;
@@ -155,18 +156,19 @@ pub(super) async fn read(
     path = "/v1/users/{id}",
     operation_id = "change_user",
     tag = "config",
-    params(("id" = UserId, Path, description = "The user's id")),
+    params(("id" = UserId, Path, description = "The user's id"), Confirmation),
     request_body = UserChange,
     responses(
         (status = 200, description = "The user", body = User),
         (status = 404, description = "There is no such user", body = Errors),
-        (status = 409, description = "The user is being deleted", body = Errors),
+        (status = 409, description = "The user is being deleted, or demoting the last admin needs a confirmation", body = Errors),
     ),
 )]
 pub(super) async fn change(
     State(shared): State<Arc<GatewayState>>,
     note: AuditNote,
     PathParams(id): PathParams<UserId>,
+    Query(Confirmation { confirm }): Query<Confirmation>,
     request: Request,
 ) -> Result<JsonLine<User>, Error> {
     let expected =
@@ -181,6 +183,12 @@ pub(super) async fn change(
     note.detail("previousRole", change.role.map(|_| before.role));
     note.detail("password", change.password.as_ref().map(|_| "reset"));
     note.detail("limits", change.limits);
+    if change.role == Some(Role::Member) && !confirm && accounts.is_last_admin(&before).await? {
+        return Err(Error::unconfirmed(format!(
+            "{} is the last admin; without one, managing the cluster needs the admin token or `hearth admin recover`",
+            before.email
+        )));
+    }
     if let Some(password) = &change.password {
         accounts.set_password(&id, password).await?;
     }
@@ -200,18 +208,23 @@ pub(super) async fn change(
     path = "/v1/users/{id}",
     operation_id = "delete_user",
     tag = "config",
-    params(("id" = UserId, Path, description = "The user's id")),
+    params(("id" = UserId, Path, description = "The user's id"), Confirmation),
     responses(
         (status = 204, description = "The user's tokens and keys are revoked, and the functions are being removed"),
         (status = 404, description = "There is no such user", body = Errors),
+        (status = 409, description = "A confirmation is required, because the user's space is not empty or the user is the last admin", body = Errors),
     ),
 )]
 pub(super) async fn delete(
     State(shared): State<Arc<GatewayState>>,
     note: AuditNote,
     PathParams(id): PathParams<UserId>,
+    Query(Confirmation { confirm }): Query<Confirmation>,
 ) -> Result<Response, Error> {
-    note_user(&shared, &note, &id).await?;
+    let user = note_user(&shared, &note, &id).await?;
+    if !confirm {
+        require_harmless(&shared, &user).await?;
+    }
     begin_delete(&shared, &id).await?;
     Ok(no_content_response())
 }

@@ -10,15 +10,15 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use config::settings::Secret;
 use gateway_core::client::Client;
-use gateway_core::{AuditNote, Error, GatewayState, routes};
+use gateway_core::{AuditNote, Error, GatewayState, Query, routes};
 use http::{HeaderValue, StatusCode, header};
 use protocol::api::InvokeError;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 
 use crate::config_api::read_json;
-use crate::deletion::begin_delete;
+use crate::deletion::{begin_delete, require_harmless};
 
 /// The body that a sign-up and a login expect.
 const CREDENTIALS: &str = r#"{"email","password"}"#;
@@ -64,6 +64,14 @@ struct Passwords {
     /// The new password: 8 characters or more.
     #[schema(value_type = String)]
     new_password: Secret,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct DeleteOptions {
+    /// If `false`, the request is rejected with the reason `confirmation_required` if the account's space is not empty
+    /// or it is the last admin. Defaults to `true`.
+    confirm: Option<bool>,
 }
 
 /// The confirmation of a change.
@@ -228,13 +236,21 @@ async fn me(Extension(caller): Extension<Caller>) -> Result<Json<Me>, Error> {
     path = "/api/v1/users/me",
     operation_id = "delete_me",
     tag = "users",
-    responses((status = 200, description = "The account is deleted", body = Message)),
+    params(DeleteOptions),
+    responses(
+        (status = 200, description = "The account is deleted", body = Message),
+        (status = 409, description = "The deletion needs a confirmation", body = InvokeError),
+    ),
 )]
 async fn delete(
     State(shared): State<Arc<GatewayState>>,
     Extension(caller): Extension<Caller>,
+    Query(options): Query<DeleteOptions>,
 ) -> Result<Json<Message>, Error> {
     let id = caller.user_id().ok_or_else(Error::no_account)?;
+    if options.confirm == Some(false) {
+        require_harmless(&shared, &shared.accounts()?.user(id).await?).await?;
+    }
     let email = begin_delete(&shared, id).await?;
     let message = format!("User email {email} deleted successfully.");
     Ok(Message::new(message))

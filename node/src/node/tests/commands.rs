@@ -151,8 +151,7 @@ async fn existing_or_missing_record_hints_at_the_update_flag() {
         let update = format!("{create} --update");
         node.fail(&update, "leave out --update").await;
         node.succeed(create).await;
-        node.fail(create, "hint: to replace its record, add --update")
-            .await;
+        node.fail(create, "hint: to change it, add --update").await;
     }
     // These responses have the same status and code, but are about another record.
     let line = "function register web --image app --update --on-failure function:nobody";

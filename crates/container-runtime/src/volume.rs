@@ -3,6 +3,7 @@
 //! Containers write these files and the node may be root, so every path is opened through a [`Tree`].
 
 mod archive;
+mod attributes;
 mod changes;
 mod file_system;
 mod listing;
@@ -12,6 +13,7 @@ mod tree;
 mod unpack;
 
 pub use self::archive::{append_header, pad, write_archive};
+pub use self::attributes::{Attributes, Unpacker};
 pub use self::changes::{KEEPALIVE, write_start};
 pub use self::file_system::FileSystem;
 pub use self::mirror::Mirror;

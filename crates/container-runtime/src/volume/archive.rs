@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::FileType;
 use tar::{EntryType, GnuExtSparseHeader, GnuSparseHeader, Header};
 
+use super::attributes::Unpacker;
 use super::listing::{Entry, Listing, data_ranges};
 use super::tree::{Owners, Tree};
 
@@ -77,6 +78,7 @@ pub(super) fn write_listed(
             continue;
         };
         let path = listing.path(index);
+        entry.attributes.append(out, Unpacker::Node)?;
         let first = entry
             .has_other_names
             .then(|| *first_names.entry(entry.inode).or_insert(index));
@@ -134,7 +136,7 @@ fn header_of(entry: &Entry) -> Option<Header> {
     header.set_mode(entry.mode & 0o7777);
     header.set_uid(Owners::Plain.convert(entry.owner.0).into());
     header.set_gid(Owners::Plain.convert(entry.owner.1).into());
-    header.set_mtime(entry.mtime.try_into().unwrap_or(0));
+    header.set_mtime(entry.attributes.modified_seconds());
     header.set_size(0);
     Some(header)
 }

@@ -1,7 +1,7 @@
 //! The names and attributes of all files of a tree.
 
 use std::ffi::OsString;
-use std::fs::{self, File, Metadata, Permissions};
+use std::fs::{self, File, Permissions};
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown};
@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FileType, SeekFrom, seek};
 use rustix::io::Errno;
 
+use super::attributes::Attributes;
 use super::tree::{Owners, Tree};
 
 /// A tree's entries in depth-first order, with siblings sorted by name.
@@ -25,7 +26,7 @@ pub(super) struct Entry {
     pub(super) mode: u32,
     pub(super) owner: (u32, u32),
     pub(super) size: u64,
-    pub(super) mtime: i64,
+    pub(super) attributes: Attributes,
     /// Seconds and nanoseconds.
     pub(super) ctime: (i64, i64),
     pub(super) has_other_names: bool,
@@ -36,13 +37,13 @@ pub(super) struct Entry {
 /// A cancellation check. Returning an error aborts the operation.
 pub(super) type Check<'a> = &'a (dyn Fn() -> io::Result<()> + Sync);
 
-/// The memory of a listing: enough for about seven million files.
+/// The memory of a listing: enough for about five million files.
 const BYTES_MAX: usize = 1 << 30;
 
 impl Listing {
     /// Lists a tree. If it `is_changing`, this leaves out what cannot be read.
     pub(super) fn read(tree: &Tree, is_changing: bool, check: Check<'_>) -> io::Result<Self> {
-        let root = Entry::new(0, ".".into(), &tree.path().metadata()?);
+        let root = Entry::read(0, ".".into(), &tree.path())?;
         let mut listing = Self::default();
         let mut pending = vec![root];
         let mut bytes = 0;
@@ -60,11 +61,14 @@ impl Listing {
             };
             let first = pending.len();
             for found in fs::read_dir(dir.path())? {
-                let child = match found.and_then(|found| Entry::read(index, &found)) {
+                let read =
+                    |found: fs::DirEntry| Entry::read(index, found.file_name(), &found.path());
+                let child = match found.and_then(read) {
                     Err(_) if is_changing => continue,
                     child => child?,
                 };
                 bytes += size_of::<Entry>() + child.name.len() + child.target.capacity();
+                bytes += child.attributes.heap_bytes();
                 if bytes > BYTES_MAX {
                     return Err(io::Error::other(
                         "the volume has too many files: listing them needs more than 1 GiB of memory",
@@ -94,36 +98,35 @@ impl Entry {
         FileType::from_raw_mode(self.mode)
     }
 
-    fn read(parent: usize, found: &fs::DirEntry) -> io::Result<Self> {
-        let mut entry = Self::new(parent, found.file_name(), &found.metadata()?);
-        if entry.kind().is_symlink() {
-            entry.target = fs::read_link(found.path())?;
-        }
-        Ok(entry)
-    }
-
-    fn new(parent: usize, name: OsString, metadata: &Metadata) -> Self {
-        Self {
+    fn read(parent: usize, name: OsString, path: &Path) -> io::Result<Self> {
+        let metadata = path.symlink_metadata()?;
+        let target = if metadata.is_symlink() {
+            fs::read_link(path)?
+        } else {
+            PathBuf::new()
+        };
+        Ok(Self {
             parent,
             name,
             inode: metadata.ino(),
             mode: metadata.mode(),
             owner: (metadata.uid(), metadata.gid()),
             size: metadata.size(),
-            mtime: metadata.mtime(),
+            attributes: Attributes::of_file(path, &metadata)?,
             ctime: (metadata.ctime(), metadata.ctime_nsec()),
             has_other_names: metadata.nlink() > 1 && !metadata.is_dir(),
-            target: PathBuf::new(),
-        }
+            target,
+        })
     }
 }
 
 impl Tree {
-    /// Converts the owners of all files and flushes them. No container may be using the tree.
+    /// Converts the owners and ACLs of all files, and flushes them. No container may be using the tree.
     pub fn convert_owners(&self, owners: Owners) -> io::Result<()> {
         let listing = Listing::read(self, false, &|| Ok(()))?;
         for (index, entry) in listing.0.iter().enumerate() {
             let (_parent, path) = self.locate(&listing.path(index))?;
+            entry.attributes.apply(&path, owners)?;
             set_access(&path, owners, entry.owner, entry.mode)?;
         }
         self.sync()

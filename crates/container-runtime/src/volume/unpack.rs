@@ -2,12 +2,13 @@
 
 use std::fs;
 use std::io::{self, ErrorKind, Read};
-use std::os::unix::fs::{MetadataExt, symlink};
+use std::os::unix::fs::symlink;
 use std::path::{Component, Path, PathBuf};
 
-use rustix::fs::{AtFlags, CWD, Mode, Timespec, Timestamps, mkfifoat, utimensat};
+use rustix::fs::{CWD, Mode, mkfifoat};
 use tar::{Archive, Entry, EntryType};
 
+use super::attributes::Attributes;
 use super::changes;
 use super::listing::set_access;
 use super::tree::{Owners, Tree};
@@ -60,9 +61,9 @@ pub fn unpack(mut input: impl Read, tree: &Tree, owners: Owners, bytes_max: u64)
     }
     let staging = relative(Path::new(&changes::receive(&mut input, tree)?))?;
     unpack_entries(input, tree, owners, bytes_max, Some(&staging))?;
-    let root_mtime = tree.path().metadata()?.mtime();
+    let root = Attributes::of_file(&tree.path(), &tree.path().metadata()?)?;
     fs::remove_dir_all(tree.locate(&staging)?.1)?;
-    set_time(&tree.path(), root_mtime.try_into().unwrap_or(0))?;
+    root.apply(&tree.path(), owners)?;
     tree.sync()
 }
 
@@ -74,21 +75,24 @@ fn unpack_entries(
     mut bytes_max: u64,
     staging: Option<&Path>,
 ) -> io::Result<()> {
-    // The directories above the current entry. Each gets its time after its last entry.
-    let mut open_dirs: Vec<(PathBuf, u64)> = Vec::new();
-    let close = |(dir, mtime): (PathBuf, u64)| set_time(&tree.dir(&dir)?.path(), mtime);
+    // The directories above the current entry. Each gets its attributes after its last entry, because new entries would change
+    // its time and inherit its default ACL.
+    let mut open_dirs: Vec<(PathBuf, Attributes)> = Vec::new();
+    let close = |(dir, attributes): (PathBuf, Attributes)| {
+        attributes.apply(&tree.dir(&dir)?.path(), owners)
+    };
     read_archive(input, |entry, path, target| {
         while let Some(dir) = open_dirs.pop_if(|(dir, _)| !path.starts_with(dir)) {
             close(dir)?;
         }
         let header = entry.header().clone();
+        let attributes = Attributes::of_entry(entry)?;
         let (_parent, located) = tree.locate(path)?;
         match header.entry_type() {
             EntryType::Directory => {
                 if path != Path::new(".") {
                     fs::create_dir(&located)?;
                 }
-                open_dirs.push((path.to_owned(), header.mtime()?));
             }
             EntryType::Link => {
                 let (_parent, original) = tree.locate(target)?;
@@ -109,14 +113,18 @@ fn unpack_entries(
                 entry.unpack(&located)?;
             }
         }
+        if header.entry_type().is_dir() {
+            open_dirs.push((path.to_owned(), attributes));
+        } else {
+            attributes.apply(&located, owners)?;
+        }
         let id = |id: u64| u32::try_from(id).map_err(io::Error::other);
         set_access(
             &located,
             owners,
             (id(header.uid()?)?, id(header.gid()?)?),
             header.mode()?,
-        )?;
-        set_time(&located, header.mtime()?)
+        )
     })?;
     open_dirs.into_iter().try_for_each(close)
 }
@@ -135,16 +143,4 @@ fn relative(path: &Path) -> io::Result<PathBuf> {
         }
     }
     Ok(relative)
-}
-
-fn set_time(path: &Path, seconds: u64) -> io::Result<()> {
-    let time = Timespec {
-        tv_sec: seconds.try_into().unwrap_or(0),
-        tv_nsec: 0,
-    };
-    let times = Timestamps {
-        last_access: time,
-        last_modification: time,
-    };
-    Ok(utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
 }

@@ -86,9 +86,10 @@ fn describe(root: &Path) -> BTreeMap<PathBuf, (String, Vec<u8>)> {
             content = fs::read(&path).unwrap();
         }
         let attributes = format!(
-            "{:o} {} {} {:?}",
+            "{:o} {}.{} {} {:?}",
             metadata.mode(),
             metadata.mtime(),
+            metadata.mtime_nsec(),
             metadata.nlink(),
             path.read_link().ok()
         );

@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 
 use container::init::resolve_owner;
-use container::volume::{Owners, append_header, pad, read_archive, unpack};
+use container::volume::{Attributes, Owners, Unpacker, append_header, pad, read_archive, unpack};
 use futures_util::{StreamExt, stream};
 use protocol::Function;
 use providers::DiskArchive;
@@ -82,6 +82,7 @@ fn rewrite(input: ArchiveReader, out: &mut dyn Write, mut bytes_max: u64) -> io:
                 "the entry does not follow its parent directory in the archive",
             ));
         }
+        Attributes::of_entry(entry)?.append(out, Unpacker::Engine)?;
         let old = entry.header();
         let size = entry.size();
         let kind = old.entry_type();

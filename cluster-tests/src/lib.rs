@@ -22,6 +22,7 @@
 pub mod account;
 pub mod api;
 pub mod archive;
+pub mod backups;
 pub mod browser;
 pub mod chaos;
 pub mod clock;

@@ -257,6 +257,9 @@ impl Life {
     /// Lets the work end, and looks for what is left over.
     async fn finish(self: Arc<Self>) {
         wait_healthy(&self.machines.each_ref()).await;
+        // A schedule of backups from an older release needs this step of the upgrade.
+        let key = self.machines[0].cluster(&["backup", "key"]).await;
+        key.assert_ok();
         self.read_ends().await;
         self.wait_for_notifications().await;
         Box::pin(self.break_worker()).await;

@@ -280,6 +280,7 @@ await step('an admin sees the domains of all spaces, and the backups', async () 
   await row(/blog\.localhost.* blog – posts/).waitFor();
   assert.equal(await main.getByText('hearth certificate upload').count(), 1);
   await save('domains');
+  await api('PUT', '/v1/cluster/backups/password', await api('POST', '/v1/cluster/backups/password'));
   await api('PUT', '/v1/cluster/backups/schedule', { destination: `${dir}/backups`, keep: 3 });
   await api('POST', '/v1/cluster/backups');
   await link(page, 'Backups').click();

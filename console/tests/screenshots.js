@@ -22,6 +22,7 @@ const PICTURES = [
 
 const ada = await addUser('ada@example.com', 'admin');
 await runIncident(CHART_MS);
+await api('PUT', '/v1/cluster/backups/password', await api('POST', '/v1/cluster/backups/password'));
 await api('PUT', '/v1/cluster/backups/schedule', { destination: `${dir}/backups`, keep: 7 });
 await api('POST', '/v1/cluster/backups');
 const page = await openConsole(nodes[0].config);

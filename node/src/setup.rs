@@ -4,6 +4,7 @@ use std::io::Write;
 use std::path::Path;
 use std::pin::Pin;
 
+use ::backups::FetchedBackup;
 use cli::{MachineArgs, SetupCommand, SetupError};
 use config::Settings;
 use config::settings::Secret;
@@ -12,10 +13,14 @@ use machines::setup::{
     self, InitOptions, NodeRestore, RecoverOptions, Recovery, RestoreSource, SetupOptions,
 };
 use protocol::api::MachineSetup;
+use volumes::PasswordFiles;
 
 use crate::wire::backups;
 
 mod containers;
+
+const KEY_REMEDY: &str =
+    "pass a file with the output of `hearth cluster backup key` to --recovery-key-file";
 
 /// Sets up this machine.
 pub fn run(
@@ -61,7 +66,7 @@ pub fn run(
                 from,
                 force,
                 drill,
-                volume_password_file,
+                recovery_key_file,
                 ..
             } => {
                 let options = RecoverOptions {
@@ -73,7 +78,7 @@ pub fn run(
                     &target(machine),
                     from,
                     options,
-                    volume_password_file.as_deref(),
+                    recovery_key_file.as_deref(),
                 ))
                 .await
             }
@@ -124,11 +129,13 @@ async fn recover(
     target: &SetupOptions,
     from: Option<String>,
     options: RecoverOptions,
-    volume_password_file: Option<&Path>,
+    recovery_key_file: Option<&Path>,
 ) -> Result<MachineSetup, Error> {
     let from = from.map(backup_of_file);
     let Some(location) = from.as_deref().filter(|from| !Path::new(from).is_file()) else {
-        warn_of_unchecked_password(volume_password_file);
+        if recovery_key_file.is_some() {
+            warn_of_unchecked_key();
+        }
         let snapshot = from.map(|file| RestoreSource {
             snapshot: file.clone().into(),
             origin: file,
@@ -143,30 +150,47 @@ async fn recover(
         }
         return Box::pin(recovery.finish(snapshot)).await;
     };
+    let key = recovery_key_file.map(read_key).transpose()?;
     let single = NodeRestore::open(target, options.is_drill)?;
     let is_single = Box::pin(backups::is_single_node_backup(single.settings(), location)).await;
     let is_single = is_single.map_err(|error| unusable_backup(&error))?;
     let volumes = Box::pin(backups::latest_volume_backups(single.settings(), location)).await;
-    let notes = match volumes {
-        volumes if options.is_drill => {
-            verify_volumes(
-                &volumes.map_err(|error| unusable_backup(&error))?,
-                volume_password_file,
-            )
-            .await?
-        }
-        Ok(volumes) if volumes.is_empty() => Vec::new(),
-        _ => vec![restore_volumes_note(location)],
-    };
+    let has_volumes = !volumes.as_ref().is_ok_and(Vec::is_empty);
+    let mut notes = Vec::new();
+    if options.is_drill {
+        let volumes = volumes.map_err(|error| unusable_backup(&error))?;
+        notes = verify_volumes(&volumes, key.as_ref()).await?;
+    }
     let download = single.settings().node.data_dir.join("backup-download");
+    let key = key.as_ref().map(Secret::expose);
+    let mut fetch = async |settings: &Settings| {
+        let fetched = Box::pin(backups::fetch(settings, location, key, &download)).await;
+        let fetched = fetched.map_err(|error| unusable_backup(&error))?;
+        if fetched.missing_code_count > 0 {
+            notes.push(missing_code_note(fetched.missing_code_count));
+        }
+        if options.is_drill {
+            if key.is_some() && !fetched.is_encrypted && !has_volumes {
+                warn_of_unchecked_key();
+            }
+        } else {
+            if let Some(key) = key {
+                let saved = PasswordFiles::new(&settings.node.data_dir).save(key).await;
+                saved.map_err(|error| Error::invalid(error.to_string(), KEY_REMEDY))?;
+            }
+            let has_key = key.is_some() || fetched.is_encrypted;
+            notes.extend(has_volumes.then(|| restore_volumes_note(location, has_key)));
+        }
+        Ok::<_, Error>(restore_source(fetched))
+    };
     let outcome = async {
         if is_single {
             single.check()?;
-            let (restored, cluster) = fetch(single.settings(), location, &download).await?;
+            let (restored, cluster) = Box::pin(fetch(single.settings())).await?;
             Box::pin(single.finish(&restored, &cluster)).await
         } else {
             let recovery = Box::pin(Recovery::begin(target, options)).await?;
-            let (restored, _) = fetch(recovery.settings(), location, &download).await?;
+            let (restored, _) = Box::pin(fetch(recovery.settings())).await?;
             Box::pin(recovery.finish(Some(restored))).await
         }
     };
@@ -178,39 +202,51 @@ async fn recover(
     Ok(setup)
 }
 
+fn read_key(file: &Path) -> Result<Secret, Error> {
+    let text = support::input::read_text(file).map_err(|error| {
+        Error::invalid(
+            format!("cannot read {}: {error}", file.display()),
+            KEY_REMEDY,
+        )
+    })?;
+    Ok(Secret::new(text.trim()))
+}
+
+fn missing_code_note(count: usize) -> String {
+    format!(
+        "The backup lacks {count} code files that no node had at that time. Deploy the functions that `hearth doctor` names again, \
+         or recover from an earlier backup."
+    )
+}
+
 /// The commands name the backup's location, because the restored schedule may point elsewhere.
-fn restore_volumes_note(location: &str) -> String {
+fn restore_volumes_note(location: &str, has_key: bool) -> String {
+    let set_key = if has_key {
+        ""
+    } else {
+        "`hearth cluster backup key --set FILE`, and then "
+    };
     let from = std::fs::canonicalize(location);
     let from = from.map_or_else(|_| location.to_owned(), |path| path.display().to_string());
     let quote = if from.contains(' ') { "'" } else { "" };
     format!(
-        "No volume was restored. For those that `hearth volume list --all` shows as away, run `hearth volume password --set FILE`, \
-         and then `hearth volume restore --all --node-is-off NODE --from {quote}{from}{quote}`."
+        "No volume was restored. For those that `hearth volume list --all` shows as away, run {set_key}\
+         `hearth volume restore --all --node-is-off NODE --from {quote}{from}{quote}`."
     )
 }
 
 /// Reads each volume backup in full, and returns a note for each.
 async fn verify_volumes(
     backups: &[volumes::LastBackup],
-    password_file: Option<&Path>,
+    key: Option<&Secret>,
 ) -> Result<Vec<String>, Error> {
-    if backups.is_empty() {
-        warn_of_unchecked_password(password_file);
-        return Ok(Vec::new());
-    }
-    let remedy = "save the output of `hearth volume password` in a file, and pass it with --volume-password-file";
-    let file = password_file.ok_or_else(|| {
-        Error::invalid("a password is required to read the volume backups", remedy)
-    })?;
-    let password = support::input::read_text(file).map_err(|error| {
-        Error::invalid(format!("cannot read {}: {error}", file.display()), remedy)
-    })?;
-    let password = Secret::new(password.trim());
     let mut notes = Vec::new();
     for backup in backups {
+        let cause = "the recovery key is required to read the volume backups";
+        let key = key.ok_or_else(|| Error::invalid(cause, KEY_REMEDY))?;
         let _ = writeln!(std::io::stderr(), "reading {backup}");
-        let remedy = "check your copy of the password; `restic check --read-data` examines a damaged repository";
-        backup.verify(&password).await.map_err(|error| {
+        let remedy = "check your copy of the recovery key; `restic check --read-data` examines a damaged repository";
+        backup.verify(key).await.map_err(|error| {
             Error::conflict(format!("{backup} cannot be read: {error}"), remedy)
         })?;
         notes.push(format!("Verified: {backup}."));
@@ -218,32 +254,29 @@ async fn verify_volumes(
     Ok(notes)
 }
 
-/// Without this warning, a successful drill would suggest that the password is correct.
-fn warn_of_unchecked_password(password_file: Option<&Path>) {
-    if password_file.is_some() {
-        let _ = writeln!(
-            std::io::stderr(),
-            "warning: --volume-password-file was not checked, because no volume backups were found at --from"
-        );
-    }
+/// Without this warning, a successful drill would suggest that the key is correct.
+fn warn_of_unchecked_key() {
+    let _ = writeln!(
+        std::io::stderr(),
+        "warning: --recovery-key-file was not checked, because nothing at --from is encrypted"
+    );
 }
 
-/// Maps the path of a backup's `node.tar` or `manifest.json` to the backup itself. Other paths, such as etcd snapshots,
-/// are unchanged.
+/// Maps the path of a file in a backup to the backup itself. Other paths, such as unencrypted etcd snapshots, are unchanged.
 fn backup_of_file(from: String) -> String {
-    let mut names = ["/node.tar", "/manifest.json"].into_iter();
+    let mut names = [
+        "/node.tar",
+        "/node.tar.age",
+        "/etcd.db.age",
+        "/manifest.json",
+    ]
+    .into_iter();
     let backup = names.find_map(|name| from.strip_suffix(name));
     backup.map(str::to_owned).unwrap_or(from)
 }
 
-/// Downloads a backup, and returns it with its `cluster.id`.
-async fn fetch(
-    settings: &Settings,
-    location: &str,
-    into: &Path,
-) -> Result<(RestoreSource, String), Error> {
-    let fetched = Box::pin(backups::fetch(settings, location, into)).await;
-    let fetched = fetched.map_err(|error| unusable_backup(&error))?;
+/// Returns a downloaded backup with its `cluster.id`.
+fn restore_source(fetched: FetchedBackup) -> (RestoreSource, String) {
     let restored = RestoreSource {
         snapshot: fetched.snapshot,
         origin: fetched.snapshot_origin,
@@ -251,10 +284,13 @@ async fn fetch(
         state: fetched.state,
         code_count: Some(fetched.code_count),
     };
-    Ok((restored, fetched.cluster))
+    (restored, fetched.cluster)
 }
 
 fn unusable_backup(error: &anyhow::Error) -> Error {
+    if let Some(::backups::Error::Encrypted(_)) = error.downcast_ref() {
+        return Error::invalid(error.to_string(), KEY_REMEDY);
+    }
     let remedy = "set --from to the destination of `hearth cluster backup schedule`, or to one backup in it; if that backup \
      is damaged, try an earlier one";
     Error::invalid(format!("{error:#}"), remedy)

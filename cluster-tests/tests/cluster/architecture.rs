@@ -143,6 +143,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("webpki-root-certs", &["http-client"]),
     ("jsonwebtoken", &["oidc"]),
     ("oauth2", &["oidc"]),
+    ("age", &["backups", "cluster-tests"]),
     ("ractor", &["actors"]),
     ("async-nats", &["queue"]),
     ("etcd-client", &["store", "queue", "machines"]),

@@ -70,7 +70,7 @@ async fn doctor_finds_old_backup_dead_member_dead_node_and_lost_quorum() {
     }
 
     let key = format!("hearth/{}/backups/status", sandbox.id());
-    let old = r#"{"everyMs":1000,"lastSuccessAt":1,"lastError":null,"destination":"/backups"}"#;
+    let old = r#"{"everyMs":1000,"lastSuccessAt":1,"lastError":null,"isEncrypted":true,"destination":"/backups"}"#;
     etcd[0].etcdctl(&["put", &key, old]).await;
     etcd[2].kill9();
     sandbox.node(1).kill9();

@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use cluster_tests::api::send;
+use cluster_tests::backups::{key_option, set_key};
 use cluster_tests::machines::{
     Machine, PRINT_SECRET, Site, WAIT_MAX, assert_answers, deploy, wait_healthy, wait_survived,
 };
@@ -205,6 +206,7 @@ async fn long_voter_gets_a_new_address_among_two_and_among_three() {
 /// Takes a backup, and returns its destination.
 async fn back_up(site: &Site, machine: &Machine) -> String {
     let backups = site.dir().join("backups").display().to_string();
+    set_key(&machine.node()).await;
     machine
         .cluster(&["backup", "schedule", &backups])
         .await
@@ -256,7 +258,7 @@ async fn light_machine_that_returns_after_a_recovery_stops_until_that_is_undone(
     old.set_up("recover", &["--undo"])
         .await
         .assert_fails(1, "no recovery on another machine");
-    new.set_up("recover", &["--from", &backups])
+    new.set_up("recover", &["--from", &backups, &key_option(site.dir())])
         .await
         .assert_ok();
     new.start().await;
@@ -348,7 +350,8 @@ async fn light_drill_serves_the_records_and_sends_nothing() {
         201
     );
     let backups = back_up(&site, &production).await;
-    let drill = ["--from", &backups, "--drill"];
+    let key = key_option(site.dir());
+    let drill = ["--from", &backups, "--drill", &key];
     production
         .set_up("recover", &drill)
         .await

@@ -1,8 +1,10 @@
 //! Backs a cluster up to a directory, and restores etcd from that backup.
 
+use std::fs;
 use std::path::PathBuf;
 use std::process::Output;
 
+use cluster_tests::backups::{decrypt, set_key};
 use cluster_tests::node::hearth;
 use cluster_tests::{Node, NodeOptions, Sandbox, archive};
 use reqwest::Method;
@@ -38,6 +40,7 @@ async fn backup_has_etcd_and_the_code_of_another_node() {
     assert_eq!(status_after(&first, &[]), Value::Null);
 
     let destination = sandbox.dir().join("backups").display().to_string();
+    set_key(&first).await;
     status_after(&second, &["schedule", &destination, "--keep", "1"]);
     let status = status_after(&first, &["now", "--wait", "20s"]);
     assert_eq!(status["node"], "n2", "{status}");
@@ -45,8 +48,11 @@ async fn backup_has_etcd_and_the_code_of_another_node() {
     let location = PathBuf::from(status["location"].as_str().unwrap());
     let series = location.parent().unwrap();
     assert_eq!(series.read_dir().unwrap().count(), 2, "code and a backup");
-    let code = series.join("code/default").join(archive::SHA256);
-    assert_eq!(std::fs::read(code).unwrap(), archive::content());
+    let key = fs::read(location.join("key.age")).unwrap();
+    let mut code = series.join("code/default").read_dir().unwrap();
+    let code = code.next().unwrap().unwrap().path();
+    assert!(code.to_str().unwrap().contains(archive::SHA256));
+    assert_eq!(decrypt(&key, &fs::read(code).unwrap()), archive::content());
 
     let exported = first.config(Method::GET, "/v1/export", None).await;
     assert!(exported.is_ok() && !exported.body.contains("backups/"));
@@ -54,7 +60,9 @@ async fn backup_has_etcd_and_the_code_of_another_node() {
 
     first.kill9();
     second.kill9();
-    let snapshot = location.join("etcd.db");
+    let snapshot = sandbox.dir().join("etcd.db");
+    let encrypted = fs::read(location.join("etcd.db.age")).unwrap();
+    fs::write(&snapshot, decrypt(&key, &encrypted)).unwrap();
     sandbox.etcd_mut().replace(Some(snapshot.as_path())).await;
     let prefix = format!("hearth/{}/functions/default/zipped", sandbox.id());
     assert_eq!(sandbox.etcd().get_all(&prefix).await.len(), 1);

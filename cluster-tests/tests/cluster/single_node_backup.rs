@@ -28,10 +28,11 @@ fn run(words: &[&str]) -> (bool, String) {
     )
 }
 
-fn back_up(node: &Node, words: &[&str]) {
+fn back_up(node: &Node, words: &[&str]) -> String {
     let api = node.config_url("");
     let (is_ok, printed) = run(&[&["--api", &api, "cluster", "backup"], words].concat());
     assert!(is_ok, "{printed}");
+    printed
 }
 
 fn recover(from: &str, dir: &Path, words: &[&str]) -> (bool, String) {
@@ -105,7 +106,11 @@ async fn running_single_node_is_restored_with_secrets_code_and_waiting_events() 
     let second = submit(&node, 0).await;
     let delayed = submit(&node, 86_400).await;
     let backups = original.dir().join("backups").display().to_string();
-    back_up(&node, &["schedule", &backups]);
+    let printed = back_up(&node, &["schedule", &backups]);
+    let (_, rest) = printed.split_once("recovery key: ").expect(&printed);
+    let key_file = original.dir().join("recovery.key");
+    std::fs::write(&key_file, rest.lines().next().unwrap()).unwrap();
+    let key = format!("--recovery-key-file={}", key_file.display());
     back_up(&node, &["now"]);
     let (is_ok, printed) = recover(&backups, &node.data_dir(), &[]);
     assert!(!is_ok && printed.contains("in use"), "{printed}");
@@ -125,7 +130,12 @@ async fn running_single_node_is_restored_with_secrets_code_and_waiting_events() 
         .start()
         .await;
     let dir = spare.dir().join("restored");
-    let (is_ok, printed) = recover(&backups, &dir, &["--drill"]);
+    let (is_ok, printed) = recover(&backups, &dir, &[]);
+    assert!(
+        !is_ok && printed.contains("--recovery-key-file"),
+        "{printed}"
+    );
+    let (is_ok, printed) = recover(&backups, &dir, &["--drill", &key]);
     assert!(is_ok && printed.contains("1 code files"), "{printed}");
     let copy = start(&spare, &dir).await;
     assert!(copy.knows("password").await);
@@ -137,7 +147,8 @@ async fn running_single_node_is_restored_with_secrets_code_and_waiting_events() 
         .split("Verified in ")
         .nth(1)
         .and_then(|rest| rest.split(':').next());
-    assert!(recover(archive.unwrap(), &dir, &[]).0);
+    assert!(recover(archive.unwrap(), &dir, &[&key]).0);
+    // The machine has kept the key.
     let (is_ok, printed) = recover(&backups, &dir, &[]);
     assert!(is_ok && printed.contains("is restored"), "{printed}");
     let settings = std::fs::read_to_string(dir.join("node.toml")).unwrap();

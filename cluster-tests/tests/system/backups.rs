@@ -1,5 +1,6 @@
 //! Scheduled backups to S3, which moto simulates.
 
+use cluster_tests::backups::{decrypt, key_option, set_key};
 use cluster_tests::machines::{Machine, PRINT_SECRET, Site, assert_answers, deploy, wait_healthy};
 use cluster_tests::node::hearth;
 use cluster_tests::program::stdout_of;
@@ -42,6 +43,7 @@ async fn long_backup_in_s3_is_uploaded_in_parts_and_restores_etcd() {
     let records = (0..1000).map(|n| (format!("ballast/{n}"), "x".repeat(10_000)));
     sandbox.etcd().put_all(records).await;
 
+    set_key(&node).await;
     let schedule = json!({"destination": DESTINATION, "keep": 1});
     let refused = node.config(Method::PUT, SCHEDULE, Some(&schedule)).await;
     assert!(refused.body.contains("NoSuchBucket"), "{refused:?}");
@@ -58,11 +60,13 @@ async fn long_backup_in_s3_is_uploaded_in_parts_and_restores_etcd() {
     assert_eq!(report["status"]["warnings"], json!([]), "{report}");
     let listing = s3(Method::GET, "backups?list-type=2").await;
     let listing = String::from_utf8_lossy(&listing);
-    assert!(listing.contains("<KeyCount>2<"), "{listing}");
+    assert!(listing.contains("<KeyCount>3<"), "{listing}");
 
     let location = report["status"]["location"].as_str().unwrap();
-    let key = format!("{}/etcd.db", location.strip_prefix("s3://").unwrap());
-    let snapshot = s3(Method::GET, &key).await;
+    let backup = location.strip_prefix("s3://").unwrap();
+    let key = s3(Method::GET, &format!("{backup}/key.age")).await;
+    let encrypted = s3(Method::GET, &format!("{backup}/etcd.db.age")).await;
+    let snapshot = decrypt(&key, &encrypted);
     let file = dir.path().join("etcd.db");
     assert!(snapshot.len() > 8 << 20, "{} bytes", snapshot.len());
     std::fs::write(&file, snapshot).unwrap();
@@ -83,7 +87,7 @@ async fn long_recover_from_s3_restores_records_secrets_and_code() {
     refused.assert_fails(64, "s3://backups/weekly");
     assert!(!new.file("node.toml").exists(), "{refused}");
 
-    assert_recovers(&new, &CREDENTIALS).await;
+    assert_recovers(&site, &new, &CREDENTIALS).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -96,7 +100,7 @@ async fn long_recover_from_s3_takes_credentials_from_aws_variables() {
     new.set_env(Vec::from(
         names.map(|name| (name.to_owned(), "test".to_owned())),
     ));
-    assert_recovers(&new, &[]).await;
+    assert_recovers(&site, &new, &[]).await;
 }
 
 /// Sets up a machine with a secret and a zip function, backs it up to [`DESTINATION`], and destroys it.
@@ -114,6 +118,7 @@ async fn lose_cluster_after_backup(moto: &Moto) -> Site {
     archive::deploy(&first.node()).await;
     let function = Record::command("password", ["sh", "-c", PRINT_SECRET]).stdio();
     deploy(&site, &first, &function).await;
+    set_key(&first.node()).await;
     first
         .cluster(&["backup", "schedule", DESTINATION])
         .await
@@ -123,8 +128,9 @@ async fn lose_cluster_after_backup(moto: &Moto) -> Site {
     site
 }
 
-async fn assert_recovers(machine: &Machine, options: &[&str]) {
-    let words = [options, &["--from", DESTINATION]].concat();
+async fn assert_recovers(site: &Site, machine: &Machine, options: &[&str]) {
+    let key = key_option(site.dir());
+    let words = [options, &["--from", DESTINATION, &key]].concat();
     let printed = machine.set_up("recover", &words).await.assert_ok();
     assert!(printed.contains("The backup was taken at"), "{printed}");
     machine.start().await;

@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use cluster_tests::api::send;
+use cluster_tests::backups::{key_option, set_key};
 use cluster_tests::machines::{
     Machine, PRINT_SECRET, Site, Traffic, WAIT_MAX, assert_answers, deploy, wait_healthy,
     wait_survived,
@@ -147,6 +148,7 @@ async fn long_cluster_outlasts_the_loss_of_one_two_and_all_machines() {
     );
 
     let backups = site.dir().join("backups").display().to_string();
+    set_key(&fifth.node()).await;
     fifth
         .cluster(&["backup", "schedule", &backups])
         .await
@@ -154,7 +156,7 @@ async fn long_cluster_outlasts_the_loss_of_one_two_and_all_machines() {
     fifth.cluster(&["backup", "now"]).await.assert_ok();
     let begun = Instant::now();
     tokio::join!(third.destroy(), fifth.destroy(), sixth.destroy());
-    last.set_up("recover", &["--from", &backups])
+    last.set_up("recover", &["--from", &backups, &key_option(site.dir())])
         .await
         .assert_ok();
     last.start().await;

@@ -3,7 +3,6 @@
 use std::io;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use protocol::image::Blob;
@@ -21,46 +20,48 @@ pub(crate) enum CopyError {
     Write(Error),
 }
 
-struct Progress {
+#[derive(Default)]
+struct Tally {
     hasher: Sha256,
     size: u64,
-    read_error: Option<io::Error>,
 }
 
-struct Reader {
-    from: ChunkStream,
-    expected: Option<Blob>,
-    progress: Arc<Mutex<Progress>>,
-}
-
-/// Writes a file, and returns its digest and size. Nothing is written if they differ from the expected ones.
-pub(crate) async fn copy(
-    from: ChunkStream,
-    to: &Location,
-    expected: Option<Blob>,
-) -> Result<Blob, CopyError> {
-    let progress = Arc::new(Mutex::new(Progress {
-        hasher: Sha256::new(),
-        size: 0,
-        read_error: None,
-    }));
-    let reader = Reader {
-        from,
-        expected,
-        progress: Arc::clone(&progress),
-    };
-    let written = to.write(reader.into_pieces()).await;
-    let mut progress = progress.lock();
-    if let Some(error) = progress.read_error.take() {
+/// Writes a file, and returns its digest and size. Nothing is written if the stream fails.
+pub(crate) async fn copy(from: ChunkStream, to: &Location) -> Result<Blob, CopyError> {
+    let progress = Arc::new(Mutex::new((Tally::default(), None)));
+    let shared = Arc::clone(&progress);
+    let pieces = from.map(move |piece| {
+        let (tally, read_error) = &mut *shared.lock();
+        piece.inspect(|piece| tally.add(piece)).map_err(|error| {
+            let kind = error.kind();
+            *read_error = Some(error);
+            io::Error::from(kind)
+        })
+    });
+    let written = to.write(pieces.boxed()).await;
+    let (tally, read_error) = std::mem::take(&mut *progress.lock());
+    if let Some(error) = read_error {
         return Err(CopyError::Read(error));
     }
     written.map_err(CopyError::Write)?;
-    Ok(progress.blob())
+    Ok(tally.finish())
 }
 
-/// Reads up to `size` bytes of a small file.
-pub(crate) async fn read_to_end(file: &Location, size: u64) -> io::Result<Vec<u8>> {
-    let mut pieces = file.read(size);
+/// Makes a stream fail at its end if it has another digest or size than expected.
+pub(crate) fn verified(from: ChunkStream, expected: Blob) -> ChunkStream {
+    let start = (from, Tally::default());
+    let pieces = stream::try_unfold(start, move |(mut from, mut tally)| async move {
+        let Some(piece) = from.try_next().await? else {
+            return verify(tally.finish(), expected).map(|()| None);
+        };
+        tally.add(&piece);
+        Ok(Some((piece, (from, tally))))
+    });
+    pieces.boxed()
+}
+
+/// Reads a small file into memory.
+pub(crate) async fn read_to_end(mut pieces: ChunkStream) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     while let Some(piece) = pieces.try_next().await? {
         bytes.extend_from_slice(&piece);
@@ -76,7 +77,7 @@ pub(crate) fn describe(bytes: &[u8]) -> Blob {
     }
 }
 
-pub(crate) fn verify(found: Blob, expected: Blob) -> io::Result<()> {
+fn verify(found: Blob, expected: Blob) -> io::Result<()> {
     if found == expected {
         return Ok(());
     }
@@ -87,40 +88,16 @@ pub(crate) fn verify(found: Blob, expected: Blob) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::InvalidData, why))
 }
 
-impl Progress {
-    fn blob(&self) -> Blob {
+impl Tally {
+    fn add(&mut self, piece: &[u8]) {
+        self.hasher.update(piece);
+        self.size += piece.len() as u64;
+    }
+
+    fn finish(self) -> Blob {
         Blob {
-            sha256: Digest(self.hasher.clone().finalize().into()),
+            sha256: Digest(self.hasher.finalize().into()),
             size: self.size,
         }
-    }
-}
-
-impl Reader {
-    fn into_pieces(self) -> ChunkStream {
-        stream::try_unfold(self, Self::next_piece).boxed()
-    }
-
-    async fn next_piece(mut self) -> io::Result<Option<(Bytes, Self)>> {
-        let piece = self.from.try_next().await;
-        match piece.and_then(|piece| self.record(piece)) {
-            Ok(piece) => Ok(piece.map(|piece| (piece, self))),
-            Err(error) => {
-                let kind = error.kind();
-                self.progress.lock().read_error = Some(error);
-                Err(kind.into())
-            }
-        }
-    }
-
-    fn record(&self, piece: Option<Bytes>) -> io::Result<Option<Bytes>> {
-        let mut progress = self.progress.lock();
-        if let Some(piece) = &piece {
-            progress.hasher.update(&piece[..]);
-            progress.size += piece.len() as u64;
-        } else if let Some(expected) = self.expected {
-            verify(progress.blob(), expected)?;
-        }
-        Ok(piece)
     }
 }

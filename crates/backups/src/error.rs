@@ -1,5 +1,6 @@
 //! The error type of this crate.
 
+use protocol::reason::Reason;
 use protocol::{Component, Effect, ErrorCode, Failure};
 use store::retry::ContentionError;
 
@@ -14,6 +15,14 @@ pub enum Error {
     /// The cluster has no schedule.
     #[error("no backups are scheduled: run `hearth cluster backup schedule DESTINATION` first")]
     NotScheduled,
+    /// No admin has taken the recovery key, so new backups could not be encrypted.
+    #[error(
+        "nobody has taken the recovery key that encrypts backups: run `hearth cluster backup key`, and keep its output outside the cluster"
+    )]
+    KeyNotTaken,
+    /// No recovery key opens the backup at this location.
+    #[error("{0} is encrypted, and needs the recovery key that the cluster had at that time")]
+    Encrypted(String),
     /// This node lost its claim and must abandon the backup.
     #[error("the schedule has changed, or another node took over the backup")]
     ClaimLost,
@@ -66,10 +75,11 @@ pub enum Error {
 impl Error {
     pub fn code(&self) -> ErrorCode {
         match self {
-            Self::Invalid(_) | Self::SeveralClusters { .. } | Self::NewerFormat { .. } => {
-                ErrorCode::InvalidRequest
-            }
-            Self::NotScheduled | Self::ClaimLost => ErrorCode::Conflict,
+            Self::Invalid(_)
+            | Self::Encrypted(_)
+            | Self::SeveralClusters { .. }
+            | Self::NewerFormat { .. } => ErrorCode::InvalidRequest,
+            Self::NotScheduled | Self::KeyNotTaken | Self::ClaimLost => ErrorCode::Conflict,
             Self::Unavailable(_) | Self::Denied { .. } => ErrorCode::StoreUnavailable,
             Self::NoBackup(_) => ErrorCode::NotFound,
             Self::Damaged { .. } => ErrorCode::Internal,
@@ -95,6 +105,7 @@ impl From<ContentionError> for Error {
 impl From<&Error> for Failure {
     fn from(error: &Error) -> Self {
         let message = error.to_string();
-        Self::new(error.code(), Component::Store, error.effect(), message)
+        let reason = matches!(error, Error::KeyNotTaken).then_some(Reason::RecoveryKeyRequired);
+        Self::new(error.code(), Component::Store, error.effect(), message).with_reason(reason)
     }
 }

@@ -1,15 +1,17 @@
 //! Finds a backup, verifies it, and copies it to this machine.
 
 use std::fmt;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use protocol::image::Blob;
 
-use crate::copy::{CopyError, copy, describe, read_to_end, verify};
-use crate::location::Location;
-use crate::manifest::{IN_MEMORY_BYTES_MAX, Manifest, STATE, snapshot_name};
-use crate::series::{Series, backup_number};
+use crate::copy::{CopyError, copy, read_to_end, verified};
+use crate::encryption::DecryptionKey;
+use crate::location::{ChunkStream, Location};
+use crate::manifest::{IN_MEMORY_BYTES_MAX, KEY_FILE, Manifest, STATE, snapshot_name, stored_name};
+use crate::series::{Series, backup_number, code_path};
 use crate::{Error, Storage, single_node};
 
 /// A backup on this machine.
@@ -26,6 +28,9 @@ pub struct FetchedBackup {
     pub cluster: String,
     /// The number of code archives and blobs in the backup.
     pub code_count: usize,
+    /// The number of code archives and blobs that no node had when the backup was taken.
+    pub missing_code_count: usize,
+    pub is_encrypted: bool,
 }
 
 /// Omits the state, which contains the cluster's keys.
@@ -39,40 +44,56 @@ impl fmt::Debug for FetchedBackup {
 }
 
 /// Downloads a backup's snapshot to the directory `into`, and its code to `packages_dir`, a node's
-/// [`blob_store::Args::dir`].
+/// [`blob_store::Args::dir`]. An encrypted backup needs one of the `recovery_keys`.
 ///
 /// `location` is a single backup, a cluster's directory or a destination. The last two select the newest complete
 /// backup. Within a destination, a restored cluster supersedes its original, unless the original kept taking backups.
 ///
 /// # Errors
-/// Fails if there is no backup, the cluster is ambiguous, a file is damaged, or the format is too new. Damaged files
-/// are never written.
+/// Fails if there is no backup, the cluster is ambiguous, no key fits, a file is damaged, or the format is too new. Damaged
+/// files are never written.
 pub async fn fetch(
     location: &str,
     s3: &Arc<dyn Storage>,
+    recovery_keys: &[&str],
     into: &Path,
     packages_dir: &Path,
 ) -> Result<FetchedBackup, Error> {
     let (series, backup, manifest) = open(location, s3).await?;
+    let key_id = manifest.key_id.as_deref();
+    let key = match key_id {
+        Some(_) => Some(open_key(&backup, recovery_keys).await?),
+        None => None,
+    };
+    let decrypt = |content: ChunkStream| match &key {
+        Some(key) => key.decrypt(content),
+        None => content,
+    };
+    let read = |file: &Location, stored: Blob| decrypt(verified(file.read(stored.size), stored));
     let mut state = None;
-    if let Some(expected) = manifest.state {
-        let file = backup.join(STATE);
-        let bytes = read_to_end(&file, expected.size.min(IN_MEMORY_BYTES_MAX)).await;
-        let bytes = bytes.and_then(|bytes| verify(describe(&bytes), expected).map(|()| bytes));
+    if let Some(mut stored) = manifest.state {
+        stored.size = stored.size.min(IN_MEMORY_BYTES_MAX);
+        let file = backup.join(&stored_name(STATE, key.is_some()));
+        let bytes = read_to_end(read(&file, stored)).await;
         state = Some(bytes.map_err(|error| file.unreadable(&error))?);
     }
     let name = snapshot_name(manifest.is_single_node);
-    let origin = backup.join(name);
+    let origin = backup.join(&stored_name(name, key.is_some()));
     let mut snapshot = into.join(name);
-    download(&origin, manifest.snapshot, &snapshot).await?;
+    download(&origin, read(&origin, manifest.snapshot), &snapshot).await?;
     if manifest.is_single_node {
         let archive = std::mem::replace(&mut snapshot, into.join("node"));
         let unpacked = single_node::unpack(archive, snapshot.clone()).await;
         unpacked.map_err(|error| origin.failed("unpacking", &error))?;
     }
+    let sizes = series.code_sizes().await?;
     for code in &manifest.code {
-        let path = code.path_in(packages_dir);
-        download(&series.code_file(code), code.content(), &path).await?;
+        let file = series.code_file(code, key_id);
+        let size = sizes.get(&code_path(code, key_id));
+        let size = size.ok_or_else(|| file.unreadable(&ErrorKind::NotFound.into()))?;
+        let content = decrypt(file.read(*size));
+        let content = verified(content, code.content());
+        download(&file, content, &code.path_in(packages_dir)).await?;
     }
     Ok(FetchedBackup {
         snapshot,
@@ -80,6 +101,8 @@ pub async fn fetch(
         state,
         taken_at_ms: manifest.taken_at_ms,
         code_count: manifest.code.len(),
+        missing_code_count: manifest.missing_code_count,
+        is_encrypted: key.is_some(),
         cluster: manifest.cluster,
     })
 }
@@ -171,9 +194,23 @@ async fn find_last_descendant(found: &[(Series, Location)]) -> Option<usize> {
     line.last().filter(|_| is_linear).map(|(index, ..)| *index)
 }
 
-async fn download(file: &Location, expected: Blob, to: &Path) -> Result<(), Error> {
-    let to = Location::local(to)?;
-    match copy(file.read(expected.size), &to, Some(expected)).await {
+async fn open_key(backup: &Location, recovery_keys: &[&str]) -> Result<DecryptionKey, Error> {
+    let file = backup.join(KEY_FILE);
+    let size = backup.size_of(KEY_FILE).await?;
+    let size = size.ok_or_else(|| file.unreadable(&ErrorKind::NotFound.into()))?;
+    let content = read_to_end(file.read(size.min(IN_MEMORY_BYTES_MAX))).await;
+    let content = content.map_err(|error| file.unreadable(&error))?;
+    for recovery_key in recovery_keys {
+        let opened = DecryptionKey::open(&content, recovery_key);
+        if let Some(key) = opened.map_err(|error| file.unreadable(&error))? {
+            return Ok(key);
+        }
+    }
+    Err(Error::Encrypted(backup.to_string()))
+}
+
+async fn download(file: &Location, content: ChunkStream, to: &Path) -> Result<(), Error> {
+    match copy(content, &Location::local(to)?).await {
         Ok(_) => Ok(()),
         Err(CopyError::Read(error)) => Err(file.unreadable(&error)),
         Err(CopyError::Write(error)) => Err(error),

@@ -8,12 +8,15 @@
 //!
 //! - Only the node that holds the claim in the store changes a cluster's backups. Otherwise one node could prune files
 //!   that another is still writing.
-//! - The manifest is written last and removed first, so a backup with a manifest is always complete.
+//! - The manifest is written last and removed first, so a backup with a manifest has all the files that it lists.
+//! - Backups are encrypted only under a recovery key that an admin has presented, because nobody could restore them otherwise.
+//! - The newest backup that lacks no code is never pruned.
 //! - Code is removed only if every manifest could be read, because backups share their code files.
 //! - Snapshots and blobs are streamed, because they can be larger than the node's memory.
 
 mod copy;
 mod directory;
+mod encryption;
 mod error;
 mod fetch;
 mod location;
@@ -30,5 +33,5 @@ pub use error::Error;
 pub use fetch::{FetchedBackup, directories_of, fetch, is_single_node_backup, newest_backup};
 pub use location::{ChunkStream, Location, Storage};
 pub use retention::Retention;
-pub use service::{Args, Backups, Machines};
+pub use service::{Args, Backups, EncryptionSupport, Machines};
 pub use source::{ClusterSource, Source};

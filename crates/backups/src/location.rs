@@ -149,6 +149,13 @@ impl Location {
         listed.map_err(|error| self.failed("listing", &error))
     }
 
+    /// Returns the size of a file in this directory, if it exists.
+    pub(crate) async fn size_of(&self, name: &str) -> Result<Option<u64>, Error> {
+        let mut files = self.list().await?.into_iter();
+        let file = files.find(|(listed, _)| listed == name);
+        Ok(file.and_then(|(_, size)| size))
+    }
+
     /// Lists the names of the subdirectories.
     ///
     /// # Errors
@@ -218,7 +225,9 @@ impl Location {
     pub(crate) fn unreadable(&self, error: &io::Error) -> Error {
         match error.kind() {
             io::ErrorKind::NotFound => self.damaged("the file is missing".to_owned()),
-            io::ErrorKind::InvalidData => self.damaged(error.to_string()),
+            io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
+                self.damaged(error.to_string())
+            }
             _ => self.failed("reading", error),
         }
     }

@@ -1,4 +1,5 @@
-//! The manifest lists a backup's files. A backup is complete once its manifest exists.
+//! The manifest lists a backup's files. A backup is finished once its manifest exists. It is never encrypted, because nodes
+//! prune without the recovery key.
 
 use blob_store::Code;
 use protocol::image::Blob;
@@ -9,13 +10,17 @@ use crate::copy::read_to_end;
 use crate::location::{Location, stream_of};
 
 /// The format version. Increase it for changes that older versions cannot read.
-pub(crate) const FORMAT: u32 = 1;
+pub(crate) const FORMAT: u32 = 2;
+/// The format of a backup that is not encrypted, which nodes that cannot encrypt must be able to prune.
+pub(crate) const PLAIN_FORMAT: u32 = 1;
 
 /// The names of the files in the directory of a backup.
 pub(crate) const MANIFEST: &str = "manifest.json";
 pub(crate) const SNAPSHOT: &str = "etcd.db";
 pub(crate) const NODE_SNAPSHOT: &str = "node.tar";
 pub(crate) const STATE: &str = "state.json";
+pub(crate) const KEY_FILE: &str = "key.age";
+pub(crate) const ENCRYPTED_SUFFIX: &str = ".age";
 
 /// The size limit for files that are read into memory. A manifest of this size lists about a million code files.
 pub(crate) const IN_MEMORY_BYTES_MAX: u64 = 256 << 20;
@@ -31,9 +36,17 @@ pub(crate) struct Manifest {
     pub(crate) lineage: Lineage,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_single_node: bool,
+    /// The ID of the key that encrypts the files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) key_id: Option<String>,
+    /// Describes the file as it is stored, like `state`.
     pub(crate) snapshot: Blob,
     pub(crate) state: Option<Blob>,
+    /// Describes the content of the files before encryption.
     pub(crate) code: Vec<Code>,
+    /// How many more code files the cluster used, but could not provide.
+    #[serde(default)]
+    pub(crate) missing_code_count: usize,
 }
 
 /// Where a series of backups comes from. A cluster that is restored from a snapshot begins a new one.
@@ -58,6 +71,12 @@ pub(crate) fn snapshot_name(is_single_node: bool) -> &'static str {
     }
 }
 
+/// The name under which a backup stores its snapshot or state.
+pub(crate) fn stored_name(name: &str, is_encrypted: bool) -> String {
+    let suffix = if is_encrypted { ENCRYPTED_SUFFIX } else { "" };
+    format!("{name}{suffix}")
+}
+
 impl Manifest {
     /// Reads the manifest in the directory of a backup; `None` if it has none.
     pub(crate) async fn read(backup: &Location) -> Result<Option<Self>, Error> {
@@ -65,7 +84,7 @@ impl Manifest {
             return Ok(None);
         };
         let file = backup.join(MANIFEST);
-        let json = read_to_end(&file, size.min(IN_MEMORY_BYTES_MAX)).await;
+        let json = read_to_end(file.read(size.min(IN_MEMORY_BYTES_MAX))).await;
         let json = json.map_err(|error| file.unreadable(&error))?;
         let damaged = |error: serde_json::Error| file.damaged(error.to_string());
         let Header { format } = serde_json::from_slice(&json).map_err(damaged)?;
@@ -78,14 +97,12 @@ impl Manifest {
 
     /// The size of the manifest in the directory of a backup; `None` if it has none.
     pub(crate) async fn size_in(backup: &Location) -> Result<Option<u64>, Error> {
-        let mut files = backup.list().await?.into_iter();
-        let manifest = files.find(|(name, _)| name == MANIFEST);
-        Ok(manifest.and_then(|(_, size)| size))
+        backup.size_of(MANIFEST).await
     }
 
     /// Whether the directory of a backup has a snapshot of the expected size.
     pub(crate) async fn has_snapshot_in(&self, backup: &Location) -> Result<bool, Error> {
-        let name = snapshot_name(self.is_single_node).to_owned();
+        let name = stored_name(snapshot_name(self.is_single_node), self.key_id.is_some());
         let files = backup.list().await?;
         Ok(files.contains(&(name, Some(self.snapshot.size))))
     }

@@ -2,13 +2,15 @@
 //!
 //! ```text
 //! CLUSTER-RANDOM/backup-NUMBER-TIME/{etcd.db,node.tar,state.json,manifest.json}
-//! CLUSTER-RANDOM/code/SPACE/SHA256
+//! CLUSTER-RANDOM/backup-NUMBER-TIME/{etcd.db,node.tar,state.json,key}.age
+//! CLUSTER-RANDOM/code/SPACE/{SHA256,SHA256.KEY_ID.age}
 //! ```
 
 #[cfg(test)]
 mod tests;
 
 use std::collections::{HashMap, HashSet};
+use std::io;
 use std::time::{Duration, UNIX_EPOCH};
 
 use blob_store::Code;
@@ -16,11 +18,13 @@ use protocol::Space;
 use protocol::image::Blob;
 use protocol::package::Digest;
 
-use crate::copy::{CopyError, copy, read_to_end};
+use crate::copy::{CopyError, copy, read_to_end, verified};
 use crate::directory::final_name;
+use crate::encryption::{EncryptionKey, encrypted_size_min};
 use crate::location::{Location, stream_of};
 use crate::manifest::{
-    FORMAT, Lineage, MANIFEST, Manifest, NODE_SNAPSHOT, SNAPSHOT, STATE, snapshot_name,
+    ENCRYPTED_SUFFIX, FORMAT, KEY_FILE, Lineage, MANIFEST, Manifest, NODE_SNAPSHOT, PLAIN_FORMAT,
+    SNAPSHOT, STATE, snapshot_name, stored_name,
 };
 use crate::{ChunkStream, Error, Retention, Source};
 
@@ -40,7 +44,6 @@ pub(crate) struct Series(pub(crate) Location);
 pub(crate) struct PendingBackup {
     pub(crate) location: Location,
     pub(crate) manifest: Manifest,
-    pub(crate) lacks_code: bool,
     pub(crate) warnings: Vec<String>,
 }
 
@@ -65,15 +68,27 @@ impl Series {
         directories
     }
 
-    pub(crate) fn code_file(&self, code: &Code) -> Location {
-        self.0.join(CODE).join(&code_path(code))
+    pub(crate) fn code_file(&self, code: &Code, key_id: Option<&str>) -> Location {
+        self.0.join(CODE).join(&code_path(code, key_id))
+    }
+
+    /// Returns the sizes of the stored code files, by their [`code_path`].
+    pub(crate) async fn code_sizes(&self) -> Result<HashMap<String, u64>, Error> {
+        let root = self.0.join(CODE);
+        let mut sizes = HashMap::new();
+        for space in root.directories().await? {
+            for (name, size) in root.join(&space).list().await? {
+                sizes.extend(size.map(|size| (format!("{space}/{name}"), size)));
+            }
+        }
+        Ok(sizes)
     }
 
     /// Tries each operation that a backup needs.
     pub(crate) async fn probe(&self) -> Result<(), Error> {
         let file = self.0.join(PROBE);
         file.write(stream_of(vec![0])).await?;
-        let read = read_to_end(&file, 1).await;
+        let read = read_to_end(file.read(1)).await;
         file.remove().await?;
         read.map_err(|error| file.failed("reading", &error))?;
         self.0.list().await.map(drop)
@@ -121,6 +136,7 @@ impl Series {
         cluster: &str,
         lineage: Lineage,
         taken_at_ms: u64,
+        key: Option<&EncryptionKey>,
     ) -> Result<PendingBackup, Error> {
         let mut last = 0;
         for (number, backup) in self.backups().await? {
@@ -137,40 +153,56 @@ impl Series {
         let code = source.list_code().await?;
         let mut state = None;
         if let Some(bytes) = source.state().await? {
-            state = Some(write_file(stream_of(bytes), &location.join(STATE)).await?);
+            state = Some(write_file(stream_of(bytes), &location, STATE, key).await?);
         }
         let is_single_node = source.is_single_node();
-        let snapshot = write_file(snapshot, &location.join(snapshot_name(is_single_node))).await?;
-        let (code, warnings) = self.write_code(source, code).await?;
+        let snapshot = write_file(snapshot, &location, snapshot_name(is_single_node), key).await?;
+        if let Some(key) = key {
+            let content = stream_of(key.key_file.clone().into_bytes());
+            location.join(KEY_FILE).write(content).await?;
+        }
+        let wanted_count = code.len();
+        let (code, warnings) = Box::pin(self.write_code(source, code, key)).await?;
         let manifest = Manifest {
-            format: FORMAT,
+            format: key.map_or(PLAIN_FORMAT, |_| FORMAT),
             taken_at_ms,
             cluster: cluster.to_owned(),
             lineage,
             is_single_node,
+            key_id: key.map(EncryptionKey::id),
             snapshot,
             state,
+            missing_code_count: wanted_count - code.len(),
             code,
         };
         Ok(PendingBackup {
             location,
             manifest,
-            lacks_code: !warnings.is_empty(),
             warnings,
         })
     }
 
-    /// Removes the backups that `retention` does not keep, then removes unreferenced code. If a manifest is unreadable, all code
-    /// is kept, because that backup could refer to any of it.
+    /// Removes the backups that `retention` does not keep, except for the newest one that lacks nothing. Then removes
+    /// unreferenced code. If a manifest is unreadable, all code is kept, because that backup could refer to any of it.
     pub(crate) async fn prune(&self, mut retention: Retention) -> Result<(), Error> {
         let mut used = HashSet::new();
         let mut unreadable = None;
+        let mut has_complete = false;
         for (_, backup) in self.backups().await? {
             match Manifest::read(&backup).await {
-                Ok(Some(manifest)) if retention.keeps(manifest.taken_at_ms) => {
-                    used.extend(manifest.code.iter().map(code_path));
+                Ok(Some(manifest)) => {
+                    let is_last_complete = !has_complete
+                        && manifest.missing_code_count == 0
+                        && manifest.has_snapshot_in(&backup).await?;
+                    has_complete |= is_last_complete;
+                    if retention.keeps(manifest.taken_at_ms) || is_last_complete {
+                        let key_id = manifest.key_id.as_deref();
+                        used.extend(manifest.code.iter().map(|code| code_path(code, key_id)));
+                    } else {
+                        remove_backup(&backup).await?;
+                    }
                 }
-                Ok(_) => remove_backup(&backup).await?,
+                Ok(None) => remove_backup(&backup).await?,
                 Err(error) => unreadable = Some(error),
             }
         }
@@ -181,7 +213,7 @@ impl Series {
         for space in root.directories().await? {
             let dir = root.join(&space);
             for (name, size) in dir.list().await? {
-                let is_code = size.is_some() && final_name(&name).parse::<Digest>().is_ok();
+                let is_code = size.is_some() && is_code_name(final_name(&name));
                 if is_code && !used.contains(&format!("{space}/{name}")) {
                     dir.join(&name).remove().await?;
                 }
@@ -218,33 +250,34 @@ impl Series {
         &self,
         source: &dyn Source,
         wanted: Vec<Code>,
+        key: Option<&EncryptionKey>,
     ) -> Result<(Vec<Code>, Vec<String>), Error> {
-        let root = self.0.join(CODE);
-        let mut sizes = HashMap::new();
-        for space in root.directories().await? {
-            for (name, size) in root.join(&space).list().await? {
-                sizes.insert(format!("{space}/{name}"), size);
-            }
-        }
+        let key_id = key.map(EncryptionKey::id);
+        let sizes = self.code_sizes().await?;
         let mut stored = Vec::new();
         let mut warnings = Vec::new();
         let mut unnamed = 0_usize;
         for code in wanted {
-            let path = code_path(&code);
             let content = code.content();
-            if sizes.get(&path) == Some(&Some(content.size)) {
+            let size = sizes.get(&code_path(&code, key_id.as_deref()));
+            let is_stored = size.is_some_and(|size| match key {
+                Some(_) => *size >= encrypted_size_min(content.size),
+                None => *size == content.size,
+            });
+            if is_stored {
                 stored.push(code);
                 continue;
             }
             let pieces = source.read_code(&code).await;
-            let copied = match pieces {
-                Ok(pieces) => copy(pieces, &root.join(&path), Some(content)).await,
+            let copied = match pieces.and_then(|pieces| encrypt(verified(pieces, content), key)) {
+                Ok(pieces) => copy(pieces, &self.code_file(&code, key_id.as_deref())).await,
                 Err(error) => Err(CopyError::Read(error)),
             };
             match copied {
                 Ok(_) => stored.push(code),
                 Err(CopyError::Write(error)) => return Err(error),
                 Err(CopyError::Read(error)) if warnings.len() < MISSING_NAMED_MAX => {
+                    let path = code_path(&code, None);
                     warnings.push(format!("the backup lacks the code {path}: {error}"));
                 }
                 Err(CopyError::Read(_)) => unnamed += 1,
@@ -270,13 +303,37 @@ fn backup_name(number: u64, taken_at_ms: u64) -> String {
     format!("backup-{number:06}-{time}")
 }
 
-fn code_path(code: &Code) -> String {
+/// The path of a code file below [`CODE`]. Each key has its own copy, so that older backups stay restorable when the key changes.
+pub(crate) fn code_path(code: &Code, key_id: Option<&str>) -> String {
     let space = code.space().map_or(NO_SPACE, Space::as_str);
-    format!("{space}/{}", code.content().sha256)
+    let suffix = key_id.map(|id| format!(".{id}{ENCRYPTED_SUFFIX}"));
+    let suffix = suffix.unwrap_or_default();
+    format!("{space}/{}{suffix}", code.content().sha256)
 }
 
-async fn write_file(content: ChunkStream, file: &Location) -> Result<Blob, Error> {
-    let copied = copy(content, file, None).await;
+fn is_code_name(name: &str) -> bool {
+    let encrypted = name.strip_suffix(ENCRYPTED_SUFFIX);
+    let encrypted = encrypted.and_then(|stem| stem.split_once('.'));
+    let digest = encrypted.map_or(name, |(digest, _)| digest);
+    digest.parse::<Digest>().is_ok()
+}
+
+fn encrypt(content: ChunkStream, key: Option<&EncryptionKey>) -> io::Result<ChunkStream> {
+    match key {
+        Some(key) => key.encrypt(content),
+        None => Ok(content),
+    }
+}
+
+async fn write_file(
+    content: ChunkStream,
+    backup: &Location,
+    name: &str,
+    key: Option<&EncryptionKey>,
+) -> Result<Blob, Error> {
+    let file = backup.join(&stored_name(name, key.is_some()));
+    let content = encrypt(content, key).map_err(|error| file.failed("encrypting", &error))?;
+    let copied = copy(content, &file).await;
     copied.map_err(|error| match error {
         CopyError::Read(error) => file.failed("reading the content of", &error),
         CopyError::Write(error) => error,
@@ -287,8 +344,11 @@ async fn write_file(content: ChunkStream, file: &Location) -> Result<Blob, Error
 async fn remove_backup(backup: &Location) -> Result<(), Error> {
     backup.join(MANIFEST).remove().await?;
     for (name, size) in backup.list().await? {
-        if size.is_some() && [MANIFEST, SNAPSHOT, NODE_SNAPSHOT, STATE].contains(&final_name(&name))
-        {
+        let own = final_name(&name);
+        let plain = own.strip_suffix(ENCRYPTED_SUFFIX).unwrap_or(own);
+        let is_own = [MANIFEST, KEY_FILE].contains(&own)
+            || [SNAPSHOT, NODE_SNAPSHOT, STATE].contains(&plain);
+        if size.is_some() && is_own {
             backup.join(&name).remove().await?;
         }
     }

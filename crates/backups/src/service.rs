@@ -1,5 +1,6 @@
 //! The schedule of backups and their status, which are one record in the store.
 
+mod key;
 mod probe;
 mod runner;
 #[cfg(test)]
@@ -17,6 +18,7 @@ use support::clock::now_ms;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+pub use self::key::EncryptionSupport;
 use crate::directory::{explain, is_private_tmp};
 use crate::location::Location;
 use crate::manifest::Lineage;
@@ -53,6 +55,7 @@ pub struct Args {
     pub node_name: String,
     /// The machines of the cluster, as this node knows them.
     pub machines: watch::Receiver<Machines>,
+    pub encryption_support: EncryptionSupport,
 }
 
 /// The machines of a cluster created by `hearth cluster init`. Other clusters use the default value.
@@ -115,7 +118,7 @@ impl Backups {
     /// Probes the destination from this node and sets the schedule. A new destination triggers a backup immediately.
     ///
     /// # Errors
-    /// Fails if a field is invalid, the destination is unusable, or the store is unavailable.
+    /// Fails if a field is invalid, the destination is unusable, a first schedule has no recovery key, or the store is unavailable.
     pub async fn schedule(&self, schedule: &BackupSchedule) -> Result<BackupStatus, Error> {
         let every_ms = schedule.every_ms.unwrap_or(EVERY_MS_DEFAULT);
         if !EVERY_MS.contains(&every_ms) {
@@ -140,7 +143,12 @@ impl Backups {
         let location = Location::parse("destination", &schedule.destination, &self.0.s3)?;
         Box::pin(self.probe(&location)).await?;
         let destination = location.to_string();
+        let has_key = key::exists(&*self.0.store).await?;
         let change = |known: Option<Record>| {
+            // A schedule from before encryption stays editable.
+            if known.is_none() && !has_key {
+                return Err(Error::KeyNotTaken);
+            }
             let mut record = known.unwrap_or_default();
             // A client that does not know these fields must not cause backups to be deleted.
             let keep_daily = schedule.keep_daily.unwrap_or(record.status.keep_daily);
@@ -163,6 +171,20 @@ impl Backups {
             Ok(record)
         };
         Ok(self.update(change).await?.status)
+    }
+
+    /// Encrypts all further backups under a recovery key, which an admin must have presented. A new key triggers a backup.
+    ///
+    /// # Errors
+    /// Fails if the store is unavailable.
+    pub async fn set_recovery_key(&self, recovery_key: &str) -> Result<(), Error> {
+        if !Box::pin(key::set(&*self.0.store, recovery_key)).await? {
+            return Ok(());
+        }
+        match self.request().await {
+            Ok(_) | Err(Error::NotScheduled) => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 
     /// Removes the schedule and returns whether there was one. A running backup is cancelled, and completed backups are

@@ -15,6 +15,8 @@ use crate::directory::FileSystem;
 use crate::location::stream_of;
 use crate::{ChunkStream, Error, Source, Storage};
 
+pub(crate) const RECOVERY_KEY: &str = "the recovery key";
+
 #[derive(Debug, Default)]
 pub(crate) struct FakeSource(pub(crate) Mutex<Content>);
 

@@ -1,10 +1,8 @@
 //! `hearth volume …`: lists, backs up, restores, moves and deletes volumes.
 
-use std::path::{Path, PathBuf};
-
 use clap::{Args, Subcommand};
 use protocol::VolumeName;
-use protocol::api::{VolumeList, VolumePassword, VolumeRestore, VolumeState, VolumeView};
+use protocol::api::{VolumeList, VolumeRestore, VolumeState, VolumeView};
 use protocol::time::format_age;
 use serde_json::json;
 
@@ -12,13 +10,12 @@ use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
-use crate::password::read_secret;
 use crate::records;
-use crate::records::fetch_or_print;
 
 mod evacuate;
 mod list;
 mod operation;
+pub(crate) mod recovery_key;
 
 pub(crate) use evacuate::{move_off, used_on};
 pub(crate) use list::list_all;
@@ -65,15 +62,8 @@ pub enum VolumeCommand {
         #[arg(long)]
         force: bool,
     },
-    /// Print the password that encrypts volume backups; keep a copy, because backups do not include it
-    Password {
-        /// Set the password from a file, for example after a recovery; `-` for standard input
-        #[arg(long, value_name = "FILE")]
-        set: Option<PathBuf>,
-        /// Replace the cluster's current password; existing backup repositories are not re-encrypted
-        #[arg(long, requires = "set")]
-        force: bool,
-    },
+    /// Print the recovery key, which is the password of volume backups; the same as `hearth cluster backup key`
+    Password(recovery_key::KeyArgs),
 }
 
 #[derive(Debug, Clone, Args)]
@@ -142,11 +132,7 @@ pub(crate) async fn run(
             let call = path.delete().force(*force);
             records::delete(options, call, name.as_str(), console).await
         }
-        VolumeCommand::Password { set: None, .. } => show_password(options, console).await,
-        VolumeCommand::Password {
-            set: Some(file),
-            force,
-        } => set_password(options, file, *force, console).await,
+        VolumeCommand::Password(args) => recovery_key::run(options, args, console).await,
     }
 }
 
@@ -290,34 +276,6 @@ fn print_backup_ages<'a>(
 fn is_same_group(first: &VolumeView, second: &VolumeView) -> bool {
     let is_same_function = first.function_id.is_some() && first.function_id == second.function_id;
     first.space == second.space && (is_same_function || first.grouped_with.contains(&second.name))
-}
-
-async fn show_password(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
-    console.out.make_private();
-    let call = paths::volume_password().post();
-    let Some(VolumePassword { password }) = fetch_or_print(options, call, console).await? else {
-        return Ok(());
-    };
-    writeln!(
-        console.err,
-        "store this password outside the cluster and its backups: volume backups cannot be restored without it"
-    )?;
-    Ok(console.text(&password)?)
-}
-
-async fn set_password(
-    options: &Options,
-    file: &Path,
-    force: bool,
-    console: &mut Console<'_>,
-) -> Result<(), Failure> {
-    let body = json!({ "password": read_secret(Some(file), "password", console)?.trim() });
-    let call = paths::volume_password().put().json(&body);
-    Api::config(options)?.request(call.force(force)).await?;
-    Ok(writeln!(
-        console.err,
-        "set the password for volume backups"
-    )?)
 }
 
 #[cfg(test)]

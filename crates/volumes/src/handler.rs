@@ -59,6 +59,7 @@ impl Volumes {
                         .any(|(_, marker)| marker.backup.snapshot == snapshot),
                 )
             }
+            Request::FetchPassword => encode(&self.password().await.map(drop)?),
             Request::Password { fingerprint } => {
                 encode(&self.password_files.find(&fingerprint).await?)
             }

@@ -58,5 +58,6 @@ mod view;
 
 pub use drill::{LastBackup, last_backups};
 pub use error::Error;
+pub use password::PasswordFiles;
 pub use problems::CHECKS;
 pub use service::{Args, Volumes};

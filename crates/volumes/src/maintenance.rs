@@ -1,4 +1,4 @@
-//! Periodic tasks on each node. They do not query the store while the cluster has no volumes.
+//! Periodic tasks on each node. Once the node has the recovery key, they do not query the store while the cluster has no volumes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use support::clock::now_ms;
 use support::failure_log::FailureSummary;
 use support::maintenance::{Task, TaskStatus};
 use support::{Pace, periodic};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::meters::Meters;
 use crate::reachability::PROBE_TIMEOUT;
@@ -22,6 +22,7 @@ use crate::{Error, Volumes};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 const METERS_INTERVAL: Duration = Duration::from_secs(30);
+const PASSWORD_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// How often a node looks whether the backups of its volumes are still in the destination.
 const AUDIT_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -32,6 +33,7 @@ impl Volumes {
         let audited_at = Mutex::new(Instant::now());
         let audit_status = TaskStatus::new(Task::BackupAudit);
         tokio::join!(
+            Box::pin(self.fetch_password_once()),
             repeat("reconcile", INTERVAL, || Box::pin(
                 self.reconcile_if_needed()
             )),
@@ -42,6 +44,13 @@ impl Volumes {
                 self.refresh(&meters)
             )),
         );
+    }
+
+    /// Copies the cluster's password, if it has one, so that this machine can recover the cluster from a backup.
+    async fn fetch_password_once(&self) {
+        while !matches!(self.password_record().await, Ok(None)) && self.password().await.is_err() {
+            sleep(PASSWORD_RETRY_INTERVAL).await;
+        }
     }
 
     async fn reconcile_if_needed(&self) -> Result<(), Error> {

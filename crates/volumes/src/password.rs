@@ -1,7 +1,6 @@
-//! The password of the restic repositories.
+//! The recovery key: the password of the restic repositories, which also opens the backups of the store.
 //!
-//! Backups contain the store and the cluster's keys, so the store holds only a hash of the password. Each node fetches
-//! the password from a peer and saves it in a file that is never backed up.
+//! The store holds only a hash of it. Each node fetches it from a peer and saves it in a file that is never backed up.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -37,31 +36,36 @@ impl Volumes {
     /// Fails if no running node has the password, or the store is unavailable.
     pub async fn show_password(&self) -> Result<Secret, Error> {
         let password = self.password_or_new().await?;
-        self.set_password(password.expose(), false).await?;
+        self.record_shown(password.expose(), false).await?;
         Ok(password)
     }
 
-    /// Restores the cluster's password, or changes it if `replaces` is set.
+    /// Accepts the cluster's password from an admin, or changes it if `replaces` is set. This proves that the admin has it, so the
+    /// backups of the store are encrypted under it from now on.
     ///
     /// # Errors
     /// Fails if the password is invalid or does not match the cluster's, or the store is unavailable.
     pub async fn set_password(&self, password: &str, replaces: bool) -> Result<(), Error> {
-        if !LEN.contains(&password.len()) || !password.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err(Error::Invalid(format!(
-                "password has {} bytes, expected {} to {} visible ASCII characters",
-                password.len(),
-                LEN.start(),
-                LEN.end()
-            )));
+        self.record_shown(password, replaces).await?;
+        if let Some(backups) = &self.args.backups {
+            backups.set_recovery_key(password).await?;
         }
+        // A peer that is down fetches the password when it starts.
+        self.ask_each::<()>(&self.live_peers(), &Request::FetchPassword)
+            .await;
+        Ok(())
+    }
+
+    async fn record_shown(&self, password: &str, replaces: bool) -> Result<(), Error> {
+        validate(password)?;
         retry_on_conflict!("the password of backups", {
             let entry = self.args.store.get(KEY).await?;
             if let Some(entry) = &entry
                 && !replaces
                 && entry.decode::<PasswordRecord>()?.fingerprint != fingerprint(password)
             {
-                return Err(Error::Conflict("this is not the password of the cluster's backups; pass --force (?force=true) to use it from \
-                 now on, but existing repositories will keep their old password".to_owned()));
+                return Err(Error::Conflict("this is not the cluster's recovery key; pass --force (?force=true) to use it from \
+                 now on, but existing backups will still need the old key".to_owned()));
             }
             let unchanged = entry.map_or(Precondition::Absent, |entry| {
                 Precondition::At(entry.revision)
@@ -80,7 +84,7 @@ impl Volumes {
     /// Returns the cluster's password. If this node has no copy, fetches one from a peer and saves it.
     pub(crate) async fn password(&self) -> Result<Secret, Error> {
         let lost = || {
-            Error::Conflict("no running node has the password for volume backups: provide it with `hearth volume password --set FILE`".to_owned())
+            Error::Conflict("no running node has the recovery key: provide it with `hearth cluster backup key --set FILE`".to_owned())
         };
         // The store may have been wiped, or restored to a time before the first backup.
         if self.password_record().await?.is_none()
@@ -142,13 +146,14 @@ impl Volumes {
     }
 }
 
-/// This node's copies of the current and earlier passwords.
-pub(crate) struct PasswordFiles {
+/// This machine's copies of the current and earlier recovery keys.
+#[derive(Debug)]
+pub struct PasswordFiles {
     directory: PathBuf,
 }
 
 impl PasswordFiles {
-    pub(crate) fn new(data_dir: &Path) -> Self {
+    pub fn new(data_dir: &Path) -> Self {
         Self {
             directory: data_dir.join(DIRECTORY),
         }
@@ -169,21 +174,32 @@ impl PasswordFiles {
         }
     }
 
-    async fn newest(&self) -> Option<String> {
-        let mut files = tokio::fs::read_dir(&self.directory).await.ok()?;
-        let mut newest = None;
-        while let Some(file) = files.next_entry().await.ok()? {
+    /// Returns the keys that can be read, oldest first.
+    pub async fn all(&self) -> Vec<String> {
+        let Ok(mut files) = tokio::fs::read_dir(&self.directory).await else {
+            return Vec::new();
+        };
+        let mut found = Vec::new();
+        while let Ok(Some(file)) = files.next_entry().await {
             if let Ok(Some(password)) = self.find(&file.file_name().to_string_lossy()).await {
-                newest = newest.max(Some((
-                    file.metadata().await.ok()?.modified().ok()?,
-                    password,
-                )));
+                let modified = file.metadata().await.and_then(|file| file.modified());
+                found.push((modified.ok(), password));
             }
         }
-        newest.map(|(_, password)| password)
+        found.sort();
+        found.into_iter().map(|(_, password)| password).collect()
     }
 
-    async fn save(&self, password: &str) -> Result<(), Error> {
+    async fn newest(&self) -> Option<String> {
+        self.all().await.pop()
+    }
+
+    /// Adds a key.
+    ///
+    /// # Errors
+    /// Fails if the key is invalid or cannot be written.
+    pub async fn save(&self, password: &str) -> Result<(), Error> {
+        validate(password)?;
         let directory = self.directory.clone();
         let password = password.to_owned();
         let save = move || {
@@ -199,6 +215,18 @@ impl PasswordFiles {
             Error::Storage(format!("writing to {}: {error}", self.directory.display()))
         })
     }
+}
+
+fn validate(password: &str) -> Result<(), Error> {
+    if LEN.contains(&password.len()) && password.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Ok(());
+    }
+    Err(Error::Invalid(format!(
+        "the recovery key has {} bytes, expected {} to {} visible ASCII characters",
+        password.len(),
+        LEN.start(),
+        LEN.end()
+    )))
 }
 
 /// Hashes the password with a prefix. HMAC, and therefore restic's key derivation, would accept the plain hash in place

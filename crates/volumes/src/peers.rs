@@ -51,6 +51,8 @@ pub(crate) enum Request {
     Password {
         fingerprint: String,
     },
+    /// Makes the node save a copy of the cluster's password.
+    FetchPassword,
     /// Pulls the images of the functions that will mount this volume.
     FetchImage {
         volume: Volume,

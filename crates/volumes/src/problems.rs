@@ -84,8 +84,8 @@ pub(crate) fn unsaved_password() -> Finding {
         node: None,
         space: None,
         subject: Some("password".to_owned()),
-        problem: "nobody has saved the password for volume backups; it is not part of any backup, and volumes cannot be restored without it".to_owned(),
-        remedy: "run `hearth volume password`, and store the output outside the cluster and its backups".to_owned(),
+        problem: "nobody has saved the recovery key; it is not part of any backup, and volumes cannot be restored without it".to_owned(),
+        remedy: "run `hearth cluster backup key`, and store the output outside the cluster and its backups".to_owned(),
         caused_by: None,
         silenced_until_ms: None,
     }

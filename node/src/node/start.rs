@@ -608,16 +608,15 @@ impl Startup<'_> {
             return None;
         }
         let node_id = self.identity.node_id();
-        let packages = control.catalog.packages()?;
         let (sender, machines) = watch::channel(backups::Machines::default());
         let backups = wire::backups::open(
             (self.settings, self.settings_file.as_deref()),
             node_id,
             &self.store,
-            packages,
+            control,
             &self.aws,
             machines,
-        );
+        )?;
         if let Some(agent) = &self.agent {
             self.spawn(wire::backups::report_machines(Arc::clone(agent), sender));
         }

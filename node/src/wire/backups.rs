@@ -4,16 +4,17 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use actors::Control;
 use anyhow::Context;
 use backups::FetchedBackup;
-use backups::{Backups, ClusterSource, Machines};
-use blob_store::Packages;
+use backups::{Backups, ClusterSource, EncryptionSupport, Machines};
 use config::Settings;
 use machines::Agent;
 use machines::setup::NewestBackup;
-use protocol::NodeId;
+use protocol::{Feature, NodeId};
 use store::Store;
 use tokio::sync::watch;
+use volumes::PasswordFiles;
 
 use super::archives::PACKAGES_DIR;
 use super::aws::{AwsClient, aws_client, backup_storage};
@@ -21,16 +22,23 @@ use super::aws::{AwsClient, aws_client, backup_storage};
 /// How long a recovery that needs no backup waits to learn whether there is a newer one.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Creates the backup service. A single node's backups include `settings_file`.
+/// Creates the backup service, unless the node stores no code. A single node's backups include `settings_file`.
 pub(crate) fn open(
     (settings, settings_file): (&Settings, Option<&Path>),
     node_id: &NodeId,
     store: &Arc<dyn Store>,
-    packages: &Packages,
+    control: &Control,
     aws: &AwsClient,
     machines: watch::Receiver<Machines>,
-) -> Backups {
-    Backups::new(backups::Args {
+) -> Option<Backups> {
+    let packages = control.catalog.packages()?;
+    let catalog = control.catalog.clone();
+    let is_supported = move || {
+        catalog
+            .require_features([Feature::EncryptedBackups])
+            .is_ok()
+    };
+    Some(Backups::new(backups::Args {
         store: Arc::clone(store),
         source: Arc::new(ClusterSource {
             store: Arc::clone(store),
@@ -43,7 +51,8 @@ pub(crate) fn open(
         node_id: node_id.clone(),
         node_name: settings.node.name.clone(),
         machines,
-    })
+        encryption_support: EncryptionSupport(Box::new(is_supported)),
+    }))
 }
 
 /// Notifies the backup service of removed machines and new credentials, until dropped.
@@ -57,20 +66,27 @@ pub(crate) async fn report_machines(agent: Arc<Agent>, sender: watch::Sender<Mac
 /// Verifies a backup, writes its snapshot under `into`, and restores its code to `node.data_dir`, which must not be in
 /// use. The files are owned by the current user.
 ///
-/// `location` is either one backup, or a destination whose newest complete backup is used.
+/// `location` is either one backup, or a destination whose newest complete backup is used. Without a `recovery_key`, the keys
+/// that this machine has kept are tried.
 ///
 /// # Errors
-/// Fails if `location` holds no backup or backups of several clusters, or if the backup is damaged or from a newer
-/// version.
+/// Fails if `location` holds no backup or backups of several clusters, or if the backup is damaged, needs another
+/// key or is from a newer version.
 pub(crate) async fn fetch(
     settings: &Settings,
     location: &str,
+    recovery_key: Option<&str>,
     into: &Path,
 ) -> anyhow::Result<FetchedBackup> {
     let location = resolve(location).await?;
     let s3 = backup_storage(&aws_client(settings)?);
     let packages_dir = settings.node.data_dir.join(PACKAGES_DIR);
-    Ok(Box::pin(backups::fetch(&location, &s3, into, &packages_dir)).await?)
+    let kept = PasswordFiles::new(&settings.node.data_dir).all().await;
+    let keys = match recovery_key {
+        Some(key) => vec![key],
+        None => kept.iter().map(String::as_str).collect(),
+    };
+    Ok(Box::pin(backups::fetch(&location, &s3, &keys, into, &packages_dir)).await?)
 }
 
 /// Finds the backup that [`fetch`] would read.

@@ -1,6 +1,7 @@
 //! What a member may do with volumes, in a cluster that was set up by hand, with an engine and S3.
 
 use cluster_tests::account::Person;
+use cluster_tests::backups::set_key;
 use cluster_tests::images::Image;
 use cluster_tests::machines::WAIT_MAX;
 use cluster_tests::node::hearth;
@@ -42,6 +43,7 @@ async fn heavy_member_restores_from_s3_within_its_space_and_quota() {
     let function = json!({"functionId": "db", "type": "container", "worker": true, "provider": provider, "volumes": {"data": {"path": "/data", "sizeMb": 16}}});
     let mut earlier = function.clone();
     earlier["volumes"]["old"] = json!({"path": "/old", "sizeMb": 16});
+    set_key(&node).await;
     for (method, path, body) in [
         (
             Method::PUT,

@@ -127,13 +127,13 @@ async fn long_drill_reads_volumes_and_recovered_cluster_restores_them() {
         "--from",
         &destination,
         "--drill",
-        "--volume-password-file",
+        "--recovery-key-file",
         file,
     ];
     spare
         .set_up("recover", &drill[..3])
         .await
-        .assert_fails(64, "--volume-password-file");
+        .assert_fails(64, "--recovery-key-file");
     script("cd $RESTIC_REPOSITORY; cp -a data intact; truncate -s 50 data/*/*").await;
     spare
         .set_up("recover", &drill)
@@ -146,13 +146,20 @@ async fn long_drill_reads_volumes_and_recovered_cluster_restores_them() {
     assert_eq!(printed.matches("Verified: backup").count(), 2, "{printed}");
     std::fs::remove_dir_all(spare.file("")).unwrap();
 
-    spare.set_up("recover", &drill[..2]).await.assert_ok();
+    spare
+        .set_up("recover", &drill[..2])
+        .await
+        .assert_fails(64, "--recovery-key-file");
+    let words = [&drill[..2], &drill[3..]].concat();
+    spare.set_up("recover", &words).await.assert_ok();
+    // Without its copy of the key, a node must ask for it.
+    std::fs::remove_dir_all(spare.data_dir().join("volume-passwords")).unwrap();
     spare.start().await;
     wait_healthy(&[&spare]).await;
     let restore = "volume restore --all --node-is-off n2";
     hearth(&spare, restore)
         .await
-        .assert_fails(1, "hearth volume password --set");
+        .assert_fails(1, "hearth cluster backup key --set");
     ok(&spare, &format!("volume password --set {file}")).await;
     ok(&spare, restore).await;
     assert_content(&spare, "n4", "first").await;

@@ -42,6 +42,7 @@ function renderStatus(status) {
       : 'none yet',
     Location: status.location,
     Size: lastSuccessAt ? formatBytes(status.bytes ?? 0) : undefined,
+    Encrypted: lastSuccessAt ? (status.isEncrypted ? 'yes' : 'no; run hearth cluster backup key') : undefined,
     'Running on': runningOn,
     Destination: status.destination,
     Schedule: `every ${formatDuration(status.everyMs)}, keeping ${[status.keep, ...tiers].filter(Boolean).join(' + ')}`,

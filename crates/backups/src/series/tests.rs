@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
 use super::*;
-use crate::testing::{FakeSource, blob, no_s3};
+use crate::testing::{FakeSource, RECOVERY_KEY, blob, no_s3};
 use crate::{FetchedBackup, fetch};
 
 /// A cluster with its backups in `destination` below a directory.
@@ -13,6 +13,7 @@ struct Cluster {
     root: PathBuf,
     series: Series,
     source: FakeSource,
+    key: Option<EncryptionKey>,
 }
 
 impl Cluster {
@@ -22,15 +23,27 @@ impl Cluster {
             root: dir.path().to_owned(),
             series: Series(destination.join(&Series::new_name("hearth"))),
             source: FakeSource::default(),
+            key: None,
+        }
+    }
+
+    fn encrypted(dir: &TempDir) -> Self {
+        Self {
+            key: Some(EncryptionKey::generate(RECOVERY_KEY)),
+            ..Self::new(dir)
         }
     }
 
     /// Every backup has the same time.
     async fn draft(&self, snapshot: &'static str, code: &[&'static str]) -> PendingBackup {
         self.source.set(snapshot, code);
-        let draft = self
-            .series
-            .draft(&self.source, "hearth", Lineage::default(), 1000);
+        let draft = self.series.draft(
+            &self.source,
+            "hearth",
+            Lineage::default(),
+            1000,
+            self.key.as_ref(),
+        );
         draft.await.unwrap()
     }
 
@@ -61,13 +74,15 @@ impl Cluster {
     }
 
     fn code_file(&self, text: &str) -> PathBuf {
-        path(&self.series.code_file(&blob(text)))
+        let key_id = self.key.as_ref().map(EncryptionKey::id);
+        path(&self.series.code_file(&blob(text), key_id.as_deref()))
     }
 
     async fn fetch(&self, location: &str) -> Result<FetchedBackup, Error> {
         let into = self.root.join("into");
         let packages = self.root.join("packages");
-        fetch(location, &no_s3(), &into, &packages).await
+        let keys = ["another key", RECOVERY_KEY];
+        Box::pin(fetch(location, &no_s3(), &keys, &into, &packages)).await
     }
 
     async fn snapshot_at(&self, location: &str) -> String {
@@ -195,11 +210,12 @@ async fn interrupted_backup_is_ignored_and_removed_by_the_next() {
 }
 
 #[tokio::test]
-async fn missing_code_is_a_warning() {
+async fn backup_that_lacks_code_is_restorable() {
     let dir = TempDir::new().unwrap();
-    let cluster = Cluster::new(&dir);
+    let cluster = Cluster::encrypted(&dir);
     let taken = cluster.take("1", &["lost", "rotten", "a"]).await;
     assert_eq!(taken.manifest.code, [blob("a")]);
+    assert_eq!(taken.manifest.missing_code_count, 2);
     assert!(taken.warnings[0].ends_with("no live peer has it"));
     assert!(taken.warnings[1].contains("expected 6 bytes"));
     assert!(!cluster.code_file("rotten").exists());
@@ -233,12 +249,99 @@ async fn backup_of_a_later_format_is_refused_and_keeps_its_code() {
     let dir = TempDir::new().unwrap();
     let cluster = Cluster::new(&dir);
     let later = path(&cluster.take("1", &["a"]).await.location);
-    fs::write(later.join(MANIFEST), r#"{"format":2}"#).unwrap();
-    assert!(cluster.error().await.contains("has format 2, expected 1"));
+    fs::write(later.join(MANIFEST), r#"{"format":3}"#).unwrap();
+    assert!(cluster.error().await.contains("has format 3, expected 2"));
 
     let draft = cluster.draft("2", &[]).await;
     draft.manifest.write(&draft.location).await.unwrap();
     let pruned = cluster.series.prune(Retention::new(1, 0, 0)).await;
     assert!(matches!(pruned, Err(Error::NewerFormat { .. })));
     assert!(later.join(SNAPSHOT).exists() && cluster.code_file("a").exists());
+}
+
+#[tokio::test]
+async fn backups_that_lack_code_never_displace_the_last_complete_one() {
+    let dir = TempDir::new().unwrap();
+    let cluster = Cluster::encrypted(&dir);
+    let complete = cluster.take("complete", &["a"]).await.location;
+    for _ in 0..3 {
+        cluster.take("incomplete", &["lost"]).await;
+    }
+    assert_eq!(cluster.series.backups().await.unwrap().len(), 3);
+    assert_eq!(cluster.snapshot_at(&complete.to_string()).await, "complete");
+
+    cluster.take("complete again", &["b"]).await;
+    assert!(!path(&complete).exists() && !cluster.code_file("a").exists());
+}
+
+#[tokio::test]
+async fn encrypted_backup_reveals_nothing_without_its_key() {
+    let dir = TempDir::new().unwrap();
+    let cluster = Cluster::encrypted(&dir);
+    let backup = cluster.take("secret data", &["secret code"]).await.location;
+    let files = path(&backup).read_dir().unwrap();
+    let files = files.map(|entry| entry.unwrap().path());
+    for file in files.chain([cluster.code_file("secret code")]) {
+        let text = String::from_utf8_lossy(&fs::read(&file).unwrap()).into_owned();
+        for plain in ["secret data", "secret code", "AGE-SECRET-KEY"] {
+            assert!(!text.contains(plain), "{}", file.display());
+        }
+    }
+    let into = dir.path().join("copy");
+    for keys in [&[][..], &["wrong"]] {
+        let fetched = Box::pin(fetch(&cluster.destination(), &no_s3(), keys, &into, &into)).await;
+        assert!(matches!(fetched, Err(Error::Encrypted(_))), "{fetched:?}");
+        assert!(!into.exists());
+    }
+
+    let fetched = cluster.fetch(&cluster.destination()).await.unwrap();
+    assert_eq!(fetched.state, Some(b"keys".to_vec()));
+    assert_eq!(fs::read_to_string(fetched.snapshot).unwrap(), "secret data");
+    let code = blob("secret code").path_in(&dir.path().join("packages"));
+    assert_eq!(fs::read_to_string(code).unwrap(), "secret code");
+}
+
+#[tokio::test]
+async fn earlier_backups_stay_restorable_after_the_key_changes_until_they_expire() {
+    let dir = TempDir::new().unwrap();
+    let mut cluster = Cluster::new(&dir);
+    let mut taken = Vec::new();
+    for snapshot in ["plain", "first key", "second key", "third key"] {
+        let backup = cluster.take(snapshot, &["a"]).await.location;
+        taken.push((snapshot, backup, cluster.code_file("a")));
+        for (age, (snapshot, backup, code)) in taken.iter().rev().enumerate() {
+            if age < 2 {
+                assert_eq!(cluster.snapshot_at(&backup.to_string()).await, *snapshot);
+            } else {
+                assert!(!path(backup).exists() && !code.exists(), "{snapshot}");
+            }
+        }
+        cluster.key = Some(EncryptionKey::generate(RECOVERY_KEY));
+    }
+}
+
+#[tokio::test]
+async fn damaged_encrypted_file_is_named_and_truncated_code_is_copied_again() {
+    let dir = TempDir::new().unwrap();
+    let cluster = Cluster::encrypted(&dir);
+    let backup = path(&cluster.take("data", &["code"]).await.location);
+    let names = [KEY_FILE, "state.json.age", "etcd.db.age"];
+    let files = names.map(|name| backup.join(name));
+    for file in files.iter().chain([&cluster.code_file("code")]) {
+        let intact = fs::read(file).unwrap();
+        let mut changed = intact.clone();
+        changed[intact.len() - 5] ^= 1;
+        for damaged in [&changed[..], &intact[..100], b""] {
+            fs::write(file, damaged).unwrap();
+            let error = cluster.error().await;
+            let expected = format!("{} is damaged", file.display());
+            assert!(error.starts_with(&expected), "{error}");
+        }
+        fs::write(file, intact).unwrap();
+    }
+    cluster.take("data", &["code"]).await;
+    assert_eq!(cluster.source.0.lock().reads, ["code"]);
+    fs::write(cluster.code_file("code"), "truncated").unwrap();
+    cluster.take("data", &["code"]).await;
+    assert_eq!(cluster.snapshot_at(&cluster.destination()).await, "data");
 }

@@ -11,8 +11,9 @@ use support::failure_log::{FailureLog, FailureSummary};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::{Backups, Machines, Record, STATUS_KEY};
+use super::{Backups, Machines, Record, STATUS_KEY, key};
 use crate::directory::explain;
+use crate::encryption::EncryptionKey;
 use crate::location::Location;
 use crate::manifest::Lineage;
 use crate::series::{PendingBackup, Series};
@@ -93,7 +94,11 @@ impl Backups {
         // Back up after a rotation, because restoring an earlier backup would bring back the old CA and the keys of
         // removed machines.
         let has_new_credentials = machines.generation > record.generation;
-        if record.claim.is_none() && !left.is_zero() && !has_new_credentials {
+        if record.claim.is_none()
+            && !left.is_zero()
+            && !has_new_credentials
+            && !self.can_start_encrypting(&record.status).await?
+        {
             return Ok(Some(left.min(SLEEP_MAX)));
         }
         let status = &record.status;
@@ -121,6 +126,15 @@ impl Backups {
         Ok(Some(Duration::ZERO))
     }
 
+    /// Whether the last backup succeeded unencrypted, and the next one would be encrypted.
+    async fn can_start_encrypting(&self, status: &BackupStatus) -> Result<bool, Error> {
+        Ok(!status.is_encrypted && status.last_error.is_none() && self.key().await?.is_some())
+    }
+
+    async fn key(&self) -> Result<Option<EncryptionKey>, Error> {
+        Box::pin(key::active(&*self.0.store, &self.0.encryption_support)).await
+    }
+
     /// Takes a claimed backup and stores the result.
     async fn attempt(&self, claimed: &BackupStatus, claimed_at: Instant) -> Result<(), Error> {
         let began_at = now_ms();
@@ -146,9 +160,11 @@ impl Backups {
                     status.location = Some(taken.location.to_string());
                     status.bytes = taken.manifest.bytes();
                     status.code_count = taken.manifest.code.len();
+                    status.missing_code_count = taken.manifest.missing_code_count;
+                    status.is_encrypted = taken.manifest.key_id.is_some();
                     status.warnings.clone_from(&taken.warnings);
                     record.preferred = Some(self.0.node_id.clone());
-                    record.lacking_code = if taken.lacks_code {
+                    record.lacking_code = if taken.manifest.missing_code_count > 0 {
                         record.lacking_code.saturating_add(1)
                     } else {
                         0
@@ -203,7 +219,14 @@ impl Backups {
         lineage: Lineage,
         began_at: u64,
     ) -> Result<PendingBackup, Error> {
-        let draft = series.draft(&*self.0.source, &self.0.cluster, lineage, began_at);
+        let key = self.key().await?;
+        let draft = series.draft(
+            &*self.0.source,
+            &self.0.cluster,
+            lineage,
+            began_at,
+            key.as_ref(),
+        );
         let mut draft = Box::pin(draft).await?;
         // Confirm the claim. A node that took over may have removed files of this draft, and `prune` would remove that
         // node's files.

@@ -1,3 +1,5 @@
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use serde_json::Value;
 use store::MemoryStore;
 use tempfile::TempDir;
@@ -6,18 +8,27 @@ use tokio::time::{Instant, sleep};
 
 use super::runner::{TAKEOVER_AFTER, due_in};
 use super::*;
-use crate::testing::{FakeSource, no_s3};
+use crate::testing::{FakeSource, RECOVERY_KEY, no_s3};
 
 /// A node, which dies when it is dropped.
 struct Node {
     backups: Backups,
     source: Arc<FakeSource>,
     machines: watch::Sender<Machines>,
+    has_old_peer: Arc<AtomicBool>,
     _task: JoinSet<()>,
 }
 
 impl Node {
-    fn start(name: &str, store: &Arc<MemoryStore>) -> Self {
+    async fn start(name: &str, store: &Arc<MemoryStore>) -> Self {
+        let node = Self::start_without_key(name, store);
+        node.backups.set_recovery_key(RECOVERY_KEY).await.unwrap();
+        node
+    }
+
+    fn start_without_key(name: &str, store: &Arc<MemoryStore>) -> Self {
+        let has_old_peer = Arc::new(AtomicBool::new(false));
+        let is_mixed = Arc::clone(&has_old_peer);
         let source = Arc::new(FakeSource::default());
         source.set("snapshot", &[]);
         let machines = watch::Sender::new(Machines::default());
@@ -29,6 +40,9 @@ impl Node {
             node_id: name.parse().unwrap(),
             node_name: name.to_owned(),
             machines: machines.subscribe(),
+            encryption_support: EncryptionSupport(Box::new(move || {
+                !is_mixed.load(Ordering::Relaxed)
+            })),
         });
         let mut task = JoinSet::new();
         task.spawn(backups.clone().run());
@@ -36,6 +50,7 @@ impl Node {
             backups,
             source,
             machines,
+            has_old_peer,
             _task: task,
         }
     }
@@ -78,8 +93,8 @@ fn schedule(dir: &TempDir) -> BackupSchedule {
 async fn one_node_takes_the_backups_until_it_dies() {
     let dir = TempDir::new().unwrap();
     let store = Arc::new(MemoryStore::new());
-    let first = Node::start("n1", &store);
-    let second = Node::start("n2", &store);
+    let first = Node::start("n1", &store).await;
+    let second = Node::start("n2", &store).await;
     second.backups.schedule(&schedule(&dir)).await.unwrap();
     first.until(|status| status.node.is_some()).await;
     let status = first.back_up().await;
@@ -88,7 +103,7 @@ async fn one_node_takes_the_backups_until_it_dies() {
 
     drop(second);
     assert_eq!(first.back_up().await.node.as_deref(), Some("n1"));
-    let second = Node::start("n2", &store);
+    let second = Node::start("n2", &store).await;
     assert_eq!(second.back_up().await.node.as_deref(), Some("n1"));
 }
 
@@ -96,8 +111,8 @@ async fn one_node_takes_the_backups_until_it_dies() {
 async fn slow_backup_keeps_its_claim_and_that_of_a_dead_node_is_taken_over() {
     let dir = TempDir::new().unwrap();
     let store = Arc::new(MemoryStore::new());
-    let first = Node::start("n1", &store);
-    let second = Node::start("n2", &store);
+    let first = Node::start("n1", &store).await;
+    let second = Node::start("n2", &store).await;
     first.source.set("snapshot", &["endless"]);
     first.backups.schedule(&schedule(&dir)).await.unwrap();
     let later = Instant::now() + TAKEOVER_AFTER * 2;
@@ -115,8 +130,8 @@ async fn slow_backup_keeps_its_claim_and_that_of_a_dead_node_is_taken_over() {
 async fn backup_of_a_removed_node_is_taken_over_at_once() {
     let dir = TempDir::new().unwrap();
     let store = Arc::new(MemoryStore::new());
-    let first = Node::start("n1", &store);
-    let second = Node::start("n2", &store);
+    let first = Node::start("n1", &store).await;
+    let second = Node::start("n2", &store).await;
     first.source.set("snapshot", &["endless"]);
     first.backups.schedule(&schedule(&dir)).await.unwrap();
     second.until(|status| status.running_on.is_some()).await;
@@ -134,7 +149,7 @@ async fn backup_of_a_removed_node_is_taken_over_at_once() {
 async fn finished_rotation_is_followed_by_one_backup() {
     let dir = TempDir::new().unwrap();
     let store = Arc::new(MemoryStore::new());
-    let node = Node::start("n2", &store);
+    let node = Node::start("n2", &store).await;
     node.remove_others(Some(1));
     node.backups.schedule(&schedule(&dir)).await.unwrap();
     for (generation, number) in [(Some(1), 1), (None, 1), (Some(2), 2), (Some(2), 2)] {
@@ -153,7 +168,7 @@ async fn finished_rotation_is_followed_by_one_backup() {
 async fn status_record_has_the_last_error_and_ends_with_the_schedule() {
     let dir = TempDir::new().unwrap();
     let store = Arc::new(MemoryStore::new());
-    let node = Node::start("n1", &store);
+    let node = Node::start("n1", &store).await;
     let schedule = schedule(&dir);
     node.source.set("", &[]);
     node.backups.schedule(&schedule).await.unwrap();
@@ -168,7 +183,7 @@ async fn status_record_has_the_last_error_and_ends_with_the_schedule() {
     node.source.set("snapshot", &["lost"]);
     let status = node.back_up().await;
     assert!(status.last_success_at.is_some() && status.last_error.is_none());
-    assert_eq!(status.warnings.len(), 1);
+    assert_eq!((status.warnings.len(), status.missing_code_count), (1, 1));
 
     node.backups.unschedule().await.unwrap();
     assert_eq!(store.get("backups/status").await.unwrap(), None);
@@ -183,7 +198,7 @@ async fn status_record_has_the_last_error_and_ends_with_the_schedule() {
 async fn backup_that_lacks_code_is_repeated_early_once() {
     let dir = TempDir::new().unwrap();
     let store = Arc::new(MemoryStore::new());
-    let node = Node::start("n1", &store);
+    let node = Node::start("n1", &store).await;
     node.backups.schedule(&schedule(&dir)).await.unwrap();
     node.until(|status| status.node.is_some()).await;
     for (code, minutes) in [("lost", 5), ("lost", 360), ("a", 360), ("lost", 5)] {
@@ -203,7 +218,7 @@ async fn failed_backup_applies_a_lower_keep_and_spares_the_newest_good_backup() 
         ("lost", false, [false, true, true]),
     ] {
         let dir = TempDir::new().unwrap();
-        let node = Node::start("n1", &Arc::new(MemoryStore::new()));
+        let node = Node::start("n1", &Arc::new(MemoryStore::new())).await;
         let mut schedule = schedule(&dir);
         node.backups.schedule(&schedule).await.unwrap();
         let first = node.until(|status| status.node.is_some()).await;
@@ -213,7 +228,7 @@ async fn failed_backup_applies_a_lower_keep_and_spares_the_newest_good_backup() 
         let paths =
             [first, second, third].map(|status| std::path::PathBuf::from(status.location.unwrap()));
         if loses_snapshot {
-            std::fs::remove_file(paths[2].join("etcd.db")).unwrap();
+            std::fs::remove_file(paths[2].join("etcd.db.age")).unwrap();
         }
 
         node.source.set("", &[]);
@@ -227,7 +242,7 @@ async fn failed_backup_applies_a_lower_keep_and_spares_the_newest_good_backup() 
 #[tokio::test(start_paused = true)]
 async fn daily_backup_outlives_keep_until_the_tier_is_set_to_zero() {
     let dir = TempDir::new().unwrap();
-    let node = Node::start("n1", &Arc::new(MemoryStore::new()));
+    let node = Node::start("n1", &Arc::new(MemoryStore::new())).await;
     let with_daily = |keep_daily| BackupSchedule {
         keep: Some(1),
         keep_daily,
@@ -254,7 +269,7 @@ async fn daily_backup_outlives_keep_until_the_tier_is_set_to_zero() {
 #[tokio::test(start_paused = true)]
 async fn backup_warns_if_the_previous_one_has_disappeared() {
     let dir = TempDir::new().unwrap();
-    let node = Node::start("n1", &Arc::new(MemoryStore::new()));
+    let node = Node::start("n1", &Arc::new(MemoryStore::new())).await;
     node.backups.schedule(&schedule(&dir)).await.unwrap();
     node.until(|status| status.node.is_some()).await;
     std::fs::remove_dir_all(dir.path().join("backups")).unwrap();
@@ -266,7 +281,7 @@ async fn backup_warns_if_the_previous_one_has_disappeared() {
 #[tokio::test(start_paused = true)]
 async fn copy_is_found_by_destination_cluster_directory_or_backup() {
     let dir = TempDir::new().unwrap();
-    let node = Node::start("n1", &Arc::new(MemoryStore::new()));
+    let node = Node::start("n1", &Arc::new(MemoryStore::new())).await;
     let schedule = schedule(&dir);
     node.backups.schedule(&schedule).await.unwrap();
     let taken = node.until(|status| status.node.is_some()).await;
@@ -286,7 +301,7 @@ async fn copy_is_found_by_destination_cluster_directory_or_backup() {
 async fn restored_cluster_keeps_the_backups_of_the_original() {
     let dir = TempDir::new().unwrap();
     let store = Arc::new(MemoryStore::new());
-    let node = Node::start("n1", &store);
+    let node = Node::start("n1", &store).await;
     let schedule = BackupSchedule {
         keep: Some(1),
         ..schedule(&dir)
@@ -302,7 +317,14 @@ async fn restored_cluster_keeps_the_backups_of_the_original() {
     assert!(original.join("manifest.json").exists());
     let s3 = no_s3();
     let into = dir.path().join("into");
-    let fetched = Box::pin(crate::fetch(&schedule.destination, &s3, &into, &into)).await;
+    let fetched = Box::pin(crate::fetch(
+        &schedule.destination,
+        &s3,
+        &[RECOVERY_KEY],
+        &into,
+        &into,
+    ))
+    .await;
     assert!(fetched.unwrap().snapshot_origin.starts_with(&restored));
 }
 
@@ -310,7 +332,7 @@ async fn restored_cluster_keeps_the_backups_of_the_original() {
 async fn invalid_schedule_is_refused_with_its_cause() {
     let dir = TempDir::new().unwrap();
     let store = Arc::new(MemoryStore::new());
-    let node = Node::start("n1", &store);
+    let node = Node::start("n1", &store).await;
     std::fs::write(dir.path().join("backups"), "a file").unwrap();
     for (every_ms, keep, expected) in [
         (Some(1000), None, "everyMs is 1000, expected"),
@@ -327,6 +349,50 @@ async fn invalid_schedule_is_refused_with_its_cause() {
         assert!(error.to_string().contains(expected), "{error}");
     }
     assert_eq!(node.backups.status().await.unwrap(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_schedule_needs_the_recovery_key() {
+    let dir = TempDir::new().unwrap();
+    let node = Node::start_without_key("n1", &Arc::new(MemoryStore::new()));
+    let rejected = node.backups.schedule(&schedule(&dir)).await;
+    assert!(matches!(rejected, Err(Error::KeyNotTaken)), "{rejected:?}");
+    assert_eq!(node.backups.status().await.unwrap(), None);
+
+    node.backups.set_recovery_key(RECOVERY_KEY).await.unwrap();
+    node.backups.schedule(&schedule(&dir)).await.unwrap();
+    let first = node.until(|status| status.node.is_some()).await;
+    assert!(first.is_encrypted);
+    node.backups.set_recovery_key(RECOVERY_KEY).await.unwrap();
+    assert_eq!(node.backups.status().await.unwrap(), Some(first));
+}
+
+#[tokio::test(start_paused = true)]
+async fn existing_schedule_is_encrypted_once_the_key_is_taken_and_all_nodes_are_upgraded() {
+    let dir = TempDir::new().unwrap();
+    let store = Arc::new(MemoryStore::new());
+    let record = serde_json::json!({"destination": schedule(&dir).destination, "everyMs": EVERY_MS_DEFAULT, "keep": 7});
+    let put = store.put(STATUS_KEY, record.to_string().into(), None);
+    put.await.unwrap();
+    let node = Node::start_without_key("n1", &store);
+    node.backups.schedule(&schedule(&dir)).await.unwrap();
+    assert!(!node.back_up().await.is_encrypted);
+
+    node.has_old_peer.store(true, Ordering::Relaxed);
+    node.backups.set_recovery_key(RECOVERY_KEY).await.unwrap();
+    let status = node.back_up().await;
+    assert!(!status.is_encrypted);
+    let manifest = std::fs::read(format!("{}/manifest.json", status.location.unwrap())).unwrap();
+    assert_eq!(
+        serde_json::from_slice::<Value>(&manifest).unwrap()["format"],
+        1
+    );
+
+    node.has_old_peer.store(false, Ordering::Relaxed);
+    node.until(|status| status.is_encrypted).await;
+    node.has_old_peer.store(true, Ordering::Relaxed);
+    node.backups.set_recovery_key("another key").await.unwrap();
+    assert!(node.back_up().await.is_encrypted);
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytesize::ByteSize;
 use clap::{Args, Subcommand};
 use protocol::api::{BackupReport, BackupSchedule, BackupStatus};
+use protocol::reason::Reason;
 use protocol::time::{duration_ms, format_duration};
 use tokio::time::{Instant, sleep};
 
@@ -13,6 +14,7 @@ use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::{Options, duration};
 use crate::volume;
+use crate::volume::recovery_key::{self, KeyArgs};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -27,7 +29,7 @@ pub(super) struct BackupArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 enum BackupCommand {
-    /// Schedule backups of the store, code, images and volumes; backups contain the cluster's keys
+    /// Schedule encrypted backups of the store, code, images and volumes; the first time, print the recovery key
     Schedule {
         /// Absolute path of a directory on the nodes, or s3://BUCKET/PREFIX
         destination: String,
@@ -48,6 +50,8 @@ enum BackupCommand {
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=1000))]
         keep_weekly: Option<u32>,
     },
+    /// Print the recovery key that opens all backups, and encrypt further backups under it
+    Key(KeyArgs),
     /// Stop scheduled backups; existing backups are kept
     Unschedule,
     /// Back up to the scheduled destination now, and wait for the result
@@ -89,8 +93,14 @@ pub(super) async fn run(
                 keep_daily: *keep_daily,
                 keep_weekly: *keep_weekly,
             };
-            let call = paths::backup_schedule().put().json(&schedule);
-            let response = api.request(call).await?;
+            let call = || paths::backup_schedule().put().json(&schedule);
+            let response = match api.request(call()).await {
+                Err(failure) if failure.has_reason(Reason::RecoveryKeyRequired) => {
+                    Box::pin(recovery_key::hand_over(&api, console)).await?;
+                    api.request(call()).await?
+                }
+                response => response?,
+            };
             if let Some(previous) = &previous {
                 writeln!(
                     console.err,
@@ -99,6 +109,9 @@ pub(super) async fn run(
                 )?;
             }
             response
+        }
+        Some(BackupCommand::Key(args)) => {
+            return Box::pin(recovery_key::run(options, args, console)).await;
         }
         Some(BackupCommand::Unschedule) => {
             let response = api.request(paths::backup_schedule().delete()).await?;
@@ -139,15 +152,18 @@ async fn back_up(
         let status = status.filter(|status| status.requested >= requested);
         let status = status.ok_or_else(unscheduled)?;
         if status.served >= requested {
-            return match status.last_error {
-                Some(error) => Err(Failure::new(
-                    Exit::Failed,
-                    format!("the backup failed: {error}"),
-                )),
-                None => volume::wait_for_backups(api, requested, deadline, console)
-                    .await
-                    .map(|()| response),
-            };
+            if let Some(error) = status.last_error {
+                let message = format!("the backup failed: {error}");
+                return Err(Failure::new(Exit::Failed, message));
+            }
+            volume::wait_for_backups(api, requested, deadline, console).await?;
+            if status.missing_code_count > 0 {
+                let warnings = status.warnings.join("; ");
+                let message = format!("the backup was written, but is incomplete: {warnings}");
+                return Err(Failure::new(Exit::Failed, message)
+                    .hint("start the nodes that are down, or deploy the code again"));
+            }
+            return Ok(response);
         }
         if Instant::now() >= deadline {
             let wait = format_duration(wait);
@@ -183,6 +199,12 @@ fn describe(status: &BackupStatus) -> String {
         lines.push(format!("last backup: {at} by node {node}, {size}"));
         lines.push(format!("location:    {location}"));
         lines.push(format!("code files:  {count}"));
+        let encrypted = if status.is_encrypted {
+            "yes"
+        } else {
+            "no; upgrade all nodes, and run `hearth cluster backup key`"
+        };
+        lines.push(format!("encrypted:   {encrypted}"));
     } else {
         lines.push("last backup: none yet".to_owned());
     }
@@ -251,7 +273,9 @@ mod tests {
     fn now_reports_the_result_of_its_own_request() {
         let taken = r#"{"status":{"requested":2,"served":2,"lastSuccessAt":1000,"node":"n1","location":"/b/1"}}"#;
         let failed = r#"{"status":{"requested":2,"served":2,"lastError":"disk full"}}"#;
+        let incomplete = r#"{"status":{"requested":2,"served":2,"missingCodeCount":1,"warnings":["it lacks x"]}}"#;
         for (last, code, expected) in [
+            (incomplete, 1, "is incomplete: it lacks x"),
             (taken, 0, "1970-01-01T00:00:01Z by node n1"),
             (failed, 1, "the backup failed: disk full"),
             (r#"{"status":null}"#, 1, "the schedule was removed"),
@@ -262,7 +286,13 @@ mod tests {
                 ("200 OK", &[], last),
                 ("200 OK", &[], r#"{"volumes":[]}"#),
             ];
-            let server = Server::new(&answers[..if code == 0 { 3 } else { 2 }]);
+            let server = Server::new(
+                &answers[..if code == 0 || last == incomplete {
+                    3
+                } else {
+                    2
+                }],
+            );
             let outcome = server.run("cluster backup now --wait 1ms");
             assert_eq!(outcome.code, code, "{outcome:?}");
             let printed = format!("{}{}", outcome.out, outcome.err);

@@ -63,9 +63,14 @@ pub enum SetupCommand {
         /// nothing
         #[arg(long, requires = "from")]
         drill: bool,
-        /// File with the password from `hearth volume password`, so that the drill can read each volume's latest backup
-        #[arg(long, value_name = "FILE", requires = "drill")]
-        volume_password_file: Option<PathBuf>,
+        /// File with the key from `hearth cluster backup key` [default: the keys that this machine has kept]
+        #[arg(
+            long,
+            value_name = "FILE",
+            requires = "from",
+            alias = "volume-password-file"
+        )]
+        recovery_key_file: Option<PathBuf>,
         /// Recover with a new address even if the other etcd voters may still have a quorum
         #[arg(long, conflicts_with = "from")]
         force: bool,

@@ -68,7 +68,7 @@ async fn request_backup(
     responses(
         (status = 200, description = "The backups are scheduled", body = BackupReport),
         (status = 400, description = "A field is invalid, the destination cannot be used, or the node is part of a recovery drill", body = Errors),
-        (status = 409, description = "A node is too old for this schedule", body = Errors),
+        (status = 409, description = "Nobody has confirmed the recovery key, or a node is too old for this schedule", body = Errors),
     ),
 )]
 async fn schedule(

@@ -1,4 +1,4 @@
-//! The password that encrypts volume backups.
+//! The recovery key, which opens the backups of the store and of volumes.
 
 use std::sync::Arc;
 
@@ -14,21 +14,21 @@ use super::{JsonLine, read_body};
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct SetQuery {
-    /// Use this password from now on, even if the cluster has a different one. Existing repositories are not changed.
+    /// Use this key from now on, even if the cluster has a different one. Existing backups still need the old key.
     force: Option<bool>,
 }
 
-/// Show the password for volume backups.
+/// Show the recovery key.
 ///
-/// Generates one if necessary. Keep a copy, because no backup contains it.
+/// Generates one if necessary. Keep a copy, because no backup contains it. Then send it back with `PUT`.
 #[utoipa::path(
     post,
     path = "/v1/cluster/backups/password",
     operation_id = "show_volume_password",
     tag = "config",
     responses(
-        (status = 200, description = "The password", body = VolumePassword),
-        (status = 409, description = "No running node knows the password", body = Errors),
+        (status = 200, description = "The recovery key", body = VolumePassword),
+        (status = 409, description = "No running node has the recovery key", body = Errors),
     ),
 )]
 pub(super) async fn show(
@@ -44,7 +44,9 @@ pub(super) async fn show(
     Ok(JsonLine(VolumePassword { password }))
 }
 
-/// Set the password for volume backups on a recovered cluster.
+/// Confirm or set the recovery key.
+///
+/// This proves that you have the key, so all further backups are encrypted under it.
 #[utoipa::path(
     put,
     path = "/v1/cluster/backups/password",
@@ -53,9 +55,9 @@ pub(super) async fn show(
     params(SetQuery),
     request_body = VolumePassword,
     responses(
-        (status = 204, description = "The cluster has the password"),
-        (status = 400, description = "The password is not 32 to 1,024 visible ASCII characters", body = Errors),
-        (status = 409, description = "The cluster already has a different password", body = Errors),
+        (status = 204, description = "The cluster uses the key"),
+        (status = 400, description = "The key is not 32 to 1,024 visible ASCII characters", body = Errors),
+        (status = 409, description = "The cluster already has a different key", body = Errors),
     ),
 )]
 pub(super) async fn set(

@@ -294,7 +294,8 @@ impl Recovery {
         Err(Error::conflict(
             "the shared etcd has no records of this cluster, and a recovery does not restore a shared etcd",
             format!(
-                "restore it from {} with `etcdutl snapshot restore`, which replaces all its keys, and repeat the command",
+                "restore it from {} with `etcdutl snapshot restore`, which replaces all its keys, and repeat the command; \
+                 decrypt an .age file first, with `age -d -i key.age`",
                 restored.origin
             ),
         ))

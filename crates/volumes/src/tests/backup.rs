@@ -220,3 +220,16 @@ async fn assert_retry_after(cluster: &Cluster, minutes: u64) {
         );
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn recovery_key_that_an_admin_presents_is_kept_by_every_node() {
+    let cluster = Cluster::start().await;
+    let key = cluster.nodes[0].show_password().await.unwrap();
+    let key = key.expose();
+    let wrong = cluster.nodes[0].set_password(&"x".repeat(32), false).await;
+    assert!(wrong.unwrap_err().to_string().contains("not the cluster's"));
+    cluster.nodes[0].set_password(key, false).await.unwrap();
+    for node in &cluster.nodes {
+        assert_eq!(node.password_files.all().await, [key]);
+    }
+}

@@ -126,12 +126,9 @@ impl Cluster {
 
     pub(crate) async fn set_schedule(&self, schedule: Value) {
         let schedule: BackupSchedule = serde_json::from_value(schedule).unwrap();
-        self.nodes[0]
-            .backups()
-            .unwrap()
-            .schedule(&schedule)
-            .await
-            .unwrap();
+        let backups = self.nodes[0].backups().unwrap();
+        backups.set_recovery_key("for the store").await.unwrap();
+        backups.schedule(&schedule).await.unwrap();
     }
 
     pub(crate) async fn backups(&self, name: &str) -> Vec<VolumeBackup> {
@@ -311,6 +308,7 @@ impl Cluster {
             node_id: node_id.clone(),
             node_name: name.into(),
             machines: watch::channel(backups::Machines::default()).1,
+            encryption_support: backups::EncryptionSupport(Box::new(|| true)),
         });
         let node = Volumes::new(Args {
             settings,

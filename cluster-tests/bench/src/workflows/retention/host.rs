@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::ensure;
+use cluster_tests::backups::key_option;
 use cluster_tests::machines::{Machine, Site};
 use cluster_tests::node::{Node, NodeOptions, hearth};
 use cluster_tests::sandbox::Sandbox;
@@ -64,10 +65,11 @@ impl Host {
     /// Kills the node, runs `hearth cluster recover` on an empty machine, and starts its node without waiting.
     pub(super) async fn restore(&mut self, backups: &str) -> anyhow::Result<Node> {
         self.node().kill9();
+        let key = key_option(self.dir());
         match self {
             Self::Managed(site, machine) => {
                 let [spare] = site.machines();
-                let outcome = spare.set_up("recover", &["--from", backups]).await;
+                let outcome = spare.set_up("recover", &["--from", backups, &key]).await;
                 ensure!(outcome.is_ok(), "{outcome}");
                 *machine = spare;
                 Ok(machine.spawn())
@@ -80,7 +82,7 @@ impl Host {
                     .await;
                 let dir = spare.dir().join("restored");
                 let mut command = Command::from(hearth());
-                command.args(["cluster", "recover", "--from", backups, "--dir"]);
+                command.args(["cluster", "recover", "--from", backups, &key, "--dir"]);
                 command.arg(&dir).kill_on_drop(true);
                 let output = timeout(WAIT_MAX, command.output()).await??;
                 let errors = String::from_utf8_lossy(&output.stderr);

@@ -111,6 +111,7 @@ pub(super) async fn delay_job(node: &Node) -> anyhow::Result<()> {
 
 /// Schedules backups, waits for the first, and returns its size in bytes.
 pub(super) async fn back_up(node: &Node, destination: &str) -> anyhow::Result<u64> {
+    cluster_tests::backups::set_key(node).await;
     let path = "/v1/cluster/backups/schedule";
     let body = json!({ "destination": destination });
     let answer = node.config(Method::PUT, path, Some(&body)).await;

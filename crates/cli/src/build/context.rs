@@ -5,7 +5,9 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use ignore::WalkBuilder;
-use manifest::build_context::{IgnoreRules, SKIPPED_DIRS, is_ignored};
+use manifest::build_context::{
+    IgnoreRules, SKIPPED_DIRS, find_env_files, is_ignored, is_requested,
+};
 use support::data_dir::is_data_dir;
 
 use crate::console::Console;
@@ -17,7 +19,7 @@ mod tests;
 /// What `exclude` says about a node's data directory.
 pub(crate) const NODE_DATA: &str = "the node's secrets";
 
-/// Excludes node data directories from a build context. Only warns about `.env`, because the program may need it.
+/// Excludes node data directories from a build context, and files with credentials unless the user asks for them.
 ///
 /// # Errors
 /// Like [`exclude`].
@@ -27,14 +29,18 @@ pub(super) fn protect_secrets(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     exclude(dir, dockerfile, &find_data_dirs(dir), NODE_DATA, console)?;
-    let env = dir.join(".env");
-    if env.is_file() && !is_ignored(dir, dockerfile, Path::new(".env")) {
-        writeln!(
-            console.err,
-            "warning: COPY can put {} into the image; if it has secrets, add it to .dockerignore and use `hearth secret import`",
-            env.display()
-        )?;
-    }
+    let mut files = find_env_files(dir);
+    files.retain(|file| !is_requested(dir, dockerfile, file));
+    let exposed = files.iter().find(|file| !is_ignored(dir, dockerfile, file));
+    let Some(exposed) = exposed else {
+        return Ok(());
+    };
+    exclude(dir, dockerfile, &files, "passwords and keys", console)?;
+    writeln!(
+        console.err,
+        "note: if the image needs such a file, change its line to an exception, as in !{}",
+        exposed.display()
+    )?;
     Ok(())
 }
 

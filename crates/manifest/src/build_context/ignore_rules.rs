@@ -66,6 +66,18 @@ impl IgnoreRules {
         last.is_some_and(|rule| !rule.is_exception)
     }
 
+    /// Whether an exception matches this file by its name, rather than by a wildcard or its directory.
+    pub fn has_exception_for(&self, relative: &Path) -> bool {
+        self.0.iter().any(|rule| {
+            rule.is_exception
+                && rule
+                    .segments
+                    .last()
+                    .is_some_and(|name| relative.ends_with(name))
+                && rule.matcher.matched(relative, false).is_ignore()
+        })
+    }
+
     /// Whether an exception could match something inside this directory.
     pub fn may_include_below(&self, dir: &Path) -> bool {
         let mut exceptions = self.0.iter().filter(|rule| rule.is_exception);

@@ -53,9 +53,30 @@ fn project_without_exposed_data_is_not_changed() {
         (".dockerignore", "\u{feff}.*"),
     ]);
     assert_eq!(protect(ignored.path()).unwrap(), "");
-    let plain = project(&[(".env", "")]);
-    assert!(protect(plain.path()).unwrap().starts_with("warning: COPY"));
+    let plain = project(&[(".env.example", ""), (".npmrc", "_authToken=${TOKEN}")]);
+    assert_eq!(protect(plain.path()).unwrap(), "");
     assert!(!plain.path().join(".dockerignore").exists());
+}
+
+#[test]
+fn credentials_are_excluded_unless_an_exception_names_them() {
+    let secret = "API_TOKEN=sk_live_0123456789abcdef";
+    let dir = project(&[
+        (".env", secret),
+        (".env.production", secret),
+        ("api/.env", secret),
+        (".npmrc", "//registry.npmjs.org/:_authToken=npm_0123"),
+        (".dockerignore", "!.env\n!api\n"),
+    ]);
+    assert!(
+        protect(dir.path())
+            .unwrap()
+            .contains("as in !.env.production")
+    );
+    let names = [".env", ".env.production", "api/.env", ".npmrc"];
+    let ignored = names.map(|name| is_ignored(dir.path(), "Dockerfile", Path::new(name)));
+    assert_eq!(ignored, [false, true, true, true]);
+    assert_eq!(protect(dir.path()).unwrap(), "");
 }
 
 #[test]

@@ -231,10 +231,11 @@ async fn leave(options: &Options, name: &str, console: &mut Console<'_>) -> Resu
     let user = send(options, paths::user(&id).get()).await?;
     let user: Value = user.json()?;
     if user["role"] == "admin" {
-        writeln!(
-            console.err,
-            "warning: {name} is an admin, and still has access to every space"
-        )?;
+        let message = format!(
+            "{name} is not in space {space} now, but is an admin and still has access to every space"
+        );
+        return Err(Failure::new(Exit::Failed, message)
+            .hint(format!("run `hearth admin set-role {name} member`")));
     }
     if response.is_unchanged() {
         // Without a chosen space that exists, the admin probably meant another one.
@@ -412,20 +413,26 @@ mod tests {
             ("admin leave 7 --space shop", 0, ""),
             ("admin leave 7 --space u-7", 1, "cannot leave it"),
             ("admin leave 7", 1, "with --space: team"),
-            ("admin leave 7", 1, "still has access to every space"),
             ("cluster undrain n2", 0, "nothing changed"),
             ("cluster backup unschedule", 0, "nothing changed"),
             ("certificate acme disable", 0, "nothing changed"),
         ] {
             let server = Server::new(&[
                 ("204 No Content", &["x-hearth-unchanged: true"], ""),
-                ("200 OK", &[], r#"{"role":"admin","spaces":["team"]}"#),
+                ("200 OK", &[], r#"{"role":"member","spaces":["team"]}"#),
                 ("200 OK", &[], r#"{"spaces":["default","shop","team"]}"#),
             ]);
             let outcome = server.run(line);
             assert_eq!(outcome.code, code, "{outcome:?}");
             assert!(outcome.err.contains(expected), "{outcome:?}");
         }
+    }
+
+    #[test]
+    fn leave_fails_for_an_admin_who_keeps_access() {
+        let outcome = Server::new(&[("200 OK", &[], r#"{"role":"admin"}"#)]).run("admin leave 7");
+        assert_eq!(outcome.code, 1);
+        assert!(outcome.err.contains("still has access to every space"));
     }
 
     #[test]

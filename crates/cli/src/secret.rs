@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::api::{Api, ApiResponse, Call, paths};
 use crate::console::{Console, shown};
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::options::Options;
 use crate::password;
 use crate::records::{self, List, text};
@@ -31,7 +31,7 @@ const SET_TIMEOUT: Duration = Duration::from_secs(900);
 const ENV_FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 const IMPORT_EXAMPLES: &str = "\
-Each line NAME=VALUE sets the secret NAME; empty values are skipped. The import is atomic.
+Each line NAME=VALUE sets the secret NAME; an empty value is skipped, or rejected if its secret exists. The import is atomic.
 
 Examples:
   hearth secret import .env.production
@@ -280,19 +280,17 @@ async fn import(
         .map_err(|_| Failure::usage(format!("{file} is not UTF-8 or UTF-16")))?;
     let mut values = env_file::parse(&text)
         .map_err(|(line, why)| Failure::usage(format!("{file}:{line}: {why}")))?;
-    values.retain(|name, value| {
-        if value.is_empty() {
-            options
-                .warnings
-                .add(&format!("{name} has no value, and is skipped"));
-        }
-        !value.is_empty()
-    });
+    let blank = Vec::from_iter(
+        values
+            .extract_if(.., |_, value| value.is_empty())
+            .map(|(name, _)| name),
+    );
     if values.is_empty() {
         return Err(Failure::usage(format!(
             "{file} has no values, expected lines such as NAME=VALUE"
         )));
     }
+    skip_blank(options, &blank).await?;
     let names: Vec<_> = values.keys().map(SecretName::as_str).collect();
     foreign::check(options, &names, args.check.yes).await?;
     let body: Value = values
@@ -309,6 +307,33 @@ async fn import(
         names.join(", "),
         options.space
     ))?)
+}
+
+/// A secret cannot be empty, so a blank line is skipped, unless that would leave an old value in use.
+async fn skip_blank(options: &Options, names: &[SecretName]) -> Result<(), Failure> {
+    if names.is_empty() {
+        return Ok(());
+    }
+    let call = paths::secrets(&options.space).get();
+    let existing = Api::config(options)?.request(call).await?.list("secrets")?;
+    for name in names {
+        if existing
+            .iter()
+            .any(|secret| secret["name"] == name.as_str())
+        {
+            let message =
+                format!("{name} has no value in the file, but the space has a secret of that name");
+            return Err(Failure::new(Exit::Failed, message).hint(format!(
+                "nothing was changed; remove the line to keep the secret, or run `hearth secret delete {name}`"
+            )));
+        }
+    }
+    for name in names {
+        options
+            .warnings
+            .add(&format!("{name} has no value, and is skipped"));
+    }
+    Ok(())
 }
 
 async fn list(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {

@@ -55,6 +55,9 @@ pub(super) async fn add(
             "say what to silence: pass an alert's ID, --check, --node or --space",
         ));
     }
+    if let Some(space) = &selector.space {
+        crate::space::require_existing(options, space).await?;
+    }
     let new = NewSilence {
         selector,
         duration_seconds: args.duration.as_secs(),
@@ -128,7 +131,10 @@ mod tests {
     #[test]
     fn silence_sends_its_conditions() {
         let added = r#"{"id":"0123abcd","selector":{"check":"disk","space":"shop"},"createdBy":"a","expiresAtMs":1000,"findings":0}"#;
-        let server = Server::new(&[("201 Created", &[], added)]);
+        let server = Server::new(&[
+            ("200 OK", &[], r#"{"spaces":["shop"]}"#),
+            ("201 Created", &[], added),
+        ]);
         let outcome = server.run("alert silence --check disk --space shop --for 2h");
         let printed = format!("{}{}", outcome.out, outcome.err);
         assert!(
@@ -136,12 +142,23 @@ mod tests {
             "{outcome:?}"
         );
         assert!(printed.contains("no current finding"), "{outcome:?}");
-        let request = server.request();
+        let request = server.last_request();
         assert_eq!(request.line, "POST /v1/cluster/silences");
         assert_eq!(
             request.body,
             r#"{"selector":{"check":"disk","space":"shop"},"durationSeconds":7200}"#
         );
+    }
+
+    #[test]
+    fn misspelled_space_fails_a_change() {
+        let empty = r#"{"spaces":["shop"],"node":"n1","deadLetters":[]}"#;
+        for command in ["alert silence --for 1h", "dead-letter redrive --all"] {
+            let server = Server::new(&[("200 OK", &[], empty)]);
+            let outcome = server.run(&format!("{command} --space shpo"));
+            assert_eq!(outcome.code, 1, "{outcome:?}");
+            assert_eq!(server.last_request().line, "GET /v1/spaces");
+        }
     }
 
     #[test]

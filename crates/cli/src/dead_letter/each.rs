@@ -55,6 +55,9 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let api = Api::config(options)?;
     let (ids, spaces) = select_ids(&api, action, args, args.spaces.only(options)?).await?;
+    if let Some(space) = options.explicit_space().filter(|_| ids.is_empty()) {
+        crate::space::require_existing(options, space).await?;
+    }
     for space in &spaces {
         action.announce(space.as_str(), console)?;
     }

@@ -17,7 +17,7 @@ use crate::options::{self, Options};
 
 mod batch;
 
-const NEW_KEY_HINT: &str = "to run a cancelled invocation again, give it a new idempotency key";
+const NEW_KEY_HINT: &str = "to run the invocation again, give it a new idempotency key";
 
 /// An invocation can run for at most 24 h, and the node stops it soon after, so no response can arrive later than this.
 pub(crate) const INVOKE_TIMEOUT: Duration = Duration::from_secs(25 * 60 * 60);
@@ -202,7 +202,7 @@ pub(crate) async fn run(
     }
     if args.is_async {
         let api::Accepted { execution, status } = response.json()?;
-        check_repeat(options, execution, status)
+        check_repeat(execution, status)
             .map_err(|why| Failure::new(Exit::Failed, why).hint(NEW_KEY_HINT))?;
         if !options.json {
             console.text(&execution.to_string())?;
@@ -216,25 +216,20 @@ pub(crate) async fn run(
     print(&result, console)
 }
 
-/// Checks the execution that an asynchronous invocation returned, which is an earlier one if its key is repeated. Warns
-/// if that has finished without success.
+/// Checks the execution that an asynchronous invocation returned, which is an earlier one if its key is repeated.
 ///
 /// # Errors
-/// When the execution was cancelled, since the user then expects a new one.
-fn check_repeat(options: &Options, id: ExecutionId, status: Option<Status>) -> Result<(), String> {
-    let describe = |outcome: &str| {
-        format!(
-            "nothing was queued, because the idempotency key belongs to execution {id}, which {outcome}"
-        )
-    };
+/// When that execution has finished without success, since nothing will run.
+fn check_repeat(id: ExecutionId, status: Option<Status>) -> Result<(), String> {
     let outcome = match status {
-        Some(Status::Cancelled) => return Err(describe("was cancelled")),
+        Some(Status::Cancelled) => "was cancelled",
         Some(Status::Failed) => "has failed",
         Some(Status::Expired) => "has expired",
         _ => return Ok(()),
     };
-    options.warnings.add(&describe(outcome));
-    Ok(())
+    Err(format!(
+        "nothing was queued, because the idempotency key belongs to execution {id}, which {outcome}"
+    ))
 }
 
 /// Explains a long wait if the function is durable, then stays pending forever. Errors are ignored: this is only a

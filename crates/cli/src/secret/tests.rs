@@ -177,3 +177,20 @@ fn value_in_an_encoding_of_windows_gets_a_warning() {
         assert!(outcome.err.contains(expected), "{outcome:?}");
     }
 }
+
+#[test]
+fn blank_line_of_an_existing_secret_stops_the_import() {
+    let server = Server::new(&[("200 OK", &[], &format!(r#"{{"secrets":[{SET}]}}"#))]);
+    let outcome = run_against(&server.url, "secret import -", "db=\nother=1", false);
+    assert_eq!(outcome.code, 1, "{outcome:?}");
+    assert_eq!(server.request().line, "GET /v1/spaces/default/secrets");
+}
+
+#[test]
+fn restore_names_the_secret_and_can_skip_the_check() {
+    let server = Server::new(&[("200 OK", &[], SET)]);
+    let outcome = server.run("secret restore db --force");
+    assert!(outcome.out.starts_with("restored"), "{outcome:?}");
+    let expected = "POST /v1/spaces/default/secrets/db/restore?force=true";
+    assert_eq!(server.request().line, expected);
+}

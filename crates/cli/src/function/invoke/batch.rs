@@ -13,7 +13,7 @@ use crate::options::Options;
 /// Queues the invocations, and prints the ID of each execution.
 ///
 /// # Errors
-/// When the file is invalid, no response came, or an invocation was rejected or repeats a cancelled one.
+/// When the file is invalid, no response came, or an invocation was rejected or repeats an unsuccessful one.
 pub(super) async fn run(
     options: &Options,
     function: &InvokeTarget,
@@ -40,22 +40,22 @@ pub(super) async fn run(
         console.json(&response.text())?;
     }
     let mut refused = 0;
-    let mut cancelled = 0;
+    let mut unsuccessful = 0;
     for (line, result) in lines.iter().zip(&results) {
         if let Some(error) = &result.error {
             refused += 1;
             let message = with_line(&error.message, &lines);
             writeln!(console.err, "line {line}: {message}")?;
         } else if let Some(execution) = result.execution {
-            if let Err(why) = check_repeat(options, execution, result.status) {
-                cancelled += 1;
+            if let Err(why) = check_repeat(execution, result.status) {
+                unsuccessful += 1;
                 writeln!(console.err, "line {line}: {why}")?;
             } else if !options.json {
                 console.text(&execution.to_string())?;
             }
         }
     }
-    let unqueued = refused + cancelled;
+    let unqueued = refused + unsuccessful;
     if unqueued == 0 {
         return Ok(());
     }
@@ -67,7 +67,7 @@ pub(super) async fn run(
     if refused > 0 {
         failure = failure.hint("send only the rejected lines again, or the whole file if each line has an idempotency_key");
     }
-    if cancelled > 0 {
+    if unsuccessful > 0 {
         failure = failure.hint(NEW_KEY_HINT);
     }
     Err(failure)
@@ -174,10 +174,10 @@ mod tests {
 
     #[test]
     fn repeated_key_of_an_unsuccessful_execution_is_reported() {
-        for (status, code, expected) in [
-            ("cancelled", 1, NEW_KEY_HINT),
-            ("failed", 0, "warning: nothing was queued"),
-            ("expired", 0, "which has expired"),
+        for (status, expected) in [
+            ("cancelled", NEW_KEY_HINT),
+            ("failed", "nothing was queued"),
+            ("expired", "which has expired"),
         ] {
             let single = format!(r#"{{"execution":"{ID}","status":"{status}"}}"#);
             let batch = format!(r#"{{"results":[{single}]}}"#);
@@ -187,8 +187,8 @@ mod tests {
             ] {
                 let server = Server::new(&[("202 Accepted", &[], response)]);
                 let outcome = run_against(&server.url, command, "{}", false);
-                assert_eq!(outcome.code, code, "{outcome:?}");
-                assert_eq!(outcome.out.contains(ID), code == 0, "{outcome:?}");
+                assert_eq!(outcome.code, 1, "{outcome:?}");
+                assert!(!outcome.out.contains(ID), "{outcome:?}");
                 assert!(outcome.err.contains(expected), "{outcome:?}");
             }
         }

@@ -45,7 +45,6 @@ tests:
       - { series: 'hearth_queue_stalled{instance="n2"}', values: 0+0x14 1 0+0x4 }
       - { series: 'hearth_queue_overflow_total{job="hearth", instance="n1"}', values: 0+10x20 }
       - { series: 'hearth_queue_overflow_total{job="hearth", instance="n2"}', values: 0+10x20 }
-      - { series: 'hearth_queue_overflow_dropped_total{job="hearth", instance="n1"}', values: 0+0x10 5+5x9 }
     alert_rule_test:
       - alertname: HearthNodeCannotDeliver
         eval_time: 15m
@@ -60,16 +59,6 @@ tests:
           - exp_labels: { severity: warning, job: hearth }
             exp_annotations:
               summary: A subscriber is failing and full, so its new events become dead letters
-              runbook_url: docs/operate/troubleshooting.md#a-subscriber-overflows
-      - alertname: HearthOverflowDropped
-        eval_time: 5m
-        exp_alerts: []
-      - alertname: HearthOverflowDropped
-        eval_time: 15m
-        exp_alerts:
-          - exp_labels: { severity: critical, job: hearth }
-            exp_annotations:
-              summary: Events for a failing subscriber were lost
               runbook_url: docs/operate/troubleshooting.md#a-subscriber-overflows
 
   - interval: 1m

@@ -94,13 +94,6 @@ groups:
           summary: "A subscriber is failing and full, so its new events become dead letters"
           runbook_url: "{{ $externalLabels.hearth_docs }}/operate/troubleshooting.md#a-subscriber-overflows"
 
-      - alert: HearthOverflowDropped
-        expr: sum by (job) (increase(hearth_queue_overflow_dropped_total[15m])) > 0
-        labels: { severity: critical }
-        annotations:
-          summary: "Events for a failing subscriber were lost"
-          runbook_url: "{{ $externalLabels.hearth_docs }}/operate/troubleshooting.md#a-subscriber-overflows"
-
       - alert: HearthDeadLetters
         expr: sum by (job) (increase(hearth_queue_deliveries_total{change="dead_lettered"}[15m])) > 0
         labels: { severity: warning }

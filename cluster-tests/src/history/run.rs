@@ -118,9 +118,9 @@ impl Run {
         let has_jobs = size.has_jobs;
         let more_mebibytes =
             u32::try_from(size.events / EVENTS_PER_MEBIBYTE).expect("events fit into memory");
-        // The default limits, or more: a dead letter that is dropped at a limit would count as lost.
-        let dead_len_max = size.events.max(10_000).to_string();
-        let dead_bytes_max = format!("{}MiB", 64 + more_mebibytes);
+        // The default limits, or more: excess dead letters would make the nodes reject events.
+        let dead_len_max = size.events.max(100_000).to_string();
+        let dead_bytes_max = format!("{}MiB", 256 + more_mebibytes);
         let mut builder = Sandbox::builder()
             .env("HEARTH_QUEUE__BACKEND", scenario.backend.setting())
             .env("HEARTH_QUEUE__AUDIT_INTERVAL", "1s")

@@ -35,8 +35,9 @@ section! {
         pub key_file: Option<PathBuf> = None,
         /// Prefix of the stream names, before the cluster's ID.
         pub stream: String = "hearth".into(),
-        /// Number of replicas of each stream, 1 to 5. Use 3 with a NATS cluster. More than 1 requires NATS 2.11.
-        pub replicas: u32 = 1,
+        /// Number of replicas of each stream, 1 to 5. More than 1 requires NATS 2.11. By default, new streams get 3 if
+        /// NATS has at least three such servers and otherwise 1, and existing streams keep theirs.
+        pub replicas: Option<u32> = None,
         /// Maximum number of queued events in NATS, from all nodes. Further events get 503.
         pub len_max: usize = 1_000_000,
         /// Maximum size of all queued events in NATS, from all nodes. Further events get 503.
@@ -59,12 +60,14 @@ section! {
 impl JetStreamSettings {
     pub(super) fn check(&self, is_used: bool) -> Result<(), Error> {
         above_zero!("queue.jetstream", self: len_max, bytes_max, operation_timeout, in_flight_max, session_timeout, sweep_interval);
-        require(
-            REPLICAS.contains(&self.replicas),
-            "queue.jetstream.replicas",
-            self.replicas,
-            "a whole number from 1 to 5",
-        )?;
+        if let Some(replicas) = self.replicas {
+            require(
+                REPLICAS.contains(&replicas),
+                "queue.jetstream.replicas",
+                replicas,
+                "a whole number from 1 to 5",
+            )?;
+        }
         let name = "a name of at most 32 letters, digits, '-' and '_'";
         let is_bare = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
         require(
@@ -174,7 +177,10 @@ mod tests {
             "queue.jetstream.stream is \"a.b\"",
         );
         check(|all| all.stream = String::new(), "queue.jetstream.stream");
-        check(|all| all.replicas = 6, "queue.jetstream.replicas is 6");
+        check(
+            |all| all.replicas = Some(6),
+            "queue.jetstream.replicas is 6",
+        );
         check(|all| all.len_max = 0, "queue.jetstream.len_max");
         check(
             |all| all.user = Some("a".into()),

@@ -63,13 +63,13 @@ section! {
         /// `embedded`: maximum size of queued events that are also kept in memory, to avoid reads from disk.
         #[serde(with = "size")]
         pub cache_max: ByteSize = ByteSize::mib(8),
-        /// `embedded`, `etcd`, `jetstream`: maximum number of dead letters on this node, in etcd or in NATS. Above this
-        /// limit, the oldest dead letters of the space with the most are deleted and counted.
-        pub dead_len_max: usize = 10_000,
-        /// `embedded`, `etcd`, `jetstream`: maximum total size of dead letters. Above this limit, the oldest dead
-        /// letters of the space that uses the most storage are deleted.
+        /// `embedded`, `etcd`, `jetstream`: capacity for dead letters on this node, in etcd or in NATS. `function_share`
+        /// and `space_share` apply. Further dead letters are kept too, but count toward their function's backlog, so its
+        /// new events and jobs eventually get 503.
+        pub dead_len_max: usize = 100_000,
+        /// `embedded`, `etcd`, `jetstream`: like `dead_len_max`, for the total size of dead letters.
         #[serde(with = "size")]
-        pub dead_bytes_max: ByteSize = ByteSize::mib(64),
+        pub dead_bytes_max: ByteSize = ByteSize::mib(256),
         /// `embedded`, `etcd`, `jetstream`: retention period of dead letters.
         #[serde(with = "super::duration_text")]
         pub dead_age_max: Duration = Duration::from_secs(7 * 24 * 3600),
@@ -79,7 +79,7 @@ section! {
         /// `etcd`: maximum size of the queued deliveries of all nodes together, counted as for `bytes_max`. Each node learns the sum within a second. Further events get 503.
         #[serde(with = "size")]
         pub cluster_bytes_max: ByteSize = ByteSize::mib(256),
-        /// Storage quota of etcd, as in its `--quota-backend-bytes`. With the backend `etcd`, events get 503 when half of it is in use.
+        /// Storage quota of etcd, as in its `--quota-backend-bytes`. With the backend `etcd`, events get 503 when three quarters of it are in use.
         #[serde(with = "size")]
         pub storage_max: ByteSize = ByteSize::gib(2),
         /// Age after which the nodes compact etcd's history, to reclaim the storage of finished deliveries and

@@ -19,6 +19,7 @@ mod clock;
 #[cfg(any(test, feature = "test-util"))]
 pub mod conformance;
 mod counters;
+mod dead_usage;
 pub mod embedded;
 pub mod etcd;
 mod failure_detector;
@@ -32,11 +33,12 @@ pub mod limits;
 pub mod memory;
 mod permits;
 mod record;
-mod retention;
 pub mod transfer;
 
 pub use backlog::Backlog;
 pub use counters::{Audit, Change, Counters, DeliveryCounters};
+pub use dead_usage::DeadLetterShare;
+pub(crate) use dead_usage::overflow_reason;
 pub use embedded::EmbeddedQueue;
 pub use etcd::EtcdQueue;
 pub use failure_detector::FailureDetector;
@@ -46,7 +48,6 @@ pub use jetstream::JetStreamQueue;
 pub use limits::Limits;
 pub use memory::MemoryQueue;
 pub use permits::{NoSlots, Permits, Slots};
-pub(crate) use retention::overflow_reason;
 
 /// The id of a delivery, unique across all queues and never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -79,7 +80,8 @@ pub struct Delivery {
     /// Set for an event that was released from a group. A job's execution record names its group instead.
     pub group_ticket: Option<Box<GroupTicket>>,
     /// If the function is failing and has used its share of the queue, dead-letter this delivery instead of rejecting
-    /// the whole event. Only [`Queue::enqueue`] reads this flag, and it is not stored.
+    /// the whole event, as long as its dead letters are within their limits. Only [`Queue::enqueue`]
+    /// reads this flag, and it is not stored.
     pub may_overflow: bool,
     /// Whether [`Queue::redrive`] has requeued this delivery. Earlier versions do not store the flag, and drop it when they
     /// rewrite a record.
@@ -411,6 +413,20 @@ pub trait Queue: Send + Sync + fmt::Debug + 'static {
         Ok(())
     }
 
+    /// Checks that a function's dead letters have not filled its backlog. [`Queue::enqueue`] does this itself, so it is
+    /// only needed for new work that waits elsewhere first. Cheap.
+    ///
+    /// # Errors
+    /// [`Error::Full`].
+    fn check_dead_letters(&self, _space: &Space, _function_id: &FunctionId) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// Returns the function whose dead letters are closest to their limits, or furthest beyond them. Cheap.
+    fn fullest_dead_letter_share(&self) -> Option<DeadLetterShare> {
+        None
+    }
+
     /// Returns the reason if the NATS stream was full and rejected deliveries in the last few minutes. Cheap.
     fn recent_overflow(&self) -> Option<String> {
         None
@@ -482,6 +498,8 @@ pub enum Bound {
     Space(Space),
     /// The share of all failing functions together.
     Failing(FunctionId),
+    /// The share of one function, which includes its dead letters beyond their limits.
+    DeadLetters(Space, FunctionId),
     /// The bytes on disk.
     Disk(u64),
     /// The bytes of all nodes together.
@@ -563,7 +581,8 @@ impl fmt::Display for Bound {
             }
             Self::Function(id) => write!(
                 f,
-                "function {id} has used its share of this node's queue (queue.function_share)"
+                "function {id} has used its share of this node's queue (queue.function_share); if its jobs have failed, \
+                 free capacity with `hearth execution retry` or `hearth execution delete`"
             ),
             Self::Space(space) => write!(
                 f,
@@ -572,6 +591,12 @@ impl fmt::Display for Bound {
             Self::Failing(id) => write!(
                 f,
                 "function {id} is failing, and failing functions have used their share of this node's queue"
+            ),
+            Self::DeadLetters(space, id) => write!(
+                f,
+                "function {id} has no capacity left for dead letters (queue.dead_len_max, queue.dead_bytes_max), and its \
+                 backlog is full; fix it and run `hearth dead-letter redrive --all --space {space}`, or delete dead \
+                 letters with `hearth dead-letter purge`"
             ),
             Self::Disk(max) => write!(
                 f,

@@ -9,6 +9,8 @@
 //!   twice.
 //! - A full queue rejects new deliveries rather than dropping accepted ones, because their senders will not retry. Only
 //!   the memory queue loses waiting deliveries, when its process exits.
+//! - A dead letter is kept for its whole retention period. Beyond the limits on dead letters, it counts toward its
+//!   function's backlog.
 //! - A full queue can still drain. Finishing a delivery may need extra space, so backends keep a reserve.
 //! - A delivery cannot be settled after its lease expires, because another task or node may own it by then.
 //! - No function is called before [`Attempt::start`], and waiting uses no attempt. Otherwise a backlog or a crash could

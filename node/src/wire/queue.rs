@@ -156,7 +156,8 @@ async fn in_etcd(parts: &QueueParts<'_>) -> Result<Arc<dyn Queue>, StartError> {
         dead_bytes_max: settings.dead_bytes_max.as_u64(),
         dead_age_max: settings.dead_age_max,
     };
-    metrics::gauge!("hearth_queue_etcd_bytes_max").set((options.storage_max / 2) as f64);
+    let storage_limit = etcd::storage_limit(options.storage_max);
+    metrics::gauge!("hearth_queue_etcd_bytes_max").set(storage_limit as f64);
     let meters = etcd::Meters {
         backlog: metrics::gauge!("gateway_events_backlog"),
         dead: metrics::gauge!("hearth_dead_letters"),

@@ -118,6 +118,9 @@ impl Groups {
             .map_err(|error| Failure::from(&error))?;
         for waiting in &grouped {
             parked::check_size(waiting.encoded.len(), backend.batch_bytes_max())?;
+            backend
+                .check_dead_letters(&waiting.group.space, &waiting.group.function_id)
+                .map_err(|error| Failure::from(&error))?;
         }
         let position = self.next_position().await?;
         let full = self.reserve_for_events(&grouped).await?;

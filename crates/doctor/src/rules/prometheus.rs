@@ -27,7 +27,6 @@ const COUNTERPARTS: &[(&str, Counterpart)] = &[
     ("HearthEventsRefused", Checks(&["queue"])),
     ("HearthNodeCannotDeliver", Checks(&["queue"])),
     ("HearthSubscriberOverflows", Checks(&["background_work"])),
-    ("HearthOverflowDropped", Checks(&["background_work"])),
     ("HearthDeadLetters", Checks(&["background_work", "schedules"])),
     ("HearthWorkflowsFailed", Checks(&["background_work", "schedules"])),
     ("HearthQueueDrift", Checks(&["maintenance"])),

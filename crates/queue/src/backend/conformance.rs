@@ -37,7 +37,7 @@ const MANY: Permits = Permits {
     total: 1_000,
 };
 
-/// Runs the whole suite. `make` opens a new queue with these limits for each test, which keeps 1,000 dead letters of 1 MiB together.
+/// Runs the whole suite. `make` opens a new queue with these limits for each test, with capacity for 1,000 dead letters of 1 MiB together.
 ///
 /// # Panics
 /// When the queue does not conform.
@@ -78,7 +78,8 @@ where
         backlogs::failing_subscriber_overflows_for_a_healthy_one,
         backlogs::failing_functions_leave_room,
         spaces::space_that_hangs_leaves_permits,
-        spaces::space_with_most_dead_letters_loses_first,
+        spaces::excess_dead_letters_fill_only_their_own_backlog,
+        spaces::overflow_needs_capacity_for_its_dead_letter,
         spaces::dead_letters_are_listed_by_space,
     );
     // These wait for leases to expire, so they run at the same time.

@@ -19,13 +19,14 @@ use std::time::Duration;
 
 use boxed_async::boxed_async;
 use metrics::{Counter, Gauge};
-use protocol::Space;
+use protocol::{FunctionId, Space};
 use tokio::sync::Semaphore;
 
 use super::limits::count;
 use super::{
-    Audit, Backlog, Bound, Change, Counters, Delivery, DeliveryGuarantee, DeliveryId, DlqEntry,
-    Error, Lease, LeasedDelivery, Limits, Location, Outcome, Permits, Queue, Slots, Stats,
+    Audit, Backlog, Bound, Change, Counters, DeadLetterShare, Delivery, DeliveryGuarantee,
+    DeliveryId, DlqEntry, Error, Lease, LeasedDelivery, Limits, Location, Outcome, Permits, Queue,
+    Slots, Stats,
 };
 use super::{clock, record};
 use crate::delivery::log_throttle::LogThrottle;
@@ -45,7 +46,7 @@ mod writer;
 
 use clock::Clock;
 use disk::{Directory, Disk};
-use index::{Index, Retention, Status, accepted, micros};
+use index::{Index, Status, accepted, micros};
 use journal::Journal;
 use read::IndexedDlqEntry;
 use record::{Death, Id, Put, Record};
@@ -71,9 +72,9 @@ pub struct Options {
     pub segment_bytes: u32,
     /// The size of the event cache, which saves reads for deliveries that are leased soon.
     pub cache_bytes: usize,
-    /// The maximum number of dead letters. The oldest are dropped first.
+    /// The number of dead letters beyond which they count toward the backlogs.
     pub dead_len_max: usize,
-    /// Bytes of dead letters that are kept.
+    /// The size of dead letters beyond which they count toward the backlogs.
     pub dead_bytes_max: u64,
     /// How long dead letters are kept.
     pub dead_age_max: Duration,
@@ -90,7 +91,7 @@ pub struct Meters {
     pub bytes: Gauge,
     /// Expired leases, whose deliveries are repeated.
     pub lost: Counter,
-    /// Dead letters that were dropped, as there were too many or they were too old.
+    /// Dead letters that expired.
     pub dropped: Counter,
     /// Counts of what happens to deliveries.
     pub changes: Counters,
@@ -148,12 +149,7 @@ impl EmbeddedQueue {
 
     fn open_on(disk: Arc<dyn Disk>, options: Options, meters: Meters) -> Result<Self, OpenError> {
         let clock = Clock::start();
-        let retention = Retention {
-            len_max: options.dead_len_max,
-            bytes_max: options.dead_bytes_max,
-            age_max: micros(options.dead_age_max),
-        };
-        let index = Index::new(options.limits, retention, options.cache_bytes, clock.now());
+        let index = Index::new(&options, clock.now());
         // Offsets are 32 bits wide, and a segment can exceed its size by one batch.
         let segment_bytes = options.segment_bytes.min(1 << 30);
         let mut replay = Replay::new(index);
@@ -243,7 +239,7 @@ impl Queue for EmbeddedQueue {
             if self.shared.bytes() + arriving > self.disk_bytes_max {
                 return Err(Error::Full(Bound::Disk(self.disk_bytes_max)));
             }
-            let lanes = index.lease_table.admit(&deliveries)?;
+            let lanes = index.admit(&deliveries)?;
             index.arriving_bytes = arriving;
             self.shared.meters.update(&mut index);
             let entries = deliveries.into_iter().zip(lanes).zip(record::since(now));
@@ -449,6 +445,18 @@ impl Queue for EmbeddedQueue {
         self.shared.index.lock().stats()
     }
 
+    fn check_dead_letters(&self, space: &Space, function_id: &FunctionId) -> Result<(), Error> {
+        self.shared
+            .index
+            .lock()
+            .dead_usage
+            .check(space, function_id)
+    }
+
+    fn fullest_dead_letter_share(&self) -> Option<DeadLetterShare> {
+        self.shared.index.lock().dead_usage.fullest()
+    }
+
     fn problem(&self) -> Option<String> {
         self.shared.write_error.lock().clone()
     }
@@ -505,7 +513,7 @@ impl EmbeddedQueue {
         Ok(true)
     }
 
-    /// Drops dead letters beyond the limits.
+    /// Deletes the expired dead letters.
     fn trim(&self, index: &mut Index, now: u64) {
         let dropped = index.trim_dead(now);
         for id in &dropped {
@@ -517,7 +525,7 @@ impl EmbeddedQueue {
                 tracing::warn!(
                     dropped = dropped.len(),
                     more,
-                    "the oldest dead letters were dropped: there are too many, or they are too old"
+                    "dead letters expired (queue.dead_age_max)"
                 );
             });
         }

@@ -12,7 +12,7 @@
 //! in-memory state, and `audit.rs` compares it with etcd. Background tasks renew the session (`session.rs`), write
 //! changes (`writer.rs`), watch the other nodes (`cluster_view.rs`) and clean up (`maintenance.rs`). `takeover.rs` and
 //! `handover.rs` move deliveries between nodes, `cancel.rs` cancels them on any node, and `dead.rs` manages dead
-//! letters.
+//! letters, which `dead_index.rs` counts by function.
 
 use std::fmt;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use std::time::Duration;
 use boxed_async::boxed_async;
 use config::settings::EtcdSettings;
 use metrics::{Counter, Gauge};
-use protocol::{Generation, NodeId, Space};
+use protocol::{FunctionId, Generation, NodeId, Space};
 use store::etcd::Members;
 use store::{Revision, Transaction};
 use tokio::sync::oneshot;
@@ -29,11 +29,13 @@ use tokio::time::Instant;
 use tokio_util::sync::DropGuard;
 use tokio_util::task::TaskTracker;
 
+use super::dead_usage::DeadUsage;
 use super::lease_table::{LeasedEntry, micros};
 use super::limits::count;
 use super::{
-    Audit, Backlog, Change, Counters, Delivery, DeliveryGuarantee, DeliveryId, DlqEntry, Error,
-    Lease, LeasedDelivery, Limits, Location, Outcome, Permits, Queue, Slots, Stats,
+    Audit, Backlog, Change, Counters, DeadLetterShare, Delivery, DeliveryGuarantee, DeliveryId,
+    DlqEntry, Error, Lease, LeasedDelivery, Limits, Location, Outcome, Permits, Queue, Slots,
+    Stats,
 };
 
 mod accept;
@@ -41,6 +43,7 @@ mod audit;
 mod cancel;
 mod cluster_view;
 mod dead;
+mod dead_index;
 mod handover;
 mod held;
 mod import;
@@ -58,7 +61,7 @@ pub use super::FailureDetector;
 use held::{Batch, BatchEntry};
 pub use import::{check_import, import};
 use keys::Keys;
-use shared::{Job, JobResult, Shared, unavailable};
+use shared::{Job, JobResult, Shared, State, unavailable};
 use transaction::{Changes, Op};
 
 /// The maximum size of a batch. etcd's request limit is 50% higher.
@@ -77,13 +80,13 @@ pub struct Options {
     pub operation_timeout: Duration,
     /// Bytes that may wait in the whole cluster.
     pub cluster_bytes_max: u64,
-    /// The size limit of etcd. No events are accepted once half of it is used.
+    /// The size limit of etcd. No events are accepted once [`storage_limit`] is used.
     pub storage_max: u64,
     /// The age at which etcd's history is compacted. Zero disables compaction.
     pub compact_after: Duration,
-    /// The maximum number of dead letters. The oldest are dropped first.
+    /// The number of dead letters beyond which they count toward the backlogs.
     pub dead_len_max: usize,
-    /// Bytes of dead letters that are kept.
+    /// The size of dead letters beyond which they count toward the backlogs.
     pub dead_bytes_max: u64,
     /// How long dead letters are kept.
     pub dead_age_max: Duration,
@@ -100,7 +103,7 @@ pub struct Meters {
     pub bytes: Gauge,
     /// Expired leases, whose deliveries are repeated.
     pub lost: Counter,
-    /// Dead letters that this node dropped, as there were too many or they were too old.
+    /// Expired dead letters that this node deleted.
     pub dropped: Counter,
     /// Deliveries that this node took over from others.
     pub taken_over: Counter,
@@ -115,6 +118,18 @@ pub struct EtcdQueue {
     shared: Arc<Shared>,
     tasks: TaskTracker,
     _stop: DropGuard,
+}
+
+/// The size of etcd's data at which new work is rejected. The rest of the quota is left for etcd's history, the
+/// cluster's records, and finishing accepted work.
+pub fn storage_limit(quota: u64) -> u64 {
+    quota / 4 * 3
+}
+
+impl Options {
+    fn empty_dead_usage(&self) -> DeadUsage {
+        DeadUsage::new(self.limits, self.dead_len_max, self.dead_bytes_max)
+    }
 }
 
 impl EtcdQueue {
@@ -141,6 +156,7 @@ impl EtcdQueue {
                 tokio::select! {
                     () = stop.cancelled() => {}
                     () = run(&shared, &*failure_detector) => {}
+                    never = shared.watch_dead_letters() => match never {},
                 }
             }
         });
@@ -296,7 +312,9 @@ impl Queue for EtcdQueue {
         // Requeue an unstarted delivery even while the session is in doubt, because its lease would block its lane.
         let is_held = state.current().is_some() || matches!(outcome, Outcome::Wait { .. });
         let change = outcome.change();
-        let held = &mut state.held;
+        let State {
+            held, dead_usage, ..
+        } = &mut *state;
         let attempts = is_held.then(|| held.lease_table.record(lease, &outcome, now));
         let is_settled = is_held
             && match outcome {
@@ -307,7 +325,8 @@ impl Queue for EtcdQueue {
                     held.again(lease, due, now)
                 }
                 Outcome::DeadLetter { reason, answer } => {
-                    held.move_to_dlq(lease, now, reason, answer)
+                    let charge = held.move_to_dlq(lease, now, reason, answer);
+                    charge.map(|charge| dead_usage.add(&charge)).is_some()
                 }
             };
         if !is_settled {
@@ -369,6 +388,18 @@ impl Queue for EtcdQueue {
 
     fn check_storage(&self) -> Result<(), Error> {
         self.shared.state.lock().check_storage()
+    }
+
+    fn check_dead_letters(&self, space: &Space, function_id: &FunctionId) -> Result<(), Error> {
+        self.shared
+            .state
+            .lock()
+            .dead_usage
+            .check(space, function_id)
+    }
+
+    fn fullest_dead_letter_share(&self) -> Option<DeadLetterShare> {
+        self.shared.state.lock().dead_usage.fullest()
     }
 
     fn problem(&self) -> Option<String> {

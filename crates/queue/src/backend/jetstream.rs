@@ -10,30 +10,33 @@
 //!   cancels on any node, and `audit.rs` compares memory with NATS.
 //! - Nodes: `session.rs` tracks liveness, `sweep.rs` takes over from dead nodes, `handover.rs` hands over at shutdown,
 //!   and `run.rs` runs the tasks.
-//! - Dead letters: `dead.rs` stores them, `search.rs` lists them by space, and `trim.rs` enforces retention.
+//! - Dead letters: `dead.rs` stores them, `search.rs` lists them by space, `dead_index.rs` counts them by function, and
+//!   `trim.rs` enforces retention.
 //! - NATS: `connect.rs` connects, `api.rs` sends requests, `streams.rs` sets up the streams, and `reserve.rs` lets a
 //!   full stream drain.
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use boxed_async::boxed_async;
 use config::settings::JetStreamSettings;
 use metrics::{Counter, Gauge};
 use parking_lot::Mutex;
-use protocol::{Generation, NodeId, Space};
+use protocol::{FunctionId, Generation, NodeId, Space};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 use super::clock::Clock;
+use super::dead_usage::DeadUsage;
 use super::lease_table::micros;
 use super::limits::count;
 use super::{
-    Audit, Backlog, Counters, Delivery, DeliveryGuarantee, DeliveryId, DlqEntry, Error,
-    FailureDetector, Lease, LeasedDelivery, Limits, Outcome, Permits, Queue, Slots, Stats,
+    Audit, Backlog, Counters, DeadLetterShare, Delivery, DeliveryGuarantee, DeliveryId, DlqEntry,
+    Error, FailureDetector, Lease, LeasedDelivery, Limits, Outcome, Permits, Queue, Slots, Stats,
 };
 use crate::delivery::log_throttle::LogThrottle;
 
@@ -43,6 +46,7 @@ mod audit;
 mod cancel;
 mod connect;
 mod dead;
+mod dead_index;
 mod handover;
 mod held;
 mod import;
@@ -75,9 +79,9 @@ pub struct Options {
     /// This node. After a restart it takes back its deliveries at once.
     pub node: NodeId,
     pub generation: Generation,
-    /// The maximum number of dead letters. The oldest are dropped first.
+    /// The number of dead letters beyond which they count toward the backlogs.
     pub dead_len_max: usize,
-    /// Bytes of dead letters that are kept.
+    /// The size of dead letters beyond which they count toward the backlogs.
     pub dead_bytes_max: u64,
     /// How long dead letters are kept.
     pub dead_age_max: Duration,
@@ -96,7 +100,7 @@ pub struct Meters {
     pub taken_over: Counter,
     /// Counts of what happens to deliveries.
     pub changes: Counters,
-    /// Dead letters that this node dropped, as there were too many or they were too old.
+    /// Expired dead letters that this node deleted.
     pub dropped: Counter,
 }
 
@@ -167,8 +171,10 @@ struct Shared {
     sweep: Notify,
     /// Held during a sweep.
     sweeping: tokio::sync::Mutex<()>,
-    /// Held while dead letters are dropped.
-    dlq_index: tokio::sync::Mutex<trim::DlqIndex>,
+    /// Held by a task that writes a dead letter, if the stream may be full.
+    dlq_writer: tokio::sync::Mutex<()>,
+    /// The replicas of the stream of deliveries; 0 until it is set up.
+    replicas: AtomicU64,
     known_spaces: Mutex<search::KnownSpaces>,
     reserve: reserve::Reserve,
     /// The last setup error, until the streams are ready.
@@ -185,6 +191,12 @@ struct Warnings {
     ends: LogThrottle,
     dead_letters: LogThrottle,
     taken_over: LogThrottle,
+}
+
+impl Options {
+    fn empty_dead_usage(&self) -> DeadUsage {
+        DeadUsage::new(self.limits, self.dead_len_max, self.dead_bytes_max)
+    }
 }
 
 impl JetStreamQueue {
@@ -212,6 +224,7 @@ impl JetStreamQueue {
             sessions,
             held: Mutex::new(HeldDeliveries::new(
                 options.limits,
+                options.empty_dead_usage(),
                 meters.changes.clone(),
                 clock.now(),
             )),
@@ -220,7 +233,8 @@ impl JetStreamQueue {
             paused: CancellationToken::new(),
             sweep: Notify::new(),
             sweeping: tokio::sync::Mutex::default(),
-            dlq_index: tokio::sync::Mutex::default(),
+            dlq_writer: tokio::sync::Mutex::default(),
+            replicas: AtomicU64::new(0),
             known_spaces: Mutex::default(),
             reserve: reserve::Reserve::default(),
             setup_error: Mutex::default(),
@@ -420,6 +434,14 @@ impl Queue for JetStreamQueue {
 
     fn stats(&self) -> Stats {
         self.shared.held.lock().stats()
+    }
+
+    fn check_dead_letters(&self, space: &Space, function_id: &FunctionId) -> Result<(), Error> {
+        self.shared.held.lock().dead_usage.check(space, function_id)
+    }
+
+    fn fullest_dead_letter_share(&self) -> Option<DeadLetterShare> {
+        self.shared.held.lock().dead_usage.fullest()
     }
 
     fn problem(&self) -> Option<String> {

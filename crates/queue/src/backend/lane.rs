@@ -11,6 +11,7 @@ use protocol::{FunctionId, Space};
 use support::Backoff;
 
 use super::lease_table::micros;
+use super::limits::count;
 use super::{Delivery, Origin, Outcome, Priority, WaitCause};
 
 /// The backoff while a function keeps rejecting the first delivery in its lane.
@@ -147,6 +148,16 @@ impl Usage {
         Self {
             len: self.len.saturating_sub(other.len),
             bytes: self.bytes.saturating_sub(other.bytes),
+        }
+    }
+
+    /// A fraction of each field, rounded up.
+    #[expect(clippy::cast_possible_truncation, reason = "a share is at most 1")]
+    pub(super) fn part(self, share: f64) -> Self {
+        let of = |max: usize| (count(max) * share).ceil() as usize;
+        Self {
+            len: of(self.len),
+            bytes: of(self.bytes),
         }
     }
 

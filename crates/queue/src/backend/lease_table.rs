@@ -10,6 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use protocol::{Component, Space};
 
+use super::dead_usage::{DeadCharge, DeadUsage};
 use super::fair_queue::FairQueue;
 use super::lane::{LaneKey, LaneKind, LeaseState, Usage};
 use super::{
@@ -82,6 +83,11 @@ pub(super) struct LeaseTable<K> {
 }
 
 impl<K> Entry<K> {
+    /// What the delivery counts for as a dead letter, with a reason and a response of `text_len` bytes.
+    pub(super) fn dead_charge(&self, text_len: usize) -> DeadCharge {
+        DeadCharge::new(&self.lane, self.room, text_len)
+    }
+
     /// Whether the delivery is waiting and not cached.
     pub(super) fn is_worth_reading(&self) -> bool {
         self.status == Status::Waiting && self.cached.is_none()
@@ -127,10 +133,11 @@ impl<K: Clone> LeaseTable<K> {
     pub(super) fn admit(
         &mut self,
         deliveries: &[Delivery],
+        dead: Option<&DeadUsage>,
     ) -> Result<Vec<(LaneKey, usize)>, Error> {
         let added = self
             .limits
-            .admit(&mut self.held, &mut self.lanes, deliveries)?;
+            .admit(&mut self.held, &mut self.lanes, deliveries, dead)?;
         let shared = added.into_iter();
         Ok(shared
             .map(|(key, room)| (self.lanes.shared(&key), room))

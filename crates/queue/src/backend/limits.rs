@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::dead_usage::DeadUsage;
 use super::fair_queue::FairQueue;
 use super::lane::{LaneKey, LaneKind, Usage};
 use super::{Bound, Delivery, Error};
@@ -34,16 +35,20 @@ pub struct Limits {
 impl Limits {
     /// Reserves capacity for all deliveries or none, and returns the lane and size of each. Completion notices are
     /// always accepted so that a full queue can drain, since each replaces a finished delivery.
+    ///
+    /// The excess of `dead` counts toward each function's share. Redrives pass `None`, since they reduce that excess.
     pub(super) fn admit<T>(
         &self,
         held: &mut Usage,
         lanes: &mut FairQueue<T>,
         deliveries: &[Delivery],
+        dead: Option<&DeadUsage>,
     ) -> Result<Vec<(LaneKey, usize)>, Error> {
         let before = *held;
         let mut added = Vec::with_capacity(deliveries.len());
         let mut events = deliveries.chunk_by(|previous, next| next.ordinal > previous.ordinal);
-        let refusal = events.find_map(|event| self.admit_event(held, lanes, event, &mut added));
+        let refusal =
+            events.find_map(|event| self.admit_event(held, lanes, event, dead, &mut added));
         let Some(bound) = refusal else {
             return Ok(added);
         };
@@ -61,6 +66,7 @@ impl Limits {
         held: &mut Usage,
         lanes: &mut FairQueue<T>,
         deliveries: &[Delivery],
+        dead: Option<&DeadUsage>,
         added: &mut Vec<(LaneKey, usize)>,
     ) -> Option<Bound> {
         let mut overflowed = None;
@@ -68,13 +74,17 @@ impl Limits {
         for delivery in deliveries {
             let mut key = LaneKey::of(delivery);
             let bytes = room(delivery);
+            // Work that was accepted earlier is delivered however many dead letters there are.
+            let dead = dead.filter(|_| !delivery.is_released());
             let mut exceeded = self.reserve(held, lanes, &key, bytes);
+            exceeded = self.check_dead(lanes, &key, dead).or(exceeded);
             if exceeded.is_some() && delivery.may_overflow && lanes.is_failing(&key) {
                 held.remove(bytes);
                 lanes.release(&key, bytes);
                 key.kind = LaneKind::Overflow;
                 overflowed = exceeded;
                 exceeded = self.reserve(held, lanes, &key, bytes);
+                exceeded = self.check_dead(lanes, &key, dead).or(exceeded);
             }
             let kind = key.kind;
             let is_exempt = match kind {
@@ -91,6 +101,32 @@ impl Limits {
             is_taken |= kind != LaneKind::Overflow;
         }
         overflowed.filter(|_| !is_taken)
+    }
+
+    /// Returns the limit on dead letters if it leaves no capacity for what is reserved in this lane.
+    fn check_dead<T>(
+        &self,
+        lanes: &FairQueue<T>,
+        key: &LaneKey,
+        dead: Option<&DeadUsage>,
+    ) -> Option<Bound> {
+        let dead = dead?;
+        let none = Usage::default();
+        let is_full = match key.kind {
+            LaneKind::Calls => {
+                let excess = dead.excess(&key.space, &key.function_id, none);
+                let backlog = lanes.usage(key).plus(excess);
+                excess != none && backlog.beyond(self.part(self.function_share)) != none
+            }
+            LaneKind::Overflow => {
+                dead.excess(&key.space, &key.function_id, lanes.usage(key)) != none
+            }
+            LaneKind::FurtherInGroup
+            | LaneKind::Notices
+            | LaneKind::Workflows
+            | LaneKind::NewWorkflows => false,
+        };
+        is_full.then(|| Bound::DeadLetters(key.space.clone(), key.function_id.clone()))
     }
 
     /// Reserves capacity for one delivery unconditionally, and returns the limit that is now exceeded, if any.
@@ -162,13 +198,12 @@ impl Limits {
         usage.len > 1 && usage.beyond(self.part(share)) != Usage::default()
     }
 
-    #[expect(clippy::cast_possible_truncation, reason = "a share is at most 1")]
-    fn part(&self, share: f64) -> Usage {
-        let of = |max: usize| (count(max) * share).ceil() as usize;
-        Usage {
-            len: of(self.len_max),
-            bytes: of(self.bytes_max),
-        }
+    pub(super) fn part(&self, share: f64) -> Usage {
+        let max = Usage {
+            len: self.len_max,
+            bytes: self.bytes_max,
+        };
+        max.part(share)
     }
 }
 

@@ -232,7 +232,7 @@ impl fmt::Debug for MemoryQueue {
 impl State {
     /// Accepts all deliveries or none, skipping duplicates.
     fn accept(&mut self, deliveries: Vec<Delivery>, now: u64) -> Result<(), Error> {
-        let admitted = self.table.admit(&deliveries)?;
+        let admitted = self.table.admit(&deliveries, None)?;
         for ((delivery, (lane, room)), since) in
             deliveries.into_iter().zip(admitted).zip(record::since(now))
         {

@@ -20,8 +20,6 @@ pub struct Meters {
 impl Meters {
     /// Registers the metrics for custom events. Install the metrics recorder first.
     pub fn custom() -> Self {
-        // Export a zero, so that an alert sees the first increase.
-        metrics::counter!("hearth_queue_overflow_dropped_total").increment(0);
         Self {
             waited: metrics::histogram!("gateway_events_custom_processing_seconds"),
             ..Self::of("custom")

@@ -15,7 +15,7 @@ const BUSY: Outcome = Outcome::Wait {
 };
 
 /// Queues deliveries for a function that is ejected for longer than the test.
-async fn fill_failing(queue: &dyn Queue, function: &str, count: u32) {
+pub(super) async fn fill_failing(queue: &dyn Queue, function: &str, count: u32) {
     queue.enqueue(deliveries(function, 1)).await.unwrap();
     let first = next(queue).await.remove(0);
     let ejected = Outcome::Wait {

@@ -33,27 +33,77 @@ pub(super) async fn space_that_hangs_leaves_permits(queue: &dyn Queue) {
     assert_eq!(named(&leased), [("healthy".into(), 0)]);
 }
 
-/// Dead letters are evicted from the space with the most bytes or entries, depending on which limit is exceeded.
-pub(super) async fn space_with_most_dead_letters_loses_first(queue: &dyn Queue) {
+/// No limit deletes a dead letter. Those beyond a function's share fill its backlog until they are redriven.
+pub(super) async fn excess_dead_letters_fill_only_their_own_backlog(queue: &dyn Queue) {
     if queue.guarantee() == DeliveryGuarantee::AtMostOnce {
         return;
     }
-    let quiet = give_up(queue, in_space("quiet", deliveries("f", 8))).await;
-    let mut large = Vec::new();
-    for _ in 0..6 {
-        let letter = in_space("large", vec![delivery("f", 0, 210_000)]);
-        large.extend(give_up(queue, letter).await);
+    let large = || delivery("broken", 0, 100_000);
+    let space = Space::default_space();
+    let function_id = large().function_id;
+    // Five fit in the function's share of the dead letters, and five in its backlog.
+    let mut ids = Vec::new();
+    for _ in 0..10 {
+        ids.extend(give_up(queue, vec![large()]).await);
     }
-    wait_for_letters(queue, &[&quiet, &large[2..]]).await;
-    // A purged letter leaves room.
-    for id in &large[2..5] {
-        assert_eq!(queue.purge(*id).await, Ok(true));
+    let error = wait_for_rejection(queue, || vec![large()]).await;
+    let bound = Bound::DeadLetters(space.clone(), function_id.clone());
+    assert_eq!(error, Error::Full(bound));
+    let command = "`hearth dead-letter redrive --all --space default`";
+    assert!(error.to_string().contains(command), "{error}");
+    // Work that was accepted earlier still runs, and is kept when it fails.
+    let released = Delivery {
+        priority: Priority::FirstInGroup,
+        ..large()
+    };
+    ids.extend(give_up(queue, vec![released]).await);
+    wait_until(|| queue.check_dead_letters(&space, &function_id).is_err()).await;
+    let mut others = give_up(queue, deliveries("neighbour", 2)).await;
+    others.extend(give_up(queue, in_space("other", deliveries("broken", 2))).await);
+    let fullest = queue.fullest_dead_letter_share().unwrap();
+    assert_eq!(
+        (&fullest.space, &fullest.function_id),
+        (&space, &function_id)
+    );
+    assert!(fullest.used > 1.0, "{fullest:?}");
+    assert!(queue.lease(MANY).await.unwrap().is_empty());
+    let letters = queue.list_dlq(0, 100).await.unwrap();
+    let kept = Vec::from_iter(letters.iter().map(|letter| letter.delivery.id));
+    assert_eq!(kept, [&ids[..], &others[..]].concat());
+
+    for id in ids {
+        assert_eq!(queue.redrive(id).await, Ok(true));
+        let lease = next(queue).await[0].lease;
+        queue.settle(&lease, Outcome::Delivered).await.unwrap();
     }
-    let mut many = Vec::new();
-    for _ in 0..4 {
-        many.extend(give_up(queue, in_space("many", deliveries("f", 250))).await);
+    wait_until(|| queue.check_dead_letters(&space, &function_id).is_ok()).await;
+    queue.enqueue(vec![large()]).await.unwrap();
+}
+
+/// An event is rejected if a failing subscriber has capacity for it neither in its backlog nor among its dead letters.
+pub(super) async fn overflow_needs_capacity_for_its_dead_letter(queue: &dyn Queue) {
+    if queue.guarantee() == DeliveryGuarantee::AtMostOnce {
+        return;
     }
-    wait_for_letters(queue, &[&quiet, &large[5..], &many[9..]]).await;
+    let letter = give_up(queue, vec![delivery("down", 0, 450_000)]).await[0];
+    backlogs::fill_failing(queue, "down", 500).await;
+    let event = |bytes| {
+        let overflowing = Delivery {
+            may_overflow: true,
+            ..delivery("down", 0, bytes)
+        };
+        vec![overflowing, delivery("up", 1, bytes)]
+    };
+    let error = wait_for_rejection(queue, || event(100_000)).await;
+    assert!(
+        matches!(error, Error::Full(Bound::DeadLetters(..))),
+        "{error}"
+    );
+    assert_eq!(queue.stats().waiting, 500);
+    queue.enqueue(event(100)).await.unwrap();
+    assert_eq!(queue.purge(letter).await, Ok(true));
+    wait_until(|| queue.fullest_dead_letter_share().is_none()).await;
+    queue.enqueue(event(100_000)).await.unwrap();
 }
 
 /// Pages of a space have all its dead letters and no others, also after some came and went.
@@ -105,17 +155,26 @@ async fn give_up(queue: &dyn Queue, deliveries: Vec<Delivery>) -> Vec<DeliveryId
     ids
 }
 
-async fn wait_for_letters(queue: &dyn Queue, expected: &[&[DeliveryId]]) {
-    let expected = BTreeSet::from_iter(expected.concat());
+/// Repeats an event until the queue rejects it, since a shared queue counts its dead letters in the background.
+async fn wait_for_rejection(queue: &dyn Queue, event: impl Fn() -> Vec<Delivery>) -> Error {
     let until = Instant::now() + PATIENCE;
     loop {
-        let letters = queue.list_dlq(0, 2_000).await.unwrap();
-        if letters.len() <= expected.len() || Instant::now() > until {
-            let kept = letters.iter().map(|letter| letter.delivery.id);
-            let wrong = &kept.collect::<BTreeSet<_>>() ^ &expected;
-            assert!(wrong.is_empty(), "wrongly kept or dropped: {wrong:?}");
-            return;
+        let event = event();
+        if let Err(error) = queue.enqueue(event.clone()).await {
+            return error;
         }
-        sleep(Duration::from_millis(200)).await;
+        for delivery in event {
+            assert_eq!(queue.cancel(delivery.id).await, Ok(true));
+        }
+        assert!(Instant::now() < until, "the event is still accepted");
+        sleep(Duration::from_millis(100)).await;
+    }
+}
+
+async fn wait_until(holds: impl Fn() -> bool) {
+    let until = Instant::now() + PATIENCE;
+    while !holds() {
+        assert!(Instant::now() < until, "the dead letters were not counted");
+        sleep(Duration::from_millis(20)).await;
     }
 }

@@ -5,21 +5,20 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
-use protocol::Space;
-
+use super::Options;
 use super::clock::{due_of, retention_lag};
 use super::segment::Place;
 use crate::backend::counters::{Change, Ledger};
+use crate::backend::dead_usage::DeadUsage;
 use crate::backend::lane::LaneKey;
 use crate::backend::lease_table::{self, LeaseTable};
 use crate::backend::limits::room_of;
-use crate::backend::retention::DeadLetters;
-use crate::backend::{Counters, Delivery, DeliveryId, Lease, Limits, Stats};
+use crate::backend::{Counters, Delivery, DeliveryId, Error, Lease, Stats};
 
 mod dead;
 
 pub(super) use crate::backend::lease_table::{Status, micros};
-pub(super) use dead::{Dead, ReasonLocation, Retention};
+pub(super) use dead::{Dead, ReasonLocation};
 
 /// Where a delivery is in the journal.
 #[derive(Debug, Clone, Copy, Default)]
@@ -37,14 +36,14 @@ pub(super) type LeasedEntry = lease_table::LeasedEntry<JournalLocation>;
 pub(super) struct Index {
     pub(super) lease_table: LeaseTable<JournalLocation>,
     pub(super) ledger: Ledger,
-    pub(super) retention: Retention,
+    /// The retention period of dead letters, in microseconds.
+    dead_age_max: u64,
     pub(super) dead: BTreeMap<u64, Dead>,
     /// Deliveries that were redriven. A redrive is a separate journal record, so their own records may not say so.
     pub(super) redriven: HashSet<DeliveryId>,
     /// Live bytes by segment.
     pub(super) needed: BTreeMap<u32, u64>,
-    /// The dead letters by space and position.
-    retained: DeadLetters<Space, u64, DeliveryId>,
+    pub(super) dead_usage: DeadUsage,
     /// Bytes of records that are not on disk yet.
     pub(super) arriving_bytes: u64,
     /// The statistics that the gauges show.
@@ -70,20 +69,16 @@ pub(super) fn accepted(lane: LaneKey, delivery: Delivery, since: u64) -> (Delive
 
 impl Index {
     /// Creates an empty index, whose lease epochs exceed those of any earlier index.
-    pub(super) fn new(
-        limits: Limits,
-        retention: Retention,
-        cached_bytes_max: usize,
-        now: u64,
-    ) -> Self {
+    pub(super) fn new(options: &Options, now: u64) -> Self {
+        let limits = options.limits;
         Self {
             ledger: Ledger::default(),
-            lease_table: LeaseTable::new(limits, cached_bytes_max, now),
-            retention,
+            lease_table: LeaseTable::new(limits, options.cache_bytes, now),
+            dead_age_max: micros(options.dead_age_max),
             dead: BTreeMap::new(),
             redriven: HashSet::new(),
             needed: BTreeMap::new(),
-            retained: DeadLetters::default(),
+            dead_usage: DeadUsage::new(limits, options.dead_len_max, options.dead_bytes_max),
             arriving_bytes: 0,
             reported: Stats::default(),
         }
@@ -96,6 +91,14 @@ impl Index {
         self.ledger = Ledger::new(changes);
         self.ledger
             .note(Change::Found, self.lease_table.stats().waiting);
+    }
+
+    /// Reserves capacity for new deliveries. See [`LeaseTable::admit`].
+    pub(super) fn admit(
+        &mut self,
+        deliveries: &[Delivery],
+    ) -> Result<Vec<(LaneKey, usize)>, Error> {
+        self.lease_table.admit(deliveries, Some(&self.dead_usage))
     }
 
     /// Queues a delivery whose capacity is already reserved.
@@ -149,7 +152,7 @@ impl Index {
         let oldest = self.dead.first_key_value();
         let too_old = oldest.map(|(_, dead)| {
             dead.at
-                .saturating_add(self.retention.age_max + retention_lag() + 1)
+                .saturating_add(self.dead_age_max + retention_lag() + 1)
         });
         self.lease_table.next_due().into_iter().chain(too_old).min()
     }

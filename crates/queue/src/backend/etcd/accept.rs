@@ -4,7 +4,7 @@ use store::{Precondition, Transaction, Write};
 
 use super::held::Batch;
 use super::keys::Keys;
-use super::shared::{Job, JobResult, Shared};
+use super::shared::{Job, JobResult, Shared, State};
 use super::transaction::{Changes, Guard, Op};
 use super::{BATCH_BYTES_MAX, written_at};
 use crate::backend::limits::room;
@@ -35,9 +35,13 @@ impl Shared {
             if deliveries.iter().all(is_accepted) {
                 state.room_for_accepted()?;
             } else {
-                state.room_for(bytes as u64, self.options.cluster_bytes_max)?;
+                let excess = state.dead_usage.excess_bytes();
+                state.room_for(bytes as u64 + excess, self.options.cluster_bytes_max)?;
             }
-            let lanes = state.held.lease_table.admit(&deliveries)?;
+            let State {
+                held, dead_usage, ..
+            } = &mut *state;
+            let lanes = held.lease_table.admit(&deliveries, Some(dead_usage))?;
             let number = state.held.number();
             let batch = Batch::accepted(number, deliveries, lanes, record::since(now));
             let key = self.keys.batch(session, number);

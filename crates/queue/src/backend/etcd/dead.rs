@@ -11,6 +11,7 @@ use super::held::Batch;
 use super::keys::{DeadKey, Range};
 use super::shared::{Job, Shared, of_etcd, why};
 use super::transaction::{Guard, Op};
+use crate::backend::dead_usage::DeadCharge;
 use crate::backend::record::{Put, Record, system_time};
 use crate::backend::{DeliveryId, DlqEntry, Error};
 
@@ -88,6 +89,7 @@ impl Shared {
         };
         let now = self.clock.now();
         let mut ops = self.ends_of(&stored);
+        let charge = DeadCharge::of(&stored.letter);
         let mut delivery = stored.letter.delivery;
         delivery.is_redriven = true;
         let deliveries = vec![delivery];
@@ -97,7 +99,7 @@ impl Shared {
             let session = state.accepting()?;
             let bytes = stored.key.bytes;
             state.room_for(bytes, self.options.cluster_bytes_max)?;
-            let lanes = state.held.lease_table.admit(&deliveries)?;
+            let lanes = state.held.lease_table.admit(&deliveries, None)?;
             let number = state.held.number();
             ops.push(Op::Put(self.keys.batch(session, number), put));
             let batch = Batch::accepted(number, deliveries, lanes, std::iter::once(now));
@@ -112,6 +114,9 @@ impl Shared {
         fault_point!("etcd.redrive.before_commit");
         let is_redriven = answered(written).await?;
         fault_point!("etcd.redrive.committed");
+        if is_redriven {
+            self.state.lock().dead_usage.remove(&charge);
+        }
         Ok(is_redriven)
     }
 
@@ -142,6 +147,7 @@ impl Shared {
             let revision = answer.header().map_or(0, ResponseHeader::revision);
             let mut state = self.state.lock();
             state.note_purged(revision);
+            state.dead_usage.remove(&DeadCharge::of(&stored.letter));
             self.update_meters(&mut state);
         }
         Ok(is_purged)
@@ -197,7 +203,7 @@ impl Shared {
         read
     }
 
-    pub(super) fn read(&self, record: &KeyValue) -> Option<StoredDlqEntry> {
+    fn read(&self, record: &KeyValue) -> Option<StoredDlqEntry> {
         let key = self.keys.dead_of(record.key())?;
         let Ok(Record::Put(put)) = Record::read(record.value()) else {
             return None;

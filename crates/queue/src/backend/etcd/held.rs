@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::keys::{Keys, SessionId};
 use super::transaction::Op;
 use crate::backend::clock::due_of;
+use crate::backend::dead_usage::DeadCharge;
 use crate::backend::lane::LaneKey;
 use crate::backend::lease_table::{Entry, LeaseTable, Status};
 use crate::backend::limits::room_of;
@@ -235,20 +236,19 @@ impl HeldDeliveries {
         awaited
     }
 
-    /// Ends a lease and makes the delivery a dead letter; false when the lease was lost.
+    /// Ends a lease and makes the delivery a dead letter; `None` when the lease was lost.
     pub(super) fn move_to_dlq(
         &mut self,
         lease: &Lease,
         now: u64,
         reason: Failure,
         answer: Bytes,
-    ) -> bool {
+    ) -> Option<DeadCharge> {
         if !self.lease_table.end_lease(lease) {
-            return false;
+            return None;
         }
-        let Some(entry) = self.lease_table.remove(lease.id) else {
-            return false;
-        };
+        let entry = self.lease_table.remove(lease.id)?;
+        let charge = entry.dead_charge(reason.message.len() + answer.len());
         self.last_position = now.max(self.last_position + 1);
         let death = Death {
             position: self.last_position,
@@ -260,7 +260,7 @@ impl HeldDeliveries {
         let awaited = self.await_next();
         self.dying += 1;
         self.close(&entry.kept, Change::Died { letter, awaited });
-        true
+        Some(charge)
     }
 
     /// Cancels a delivery that waits or is leased. Returns the number of the change to wait for; `None` when there is no such delivery.

@@ -37,7 +37,7 @@ pub(super) struct Range {
 pub(super) struct DeadKey {
     pub(super) position: u64,
     pub(super) id: DeliveryId,
-    /// The size that counts towards the retention limit.
+    /// The size that counts towards the limits.
     pub(super) bytes: u64,
 }
 
@@ -119,6 +119,14 @@ impl Keys {
 
     pub(super) fn all_dead(&self) -> Range {
         self.under("dead/")
+    }
+
+    /// Dead letters up to and including a position.
+    pub(super) fn dead_until(&self, position: u64) -> Range {
+        Range {
+            from: self.all_dead().from,
+            end: self.dead_after(position).from.into_bytes(),
+        }
     }
 
     /// Dead letters after a position.

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::cluster_view::View;
 use super::keys::SessionId;
 use super::shared::Shared;
-use super::trim::DeadSpaces;
+use super::storage_limit;
 
 /// The pause between two runs.
 const EVERY: Duration = Duration::from_secs(5);
@@ -21,7 +21,6 @@ pub(super) struct Maintenance {
     last: Option<Instant>,
     compaction: CompactionSchedule,
     fullness: FailureLog,
-    dead_spaces: DeadSpaces,
     /// Present while this node is the one that drops old dead letters.
     trim_status: Option<TaskStatus>,
 }
@@ -41,7 +40,7 @@ impl Maintenance {
             self.trim_status = None;
             return;
         }
-        let trimmed = shared.trim_dead(view.dead, &mut self.dead_spaces).await;
+        let trimmed = shared.trim_dead(view.dead).await;
         let status = self
             .trim_status
             .get_or_insert_with(|| TaskStatus::new(Task::DeadLetterSweep));
@@ -62,9 +61,9 @@ impl Maintenance {
         let max = shared.options.storage_max;
         shared.meters.bytes(used);
         let is_near_quota = size > max - max / 10;
-        let full = if used > max / 2 {
+        let full = if used > storage_limit(max) {
             Some(format!(
-                "etcd uses {used} bytes, which is more than half of {max} (queue.storage_max)"
+                "etcd uses {used} bytes, which is more than three quarters of {max} (queue.storage_max)"
             ))
         } else if is_near_quota {
             Some(format!(

@@ -1,7 +1,5 @@
-//! Lists the dead letters of one space. Keys do not include the space, so each node caches the space of every entry
-//! that it reads.
+//! Lists the dead letters of one space. Keys do not include the space, so this relies on the node's index.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use etcd_client::{GetOptions, KeyValue, Txn, TxnOp, TxnOpResponse};
@@ -11,15 +9,13 @@ use store::etcd::Member;
 use super::dead::PAGE_LEN;
 use super::keys::{DeadKey, Range};
 use super::shared::{Shared, of_etcd};
+use crate::backend::dead_usage::DeadCharge;
 use crate::backend::{DlqEntry, Error};
 
 /// How many keys are listed at once.
 const KEYS_LEN: i64 = 1_000;
 /// The maximum bytes per read, unless a single entry is larger.
 const PAGE_BYTES: u64 = 4 << 20;
-
-/// The spaces of the letters that searches have read; `None` for one that cannot be read.
-pub(super) type KnownSpaces = HashMap<DeadKey, Option<Space>>;
 
 impl Shared {
     /// Lists the dead letters of a space. As with [`Shared::list_dlq`], a page contains all letters of its last position.
@@ -59,20 +55,20 @@ impl Shared {
 
     /// Filters out the keys that are known to belong to other spaces.
     fn candidates(&self, space: &Space, records: &[KeyValue]) -> Vec<DeadKey> {
-        let known = self.known_spaces.lock();
+        let known = self.dead_index.lock();
         let keys = records
             .iter()
             .filter_map(|record| self.keys.dead_of(record.key()));
         keys.filter(|key| {
             known
                 .get(key)
-                .is_none_or(|owner| owner.as_ref() == Some(space))
+                .is_none_or(|letter| letter.as_ref().is_some_and(|letter| letter.space == *space))
         })
         .collect()
     }
 
-    /// Reads letters, and notes their spaces.
-    async fn read_letters(&self, keys: &[DeadKey]) -> Result<Vec<DlqEntry>, Error> {
+    /// Reads letters, and adds them to the index.
+    pub(super) async fn read_letters(&self, keys: &[DeadKey]) -> Result<Vec<DlqEntry>, Error> {
         let mut gets = Vec::new();
         for key in keys {
             gets.push(TxnOp::get(self.keys.dead(*key), None));
@@ -95,15 +91,8 @@ impl Shared {
                 continue;
             };
             let letter = self.read_or_log(record).map(|stored| stored.letter);
-            let mut known = self.known_spaces.lock();
-            // At this size, most of the cached entries no longer exist.
-            if known.len() > self.options.dead_len_max.saturating_mul(2) {
-                known.clear();
-            }
-            known.insert(
-                *key,
-                letter.as_ref().map(|letter| letter.delivery.space.clone()),
-            );
+            let charge = letter.as_ref().map(DeadCharge::of);
+            self.dead_index.lock().insert(*key, charge);
             letters.extend(letter);
         }
         letters
@@ -116,7 +105,7 @@ fn is_full(page: &[DlqEntry], max: usize, position: u64) -> bool {
 }
 
 /// Splits keys into the pages whose letters are read at once.
-fn pages(mut keys: &[DeadKey]) -> Vec<&[DeadKey]> {
+pub(super) fn pages(mut keys: &[DeadKey]) -> Vec<&[DeadKey]> {
     let mut pages = Vec::new();
     while !keys.is_empty() {
         let mut bytes = 0;

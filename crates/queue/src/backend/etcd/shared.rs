@@ -9,13 +9,14 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::dead_index::DeadIndex;
 use super::held::{Batch, HandoverEntry, HeldDeliveries, UnwrittenChanges};
 use super::keys::{Keys, SessionId};
-use super::search::KnownSpaces;
 use super::transaction::{Changes, CommitError};
 use super::{Meters, Options};
 use crate::backend::clock::Clock;
 use crate::backend::counters::{Change, Ledger};
+use crate::backend::dead_usage::DeadUsage;
 use crate::backend::{Bound, Delivery, DeliveryId, Error, Origin, Stats};
 
 /// How often the process checks whether it was suspended.
@@ -32,7 +33,7 @@ pub(super) struct Shared {
     pub(super) clock: Clock,
     pub(super) meters: Meters,
     pub(super) state: Mutex<State>,
-    pub(super) known_spaces: Mutex<KnownSpaces>,
+    pub(super) dead_index: Mutex<DeadIndex>,
     /// Wakes the delivery loop, as there may be something to lease.
     pub(super) changed: Notify,
     /// Wakes the writer.
@@ -49,6 +50,8 @@ pub(super) struct Shared {
 pub(super) struct State {
     pub(super) held: HeldDeliveries,
     pub(super) ledger: Ledger,
+    /// The cluster's dead letters as last counted, with this node's later changes.
+    pub(super) dead_usage: DeadUsage,
     /// The session under which all deliveries are held.
     pub(super) session: Option<CurrentSession>,
     /// The error of the last transaction, if it failed.
@@ -126,6 +129,7 @@ impl Shared {
             state: Mutex::new(State {
                 held: HeldDeliveries::new(options.limits, clock.now()),
                 ledger: Ledger::new(meters.changes.clone()),
+                dead_usage: options.empty_dead_usage(),
                 session: None,
                 commit_error: None,
                 is_closing: false,
@@ -136,7 +140,7 @@ impl Shared {
                 cluster: Cluster::default(),
                 stats: Stats::default(),
             }),
-            known_spaces: Mutex::default(),
+            dead_index: Mutex::default(),
             members,
             keys,
             options,

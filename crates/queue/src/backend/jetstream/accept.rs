@@ -39,7 +39,7 @@ impl Shared {
         let shared = Arc::clone(self);
         let now = shared.clock.now();
         let body = Bytes::from(Record::Put(Put::accepted(&deliveries, now)).write());
-        let lanes = shared.held.lock().lease_table.admit(&deliveries)?;
+        let lanes = shared.held.lock().admit(&deliveries)?;
         let in_flight = Arc::clone(&self.in_flight);
         // Spawn a task, so that the write completes even if the caller is dropped.
         let accepting = self.tasks.spawn(async move {

@@ -11,8 +11,9 @@ use tokio::time::timeout_at;
 use super::api::{Fenced, RequestError, StreamMessage};
 use super::held::{Batch, Place};
 use super::persist::{Lost, WRITE_BACKOFF};
-use super::streams::BatchKey;
+use super::streams::{self, BatchKey};
 use super::{Shared, unavailable};
+use crate::backend::dead_usage::DeadCharge;
 use crate::backend::record::{Death, Put, Record, system_time};
 use crate::backend::{Change, Delivery, DeliveryId, DlqEntry, Error, Lease};
 
@@ -93,16 +94,30 @@ impl Shared {
     }
 
     /// Writes a letter unless there is one, and retries until that succeeds; `None` when the node shuts down before.
+    /// While the stream is full, the delivery stays in its record, and the waiting writers take turns.
     async fn write_dlq_entry(&self, id: DeliveryId, body: Bytes) -> Option<WrittenDlqEntry> {
         let subject = self.names.dlq_subject(id);
         let mut backoff = WRITE_BACKOFF;
+        let mut must_take_turns = self.may_drop_letters();
         loop {
+            let _turn = if must_take_turns {
+                Some(
+                    self.stop
+                        .run_until_cancelled(self.dlq_writer.lock())
+                        .await?,
+                )
+            } else {
+                None
+            };
             match self.try_to_write(&subject, body.clone()).await {
                 Ok(Some(letter)) => return Some(letter),
                 Ok(None) => {}
-                Err(failed) => self.warnings.dead_letters.warn(|more| {
-                    tracing::warn!(delivery = %id, error = %failed, more, "cannot write a dead letter to NATS, retrying");
-                }),
+                Err(failed) => {
+                    must_take_turns |= failed.is_full();
+                    self.warnings.dead_letters.warn(|more| {
+                        tracing::warn!(delivery = %id, error = %failed, more, "cannot write a dead letter to NATS, retrying");
+                    });
+                }
             }
             tokio::select! {
                 () = self.stop.cancelled() => return None,
@@ -111,11 +126,32 @@ impl Shared {
         }
     }
 
+    /// Whether the server can accept a letter beyond the stream's byte limit, and then drop the oldest one.
+    fn may_drop_letters(&self) -> bool {
+        !streams::keeps_replicas(&self.api.version())
+    }
+
+    /// Checks that an eighth of the stream stays free for the letters that other nodes write at the same time.
+    async fn check_dlq_room(&self, bytes: usize) -> Result<(), RequestError> {
+        let name = &self.names.dead;
+        let stream = self.api.stream(name).await?.unwrap_or_default();
+        let used = stream["state"]["bytes"].as_u64().unwrap_or_default();
+        match stream["config"]["max_bytes"].as_u64() {
+            Some(max) if used + bytes as u64 > max - max / 8 => {
+                Err(RequestError::Unavailable(format!("stream {name} is full")))
+            }
+            _ => Ok(()),
+        }
+    }
+
     async fn try_to_write(
         &self,
         subject: &str,
         body: Bytes,
     ) -> Result<Option<WrittenDlqEntry>, RequestError> {
+        if self.may_drop_letters() {
+            self.check_dlq_room(body.len()).await?;
+        }
         let headers = self.owner_headers();
         let deadline = self.api.deadline();
         let put = self.api.put(subject, Some(0), headers, body, deadline);
@@ -228,13 +264,14 @@ impl Shared {
         let Some(stored) = self.find_in_dlq(id).await? else {
             return Ok(false);
         };
-        let Some(DlqEntry { delivery, .. }) = read(&stored) else {
+        let Some(letter) = read(&stored) else {
             return Ok(false);
         };
+        let charge = DeadCharge::of(&letter);
         let delivery = Delivery {
             not_before: None,
             is_redriven: true,
-            ..delivery
+            ..letter.delivery
         };
         let deliveries = vec![delivery];
         let key = BatchKey { id, is_one: true };
@@ -245,7 +282,7 @@ impl Shared {
                 // Another redrive is in progress or has completed.
                 return Ok(false);
             }
-            let lanes = held.lease_table.admit(&deliveries)?;
+            let lanes = held.lease_table.admit(&deliveries, None)?;
             held.batches.insert(key, Arc::clone(&batch));
             held.begin_dead_change();
             lanes
@@ -263,6 +300,7 @@ impl Shared {
                     let redriven = (Change::Redriven, now);
                     held.insert(&batch, deliveries, lanes, now.., redriven);
                     held.end_dead_change(-1);
+                    held.dead_usage.remove(&charge);
                 }
                 Ok(None) | Err(_) => {
                     held.end_dead_change(0);
@@ -326,6 +364,11 @@ impl Shared {
         let is_purged = deleted.map(|deleted| deleted == Fenced::Done(()));
         let mut held = self.held.lock();
         held.end_dead_change(if is_purged == Ok(true) { -1 } else { 0 });
+        if is_purged == Ok(true)
+            && let Some(letter) = read(&stored)
+        {
+            held.dead_usage.remove(&DeadCharge::of(&letter));
+        }
         self.meters.update(&mut held);
         is_purged.map_err(unavailable)
     }

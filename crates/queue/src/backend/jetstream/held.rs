@@ -12,11 +12,12 @@ use tokio::sync::Mutex;
 use super::streams::BatchKey;
 use crate::backend::clock::due_of;
 use crate::backend::counters::{Change, Ledger};
+use crate::backend::dead_usage::DeadUsage;
 use crate::backend::lane::LaneKey;
 use crate::backend::lease_table::{Entry, LeaseTable, Status};
 use crate::backend::limits::room_of;
 use crate::backend::record::{Put, Record};
-use crate::backend::{Counters, Delivery, DeliveryId, Lease, Limits, Stats};
+use crate::backend::{Counters, Delivery, DeliveryId, Error, Lease, Limits, Stats};
 
 /// The number of ended records that are remembered.
 const ENDED_MAX: usize = 100_000;
@@ -84,6 +85,8 @@ pub(super) struct HeldDeliveries {
     pub(super) ended: Ended,
     /// Dead letters of all nodes, as far as this one knows.
     pub(super) dead: usize,
+    /// The dead letters as last counted by function, with this node's later changes.
+    pub(super) dead_usage: DeadUsage,
     /// This node's completed and in-progress changes to `dead`.
     dead_version: (u64, usize),
     /// The statistics that the gauges show.
@@ -160,7 +163,7 @@ impl Batch {
 }
 
 impl HeldDeliveries {
-    pub(super) fn new(limits: Limits, changes: Counters, now: u64) -> Self {
+    pub(super) fn new(limits: Limits, dead_usage: DeadUsage, changes: Counters, now: u64) -> Self {
         Self {
             lease_table: LeaseTable::new(limits, 0, now),
             ledger: Ledger::new(changes),
@@ -168,8 +171,25 @@ impl HeldDeliveries {
             dying: HashMap::new(),
             ended: Ended::default(),
             dead: 0,
+            dead_usage,
             dead_version: (0, 0),
             reported: Stats::default(),
+        }
+    }
+
+    /// Reserves capacity for new deliveries. See [`LeaseTable::admit`].
+    pub(super) fn admit(
+        &mut self,
+        deliveries: &[Delivery],
+    ) -> Result<Vec<(LaneKey, usize)>, Error> {
+        self.lease_table.admit(deliveries, Some(&self.dead_usage))
+    }
+
+    /// Replaces the count of dead letters with that of the stream, plus those that wait to be written.
+    pub(super) fn set_dead_usage(&mut self, stored: DeadUsage) {
+        self.dead_usage = stored;
+        for entry in self.dying.values() {
+            self.dead_usage.add(&entry.dead_charge(0));
         }
     }
 
@@ -287,6 +307,7 @@ impl HeldDeliveries {
         let BatchEntry { batch, delivery } = entry.kept.clone();
         let attempts = entry.attempts;
         self.begin_dead_change();
+        self.dead_usage.add(&entry.dead_charge(0));
         self.dying.insert(lease.id, entry);
         Some((delivery, batch, attempts))
     }

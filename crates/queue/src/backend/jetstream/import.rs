@@ -41,11 +41,6 @@ async fn set_up(options: &Options, names: &Names) -> Result<Api, OpenError> {
     let client = connect::client(settings, options.node.as_str()).await?;
     let api = Api::new(client, settings.operation_timeout, &settings.servers);
     api.connected(api.deadline()).await?;
-    let version = api.version();
-    let replicas = settings.replicas;
-    if replicas > 1 && !streams::keeps_replicas(&version) {
-        return Err(OpenError::Version { version, replicas });
-    }
     streams::ensure(&api, names, options).await?;
     Ok(api)
 }

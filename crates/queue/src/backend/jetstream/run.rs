@@ -2,6 +2,7 @@
 //! demand.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use async_nats::{HeaderMap, Message, Subscriber};
 use bytes::Bytes;
@@ -9,7 +10,7 @@ use futures_util::StreamExt;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout_at};
 
 use super::api::RequestError;
-use super::trim::DlqUsage;
+use super::dead_index::DlqUsage;
 use super::{OpenError, Shared, streams};
 
 /// The payload of a heartbeat: the session is alive, or has ended.
@@ -38,6 +39,7 @@ pub(super) async fn begin(shared: &Arc<Shared>) -> Result<(), OpenError> {
     spawn(shared, run);
     spawn(shared, send_heartbeats(Arc::clone(shared)));
     spawn(shared, Arc::clone(shared).run_handovers());
+    spawn(shared, Arc::clone(shared).watch_dead_letters());
     spawn(shared, run_sweeps(Arc::clone(shared), is_set_up));
     Ok(())
 }
@@ -72,13 +74,9 @@ async fn set_up(shared: &Shared) -> Result<(), OpenError> {
 
 async fn try_set_up(shared: &Shared) -> Result<(), OpenError> {
     shared.api.connected(shared.api.deadline()).await?;
-    let version = shared.api.version();
-    let replicas = shared.options.settings.replicas;
-    if replicas > 1 && !streams::keeps_replicas(&version) {
-        return Err(OpenError::Version { version, replicas });
-    }
-    streams::ensure(&shared.api, &shared.names, &shared.options).await?;
-    log_durability(shared);
+    let replicas = streams::ensure(&shared.api, &shared.names, &shared.options).await?;
+    shared.replicas.store(replicas, Ordering::Relaxed);
+    log_durability(shared, replicas);
     shared.check_reserve().await?;
     send_heartbeat(shared).await?;
     // No other session is known to be dead yet, so this takes over only what this node had before.
@@ -98,10 +96,9 @@ async fn try_set_up(shared: &Shared) -> Result<(), OpenError> {
 }
 
 /// Logs which failures can still lose accepted deliveries.
-fn log_durability(shared: &Shared) {
+fn log_durability(shared: &Shared, replicas: u64) {
     let version = shared.api.version();
     let servers = shared.api.servers();
-    let replicas = shared.options.settings.replicas;
     match replicas {
         1 => tracing::warn!(
             version,
@@ -290,7 +287,8 @@ async fn run_sweep(shared: &Shared) -> bool {
     }
 }
 
-/// Counts the dead letters, and drops those beyond the limits. If this node changes their number meanwhile, the next call counts them.
+/// Counts the dead letters, and with `by_age` deletes the expired ones. If this node changes their number meanwhile, the
+/// next call counts them.
 async fn check_dlq(shared: &Shared, by_age: bool) -> Result<(), RequestError> {
     let version = shared.held.lock().dead_version();
     let info = shared.api.stream(&shared.names.dead).await?;
@@ -303,7 +301,10 @@ async fn check_dlq(shared: &Shared, by_age: bool) -> Result<(), RequestError> {
         held.set_dead_count(usage.count(), version);
         shared.meters.update(&mut held);
     }
-    shared.trim(&stream, usage, by_age).await
+    if by_age {
+        shared.trim().await?;
+    }
+    Ok(())
 }
 
 /// Sends a request to another node. If that node is gone, NATS answers at once.

@@ -14,6 +14,12 @@ const NODES_KEPT_SECONDS: u64 = 3_600;
 /// The size limit for heartbeats: enough for some thousand nodes within that time. Accounts may require a limit for every stream.
 const NODES_BYTES_MAX: u64 = 1 << 20;
 
+/// The replicas of a new stream, unless the settings say otherwise or NATS has too few servers.
+const DEFAULT_REPLICAS: u32 = 3;
+
+/// "no suitable peers for placement" and "insufficient resources": too few servers are up.
+const TOO_FEW: [u64; 2] = [10_005, 10_023];
+
 /// The key of a record: its first delivery, and whether that is the only one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(super) struct BatchKey {
@@ -113,40 +119,91 @@ impl Names {
 }
 
 /// Creates missing streams, changes the settings that may be changed, and refuses a stream with other settings.
+/// Returns the number of replicas of the stream of deliveries.
 ///
 /// # Errors
 /// [`OpenError::Stream`] names the stream and the field; [`OpenError::Unavailable`] and [`OpenError::Refused`] are answers of JetStream.
-pub(super) async fn ensure(api: &Api, names: &Names, options: &Options) -> Result<(), OpenError> {
-    for (stream, mut wanted) in configs(names, options) {
-        let existing = api.stream(&stream).await?;
-        let exists = existing.is_some();
-        if let Some(existing) = existing {
-            let current = &existing["config"];
-            if stream == names.held {
-                keep_records(&existing, &mut wanted);
-            }
-            if compare(&stream, current, &wanted)? {
-                tracing::info!(stream, "updating a stream to the settings of this node");
-            } else {
-                continue;
-            }
-            let mut merged = merge(current, &wanted);
-            let mut configured = api.configure(&stream, exists, &merged).await;
-            if stream == names.nodes && is_too_much(&configured) {
-                // Earlier versions created this stream without a limit, and the account may lack the storage to
-                // reserve one.
-                merged["max_bytes"] = current["max_bytes"].clone();
-                configured = api.configure(&stream, exists, &merged).await;
-            }
-            check_configured(names, &stream, &wanted, configured)?;
-            continue;
-        }
-        tracing::info!(stream, "creating a stream");
-        let config = Value::Object(wanted.clone());
-        let configured = api.configure(&stream, exists, &config).await;
-        check_configured(names, &stream, &wanted, configured)?;
+pub(super) async fn ensure(api: &Api, names: &Names, options: &Options) -> Result<u64, OpenError> {
+    let version = api.version();
+    if let Some(replicas @ 2..) = options.settings.replicas
+        && !keeps_replicas(&version)
+    {
+        return Err(OpenError::Version { version, replicas });
     }
-    Ok(())
+    let mut held_replicas = 1;
+    for (stream, mut wanted) in configs(names, options) {
+        let configured = match api.stream(&stream).await? {
+            Some(existing) => {
+                let current = &existing["config"];
+                (wanted.entry("num_replicas")).or_insert_with(|| current["num_replicas"].clone());
+                if stream != names.nodes {
+                    keep_records(&existing, &mut wanted);
+                }
+                if compare(&stream, current, &wanted)? {
+                    update(api, names, &stream, current, &wanted).await
+                } else {
+                    Ok(())
+                }
+            }
+            None => create(api, &stream, &mut wanted, &options.settings).await,
+        };
+        check_configured(names, &stream, &wanted, configured)?;
+        if stream == names.held {
+            let replicas = wanted.get("num_replicas").and_then(Value::as_u64);
+            held_replicas = replicas.unwrap_or(1);
+        }
+    }
+    Ok(held_replicas)
+}
+
+/// Creates a stream, and adds its number of replicas to `wanted` if the settings have none.
+async fn create(
+    api: &Api,
+    stream: &str,
+    wanted: &mut Map<String, Value>,
+    settings: &JetStreamSettings,
+) -> Result<(), RequestError> {
+    /// "replicas > 1 not supported in non-clustered mode".
+    const NOT_CLUSTERED: u64 = 10_074;
+    tracing::info!(stream, "creating a stream");
+    if settings.replicas.is_none() && keeps_replicas(&api.version()) {
+        // A client cannot count the servers, but NATS rejects more replicas than it can place. If the settings list
+        // enough servers, one is merely down, and the caller tries again later.
+        let may_be_too_few = settings.servers.len() < DEFAULT_REPLICAS as usize;
+        wanted.insert("num_replicas".to_owned(), DEFAULT_REPLICAS.into());
+        let config = Value::Object(wanted.clone());
+        match api.configure(stream, false, &config).await {
+            Err(RequestError::Refused { code, .. })
+                if code == NOT_CLUSTERED || (may_be_too_few && TOO_FEW.contains(&code)) => {}
+            created => return created,
+        }
+    }
+    let replicas = settings.replicas.unwrap_or(1);
+    wanted.insert("num_replicas".to_owned(), replicas.into());
+    let config = Value::Object(wanted.clone());
+    api.configure(stream, false, &config).await
+}
+
+async fn update(
+    api: &Api,
+    names: &Names,
+    stream: &str,
+    current: &Value,
+    wanted: &Map<String, Value>,
+) -> Result<(), RequestError> {
+    tracing::info!(stream, "updating a stream to the settings of this node");
+    let mut merged = merge(current, wanted);
+    let configured = api.configure(stream, true, &merged).await;
+    if stream == names.held || !is_too_much(&configured) {
+        return configured;
+    }
+    // Earlier versions reserved less storage for the other streams, and the account may have no more.
+    tracing::warn!(
+        stream,
+        "the limits of the NATS account do not allow a larger stream, so it keeps its size"
+    );
+    merged["max_bytes"] = current["max_bytes"].clone();
+    api.configure(stream, true, &merged).await
 }
 
 /// Keeps a stream's current limits if its reserve is open, or if the new limits are below its usage. NATS would
@@ -186,8 +243,6 @@ fn check_configured(
     wanted: &Map<String, Value>,
     configured: Result<(), RequestError>,
 ) -> Result<(), OpenError> {
-    /// "no suitable peers for placement" and "insufficient resources": too few servers are up.
-    const TOO_FEW: [u64; 2] = [10_005, 10_023];
     let is_too_much = is_too_much(&configured);
     match configured {
         Err(RequestError::Refused { code, why }) if TOO_FEW.contains(&code) => {
@@ -269,7 +324,6 @@ fn configs(names: &Names, options: &Options) -> [(String, Map<String, Value>); 3
             "subjects": [subject],
             "retention": "limits",
             "storage": "file",
-            "num_replicas": replicas,
             // A record replaces the previous one.
             "max_msgs_per_subject": 1,
             "deny_delete": false,
@@ -278,7 +332,8 @@ fn configs(names: &Names, options: &Options) -> [(String, Map<String, Value>); 3
         if let (Some(config), Value::Object(specific)) = (config.as_object_mut(), specific) {
             config.extend(specific);
         }
-        let config = config.as_object().cloned().unwrap_or_default();
+        let mut config = config.as_object().cloned().unwrap_or_default();
+        config.extend(replicas.map(|replicas| ("num_replicas".to_owned(), replicas.into())));
         (name.to_owned(), config)
     };
     let held = json!({
@@ -288,10 +343,10 @@ fn configs(names: &Names, options: &Options) -> [(String, Map<String, Value>); 3
         "max_bytes": bytes_max.as_u64(),
         "max_age": 0,
     });
-    // The nodes enforce retention themselves, and count what they drop. The stream's limits are only a backstop.
+    // The stream also holds the excess dead letters, which count toward the backlogs. If it is full, writers wait.
     let dead = json!({
         "discard": "new",
-        "max_msgs": options.dead_len_max.saturating_mul(2),
+        "max_msgs": options.dead_len_max.saturating_add(*len_max),
         "max_bytes": options.dead_bytes_max.saturating_mul(2).min(i64::MAX as u64),
         "max_age": 0,
     });

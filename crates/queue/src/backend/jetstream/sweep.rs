@@ -101,7 +101,7 @@ impl Shared {
     /// Writes a mark, and returns its sequence. Any of several servers may answer the sweep, and one that has the mark has caught up.
     /// There is no mark with a single server, or when the stream is full.
     async fn mark(&self) -> Result<Option<u64>, RequestError> {
-        if self.options.settings.replicas == 1 {
+        if self.replicas.load(Ordering::Relaxed) == 1 {
             return Ok(None);
         }
         let subject = self.names.mark(&self.options.node);

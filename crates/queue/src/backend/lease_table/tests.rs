@@ -39,9 +39,9 @@ fn inherited_backlog_leaves_room_for_other_functions() {
     for delivery in deliveries("down", 1_000) {
         inherit(&mut table, &delivery, 0, 0);
     }
-    assert!(table.admit(&deliveries("down", 1)).is_err());
-    table.admit(&deliveries("up", 500)).unwrap();
-    let refused = table.admit(&deliveries("third", 1));
+    assert!(table.admit(&deliveries("down", 1), None).is_err());
+    table.admit(&deliveries("up", 500), None).unwrap();
+    let refused = table.admit(&deliveries("third", 1), None);
     assert_eq!(refused, Err(Error::Full(Bound::Len(1_000))));
 }
 

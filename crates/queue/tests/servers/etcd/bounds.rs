@@ -56,15 +56,11 @@ async fn bytes_of_the_cluster_are_bounded() {
     other.enqueue(large(100_000)).await.unwrap();
 }
 
-/// A queue that takes etcd's quota for 16 MiB, and refuses events because other keys use this many megabytes.
-async fn full_queue(etcd: &Etcd, megabytes: usize) -> EtcdQueue {
-    let options = Options {
-        storage_max: 16 << 20,
-        ..options("n1")
-    };
+/// A queue that refuses events because other keys use this percentage of what it takes for etcd's quota.
+async fn full_queue(etcd: &Etcd, percent: u64) -> EtcdQueue {
     let mut client = plain_client(etcd.url()).await;
-    for number in 0..megabytes {
-        let value = vec![b'v'; 1_000_000];
+    for number in 0..200 {
+        let value = vec![b'v'; 50_000];
         client
             .put(format!("filler/{number}"), value, None)
             .await
@@ -72,6 +68,11 @@ async fn full_queue(etcd: &Etcd, megabytes: usize) -> EtcdQueue {
     }
     // Commits the fillers, so that the node's first check of the size finds them.
     client.defragment().await.unwrap();
+    let size = client.status().await.unwrap().db_size().unsigned_abs();
+    let options = Options {
+        storage_max: size * 100 / percent,
+        ..options("n1")
+    };
     let queue = Cluster::on(etcd).node_with(options).await;
     until("it is refused", async || {
         let refused = queue.enqueue(large(10)).await;
@@ -83,17 +84,17 @@ async fn full_queue(etcd: &Etcd, megabytes: usize) -> EtcdQueue {
 
 #[tokio::test]
 async fn accepted_work_continues_until_etcd_is_near_its_quota() {
-    for (megabytes, is_accepted) in [(9, true), (16, false)] {
+    for (percent, is_accepted) in [(80, true), (95, false)] {
         let etcd = Etcd::temporary().await;
-        let queue = full_queue(&etcd, megabytes).await;
+        let queue = full_queue(&etcd, percent).await;
         let mut work = large(10);
         work[0].origin = Origin::Workflow(ExecutionId::at(SystemTime::now()));
         let result = queue.enqueue(work).await;
-        assert_eq!(result.is_ok(), is_accepted, "{megabytes} MB: {result:?}");
+        assert_eq!(result.is_ok(), is_accepted, "{percent}%: {result:?}");
         let mut released = large(10);
         released[0].priority = queue::Priority::FirstInGroup;
         let result = queue.enqueue(released).await;
-        assert_eq!(result.is_ok(), is_accepted, "{megabytes} MB: {result:?}");
+        assert_eq!(result.is_ok(), is_accepted, "{percent}%: {result:?}");
         assert!(queue.check_storage().is_err());
     }
 }
@@ -102,7 +103,7 @@ async fn accepted_work_continues_until_etcd_is_near_its_quota() {
 #[tokio::test]
 async fn full_etcd_refuses_new_events() {
     let etcd = Etcd::temporary().await;
-    let queue = full_queue(&etcd, 9).await;
+    let queue = full_queue(&etcd, 80).await;
     let mut client = plain_client(etcd.url()).await;
     let all = etcd_client::DeleteOptions::new().with_prefix();
     let deleted = client.delete("filler/", Some(all)).await.unwrap();

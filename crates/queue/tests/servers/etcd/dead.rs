@@ -148,37 +148,58 @@ async fn dead_letter_is_redriven_once() {
 }
 
 #[tokio::test]
-async fn oldest_dead_letters_are_dropped() {
-    let check = async |len_max, bytes_max, age_max, kept: usize| {
-        let etcd = Etcd::temporary().await;
-        let cluster = Cluster::on(&etcd);
-        let options = Options {
-            dead_len_max: len_max,
-            dead_bytes_max: bytes_max,
-            dead_age_max: Duration::from_millis(age_max),
-            ..options("n1")
-        };
-        let queue = cluster.node_with(options).await;
-        let ids = fill_dlq(&queue, 20).await;
-        until("they are dropped", async || {
-            queue.stats().dead == kept && listed(&queue).await.len() == kept
-        })
-        .await;
-        assert!(listed(&queue).await.is_subset(&ids));
-        let mut client = plain_client(etcd.url()).await;
-        let all = etcd_client::GetOptions::new()
-            .with_prefix()
-            .with_count_only();
-        let names = client
-            .get("hearth/test/queue/dead-name/", Some(all))
-            .await
-            .unwrap();
-        assert_eq!(usize::try_from(names.count()).unwrap(), kept);
+async fn dead_letters_are_kept_until_they_expire() {
+    let etcd = Etcd::temporary().await;
+    let cluster = Cluster::on(&etcd);
+    let options = Options {
+        dead_len_max: 3,
+        dead_bytes_max: 3_000,
+        // Longer than the interval of the maintenance.
+        dead_age_max: Duration::from_secs(7),
+        ..options("n1")
     };
-    // Each case waits for the periodic maintenance, so they run at the same time.
-    tokio::join!(
-        check(3, u64::MAX, 3_600_000, 3),
-        check(1_000, 3_000, 3_600_000, 7),
-        check(1_000, u64::MAX, 1, 0),
+    let age_max = options.dead_age_max;
+    let queue = cluster.node_with(options).await;
+    let started = Instant::now();
+    let ids = fill_dlq(&queue, 20).await;
+    until("they expire", async || {
+        let left = listed(&queue).await;
+        assert!(left == ids || started.elapsed() >= age_max, "{left:?}");
+        left.is_empty() && queue.stats().dead == 0
+    })
+    .await;
+    let mut client = plain_client(etcd.url()).await;
+    let all = etcd_client::GetOptions::new()
+        .with_prefix()
+        .with_count_only();
+    let names = client.get("hearth/test/queue/dead-name/", Some(all)).await;
+    assert_eq!(names.unwrap().count(), 0);
+}
+
+#[tokio::test]
+async fn dead_letters_of_other_nodes_fill_the_backlog_until_they_are_purged() {
+    let etcd = Etcd::temporary().await;
+    let cluster = Cluster::on(&etcd);
+    let mut small = options("n2");
+    (small.dead_len_max, small.limits.len_max) = (5, 15);
+    let one = cluster.node("n1").await;
+    let ids = fill_dlq(&one, 20).await;
+    let other = cluster.node_with(small).await;
+    let counted = || {
+        other
+            .fullest_dead_letter_share()
+            .map_or(0, |share| share.len)
+    };
+    until("all are counted", async || counted() == 20).await;
+    let rejected = other.enqueue(conformance::deliveries("f", 1)).await;
+    assert!(
+        matches!(
+            rejected,
+            Err(Error::Full(queue::backend::Bound::DeadLetters(..)))
+        ),
+        "{rejected:?}"
     );
+    assert_eq!(one.purge(*ids.first().unwrap()).await, Ok(true));
+    until("the purge is counted", async || counted() == 19).await;
+    enqueue(&other, 1).await;
 }

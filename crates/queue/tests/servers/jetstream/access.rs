@@ -87,7 +87,7 @@ async fn stream_limits_are_updated() {
 async fn replicas_that_nats_does_not_keep_are_refused() {
     let nats = Nats::temporary().await;
     let mut options = options(&nats.url(), "c");
-    options.settings.replicas = 3;
+    options.settings.replicas = Some(3);
     let error = refused(options).await.to_string();
     // An old server is refused for its version, and a single one cannot have replicas.
     assert!(error.contains("replicas"), "{error}");
@@ -142,6 +142,16 @@ async fn account_of_the_size_of_held_and_dead_letters_works_with_an_older_stream
         "{error}"
     );
     assert!(!error.contains("queue."), "{error}");
+}
+
+#[tokio::test]
+async fn stream_of_dead_letters_keeps_its_size_if_the_account_allows_no_more() {
+    let account = "accounts { OURS { users: [{ user: ours, password: x }], jetstream { max_file: 128M } } }\nno_auth_user: ours";
+    let nats = Nats::temporary_with(account).await;
+    drop(open(options(&nats.url(), "c")).await);
+    let mut larger = options(&nats.url(), "c");
+    larger.dead_bytes_max = 256 << 20;
+    assert_accepts(larger).await;
 }
 
 #[tokio::test]

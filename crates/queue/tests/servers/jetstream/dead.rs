@@ -1,4 +1,4 @@
-//! The limits of dead letters: the latest are kept, and dropped ones are counted.
+//! The limits of dead letters: only their age deletes them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use metrics::Counter;
-use queue::backend::conformance;
 use queue::backend::jetstream::{Meters, Options};
-use queue::{DeliveryId, JetStreamQueue, Queue};
+use queue::backend::{Bound, conformance};
+use queue::{DeliveryId, Error, JetStreamQueue, Queue};
 use test_servers::Nats;
 
 use super::nodes::dlq_outcome;
-use super::{Unknown, lease_at_least, next, options_of, until};
+use super::{Unknown, lease_at_least, next, open, options_of, until, wait_until_empty};
 
 /// Makes this many dead letters, one after the other, and returns their ids in that order.
 async fn fill_dlq(queue: &JetStreamQueue, count: usize) -> Vec<DeliveryId> {
@@ -47,63 +47,76 @@ async fn open_counting(options: Options, dropped: &Arc<AtomicU64>) -> JetStreamQ
 }
 
 #[tokio::test]
-async fn oldest_dead_letters_are_dropped_and_counted() {
-    for (len_max, bytes_max, age_max, kept) in [
-        (3, 1 << 30, 3_600_000, 3..=3),
-        (1_000, 3_000, 3_600_000, 3..=8),
-        (1_000, 1 << 30, 1, 0..=0),
-    ] {
-        let nats = Nats::temporary().await;
-        let dropped = Arc::new(AtomicU64::new(0));
-        let options = |node| {
-            let mut options = options_of(node, &nats.url(), "c");
-            options.dead_len_max = len_max;
-            options.dead_bytes_max = bytes_max;
-            options.dead_age_max = Duration::from_millis(age_max);
-            options.settings.sweep_interval = Duration::from_millis(200);
-            options
-        };
-        let one = open_counting(options("a"), &dropped).await;
-        let other = open_counting(options("b"), &dropped).await;
-        let ids = fill_dlq(&one, 20).await;
-        until(
-            "the latest are kept, and each other one is counted",
-            async || {
-                let left = listed(&other).await;
-                let dropped = dropped.load(Ordering::Relaxed);
-                kept.contains(&left.len())
-                    && left == ids[ids.len() - left.len()..]
-                    && u64::try_from(ids.len() - left.len()).unwrap() == dropped
-                    && [&one, &other]
-                        .iter()
-                        .all(|queue| queue.stats().dead == left.len())
-            },
-        )
-        .await;
-    }
-}
-
-/// However quickly they come, none is dropped without being counted: letters wait while the stream is full.
-#[tokio::test]
-async fn a_flood_of_dead_letters_is_counted_to_the_last() {
+async fn expired_dead_letters_are_dropped_and_counted() {
     let nats = Nats::temporary().await;
     let dropped = Arc::new(AtomicU64::new(0));
+    let options = |node| {
+        let mut options = options_of(node, &nats.url(), "c");
+        options.dead_age_max = Duration::from_millis(1);
+        options.settings.sweep_interval = Duration::from_millis(200);
+        options
+    };
+    let one = open_counting(options("a"), &dropped).await;
+    let other = open_counting(options("b"), &dropped).await;
+    fill_dlq(&one, 20).await;
+    until("each one is dropped and counted", async || {
+        listed(&other).await.is_empty()
+            && dropped.load(Ordering::Relaxed) == 20
+            && one.stats().dead + other.stats().dead == 0
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn node_with_lower_limits_keeps_and_counts_the_dead_letters_of_others() {
+    let nats = Nats::temporary().await;
+    let one = open(options_of("a", &nats.url(), "c")).await;
+    let ids = fill_dlq(&one, 20).await;
+    let mut small = options_of("b", &nats.url(), "c");
+    (small.dead_len_max, small.dead_bytes_max) = (2, 1_000);
+    small.limits.len_max = 10;
+    let other = open(small).await;
+    until("all are counted", async || {
+        (other.fullest_dead_letter_share()).is_some_and(|share| share.len == 20)
+    })
+    .await;
+    let rejected = other.enqueue(conformance::deliveries("f", 1)).await;
+    assert!(
+        matches!(rejected, Err(Error::Full(Bound::DeadLetters(..)))),
+        "{rejected:?}"
+    );
+    assert_eq!(listed(&other).await, ids);
+}
+
+#[tokio::test]
+async fn dead_letters_wait_while_their_stream_is_full() {
+    let nats = Nats::temporary().await;
     let mut options = options_of("a", &nats.url(), "c");
-    options.dead_len_max = 5;
-    options.settings.sweep_interval = Duration::from_millis(100);
-    let queue = open_counting(options, &dropped).await;
+    options.dead_bytes_max = 8_000;
+    let queue = open(options).await;
     let sent = conformance::deliveries("f", 60);
     queue.enqueue(sent.clone()).await.unwrap();
     let leased = lease_at_least(&queue, sent.len()).await;
     let settled = leased
         .iter()
         .map(|leased| queue.settle(&leased.lease, dlq_outcome()));
-    join_all(settled).await.into_iter().for_each(Result::unwrap);
-    until("five are left, and all others are counted", async || {
-        listed(&queue).await.len() == 5 && dropped.load(Ordering::Relaxed) == 55
-    })
-    .await;
-    let sent: BTreeSet<_> = sent.iter().map(|delivery| delivery.id).collect();
-    assert!(listed(&queue).await.iter().all(|id| sent.contains(id)));
-    assert_eq!(queue.stats().waiting + queue.stats().leased, 0);
+    let mut purged = BTreeSet::new();
+    let purge = async {
+        until("the stream is nearly full", async || {
+            listed(&queue).await.len() >= 20
+        })
+        .await;
+        until("every letter was written", async || {
+            for id in listed(&queue).await {
+                assert_eq!(queue.purge(id).await, Ok(true));
+                purged.insert(id);
+            }
+            purged.len() == sent.len()
+        })
+        .await;
+    };
+    let (settled, ()) = tokio::join!(join_all(settled), purge);
+    settled.into_iter().for_each(Result::unwrap);
+    assert_eq!(purged, sent.iter().map(|delivery| delivery.id).collect());
+    wait_until_empty(&nats, &queue).await;
 }

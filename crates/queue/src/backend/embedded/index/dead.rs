@@ -6,10 +6,11 @@ use bytes::Bytes;
 use protocol::{Failure, Space};
 
 use super::{Index, JournalLocation, Status, release};
+use crate::backend::clock::retention_lag;
+use crate::backend::dead_usage::DeadCharge;
 use crate::backend::embedded::record::Death;
 use crate::backend::embedded::segment::Place;
 use crate::backend::lane::LaneKind;
-use crate::backend::retention::Class;
 use crate::backend::{Bound, DeliveryId, Lease};
 
 /// A dead letter.
@@ -17,7 +18,7 @@ use crate::backend::{Bound, DeliveryId, Lease};
 pub(in super::super) struct Dead {
     pub(in super::super) id: DeliveryId,
     pub(in super::super) at: u64,
-    class: Class<Space>,
+    charge: DeadCharge,
     pub(in super::super) text: ReasonLocation,
 }
 
@@ -29,18 +30,9 @@ pub(in super::super) enum ReasonLocation {
     Disk(Place),
 }
 
-/// Limits on dead letters. When one is exceeded, the space with the most entries loses its oldest.
-#[derive(Debug, Clone, Copy)]
-pub(in super::super) struct Retention {
-    pub(in super::super) len_max: usize,
-    pub(in super::super) bytes_max: u64,
-    /// In microseconds.
-    pub(in super::super) age_max: u64,
-}
-
 impl Dead {
     pub(in super::super) fn space(&self) -> &Space {
-        &self.class.owner
+        &self.charge.space
     }
 }
 
@@ -86,15 +78,13 @@ impl Index {
             // After a redrive, the function must actually be called.
             entry.lane.kind = LaneKind::Calls;
         }
-        let bytes =
-            u64::from(entry.room) + (death.answer.len() + death.reason.message.len()) as u64;
         let dead = Dead {
             id,
             at: death.at,
-            class: Class::new(entry.lane.space.clone(), &death.reason),
+            charge: entry.dead_charge(death.answer.len() + death.reason.message.len()),
             text,
         };
-        self.retained.insert(&dead.class, death.position, id, bytes);
+        self.dead_usage.add(&dead.charge);
         self.need_text(&dead.text);
         self.dead.insert(death.position, dead);
     }
@@ -154,10 +144,10 @@ impl Index {
         }
     }
 
-    /// Drops the dead letters that are too old or beyond the limits, and returns their ids.
+    /// Deletes the expired dead letters, and returns their ids.
     pub(in super::super) fn trim_dead(&mut self, now: u64) -> Vec<DeliveryId> {
         let mut dropped = Vec::new();
-        while let Some(id) = self.next_to_drop(now)
+        while let Some(id) = self.next_expired(now)
             && self.purge(id)
         {
             dropped.push(id);
@@ -165,20 +155,15 @@ impl Index {
         dropped
     }
 
-    fn next_to_drop(&mut self, now: u64) -> Option<DeliveryId> {
+    fn next_expired(&self, now: u64) -> Option<DeliveryId> {
         let (_, oldest) = self.dead.first_key_value()?;
-        if now.saturating_sub(oldest.at)
-            > self.retention.age_max + crate::backend::clock::retention_lag()
-        {
-            return Some(oldest.id);
-        }
-        self.retained
-            .pop_excess(self.retention.len_max, self.retention.bytes_max)
+        let age = now.saturating_sub(oldest.at);
+        (age > self.dead_age_max + retention_lag()).then_some(oldest.id)
     }
 
     pub(super) fn forget_dead(&mut self, position: u64) {
         if let Some(dead) = self.dead.remove(&position) {
-            self.retained.remove(&dead.class, position);
+            self.dead_usage.remove(&dead.charge);
             self.release_text(&dead.text);
         }
     }

@@ -86,12 +86,7 @@ async fn a_full_disk_is_named_and_left_behind_without_another_event() {
 fn writer(disk: &SimDisk) -> Writer {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
     let (journal, _) = Journal::open(Arc::clone(&disk), 4_096, |_, _| Ok(())).unwrap();
-    let retention = Retention {
-        len_max: 1,
-        bytes_max: 1,
-        age_max: 1,
-    };
-    let index = Index::new(Options::for_tests().limits, retention, 0, 0);
+    let index = Index::new(&Options::for_tests(), 0);
     let shared = Shared::new(index, &journal, Clock::start(), Meters::none());
     Writer::new(Arc::new(shared), journal, Reserve::new(disk))
 }

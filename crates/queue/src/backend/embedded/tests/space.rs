@@ -124,20 +124,24 @@ async fn disk_limit_is_enforced() {
     }
 }
 
-/// The newest dead letters are kept, within the limits on their number, size and age.
+/// Only their age deletes dead letters. Their number and size count toward the backlog, also after a restart.
 #[tokio::test]
-async fn oldest_dead_letters_are_dropped() {
+async fn dead_letters_are_kept_until_they_expire() {
     let few = |len_max, bytes_max, age_max| Options {
         dead_len_max: len_max,
         dead_bytes_max: bytes_max,
         dead_age_max: age_max,
+        limits: Limits {
+            len_max: 10,
+            bytes_max: 10_000,
+            ..Options::for_tests().limits
+        },
         ..Options::for_tests()
     };
     let hour = Duration::from_secs(3_600);
     for (options, kept) in [
-        (few(3, 1 << 20, hour), 3),
-        // Each counts with its event, its reason and some overhead.
-        (few(100, 2_500, hour), 2),
+        (few(3, 1 << 20, hour), 10),
+        (few(100, 1, hour), 10),
         (few(100, 1 << 20, Duration::ZERO), 0),
     ] {
         let disk = SimDisk::default();
@@ -164,6 +168,11 @@ async fn oldest_dead_letters_are_dropped() {
         let found: Vec<_> = dead.iter().map(|dead| dead.delivery.id).collect();
         let newest: Vec<_> = sent[10 - kept..].iter().map(|sent| sent.id).collect();
         assert_eq!(found, newest);
+        let is_full = matches!(
+            queue.enqueue(large("f", 10)).await,
+            Err(Error::Full(Bound::DeadLetters(..)))
+        );
+        assert_eq!(is_full, kept > 0);
     }
 }
 

@@ -54,7 +54,7 @@ impl Run {
 
     fn accept(&mut self, deliveries: Vec<Delivery>) {
         let body = Record::Put(Put::accepted(&deliveries, self.now)).write();
-        let lanes = self.held.lease_table.admit(&deliveries).unwrap();
+        let lanes = self.held.lease_table.admit(&deliveries, None).unwrap();
         let number = self.held.number();
         let since = std::iter::repeat(self.now);
         let batch = Batch::accepted(number, deliveries, lanes, since);
@@ -86,6 +86,7 @@ impl Run {
                     assert!(
                         self.held
                             .move_to_dlq(&lease, self.now, failure(), Bytes::new())
+                            .is_some()
                     );
                 }
                 2 => assert!(self.held.cancel(lease.id).is_some()),
@@ -227,7 +228,11 @@ fn an_event_of_many_dead_letters_ends_in_several_transactions() {
             Effect::Finished,
             "no",
         );
-        assert!(run.held.move_to_dlq(&taken.lease, 2, reason, Bytes::new()));
+        assert!(
+            run.held
+                .move_to_dlq(&taken.lease, 2, reason, Bytes::new())
+                .is_some()
+        );
     }
     let mut transactions = 0;
     while run.held.has_unwritten() {

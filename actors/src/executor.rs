@@ -113,8 +113,17 @@ pub(crate) enum Message {
     InstanceAdopted(Kind, Box<FoundInstance>, Result<Arc<dyn Invoke>, Failure>),
     /// Asks for the instances of a planned change. The reply has a report for each request.
     Standby(Vec<StandbyRequest>, RpcReplyPort<Vec<StandbyReport>>),
-    /// Begins or continues a step of the shutdown. The reply is 0 once the step is complete.
-    Drain(DrainStep, RpcReplyPort<usize>),
+    /// Begins or continues a step of the shutdown.
+    Drain(DrainStep, RpcReplyPort<DrainProgress>),
+}
+
+/// How far a step of the shutdown is.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct DrainProgress {
+    /// The number of instances that the step waits for, which is 0 once it is complete.
+    pub(crate) remaining: usize,
+    /// Whether one of them has received its stop signal, and its stop timeout has not passed.
+    pub(crate) is_in_grace: bool,
 }
 
 /// Which instances a shutdown stops next.
@@ -369,29 +378,34 @@ impl Incarnation {
                 actions.into_iter().flatten().collect()
             }
             Message::Drain(step, reply) => {
-                let (actions, remaining) = self.drain(step, now);
+                let (actions, progress) = self.drain(step, now);
                 // When the port is closed, the caller no longer waits.
-                let _ = reply.send(remaining);
+                let _ = reply.send(progress);
                 actions
             }
         }
     }
 
-    fn drain(&mut self, step: DrainStep, now: Instant) -> (Vec<Action>, usize) {
+    fn drain(&mut self, step: DrainStep, now: Instant) -> (Vec<Action>, DrainProgress) {
         let shutdown = if self.args.volumes.is_kept_running() {
             Shutdown::KeepPinned
         } else {
             Shutdown::StopAll
         };
         let state = &mut self.state;
-        match step {
+        let (actions, remaining) = match step {
             DrainStep::Workers => (
                 state.stop_workers(shutdown, now),
                 state.remaining_workers(shutdown),
             ),
             DrainStep::InOrder => (state.stop_in_order(shutdown, now), state.remaining()),
             DrainStep::Rest => (state.on_drain(shutdown, now), state.remaining()),
-        }
+        };
+        let progress = DrainProgress {
+            remaining,
+            is_in_grace: state.is_in_grace(step, now),
+        };
+        (actions, progress)
     }
 
     fn list_all(&mut self) {

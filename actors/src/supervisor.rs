@@ -24,6 +24,9 @@ use crate::executor::{self, DrainStep, Executor};
 use crate::registry_cache::{self, RegistryCache};
 use crate::router::{self, Router};
 
+/// How long a shutdown waits beyond an instance's stop timeout, for its provider to kill and remove it.
+const KILL_MARGIN: Duration = Duration::from_secs(5);
+
 /// The process exits if actors need more restarts than this within [`RESTART_WINDOW`].
 const RESTARTS_MAX: usize = 3;
 
@@ -167,7 +170,7 @@ pub(crate) async fn stop(
     deadline: Instant,
 ) {
     actor_table.stop();
-    drain(actor_table, DrainStep::Rest, deadline).await;
+    drain(actor_table, DrainStep::Rest, deadline, None).await;
     for name in Name::CHILDREN.into_iter().rev() {
         if let Some(cell) = actor_table.cell(name) {
             let _ = cell.stop_and_wait(None, Some(CALL_TIMEOUT)).await;
@@ -177,25 +180,38 @@ pub(crate) async fn stop(
 }
 
 /// Begins a step of the shutdown, even after the deadline, and repeats it until it is complete or the deadline passes.
-async fn drain(actor_table: &ActorTable, step: DrainStep, deadline: Instant) {
+///
+/// While an instance is within its stop timeout, the deadline moves, at most to `grace_limit`. Other delays, such as a start that
+/// hangs, do not move it. Returns the final deadline.
+async fn drain(
+    actor_table: &ActorTable,
+    step: DrainStep,
+    mut deadline: Instant,
+    grace_limit: Option<Instant>,
+) -> Instant {
     let Some(executor) = actor_table.executor() else {
-        return;
+        return deadline;
     };
     let mut backoff = Backoff::capped(Duration::from_millis(10), Duration::from_millis(200));
     loop {
         let timeout = duration_ms(CALL_TIMEOUT);
         match ractor::call_t!(executor, executor::Message::Drain, timeout, step) {
-            Ok(0) => return,
-            Ok(remaining) => tracing::debug!(?step, remaining, "waiting for instances to stop"),
+            Ok(progress) if progress.remaining == 0 => return deadline,
+            Ok(progress) => {
+                tracing::debug!(?step, progress.remaining, "waiting for instances to stop");
+                if let Some(limit) = grace_limit.filter(|_| progress.is_in_grace) {
+                    deadline = deadline.max(limit.min(Instant::now() + KILL_MARGIN));
+                }
+            }
             // Giving up on a busy executor would stop databases before their clients.
             Err(ractor::RactorErr::Timeout) => {}
             Err(error) => {
                 tracing::warn!(%error, "executor unreachable, leaving instances to the next start");
-                return;
+                return deadline;
             }
         }
         if Instant::now() >= deadline {
-            return;
+            return deadline;
         }
         backoff.sleep().await;
     }
@@ -239,15 +255,25 @@ impl Handle {
     }
 
     /// Stops the workers that have no port, and waits for them until the deadline. Calls are served as before.
-    pub async fn stop_workers(&self, deadline: Instant) {
-        drain(&self.actor_table, DrainStep::Workers, deadline).await;
+    ///
+    /// Beyond the deadline, waits until `grace_limit` for workers that are within their stop timeout.
+    pub async fn stop_workers(&self, deadline: Instant, grace_limit: Option<Instant>) {
+        drain(&self.actor_table, DrainStep::Workers, deadline, grace_limit).await;
     }
 
-    /// Stops the instances, each private name after its possible clients. Leaves those that have not had their turn by
-    /// the deadline to [`Handle::stop`], which must follow.
-    pub async fn stop_instances_in_order(&self, deadline: Instant) {
-        self.actor_table.stop();
-        drain(&self.actor_table, DrainStep::InOrder, deadline).await;
+    /// Stops the instances, each private name after its possible clients, and at the deadline all that remain. [`Handle::stop`]
+    /// must follow.
+    ///
+    /// The deadline moves, at most to `grace_limit`, while an instance is within its stop timeout. Returns the final deadline.
+    pub async fn stop_instances_in_order(
+        &self,
+        deadline: Instant,
+        grace_limit: Option<Instant>,
+    ) -> Instant {
+        let actor_table = &self.actor_table;
+        actor_table.stop();
+        let deadline = drain(actor_table, DrainStep::InOrder, deadline, grace_limit).await;
+        drain(actor_table, DrainStep::Rest, deadline, grace_limit).await
     }
 
     /// Stops the node's instances and actors, at most until the deadline.

@@ -17,6 +17,7 @@ use providers::{FoundInstance, LaunchedInstance, StartActivity};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::DrainStep;
 use crate::calls::FunctionKey;
 use crate::instances::budget::{Budget, Reservation};
 use crate::instances::history::Step;
@@ -707,6 +708,15 @@ impl State {
         let running = workers.filter(|(key, entry)| self.has_instances(*key, entry));
         let stages = self.stops.owners().map(|(_, stage)| *stage);
         running.count() + stages.filter(|stage| *stage == StopStage::Worker).count()
+    }
+
+    /// Whether an instance that a step of the shutdown waits for is still within its stop timeout.
+    pub(super) fn is_in_grace(&self, step: DrainStep, now: Instant) -> bool {
+        let mut stages = self.stops.stages_in_grace(now);
+        match step {
+            DrainStep::Workers => stages.any(|stage| stage == StopStage::Worker),
+            DrainStep::InOrder | DrainStep::Rest => stages.next().is_some(),
+        }
     }
 
     /// Continues a shutdown. A pool with a private name closes only once its possible clients have stopped.

@@ -9,7 +9,7 @@ use super::jobs::REPORT_INTERVAL;
 
 /// Time reserved at the end of a drain for stopping instances. Event delivery stops this long before the deadline.
 const EVENTS_MARGIN: Duration = Duration::from_secs(5);
-/// How long a shutdown waits for jobs, replacements and calls together. With the drain that follows, a node exits within 16 minutes.
+/// How long a shutdown waits for jobs, replacements, calls and stop timeouts together. With the drain that follows, a node exits within 16 minutes.
 pub(super) const WORK_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 /// How long to wait for replacements if that time counts towards `node.drain_timeout`.
@@ -21,7 +21,7 @@ const INNER_TIMEOUT: Duration = Duration::from_secs(1);
 const JOBS_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 impl NodeHandle {
-    /// Until when a shutdown that begins now waits for jobs, replacements and calls; `None` if `node.drain_timeout` is set.
+    /// Until when a shutdown that begins now waits for jobs, replacements, calls and stop timeouts; `None` if `node.drain_timeout` is set.
     pub fn work_deadline(&self) -> Option<Instant> {
         let is_limited = self.settings.node.drain_timeout.is_some();
         (!is_limited).then(|| Instant::now() + WORK_TIMEOUT)
@@ -37,11 +37,11 @@ impl NodeHandle {
         self.stop_after_calls(None).await;
     }
 
-    /// Drains and stops the node. If it has a peer, replacements and running calls have until the `work_deadline`, and
-    /// `node.drain_timeout` limits only the remaining steps.
+    /// Drains and stops the node. Stopping instances have their stop timeouts until the `work_deadline`. So have replacements and
+    /// running calls, if the node has a peer. `node.drain_timeout` limits only the remaining steps.
     ///
     /// 1. Gossip `leaving`, and wait for peers to start replacements for this node's instances. Without a peer, keep
-    ///    serving until the work that is running now has finished.
+    ///    serving until the workers have stopped and the running work has finished.
     /// 2. Report not ready and gossip `draining`. Other nodes take over schedules and SQS polling.
     /// 3. After `node.drain_delay`, which lets load balancers notice, stop accepting connections.
     /// 4. Finish running calls, stop the workers without a port, and deliver events that are queued only in memory.
@@ -55,6 +55,11 @@ impl NodeHandle {
         let is_alone = self.is_fit_to_serve && self.live_peers() == 0;
         tracing::info!(node = %self.settings.node.name, "draining");
         if is_alone {
+            if let Some(until) = work_deadline {
+                // Workers go first, so that the requests that begin meanwhile still get the whole drain.
+                self.finish_workers(until).await;
+                deadline = Instant::now() + timeout;
+            }
             let serving_time =
                 (timeout - events_margin).saturating_sub(self.settings.node.drain_delay);
             self.finish_running_work(Instant::now() + serving_time)
@@ -87,7 +92,7 @@ impl NodeHandle {
             let (is_drained, (), ()) = tokio::join!(
                 self.edge.finish(clients_until),
                 self.event_sources.stop(events_until),
-                actors.stop_workers(events_until),
+                actors.stop_workers(events_until, None),
             );
             invoker.finish_detached(detached_until).await;
             // The queues are drained only once no request or worker can emit more events.
@@ -103,8 +108,10 @@ impl NodeHandle {
         }
         invoker.finish_detached(detached_until).await;
 
-        actors.stop_instances_in_order(deadline).await;
-        let deadline = deadline + volumes_timeout;
+        let deadline = actors
+            .stop_instances_in_order(deadline, work_deadline)
+            .await
+            + volumes_timeout;
         actors.stop(deadline).await;
         // The inner listener closes last, because stopping instances use it to reach private names and the node.
         self.edge.end(Instant::now() + INNER_TIMEOUT).await;
@@ -155,8 +162,8 @@ impl NodeHandle {
         let invoker = &self.running.control.invoker;
         self.edge_shutdown.cancel();
         let finished = async {
-            // The workers' replacements are running already. A later step waits for them to exit.
-            let workers = self.running.handle.stop_workers(Instant::now());
+            // The workers' replacements are running already.
+            let workers = self.finish_workers(until);
             tokio::join!(
                 self.edge.finish(until),
                 invoker.finish_running_calls(until),
@@ -182,6 +189,26 @@ impl NodeHandle {
         }
     }
 
+    /// Stops the workers without a port, and waits for them within their stop timeouts, at most `until` the deadline.
+    async fn finish_workers(&self, until: Instant) {
+        let stopped = self
+            .running
+            .handle
+            .stop_workers(Instant::now(), Some(until));
+        let report = async {
+            loop {
+                sleep(REPORT_INTERVAL).await;
+                tracing::info!(
+                    "waiting for workers to exit within limits.stopTimeoutSeconds; another signal interrupts them"
+                );
+            }
+        };
+        tokio::select! {
+            () = stopped => {}
+            () = report => {}
+        }
+    }
+
     /// Waits for the requests, jobs and workers that are running now. The node stays ready and serves new requests.
     async fn finish_running_work(&self, until: Instant) {
         let invoker = &self.running.control.invoker;
@@ -198,6 +225,10 @@ impl NodeHandle {
             self.edge.finish_running_requests(until).await;
             invoker.finish_detached(until).await;
         };
-        tokio::join!(requests, jobs, self.running.handle.stop_workers(until));
+        tokio::join!(
+            requests,
+            jobs,
+            self.running.handle.stop_workers(until, None)
+        );
     }
 }

@@ -77,6 +77,14 @@ impl Stops {
         self.pending.values().filter_map(|stop| stop.owner.as_ref())
     }
 
+    /// The stage of each stopping instance whose stop timeout has not passed.
+    pub(super) fn stages_in_grace(&self, now: Instant) -> impl Iterator<Item = StopStage> {
+        let stops = self.pending.values();
+        stops
+            .filter(move |stop| now < stop.since + stop.grace)
+            .filter_map(|stop| Some(stop.owner.as_ref()?.1))
+    }
+
     /// The stopping instances whose capacity is not yet promised to another pool.
     pub(super) fn holders(&self) -> impl Iterator<Item = (&InstanceId, &HeldCapacity)> {
         let stops = self.pending.iter();

@@ -180,6 +180,17 @@ impl Cluster {
         machine.start().await
     }
 
+    /// Stops a node that has only this much of its 15 minutes left.
+    pub(super) async fn stop_with_time_left(&mut self, node: usize, time_left: Duration) {
+        let node = self.machines[node]
+            .node
+            .take()
+            .expect("the node is running");
+        node.running.control.output.disk().close().await;
+        let work_deadline = tokio::time::Instant::now() + time_left;
+        Box::pin(node.stop_after_calls(Some(work_deadline))).await;
+    }
+
     pub(super) async fn stop(&mut self) {
         futures_util::future::join_all(self.machines.iter_mut().map(Machine::stop)).await;
     }

@@ -30,6 +30,9 @@ pub(super) const BROKEN_BUILD: &str = "broken";
 /// A function with this variable runs the [`program`], and takes this many milliseconds to start.
 pub(super) const START_MS: &str = "START_MS";
 
+/// An instance of a function with this variable exits this many milliseconds after it is told to stop.
+pub(super) const STOP_MS: &str = "STOP_MS";
+
 /// No engine or registry has an image whose name contains this.
 pub(super) const MISSING_IMAGE: &str = "missing";
 
@@ -75,6 +78,7 @@ pub(super) struct Instance {
     pub(super) exit: CancellationToken,
     /// Set if the instance runs the [`program`].
     start_time: Option<Duration>,
+    stop_time: Duration,
     phase: Phase,
     disks: Vec<DiskId>,
     listing: FoundInstance,
@@ -123,6 +127,17 @@ impl Instances {
 
     pub(super) fn has_finished_job(&self, id: &str) -> bool {
         self.0.lock().finished_jobs.contains(id)
+    }
+
+    /// The number of instances that have ever been started.
+    pub(super) fn started(&self) -> u32 {
+        self.0.lock().next_id
+    }
+
+    fn stop_time(&self, id: &InstanceId) -> Duration {
+        let state = self.0.lock();
+        let instance = state.alive.iter().find(|instance| instance.id == *id);
+        instance.map_or(STOP_TIME, |instance| instance.stop_time)
     }
 
     pub(super) fn check_disks(&self) -> anyhow::Result<()> {
@@ -318,6 +333,7 @@ impl FakeRuntime {
         let record = json!(*spec.function);
         let build = record["provider"]["env"]["BUILD"].as_str();
         let start_ms = record["provider"]["env"][START_MS].as_str();
+        let stop_ms = record["provider"]["env"][STOP_MS].as_str();
         let secret = spec.secrets.env.first().map(|(_, value)| value.expose());
         let instance = Instance {
             id: id.clone(),
@@ -326,6 +342,9 @@ impl FakeRuntime {
             secret: String::from_utf8_lossy(secret.unwrap_or_default()).into_owned(),
             exit: CancellationToken::new(),
             start_time: start_ms.map(|text| Duration::from_millis(text.parse().unwrap())),
+            stop_time: stop_ms.map_or(STOP_TIME, |text| {
+                Duration::from_millis(text.parse().unwrap())
+            }),
             phase: Phase::Starting,
             disks,
             listing: FoundInstance {
@@ -388,7 +407,7 @@ impl Launch for FakeRuntime {
 
     async fn stop(&self, id: &InstanceId) -> Result<(), Error> {
         self.instances.set_phase(id, Phase::Stopping);
-        sleep(STOP_TIME).await;
+        sleep(self.instances.stop_time(id)).await;
         self.instances.set_phase(id, Phase::Exited);
         Ok(())
     }

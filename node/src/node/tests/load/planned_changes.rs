@@ -6,7 +6,7 @@ use serde_json::json;
 use super::deployment::{Deployment, get, host};
 use super::*;
 use crate::node::tests::cluster::Client;
-use crate::node::tests::runtime::BROKEN_BUILD;
+use crate::node::tests::runtime::{BROKEN_BUILD, STOP_MS};
 
 const FUNCTION: &str = "slow-start";
 
@@ -218,5 +218,86 @@ async fn explicit_drain_timeout_and_a_node_without_peers_keep_their_limits() {
 
         assert!((limit - 5..limit + 8).contains(&took.as_secs()), "{took:?}");
         assert!(!response.is_ok_and(|response| response.status() == 200));
+    }
+}
+
+/// Starts a worker on the only node, which needs `stop_seconds` to exit.
+async fn add_worker(
+    cluster: &Cluster,
+    id: &str,
+    port: Option<u16>,
+    stop_seconds: u64,
+    timeout_seconds: u64,
+) {
+    let env = json!({STOP_MS: (stop_seconds * 1000).to_string()});
+    let record = json!({
+        "functionId": id, "type": "container", "worker": true,
+        "provider": {"image": "app", "port": port, "env": env},
+        "limits": {"memoryMb": 64, "stopTimeoutSeconds": timeout_seconds},
+    });
+    let before = cluster.instances.count_on(0);
+    let client = cluster.client(0);
+    let created = client.admin(Method::POST, "spaces/default/functions", Some(record));
+    created.await.unwrap();
+    support::testing::until("the worker runs", || cluster.instances.count_on(0) > before).await;
+    sleep(LEAD_TIME).await;
+}
+
+/// Stops the first node as if it had two minutes left for its work, and returns the seconds that this took.
+async fn time_stop(cluster: &mut Cluster) -> u64 {
+    let began = Instant::now();
+    Box::pin(cluster.stop_with_time_left(0, Duration::from_mins(2))).await;
+    began.elapsed().as_secs()
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_without_peers_serves_while_its_workers_use_their_stop_timeout() {
+    let mut cluster = start(1, NODE_MEMORY_MB, Workload::LongCall).await;
+    add_worker(&cluster, "quick", None, 1, 300).await;
+    add_worker(&cluster, "slow", None, 50, 300).await;
+    let client = cluster.client(0);
+    let instances = cluster.instances.clone();
+    let started = instances.started();
+
+    let late_call = async {
+        sleep(Duration::from_secs(45)).await;
+        assert_eq!(
+            instances.started(),
+            started,
+            "a stopped worker was restarted"
+        );
+        get(&client, Workload::LongCall.function(), "/sleep/15000").await
+    };
+    let (took, late_call) = tokio::join!(time_stop(&mut cluster), late_call);
+
+    assert_eq!(late_call.unwrap(), "v1 old");
+    assert!((60..70).contains(&took), "{took} s");
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_waits_for_stop_timeouts_in_turn_until_its_deadline() {
+    // Each worker has its port, the time that it needs to exit, and its stop timeout.
+    for (has_peer, workers, expected) in [
+        (true, &[(None, 50, 300)][..], 50..80),
+        (false, &[(None, 50, 300), (Some(7000), 50, 300)], 100..110),
+        (false, &[(None, 3000, 3600)], 120..155),
+        // The provider fails to kill this one.
+        (false, &[(None, 3000, 20)], 20..60),
+    ] {
+        let mut cluster = Cluster::new(NODE_MEMORY_MB, false);
+        cluster.start_node(0).await;
+        for (index, (port, stop_seconds, timeout_seconds)) in workers.iter().enumerate() {
+            let id = format!("worker-{index}");
+            add_worker(&cluster, &id, *port, *stop_seconds, *timeout_seconds).await;
+        }
+        if has_peer {
+            cluster.start_node(1).await;
+        }
+
+        let took = time_stop(&mut cluster).await;
+
+        assert!(expected.contains(&took), "{workers:?}: {took} s");
+        // The next cluster may get the same ports, and a remaining peer would join it.
+        Box::pin(cluster.stop()).await;
     }
 }

@@ -63,7 +63,7 @@ pub struct CreateArgs {
     #[arg(long, visible_alias = "payload", value_name = "JSON")]
     data: Option<String>,
 
-    /// How to handle missed runs: `skip` them, or catch up `once` with the most recent [default: skip]
+    /// How to handle missed runs: `skip` them, or catch up `once` with the most recent [default: once if the runs are an hour or more apart, else skip]
     #[arg(long, value_name = "WHAT", value_parser = ["skip", "once"])]
     missed: Option<String>,
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use accounts::{Accounts, User, UserId, UserState};
 use boxed_async::boxed_async;
-use catalog::{Catalog, Rules};
+use catalog::{Catalog, PreviousSecrets, Rules};
 use gateway_core::{Error, GatewayState};
 use protocol::package::LayerVersion;
 use protocol::{
@@ -29,9 +29,17 @@ enum DeletionError {
     Executions(#[from] background::executions::Error),
 }
 
-/// Removes records of deleted users until dropped. Sends no request to the store while there are none.
+/// Removes records of deleted users, and expired values of secrets, until dropped. Sends no request to the store while
+/// there are none.
 #[boxed_async]
 pub async fn sweep(shared: &GatewayState, accounts: &Accounts, interval: Duration) {
+    tokio::join!(
+        sweep_users(shared, accounts, interval),
+        PreviousSecrets(shared.catalog()).sweep()
+    );
+}
+
+async fn sweep_users(shared: &GatewayState, accounts: &Accounts, interval: Duration) {
     let mut failing = FailureLog::default();
     loop {
         // Two nodes may remove the same records at once: a missing record counts as removed.

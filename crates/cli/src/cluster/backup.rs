@@ -18,6 +18,7 @@ use crate::volume::recovery_key::{self, KeyArgs};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+const EVERY_DEFAULT: Duration = Duration::from_hours(6);
 const KEEP_DEFAULT: u32 = 7;
 const NOT_SCHEDULED: &str = "no backups are scheduled";
 
@@ -34,11 +35,11 @@ enum BackupCommand {
         /// Absolute path of a directory on the nodes, or s3://BUCKET/PREFIX
         destination: String,
 
-        /// Interval between backups, at least 1m
-        #[arg(long, value_name = "DURATION", default_value = "6h", value_parser = interval)]
-        every: Duration,
+        /// Interval between backups, at least 1m [default: the current interval, or 6h]
+        #[arg(long, value_name = "DURATION", value_parser = interval)]
+        every: Option<Duration>,
 
-        /// Number of backups to keep [default: 7, or the current number if that is higher]
+        /// Number of backups to keep [default: the current number, or 7]
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
         keep: Option<u32>,
 
@@ -82,14 +83,15 @@ pub(super) async fn run(
             keep_weekly,
         }) => {
             let previous = api.fetch(paths::backups().get()).await?.status;
-            // A lower default would delete backups that nobody asked to delete.
-            let keep_default = previous
+            let (current_every, current_keep) = previous
                 .as_ref()
-                .map_or(KEEP_DEFAULT, |status| status.keep.max(KEEP_DEFAULT));
+                .map_or((EVERY_DEFAULT, KEEP_DEFAULT), |status| {
+                    (Duration::from_millis(status.every_ms), status.keep)
+                });
             let schedule = BackupSchedule {
                 destination: destination.clone(),
-                every_ms: Some(duration_ms(*every)),
-                keep: Some(keep.unwrap_or(keep_default)),
+                every_ms: Some(duration_ms(every.unwrap_or(current_every))),
+                keep: Some(keep.unwrap_or(current_keep)),
                 keep_daily: *keep_daily,
                 keep_weekly: *keep_weekly,
             };
@@ -241,7 +243,7 @@ mod tests {
     #[test]
     fn schedule_sends_its_defaults_and_prints_the_status() {
         let body = r#"{"status":{"destination":"/b","everyMs":21600000,"keep":7}}"#;
-        let server = Server::new(&[("200 OK", &[], body)]);
+        let server = Server::new(&[("200 OK", &[], r#"{"status":null}"#), ("200 OK", &[], body)]);
         check_ok(
             &server.run("cluster backup schedule /b"),
             "schedule:    every 6h to /b, keeping 7\nlast backup: none yet\n",
@@ -298,6 +300,15 @@ mod tests {
             let printed = format!("{}{}", outcome.out, outcome.err);
             assert!(printed.contains(expected), "{printed}");
         }
+    }
+
+    #[test]
+    fn new_destination_keeps_the_interval_and_the_number() {
+        let body = r#"{"status":{"destination":"/a","everyMs":3600000,"keep":3}}"#;
+        let server = Server::new(&[("200 OK", &[], body)]);
+        server.run("cluster backup schedule /b");
+        let sent = server.last_request().body;
+        assert!(sent.contains(r#""everyMs":3600000,"keep":3"#), "{sent}");
     }
 
     #[test]

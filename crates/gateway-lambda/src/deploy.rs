@@ -19,7 +19,7 @@ use crate::download::Endpoint;
 use crate::function_request::{FunctionRequest, QualifierQuery};
 use crate::name::{FunctionRef, invalid};
 use crate::record::{Image, change, read, revision_mismatch};
-use crate::sent::{RequestBody, mismatch};
+use crate::sent::{RequestBody, mismatch, refuse};
 use crate::{qualified, versions};
 
 pub(crate) mod create;
@@ -217,6 +217,7 @@ pub(crate) async fn get_configuration(
     params(("name" = String, Path, description = "A name, a partial ARN or an ARN"), QualifierQuery),
     responses(
         (status = 204, description = "Removed, or the function has no such version"),
+        (status = 400, description = "The qualifier is `$LATEST` or an alias"),
         (status = 404, description = "There is no such function"),
         (status = 409, description = "Another record still uses the function or version"),
     ),
@@ -224,7 +225,12 @@ pub(crate) async fn get_configuration(
 pub(crate) async fn delete(function: FunctionRequest) -> Result<StatusCode, Error> {
     let (context, named) = function.authorize_qualified(Scope::Write)?;
     match &named.qualifier {
-        None | Some(Qualifier::Latest) => {}
+        None if named.sent_qualifier().is_none() => {}
+        None | Some(Qualifier::Latest) => {
+            return Err(refuse(
+                "$LATEST version cannot be deleted without deleting the function; to delete the function, omit the qualifier",
+            ));
+        }
         Some(Qualifier::Version(version)) => {
             versions::delete(&context, &named, *version).await?;
             return Ok(StatusCode::NO_CONTENT);

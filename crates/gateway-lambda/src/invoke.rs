@@ -30,11 +30,14 @@ use crate::durable;
 use crate::function_request::{FunctionRequest, QualifierQuery};
 use crate::log_tail::{self, LOG_RESULT};
 use crate::name::{FunctionRef, invalid};
+use crate::sent::refuse;
 
 /// How the call is made: `RequestResponse`, `Event` or `DryRun`.
 const INVOCATION_TYPE: HeaderName = HeaderName::from_static("x-amz-invocation-type");
 /// Base64-encoded JSON, passed to functions with the `lambda` contract.
 const CLIENT_CONTEXT: HeaderName = HeaderName::from_static("x-amz-client-context");
+/// Asks for instances that no other tenant shares.
+const TENANT_ID: HeaderName = HeaderName::from_static("x-amz-tenant-id");
 
 /// The longest client context, in bytes of base64.
 const CLIENT_CONTEXT_LEN_MAX: usize = 3583;
@@ -265,6 +268,11 @@ pub(crate) fn request(
     (called, named): (&InvocationTarget, &FunctionRef),
     (fields, payload): (&HeaderMap, Bytes),
 ) -> Result<invoker::Request, Error> {
+    if let Some(tenant) = fields.get(TENANT_ID).filter(|tenant| !tenant.is_empty()) {
+        return Err(refuse(format!(
+            "TenantId is {tenant:?}, expected none, because all callers of a function share its instances"
+        )));
+    }
     let client_context = client_context(fields)?;
     let payload = if payload.is_empty() {
         Bytes::from_static(b"{}")

@@ -19,6 +19,8 @@ enum Shape {
     Number(u32, u32),
     Text,
     Texts,
+    /// The ARN of a standard queue or topic, or an empty string.
+    MessageArn,
     Flag,
 }
 
@@ -33,7 +35,7 @@ const OBJECTS: [(&str, &[(&str, Shape)]); 6] = [
         "SnapStart",
         &[("ApplyOn", Shape::Choice(&["PublishedVersions", "None"]))],
     ),
-    (DEAD_LETTERS, &[("TargetArn", Shape::Text)]),
+    (DEAD_LETTERS, &[("TargetArn", Shape::MessageArn)]),
     (
         VPC,
         &[
@@ -97,14 +99,7 @@ impl StoredMembers {
         for (member, value) in &self.0 {
             if *member == DEAD_LETTERS {
                 let arn = value["TargetArn"].as_str().unwrap_or_default();
-                let target = arn.parse::<MessageArn>().ok();
-                // Released versions accepted any string here, so an invalid ARN is only logged.
-                if target.is_none() && !arn.is_empty() {
-                    let space = &function.space;
-                    let id = &function.function_id;
-                    tracing::warn!(%space, function = %id, "DeadLetterConfig ignored: expected the ARN of a standard queue or topic");
-                }
-                function.set_dead_letter_target(target.as_ref());
+                function.set_dead_letter_target(arn.parse().ok().as_ref());
             }
             let is_limit =
                 *member == STORAGE && matches!(function.provider, Provider::Container(_));
@@ -138,6 +133,14 @@ impl Shape {
             Self::Number(min, max) => object.number(name, (*min, *max))?.map(Value::from),
             Self::Text => object.text(name)?.map(Value::from),
             Self::Texts => object.list(name)?.map(Value::from),
+            Self::MessageArn => match object.text(name)? {
+                Some(arn) if !arn.is_empty() && arn.parse::<MessageArn>().is_err() => {
+                    return Err(refuse(format!(
+                        "{name} is {arn:?}, expected the ARN of a standard SQS queue or SNS topic"
+                    )));
+                }
+                arn => arn.map(Value::from),
+            },
             Self::Flag => Some(object.flag(name)?.into()),
         })
     }

@@ -85,6 +85,62 @@ async fn unknown_qualifiers_get_the_statuses_of_aws() {
 }
 
 #[tokio::test]
+async fn deleting_latest_is_rejected_and_keeps_the_function() {
+    let sandbox = start().await;
+    for name in ["f?Qualifier=%24LATEST", "f:$LATEST"] {
+        let (status, body) = send(&sandbox, "DELETE", name, &Value::Null).await;
+        assert_eq!(status, 400, "{name}: {body}");
+        get(&sandbox, "f").await;
+    }
+    assert_eq!(send(&sandbox, "DELETE", "f", &Value::Null).await.0, 204);
+    assert_eq!(send(&sandbox, "GET", "f", &Value::Null).await.0, 404);
+}
+
+#[tokio::test]
+async fn invocation_for_a_tenant_is_rejected() {
+    let sandbox = start().await;
+    *sandbox.node.registry.lock() = sandbox.node.records().registry.get();
+    for (path, kind) in [
+        ("/2015-03-31/functions/f/invocations", "RequestResponse"),
+        ("/2015-03-31/functions/f/invocations", "Event"),
+        (
+            "/2021-11-15/functions/f/response-streaming-invocations",
+            "RequestResponse",
+        ),
+    ] {
+        let call = Call::post(path, "{}")
+            .header("x-amz-invocation-type", kind)
+            .header("x-amz-tenant-id", "blue");
+        let answer = call.send(sandbox.addresses.functions).await;
+        assert_eq!(answer.status, 400, "{path} {kind}: {}", answer.text());
+        assert!(answer.text().contains("TenantId"), "{}", answer.text());
+    }
+    assert!(sandbox.node.requests.lock().is_empty());
+}
+
+#[tokio::test]
+async fn unusable_dead_letter_target_is_rejected_and_keeps_the_previous_one() {
+    let sandbox = start().await;
+    let queue = "arn:aws:sqs:eu-west-1:123456789012:dead";
+    for (arn, expected, stored) in [
+        (queue, 200, Some(queue)),
+        (
+            "arn:aws:sqs:eu-west-1:123456789012:dead.fifo",
+            400,
+            Some(queue),
+        ),
+        ("dead", 400, Some(queue)),
+        ("", 200, None),
+    ] {
+        let change = json!({"DeadLetterConfig": {"TargetArn": arn}});
+        let (status, body) = send(&sandbox, "PUT", "f/configuration", &change).await;
+        assert_eq!(status, expected, "{arn}: {body}");
+        let config = get(&sandbox, "f/configuration").await;
+        assert_eq!(config["DeadLetterConfig"]["TargetArn"].as_str(), stored);
+    }
+}
+
+#[tokio::test]
 async fn alias_of_latest_runs_the_current_record() {
     let sandbox = start().await;
     let mut alias = json!({"Name": "dev", "FunctionVersion": "$LATEST"});

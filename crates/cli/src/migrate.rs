@@ -1,7 +1,7 @@
 //! `hearth migrate aws`: copies Lambda functions from an AWS account.
 //!
 //! Both sides speak AWS Lambda's API. One pass compares them, and with `--apply` also writes each difference. Nothing is stored
-//! between runs, nothing is deleted, and the account is only read.
+//! between runs, no resource is deleted, and the account is only read.
 
 mod account;
 mod code;
@@ -12,7 +12,10 @@ mod layers;
 mod location;
 mod mappings;
 mod plan;
+mod policy;
 mod settings;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 
@@ -50,6 +53,10 @@ pub struct AwsArgs {
     /// Enable the event source mappings that are enabled on AWS, so that Hearth consumes their queues
     #[arg(long)]
     enable_event_sources: bool,
+
+    /// Do not ask before removing a function's variables, or briefly running another version's code as `$LATEST`
+    #[arg(long)]
+    yes: bool,
 
     #[command(flatten)]
     account: AccountArgs,
@@ -120,7 +127,7 @@ pub(crate) async fn run(
         if console.is_watched {
             writeln!(console.err, "[{}/{}] {name}", index + 1, names.len())?;
         }
-        let copied = Box::pin(migration.copy_function(name)).await;
+        let copied = Box::pin(migration.copy_function(name, console)).await;
         migration.plan.check(&format!("function {name}"), copied);
     }
     // Copy destinations after all functions, because one function may be another's destination.

@@ -8,6 +8,8 @@ use super::location::Location;
 use super::plan::Action;
 use super::{Migration, differences, is_empty, items, pick, text};
 use crate::api::paths::lambda;
+use crate::confirmation;
+use crate::console::Console;
 use crate::failure::Failure;
 
 /// A version's code and settings, normalized for comparison between AWS and Hearth.
@@ -102,6 +104,50 @@ impl Definition {
 }
 
 impl Migration<'_> {
+    /// Requires a confirmation if updating a function removes variables, or lets other code serve its calls for a
+    /// moment. Without `--apply`, only warns.
+    pub(super) async fn confirm_update(
+        &self,
+        name: &str,
+        (before, wanted): (&Definition, &Definition),
+        versions: &[(String, Definition)],
+        console: &mut Console<'_>,
+    ) -> Result<(), Failure> {
+        let mut consequences = Vec::new();
+        let removed = wanted.removed_variables(before);
+        if !removed.is_empty() {
+            consequences.push(format!(
+                "removes the variables that are not set on AWS ({})",
+                removed.join(", ")
+            ));
+        }
+        // Lambda's API can only publish `$LATEST`, so each new version passes through it.
+        for (number, version) in versions {
+            let is_other = |latest: &Definition| !version.differences(latest).is_empty();
+            if is_other(before)
+                && is_other(wanted)
+                && self.find_version(name, version).await?.is_none()
+            {
+                consequences.push(format!("briefly runs version {number} as $LATEST"));
+            }
+        }
+        if consequences.is_empty() {
+            return Ok(());
+        }
+        let message = format!("copying function {name} {}", consequences.join(", and "));
+        if !self.args.apply {
+            self.warnings
+                .add(&format!("{message}; --apply will ask for a confirmation"));
+            return Ok(());
+        }
+        // The plan shows a failure's message, but not its hint.
+        confirmation::obtain(failed(message.clone()), self.args.yes, console).map_err(|_| {
+            failed(format!(
+                "not changed, because {message}; to go ahead anyway, add --yes"
+            ))
+        })
+    }
+
     /// Updates `$LATEST` to match AWS. `before` is its definition in Hearth before any versions were copied.
     pub(super) async fn copy_latest(
         &mut self,
@@ -109,15 +155,6 @@ impl Migration<'_> {
         wanted: &Definition,
         before: Option<Definition>,
     ) -> Result<(), Failure> {
-        let removed = before
-            .as_ref()
-            .map(|before| wanted.removed_variables(before));
-        if let Some(names) = removed.filter(|names| !names.is_empty()) {
-            self.warnings.add(&format!(
-                "copying function {name} removes the variables that are not set on AWS: {}",
-                names.join(", ")
-            ));
-        }
         self.deploy(name, &lambda::function(name), wanted).await?;
         let (action, detail) = match before.map(|before| wanted.differences(&before)) {
             None if wanted.is_image => (Action::Create, text(&wanted.code).to_owned()),
@@ -135,14 +172,13 @@ impl Migration<'_> {
         &mut self,
         name: &str,
         number: &str,
+        wanted: &Definition,
     ) -> Result<String, Failure> {
         let path = lambda::version(name, number);
-        let source = self.source.require(&path).await?;
-        let wanted = self.define(&source).await?;
-        let (action, version) = match self.find_version(name, &wanted).await? {
+        let (action, version) = match self.find_version(name, wanted).await? {
             Some(version) => (Action::Keep, version),
             None => {
-                self.deploy(name, &path, &wanted).await?;
+                self.deploy(name, &path, wanted).await?;
                 (
                     Action::Create,
                     self.target

@@ -8,12 +8,14 @@ use serde_json::{Value, json};
 use super::code::Definition;
 use super::endpoint::{Endpoint, encode, failed};
 use super::plan::Action;
-use super::{Migration, is_empty, items, qualifier, text};
+use super::policy::Policy;
+use super::{Migration, is_empty, qualifier, text};
 use crate::api::paths::lambda;
+use crate::console::Console;
 use crate::failure::Failure;
 
 /// Settings that are not copied, as pairs of JSON pointer and consequence.
-const UNSUPPORTED: [(&str, &str); 6] = [
+const UNSUPPORTED: [(&str, &str); 5] = [
     (
         "/VpcConfig/SubnetIds",
         "it runs in the network of the nodes",
@@ -28,7 +30,6 @@ const UNSUPPORTED: [(&str, &str); 6] = [
         "/DurableConfig/KMSKeyArn",
         "the histories of its executions are not encrypted with a KMS key",
     ),
-    ("/TenancyConfig", "tenants share instances"),
 ];
 
 /// Maps version numbers on AWS to their numbers in Hearth.
@@ -47,7 +48,11 @@ impl VersionNumbers {
 }
 
 impl Migration<'_> {
-    pub(super) async fn copy_function(&mut self, name: &str) -> Result<(), Failure> {
+    pub(super) async fn copy_function(
+        &mut self,
+        name: &str,
+        console: &mut Console<'_>,
+    ) -> Result<(), Failure> {
         let source = self
             .source
             .require(&lambda::function(&encode(name)))
@@ -58,6 +63,12 @@ impl Migration<'_> {
                 "expected only the name of the function, {}",
                 config["FunctionName"]
             )));
+        }
+        if !is_empty(&config["TenancyConfig"]) {
+            return Err(failed(
+                "it isolates its tenants (TenancyConfig), but here they would share instances"
+                    .to_owned(),
+            ));
         }
         let path = lambda::function(name);
         let aliases = self
@@ -79,7 +90,12 @@ impl Migration<'_> {
             .filter_map(|user| qualifier(&user["FunctionArn"]));
         let used = aliases.iter().flat_map(versions_of).chain(named);
         let used = used.filter_map(|number| number.parse().ok()).collect();
-        let numbers = self.copy_versions(name, &used).await?;
+        let versions = self.define_versions(name, &used).await?;
+        if let Some(before) = &before {
+            self.confirm_update(name, (before, &wanted), &versions, console)
+                .await?;
+        }
+        let numbers = self.copy_versions(name, versions).await;
         self.copy_latest(name, &wanted, before).await?;
         self.copy_settings(name, &source).await;
         for alias in &aliases {
@@ -97,12 +113,12 @@ impl Migration<'_> {
         self.list_triggers(name).await
     }
 
-    /// Copies the versions that are in use, the oldest first.
-    async fn copy_versions(
+    /// Reads the versions that are in use, the oldest first.
+    async fn define_versions(
         &mut self,
         name: &str,
         used: &BTreeSet<u64>,
-    ) -> Result<VersionNumbers, Failure> {
+    ) -> Result<Vec<(String, Definition)>, Failure> {
         let all = self
             .source
             .list(&lambda::VERSIONS.of(name), "Versions")
@@ -118,15 +134,36 @@ impl Migration<'_> {
                 format!("{unused} that no alias or event source uses"),
             );
         }
-        let mut numbers = VersionNumbers::default();
+        let mut versions = Vec::new();
         for number in used {
             let number = number.to_string();
-            let copied = self.copy_version(name, &number).await;
+            let defined = match self.source.require(&lambda::version(name, &number)).await {
+                Ok(source) => self.define(&source).await,
+                Err(failure) => Err(failure),
+            };
+            if let Some(wanted) = self
+                .plan
+                .check(&format!("version {name}:{number}"), defined)
+            {
+                versions.push((number, wanted));
+            }
+        }
+        Ok(versions)
+    }
+
+    async fn copy_versions(
+        &mut self,
+        name: &str,
+        versions: Vec<(String, Definition)>,
+    ) -> VersionNumbers {
+        let mut numbers = VersionNumbers::default();
+        for (number, wanted) in versions {
+            let copied = self.copy_version(name, &number, &wanted).await;
             if let Some(here) = self.plan.check(&format!("version {name}:{number}"), copied) {
                 numbers.0.insert(number, here);
             }
         }
-        Ok(numbers)
+        numbers
     }
 
     async fn copy_alias(
@@ -192,30 +229,13 @@ impl Migration<'_> {
         }
     }
 
-    /// Reports the services that push events to a function, which Lambda records only in its resource policy.
     async fn list_triggers(&mut self, qualified: &str) -> Result<(), Failure> {
-        let response = self
-            .source
-            .get(&lambda::POLICY.of(qualified))
-            .await?
-            .unwrap_or_default();
-        let policy: Value = serde_json::from_str(text(&response["Policy"])).unwrap_or_default();
-        for statement in items(&policy["Statement"]) {
-            let callers = [
-                "/Condition/ArnLike/AWS:SourceArn",
-                "/Principal/Service",
-                "/Principal/AWS",
-            ];
-            if let Some(caller) = callers
-                .iter()
-                .find_map(|pointer| statement.pointer(pointer)?.as_str())
-            {
-                self.plan.add(
-                    Action::Skip,
-                    &format!("trigger {qualified}"),
-                    format!("{caller} keeps calling the function in AWS"),
-                );
-            }
+        for caller in Policy::read(&self.source, qualified).await?.callers() {
+            self.plan.add(
+                Action::Skip,
+                &format!("trigger {qualified}"),
+                format!("{caller} keeps calling the function in AWS"),
+            );
         }
         Ok(())
     }

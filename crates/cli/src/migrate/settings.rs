@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use super::endpoint::Endpoint;
 use super::function::VersionNumbers;
 use super::plan::Action;
+use super::policy::Policy;
 use super::{Migration, is_empty, pick, qualifier, text};
 use crate::api::paths::lambda;
 use crate::failure::Failure;
@@ -51,6 +52,24 @@ impl Migration<'_> {
         };
         let wanted = comparable(&source);
         let present = self.target.get(&path).await?;
+        let resource = format!("url {qualified}");
+        // Hearth enforces no resource policies, so the copy would be open to everybody.
+        if wanted["AuthType"] == "NONE"
+            && !Policy::read(&self.source, qualified)
+                .await?
+                .has_public_url()
+        {
+            let advice = match &present {
+                Some(config) => {
+                    format!("the URL here keeps AuthType {}", text(&config["AuthType"]))
+                }
+                None => "create the URL here yourself if you need it".to_owned(),
+            };
+            let detail =
+                format!("AuthType NONE, but its policy does not let everybody call it; {advice}");
+            self.plan.add(Action::Skip, &resource, detail);
+            return Ok(());
+        }
         let action = Action::to_reach(&wanted, present.as_ref().map(comparable).as_ref());
         let config = match action {
             Action::Create => self.target.write(Method::POST, &path, &wanted).await?,
@@ -62,8 +81,7 @@ impl Migration<'_> {
             text(&wanted["AuthType"]),
             text(&config["FunctionUrl"])
         );
-        self.plan
-            .add(action, &format!("url {qualified}"), detail.trim_end());
+        self.plan.add(action, &resource, detail.trim_end());
         Ok(())
     }
 

@@ -75,6 +75,8 @@ impl Accounts {
             if owner.state == UserState::Deleting {
                 return Err(Error::Deleting);
             }
+            // A concurrent password reset may have ended the session, and must not miss this key.
+            self.keys_end_at_ms(user, session).await?;
             let keys = self.inner.store.list(&key::prefix_of(user)).await?;
             let is_expired = |entry: &&Entry| {
                 parse::<Record>(entry)

@@ -12,8 +12,8 @@ use subtle::ConstantTimeEq;
 use support::clock::now_ms;
 
 use crate::password::check_new_password;
+use crate::records::login;
 use crate::records::user::{Email, Role, User, UserState};
-use crate::records::{key, login, session};
 use crate::sweep::DELETE_BATCH_LEN;
 use crate::{Accounts, Error};
 
@@ -28,14 +28,21 @@ const TOKEN_BYTES_MIN: usize = 32;
 pub enum Recovery {
     /// The account did not exist.
     Created,
-    /// A member became an admin. Their keys were revoked, because someone else may have signed up with the email.
-    Promoted,
+    /// A member became an admin. Their keys are always revoked, because someone else may have signed up with the email.
+    Promoted {
+        /// The number of revoked keys.
+        revoked_keys: usize,
+    },
     /// An existing admin's password was reset.
-    Reset,
+    Reset {
+        /// The number of revoked keys.
+        revoked_keys: usize,
+    },
 }
 
 impl Accounts {
     /// Makes the account with this email an admin who can log in with this password now. Creates it if there is none.
+    /// Revokes its keys, unless it already is an admin and `keeps_keys` is set.
     ///
     /// # Errors
     /// [`Error::RecoveryToken`], [`Error::Field`], [`Error::Busy`], [`Error::Store`].
@@ -44,6 +51,7 @@ impl Accounts {
         token: &Secret,
         email: &str,
         password: &Secret,
+        keeps_keys: bool,
     ) -> Result<(User, Recovery), Error> {
         let path = self.inner.data_dir.join(RECOVERY_TOKEN_FILE);
         let token = token.clone();
@@ -53,7 +61,7 @@ impl Accounts {
         }
         let email = Email::parse(email)?;
         check_new_password(password)?;
-        let (admin, recovery) = self.make_admin(&email, password).await?;
+        let (admin, recovery) = self.make_admin(&email, password, keeps_keys).await?;
         if !self.inner.settings.passwords {
             self.change_user(&admin.id, &[], |record| {
                 record.recovered_at_ms = Some(now_ms());
@@ -69,6 +77,7 @@ impl Accounts {
         &self,
         email: &Email,
         password: &Secret,
+        keeps_keys: bool,
     ) -> Result<(User, Recovery), Error> {
         let Some((id, _, record)) = self.find_user(email).await? else {
             let with = Transaction::default();
@@ -82,21 +91,19 @@ impl Accounts {
                 expected: "a different email until the deletion has finished",
             });
         }
-        let (recovery, ended) = match record.role {
-            Role::Admin => (Recovery::Reset, vec![session::prefix_of(&id)]),
-            Role::Member => (
-                Recovery::Promoted,
-                vec![session::prefix_of(&id), key::prefix_of(&id)],
-            ),
-        };
         let permit = self.inner.passwords.acquire_permit().await?;
         let hash = permit.hash(password).await?;
-        let admin = self.change_user(&id, &ended, |record| {
-            record.password.clone_from(&hash);
+        let keeps_keys = keeps_keys && record.role == Role::Admin;
+        let replaced = self.replace_password(&id, hash, keeps_keys, |record| {
             record.role = Role::Admin;
             record.limits = UserLimits::default();
         });
-        Ok((admin.await?, recovery))
+        let (admin, revoked_keys) = replaced.await?;
+        let recovery = match record.role {
+            Role::Admin => Recovery::Reset { revoked_keys },
+            Role::Member => Recovery::Promoted { revoked_keys },
+        };
+        Ok((admin, recovery))
     }
 
     /// Clears failed logins for the account and for all addresses, because the admin's address is unknown.

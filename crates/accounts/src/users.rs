@@ -145,14 +145,21 @@ impl Accounts {
             return Err(Error::WrongCredentials);
         }
         let hash = permit.hash(new).await?;
-        self.replace_password(id, hash).await
+        self.replace_password(id, hash, true, |_| {}).await?;
+        Ok(())
     }
 
-    /// Sets the password of a user, as an admin does for one who forgot it, and ends all sessions of the user.
+    /// Resets the password of a user, and ends all of their sessions. Unless `keeps_keys` is set, it also revokes their
+    /// keys, which anyone with the old password could have created. Returns the number of revoked keys.
     ///
     /// # Errors
     /// [`Error::NoUser`], [`Error::Field`], [`Error::Busy`], [`Error::Store`].
-    pub async fn set_password(&self, id: &UserId, new: &Secret) -> Result<(), Error> {
+    pub async fn set_password(
+        &self,
+        id: &UserId,
+        new: &Secret,
+        keeps_keys: bool,
+    ) -> Result<usize, Error> {
         self.require_passwords()?;
         self.require_local(id).await?;
         check_new_password(new)?;
@@ -163,15 +170,30 @@ impl Accounts {
             .await?
             .hash(new)
             .await?;
-        self.replace_password(id, hash).await
+        let (_, revoked_keys) = self.replace_password(id, hash, keeps_keys, |_| {}).await?;
+        Ok(revoked_keys)
     }
 
-    async fn replace_password(&self, id: &UserId, hash: String) -> Result<(), Error> {
-        self.change_user(id, &[session::prefix_of(id)], |record| {
+    /// Stores a password and a further change, and deletes the user's credentials in the same transaction. Returns the
+    /// user and the number of revoked keys.
+    pub(crate) async fn replace_password(
+        &self,
+        id: &UserId,
+        hash: String,
+        keeps_keys: bool,
+        change: impl Fn(&mut Record),
+    ) -> Result<(User, usize), Error> {
+        let mut revoked = vec![session::prefix_of(id)];
+        let mut revoked_keys = 0;
+        if !keeps_keys {
+            revoked.push(key::prefix_of(id));
+            revoked_keys = self.keys(id).await?.len();
+        }
+        let user = self.change_user(id, &revoked, |record| {
             record.password.clone_from(&hash);
-        })
-        .await?;
-        Ok(())
+            change(record);
+        });
+        Ok((user.await?, revoked_keys))
     }
 
     /// Makes a user an admin or a member.

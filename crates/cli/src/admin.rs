@@ -39,7 +39,7 @@ pub enum AdminCommand {
     /// Set the role of a user: admin or member
     SetRole(RoleArgs),
 
-    /// Set a user's password and revoke their sessions
+    /// Set a user's password, and revoke their sessions and API keys
     SetPassword(SetPasswordArgs),
 
     /// Set the rate and concurrency limits of a user
@@ -115,6 +115,10 @@ pub struct SetPasswordArgs {
     #[arg(value_name = "USER")]
     user: String,
 
+    /// Keep the user's API keys; use this only if nobody else knew the old password
+    #[arg(long)]
+    keep_keys: bool,
+
     #[command(flatten)]
     password: PasswordArgs,
 }
@@ -170,9 +174,18 @@ pub(crate) async fn run(
         }
         AdminCommand::SetPassword(args) => {
             let id = user_id(options, &args.user).await?;
-            let body = json!({ "password": args.password.read_new(console)? });
+            let mut body = json!({ "password": args.password.read_new(console)? });
+            if args.keep_keys {
+                body["keepKeys"] = json!(true);
+            }
             let response = send(options, paths::user(&id).patch().json(&body)).await?;
-            let done = format!("set a new password for {}", args.user);
+            let done = match response.json::<Value>()?["revokedKeys"].as_u64() {
+                None | Some(0) => format!("set a new password for {}", args.user),
+                Some(count) => format!(
+                    "set a new password for {}, and revoked {count} of their API keys",
+                    args.user
+                ),
+            };
             confirm(options, &response, &done, console)
         }
         AdminCommand::SetLimits(args) => {

@@ -22,7 +22,9 @@ fn offer(node: &Node, token: &str, age: Duration) {
 async fn recover(node: &Node, token: &str, password: &str) -> Result<(User, Recovery), Error> {
     let token = Secret::new(token);
     let password = Secret::new(password);
-    node.accounts.recover_admin(&token, EMAIL, &password).await
+    node.accounts
+        .recover_admin(&token, EMAIL, &password, false)
+        .await
 }
 
 #[tokio::test]
@@ -55,9 +57,21 @@ async fn only_a_fresh_long_token_of_this_node_works_and_only_once() {
 
 #[tokio::test]
 async fn locked_out_account_becomes_an_admin_who_can_log_in() {
-    for (role, expected, keys_left) in [
-        (Role::Admin, Recovery::Reset, 1),
-        (Role::Member, Recovery::Promoted, 0),
+    for (role, keeps_keys, expected, keys_left) in [
+        (Role::Admin, false, Recovery::Reset { revoked_keys: 1 }, 0),
+        (Role::Admin, true, Recovery::Reset { revoked_keys: 0 }, 1),
+        (
+            Role::Member,
+            false,
+            Recovery::Promoted { revoked_keys: 1 },
+            0,
+        ),
+        (
+            Role::Member,
+            true,
+            Recovery::Promoted { revoked_keys: 1 },
+            0,
+        ),
     ] {
         let settings = AuthSettings {
             login_failures_max: 1,
@@ -85,7 +99,9 @@ async fn locked_out_account_becomes_an_admin_who_can_log_in() {
         assert!(matches!(throttled, Err(Error::Throttled { .. })));
 
         offer(&node, TOKEN, Duration::ZERO);
-        let (admin, recovery) = recover(&node, TOKEN, NEW).await.unwrap();
+        let token = Secret::new(TOKEN);
+        let recovered = accounts.recover_admin(&token, EMAIL, &new, keeps_keys);
+        let (admin, recovery) = recovered.await.unwrap();
         assert_eq!((&admin.id, recovery), (&id, expected));
         assert_eq!(admin.limits, UserLimits::default());
         let token = accounts.login(EMAIL, &new, HERE).await.unwrap().token;

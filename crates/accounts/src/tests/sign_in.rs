@@ -155,7 +155,7 @@ async fn without_passwords_only_a_recovered_admin_logs_in() {
     )
     .unwrap();
     accounts
-        .recover_admin(&token, EMAIL, &password)
+        .recover_admin(&token, EMAIL, &password, false)
         .await
         .unwrap();
     let tokens = accounts

@@ -21,8 +21,8 @@ use crate::user::print_message;
 
 pub(super) const AFTER_HELP: &str = "Run this command on the machine of a running node, as root or as the node's user. It finds the node through \
  its settings file. If you pass an address or a context, it must point to that node, not to a load \
- balancer.\n\nThe account is created if necessary, and becomes an admin without limits. Its sessions are \
- revoked, as are its API keys if it was a member.";
+ balancer.\n\nThe account is created if necessary, and becomes an admin without limits. Its sessions and \
+ API keys are revoked.";
 
 /// A file that every node has in its data directory.
 const NODE_ID_FILE: &str = "node-id";
@@ -41,6 +41,10 @@ pub struct RecoverArgs {
         hide_env_values = true
     )]
     data_dir: Option<PathBuf>,
+
+    /// Keep the API keys of an account that already is an admin; use this only if nobody else knew the old password
+    #[arg(long)]
+    keep_keys: bool,
 
     #[command(flatten)]
     password: PasswordArgs,
@@ -68,7 +72,10 @@ pub(super) async fn run(
     );
     let file = dir.join(RECOVERY_TOKEN_FILE);
     write_token(&file, &token, &node).map_err(|error| unusable(dir, &error))?;
-    let body = json!({ "token": token, "email": args.email, "password": password });
+    let mut body = json!({ "token": token, "email": args.email, "password": password });
+    if args.keep_keys {
+        body["keepKeys"] = json!(true);
+    }
     let call = paths::recover_admin().post().json(&body);
     let response = api.call(call).await;
     // The node deletes the file if it accepts the token. A leftover token expires.

@@ -38,15 +38,29 @@ struct NewUser {
 
 /// The changes to a user.
 #[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct UserChange {
     /// The new role.
     role: Option<Role>,
-    /// The new password, which ends the user's sessions.
+    /// The new password, which ends the user's sessions and revokes their API keys.
     #[schema(value_type = Option<String>)]
     password: Option<Secret>,
+    /// Whether the user keeps their API keys despite a new password.
+    #[serde(default)]
+    keep_keys: bool,
     /// The new limits, which replace all earlier ones. A limit that is omitted has its default from the node's settings.
     limits: Option<UserLimits>,
+}
+
+/// A user after a change.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct ChangedUser {
+    #[serde(flatten)]
+    user: User,
+    /// The number of API keys that were revoked, if the password was changed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    revoked_keys: Option<usize>,
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -159,7 +173,7 @@ pub(super) async fn read(
     params(("id" = UserId, Path, description = "The user's id"), Confirmation),
     request_body = UserChange,
     responses(
-        (status = 200, description = "The user", body = User),
+        (status = 200, description = "The user", body = ChangedUser),
         (status = 404, description = "There is no such user", body = Errors),
         (status = 409, description = "The user is being deleted, or demoting the last admin needs a confirmation", body = Errors),
     ),
@@ -170,9 +184,8 @@ pub(super) async fn change(
     PathParams(id): PathParams<UserId>,
     Query(Confirmation { confirm }): Query<Confirmation>,
     request: Request,
-) -> Result<JsonLine<User>, Error> {
-    let expected =
-        r#"{"role"?,"password"?,"limits"?:{"rate"?:{"perSecond","burst"?},"concurrent"?}}"#;
+) -> Result<JsonLine<ChangedUser>, Error> {
+    let expected = r#"{"role"?,"password"?,"keepKeys"?,"limits"?:{"rate"?:{"perSecond","burst"?},"concurrent"?}}"#;
     let change: UserChange = read_json(&shared, request, expected).await?;
     if let Some(limits) = &change.limits {
         limits.check().map_err(Error::invalid)?;
@@ -189,9 +202,15 @@ pub(super) async fn change(
             before.email
         )));
     }
-    if let Some(password) = &change.password {
-        accounts.set_password(&id, password).await?;
-    }
+    let revoked_keys = match &change.password {
+        Some(password) => Some(
+            accounts
+                .set_password(&id, password, change.keep_keys)
+                .await?,
+        ),
+        None => None,
+    };
+    note.detail("revokedKeys", revoked_keys.filter(|count| *count > 0));
     if let Some(limits) = change.limits {
         accounts.set_limits(&id, limits).await?;
     }
@@ -199,7 +218,7 @@ pub(super) async fn change(
         Some(role) => accounts.set_role(&id, role).await?,
         None => accounts.user(&id).await?,
     };
-    Ok(JsonLine(user))
+    Ok(JsonLine(ChangedUser { user, revoked_keys }))
 }
 
 /// Delete a user and everything they own.

@@ -75,7 +75,7 @@ pub(super) async fn init(
 
 /// The admin to recover.
 #[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct AdminRecovery {
     /// The content of the file `recovery-token` in the node's data directory: 32 bytes or more, written in the last 10 minutes.
     #[schema(value_type = String)]
@@ -85,6 +85,9 @@ struct AdminRecovery {
     /// The admin's new password: 8 characters or more.
     #[schema(value_type = String)]
     password: Secret,
+    /// Whether an existing admin keeps their API keys. A member's keys are always revoked.
+    #[serde(default)]
+    keep_keys: bool,
 }
 
 /// The recovered admin.
@@ -92,8 +95,7 @@ struct AdminRecovery {
 #[serde(rename_all = "camelCase")]
 pub(super) struct RecoveredAdmin {
     /// What was done.
-    #[schema(value_type = String)]
-    message: &'static str,
+    message: String,
     /// The admin's id.
     user_id: String,
 }
@@ -115,21 +117,26 @@ pub(super) async fn recover(
     note: AuditNote,
     request: Request,
 ) -> Result<Json<RecoveredAdmin>, Error> {
-    let sent: AdminRecovery =
-        read_json(&shared, request, r#"{"token","email","password"}"#).await?;
+    let sent: AdminRecovery = read_json(
+        &shared,
+        request,
+        r#"{"token","email","password","keepKeys"?}"#,
+    )
+    .await?;
     let accounts = shared.accounts()?;
-    let recovered = accounts.recover_admin(&sent.token, &sent.email, &sent.password);
+    let recovered =
+        accounts.recover_admin(&sent.token, &sent.email, &sent.password, sent.keep_keys);
     let (admin, recovery) = recovered.await?;
     note.target(&admin.email);
     note.detail("role", admin.role);
     let message = match recovery {
-        Recovery::Created => "Admin created.",
-        Recovery::Promoted => {
-            "The member is now an admin with the new password. Its sessions and keys have ended."
-        }
-        Recovery::Reset => {
-            "The admin has the new password. Its sessions have ended; its keys stay valid."
-        }
+        Recovery::Created => "Admin created.".to_owned(),
+        Recovery::Promoted { revoked_keys } => format!(
+            "The member is now an admin with the new password. Its sessions have ended. API keys revoked: {revoked_keys}."
+        ),
+        Recovery::Reset { revoked_keys } => format!(
+            "The admin has the new password. Its sessions have ended. API keys revoked: {revoked_keys}."
+        ),
     };
     Ok(Json(RecoveredAdmin {
         message,

@@ -1,4 +1,4 @@
-//! Streamed responses are aborted when their caller loses access.
+//! Revoked credentials stop working, and streamed responses are aborted when their caller loses access.
 
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -28,6 +28,28 @@ async fn rest(mut stream: TcpStream) -> String {
         .await
         .unwrap();
     rest
+}
+
+#[tokio::test]
+async fn password_reset_revokes_keys_unless_the_admin_keeps_them() {
+    for (change, revoked, status) in [
+        (json!({"password": "a new password"}), 1, 401),
+        (
+            json!({"password": "a new password", "keepKeys": true}),
+            0,
+            200,
+        ),
+    ] {
+        let scene = Scene::start(AuthMode::Required).await;
+        let config = scene.sandbox.addresses.config;
+        let key = scene.key(&[Scope::Read]).await;
+        let path = format!("/v1/users/{}", scene.member.0.id);
+        let reset = Call::new("PATCH", &path).body(change.to_string());
+        let answer = check(config, reset, OPERATOR, 200, "reset").await;
+        assert_eq!(answer.json()["revokedKeys"], revoked);
+        let list = Call::get("/v1/spaces/team/functions");
+        check(config, list, &key, status, "use the key").await;
+    }
 }
 
 #[tokio::test]

@@ -191,7 +191,7 @@ fn from_compose(
         problems.join("\n  ")
     );
     Err(Failure::new(Exit::Failed, message)
-        .hint("before you deploy, resolve each comment that starts with NOT CONVERTED"))
+        .hint("each is a NOT CONVERTED comment in the manifest; to deploy, fix or accept the difference, and delete the comment"))
 }
 
 fn from_dockerfiles(

@@ -14,6 +14,8 @@ use super::storage::Mounts;
 use super::yaml::{Location, Node};
 use crate::Error;
 
+mod isolation;
+
 /// The limit of a function's record.
 const NEEDS_MAX: usize = 16;
 
@@ -51,6 +53,7 @@ pub(super) fn connect(
     mounts: &[Mounts],
     report: &mut Report,
 ) -> Result<Vec<Endpoint>, Error> {
+    isolation::check(project, services, report)?;
     let aliases = aliases(services, report)?;
     // For each service and each other one, the ports at which the first connects to the second.
     let mut used = Vec::new();
@@ -72,7 +75,7 @@ pub(super) fn connect(
     }
     let mut endpoints = Vec::new();
     for ((index, service), aliases) in services.iter().enumerate().zip(aliases) {
-        check_networks(service, report)?;
+        check_network_mode(service, report)?;
         let callers = used
             .iter()
             .enumerate()
@@ -325,17 +328,7 @@ fn exposed_port(service: &Service) -> Result<Option<u16>, Error> {
     })
 }
 
-fn check_networks(service: &Service, report: &mut Report) -> Result<(), Error> {
-    if service
-        .node
-        .entries_at("networks")?
-        .iter()
-        .any(|(name, _)| *name != "default")
-    {
-        let message =
-            "networks are left out: all functions of a space can reach each other and the internet";
-        report.note(&service.at("networks"), message);
-    }
+fn check_network_mode(service: &Service, report: &mut Report) -> Result<(), Error> {
     match service.node.text_at("network_mode")? {
         None | Some("bridge" | "default" | "none") => {}
         Some(_) => report.problem(

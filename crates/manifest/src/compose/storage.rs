@@ -62,6 +62,14 @@ impl Mounts {
     }
 }
 
+/// Whether a volume's files are managed outside the project, in an external volume or a directory of the host.
+fn has_outside_data(volume: &Node) -> bool {
+    let is_external = volume
+        .get("external")
+        .is_some_and(|external| external.is_true() || external.is_map());
+    is_external || volume.get("driver_opts").is_some()
+}
+
 /// Converts the mounts of all services, so that they agree on the volumes' names.
 pub(super) struct Storage<'a> {
     pub(super) dir: &'a Path,
@@ -173,8 +181,11 @@ impl Storage<'_> {
             return self.report.problem(&mount.at, message);
         }
         if mount.is_read_only {
-            self.report
-                .note(&mount.at, "a read-only volume becomes writable");
+            let message = format!(
+                "the read-only volume at {} becomes writable; check that you trust the service with its files",
+                mount.target
+            );
+            self.report.problem(&mount.at, message);
         }
         mounts.volumes.insert(name.clone(), mount.target.clone());
     }
@@ -199,11 +210,11 @@ impl Storage<'_> {
                     "the volume {name} needs a driver or a network file system; it becomes an empty local volume"
                 );
                 self.report.problem(&mount.at, message);
-            } else if volume.get("driver_opts").is_some() || volume.get("external").is_some() {
-                self.report.note(
-                    &mount.at,
-                    format!("the volume {name} starts empty, without its existing data"),
+            } else if kind != Some("tmpfs") && has_outside_data(volume) {
+                let message = format!(
+                    "the volume {name} starts empty, without its existing data; to copy the data, set the volume's seed to its directory"
                 );
+                self.report.problem(&mount.at, message);
             }
         }
         self.add_volume(mounts, mount, name);

@@ -57,7 +57,86 @@ fn writable_directories_become_seeded_volumes() {
     );
     assert_any(&conversion.notes, "stop Compose before that");
     assert_any(&conversion.notes, "the volumes reserve 8 GiB");
-    assert!(conversion.problems.is_empty(), "{:?}", conversion.problems);
+    assert_eq!(conversion.problems.len(), 1, "{:?}", conversion.problems);
+    assert_any(&conversion.problems, "volume at /config becomes writable");
+}
+
+/// Asserts that the project has exactly these problems, and that each is a comment in the manifest.
+#[track_caller]
+fn check_problems(compose: &str, expected: &[&str]) {
+    let (conversion, _) = converted(compose, &[]);
+    let problems = &conversion.problems;
+    assert_eq!(problems.len(), expected.len(), "{compose}{problems:?}");
+    let comments = conversion.manifest.matches(review::NOT_CONVERTED).count();
+    assert_eq!(comments, expected.len(), "{}", conversion.manifest);
+    for text in expected {
+        assert_any(problems, text);
+    }
+}
+
+#[test]
+fn volume_that_loses_its_data_or_its_protection_is_a_problem() {
+    let bind = "{driver_opts: {type: none, o: bind, device: /srv/data}}";
+    for (mount, volume, expected) in [
+        ("data:/data", "{}", &[][..]),
+        ("data:/data", "{external: false}", &[]),
+        (
+            "data:/data",
+            "{driver_opts: {type: tmpfs, device: tmpfs}}",
+            &[],
+        ),
+        ("data:/data", "{external: true}", &["starts empty"]),
+        ("data:/data", "{external: {name: old}}", &["starts empty"]),
+        ("data:/data", bind, &["starts empty"]),
+        ("data:/data:ro", "{}", &["becomes writable"]),
+    ] {
+        let compose = format!(
+            "services:\n  app: {{image: app, volumes: ['{mount}']}}\nvolumes:\n  data: {volume}\n"
+        );
+        check_problems(&compose, expected);
+    }
+}
+
+#[test]
+fn networks_are_a_problem_only_if_they_isolate_a_service() {
+    let separated = "reach each other (web and store)";
+    let offline = "reach the internet (store)";
+    for (web, store, back, expected) in [
+        ("networks: [back]", "networks: [back]", "{}", &[][..]),
+        ("network_mode: none", "networks: [back]", "{}", &[]),
+        (
+            "networks: [front]",
+            "networks: [front, back]",
+            "{internal: true}",
+            &[],
+        ),
+        ("networks: [front]", "networks: [back]", "{}", &[separated]),
+        ("restart: always", "networks: [back]", "{}", &[separated]),
+        (
+            "networks: [front, back]",
+            "networks: [back]",
+            "{internal: true}",
+            &[offline],
+        ),
+        (
+            "networks: [front]",
+            "networks: [back]",
+            "{internal: true}",
+            &[separated, offline],
+        ),
+    ] {
+        let compose = format!(
+            "services:
+  web: {{image: app, {web}}}
+  api: {{image: app, networks: [default, front, back]}}
+  store: {{image: app, {store}}}
+networks:
+  front:
+  back: {back}
+"
+        );
+        check_problems(&compose, expected);
+    }
 }
 
 #[test]

@@ -17,7 +17,9 @@ x-node: &node
   group_add: ["${DOCKER_GROUP:-0}"]
   restart: unless-stopped
   environment:
-    HEARTH_AUTH__SIGN_UP: admin
+    # The image cannot set the container firewall. This accepts that function containers can reach etcd, which has no
+    # password, and every other service of this machine. Give accounts only to people whom you would make admins.
+    HEARTH_CONTAINERS__REQUIRE_FIREWALL: "false"
   # A node waits up to 15 minutes for running jobs and calls, and then drains for 30 s. An idle one stops at once.
   stop_grace_period: 16m
   depends_on: [etcd]

@@ -54,6 +54,7 @@ for node in n1 n2 n3; do
   echo "compose-up: $node is ready"
 done
 cat <<'NEXT'
+compose-up: this cluster has no container firewall, so functions can reach etcd and every service on this machine
 
 scripts/images.sh hello        # an example function, into the same engine
 token="authorization: Bearer $(cat .dev/admin-token)"

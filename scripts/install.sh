@@ -9,6 +9,7 @@ usage: install.sh server|client SOURCE [--dir DIR] [--timeout SECONDS]
 
   server     Install the complete program, for Linux. This uses the Debian package on systems with apt,
              and otherwise copies the program to /usr/bin. It does not start a node.
+             It adds the user who ran sudo to the group hearth, which may configure the node.
   client     Install only the client commands, to ~/.local/bin.
   SOURCE     The URL or directory that has the release's files, including SHA256SUMS.
   --dir      Copy the program to this directory instead, and install no package.
@@ -177,6 +178,17 @@ install_program() {
   [ -z "$hint" ] || echo "$hint"
 }
 
+# A node without authentication accepts changes only from root, its own user and its group.
+join_group() {
+  user=${SUDO_USER:-${DOAS_USER:-root}}
+  [ "$(id -u)" -eq 0 ] && [ "$user" != root ] && getent group hearth >/dev/null || return 0
+  case " $(id -nG "$user") " in
+    *' hearth '*) return 0 ;;
+  esac
+  usermod -aG hearth "$user" || fail "hearth is installed, but $user could not be added to the group hearth; run: usermod -aG hearth $user"
+  printf 'Added %s to the group hearth, whose members can configure the node and read /etc/hearth.\n' "$user"
+}
+
 # shellcheck disable=SC3013 # All common shells support -ef, and POSIX added it in 2024.
 check_path() {
   found=$(command -v hearth) || found=
@@ -213,9 +225,11 @@ main() {
     install_program
   elif has apt-get && has dpkg; then
     install_package
+    join_group
   else
     dir=/usr/bin
     install_program
+    join_group
   fi
   check_path
 }

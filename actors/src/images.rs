@@ -28,6 +28,9 @@ use crate::volumes::LocalVolumes;
 /// The prefix of the query for a peer's local image, followed by the reference. The response is a JSON list of digests.
 const LOCAL_IMAGE_QUERY: &str = "local-image ";
 
+/// The query for the isolation that a peer's containers lack. The response describes it, or is empty.
+const ISOLATION_QUERY: &str = "missing-isolation";
+
 /// Resolves image references: with this node's images, then with those of live peers, then with the registry. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Images {
@@ -97,6 +100,19 @@ impl Images {
             packages.set_runtime(weak);
         }
         self
+    }
+
+    /// Handles a peer's query; `None` if it is not about isolation.
+    pub(crate) async fn answer_isolation(&self, query: &[u8]) -> Option<Bytes> {
+        if query != ISOLATION_QUERY.as_bytes() {
+            return None;
+        }
+        Some(self.missing_isolation().await.unwrap_or_default().into())
+    }
+
+    async fn missing_isolation(&self) -> Option<&'static str> {
+        let launch = self.launchers.get(Kind::Container)?;
+        launch.missing_isolation().await
     }
 
     /// The digest that this node has for an image reference.
@@ -281,6 +297,39 @@ impl Capabilities for Images {
 
     fn nodes_without(&self, feature: protocol::Feature) -> Vec<String> {
         self.routes.load().nodes_without(feature)
+    }
+
+    async fn isolation_gap(&self) -> Option<String> {
+        if let Some(missing) = self.missing_isolation().await {
+            return Some(format!("this node lacks {missing}"));
+        }
+        let routes = self.routes.get();
+        let deadline = Deadline::at((Instant::now() + self.timeout).into_std());
+        let peers = routes
+            .peers
+            .values()
+            .filter(|route| route.is_usable() && route.state.has_engine);
+        let mut answers: FuturesUnordered<_> = peers
+            .map(|route| async move {
+                let query = Bytes::from(ISOLATION_QUERY);
+                let answer = self.client.query(&route.peer, query, deadline).await;
+                (&route.peer.name, answer)
+            })
+            .collect();
+        while let Some((name, answer)) = answers.next().await {
+            match answer {
+                Ok(missing) if missing.is_empty() => {}
+                Ok(missing) => {
+                    let missing = String::from_utf8_lossy(&missing);
+                    return Some(format!("node {name} lacks {missing}"));
+                }
+                // An earlier version does not know the query, and a node that is down must not block deploys.
+                Err(error) => {
+                    tracing::info!(peer = name, %error, "isolation of a peer not checked")
+                }
+            }
+        }
+        None
     }
 
     fn peer_hosts(&self) -> Vec<String> {

@@ -77,6 +77,9 @@ impl PeerHandler for Serving {
         if let Some(answer) = self.invoker.jobs().answer_start_query(&query).await {
             return Some(answer);
         }
+        if let Some(answer) = self.images.answer_isolation(&query).await {
+            return Some(answer);
+        }
         match self.images.answer(&query).await {
             Some(answer) => Some(answer),
             None => self.queries.answer(query).await,

@@ -380,6 +380,7 @@ impl Launch {
         }
         match &self.token {
             Some((_, file)) => command
+                .env("HEARTH_AUTH__SIGN_UP", "open")
                 .args(["--auth", "required", "--admin-token-file"])
                 .arg(file),
             None => command.args(["--auth", "off"]),
@@ -418,6 +419,8 @@ impl Launch {
 pub fn hearth() -> Command {
     let mut command = Command::new(binary());
     without_settings(&mut command);
+    // Some nodes listen in other network namespaces, without TLS.
+    command.env("HEARTH_ALLOW_HTTP", "true");
     command
 }
 

@@ -356,6 +356,18 @@ class DebianPackage(Sandbox):
         self.assertRegex(command, "^noninteractive install --yes --no-remove .*--force-confold")
         self.assertEqual(content, PACKAGE)
 
+    def test_user_of_sudo_joins_the_group_once(self):
+        added = self.root / "usermod.log"
+        self.stand_in("getent", "exit 0")
+        self.stand_in("usermod", f'''echo "$*" >>'{added}' ''')
+        self.install("server", self.release)
+        self.assertFalse(added.exists())
+        self.env["SUDO_USER"] = "ada"
+        for groups in ("ada hearth-users", "ada hearth"):
+            self.stand_in("id", f'if [ "$1" = -u ]; then echo 0; else echo {groups}; fi')
+            self.install("server", self.release)
+            self.assertEqual(added.read_text(), "-aG hearth ada\n")
+
     def test_package_is_installed_offline(self):
         self.set_apt_status(update=100, install=0)
         self.assertIn(f"Installed {PACKAGE}", self.install("server", self.release))

@@ -18,7 +18,7 @@ section! {
         pub admin_token_file: Option<PathBuf> = None,
         /// Origins of web pages that may use the functions and config APIs, besides the node's own.
         pub origins: Vec<String> = Vec::new(),
-        /// Who may create accounts: `open` (everybody) or `admin`.
+        /// Who may create accounts: `admin` or `open` (everybody). Without authentication, whoever may change the configuration counts as an admin.
         pub sign_up: SignUp = SignUp::default(),
         /// Whether users can sign up and log in with a password. If disabled, they sign in through `oidc.issuer`, and a
         /// password set by `hearth admin recover` works for one hour.
@@ -78,7 +78,7 @@ section! {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum AuthMode {
-    /// No request needs a credential. Client listeners must be on loopback.
+    /// Only changes by other local users need a credential. Client listeners must be on loopback.
     #[default]
     Off,
     /// All requests need a credential, except status and readiness checks.
@@ -94,9 +94,9 @@ impl Setting for AuthMode {
 #[serde(rename_all = "lowercase")]
 pub enum SignUp {
     /// Everybody.
-    #[default]
     Open,
     /// Admins only.
+    #[default]
     Admin,
 }
 

@@ -35,6 +35,12 @@ section! {
         pub insecure_registries: Vec<String> = Vec::new(),
         /// Linux capabilities that members may put into `sandbox.capabilities`, with `auth.mode = "required"`. Only admins grant others. `ALL` lets members grant any, which makes them root on the machine.
         pub member_capabilities: Vec<String> = HARMLESS_CAPABILITIES.map(str::to_owned).into(),
+        /// Whether members' new containers are rejected while this node cannot set the rules of `docker.firewall`, with
+        /// `auth.mode = "required"`. `false` accepts that they can reach the store and every service on the machine.
+        pub require_firewall: bool = true,
+        /// Whether members' new containers are rejected while the native runtime cannot create user namespaces, with
+        /// `auth.mode = "required"`. `false` accepts that root in a container is root on the machine.
+        pub require_user_namespaces: bool = true,
     }
 }
 

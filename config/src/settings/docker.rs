@@ -32,7 +32,7 @@ section! {
         pub network: String = "hearth".into(),
         /// Whether to restrict function containers with `iptables` rules. The rules block services on this machine
         /// except the node itself, the store, the queue, and the cluster's peer ports. With `auth.mode = "required"`,
-        /// they also block link-local addresses. The node logs a warning if it lacks permission to set rules.
+        /// they also block link-local addresses. See also `containers.require_firewall`.
         pub firewall: bool = true,
         /// Destinations on other machines that function containers may reach despite the firewall, as `ADDRESS[/BITS][:PORT]`, such as `["10.0.0.5:4222", "[fd00::5]:4222"]`. `169.254.0.0/16` opens all link-local addresses.
         pub firewall_allow: Vec<String> = Vec::new(),

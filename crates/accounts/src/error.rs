@@ -94,7 +94,9 @@ pub enum Error {
         email: String,
     },
     /// Only admins may create accounts.
-    #[error("only an admin may create accounts (auth.sign_up)")]
+    #[error(
+        "only an admin may create accounts, unless the node's setting auth.sign_up is \"open\""
+    )]
     SignUpClosed,
     /// No account has this email and password; the error does not say which of them is wrong.
     #[error("email or password is wrong")]

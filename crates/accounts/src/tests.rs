@@ -35,10 +35,11 @@ struct Node {
     _stops: DropGuard,
 }
 
-/// Settings without throttling, so that it does not slow the tests of other things.
+/// Settings with open sign-up, and without throttling, so that it does not slow the tests of other things.
 fn settings() -> AuthSettings {
     AuthSettings {
         login_failures_max: 1_000,
+        sign_up: config::settings::SignUp::Open,
         ..AuthSettings::default()
     }
 }
@@ -100,7 +101,9 @@ fn store() -> Arc<dyn Store> {
 
 async fn sign_up(accounts: &Accounts, email: &str) -> User {
     let password = Secret::new(PASSWORD);
-    accounts.sign_up(None, email, &password).await.unwrap()
+    let operator = Caller::operator();
+    let created = accounts.sign_up(Some(&operator), email, &password);
+    created.await.unwrap()
 }
 
 /// Logs in, and retries while the node does not know its signing key yet.

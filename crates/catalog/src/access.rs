@@ -63,6 +63,12 @@ pub enum Privilege {
     /// Root in the container is root on the machine.
     #[error("sandbox.userNamespace is false, expected true: only admins switch it off")]
     NoUserNamespace,
+    /// A new container could run on a node that cannot isolate it.
+    #[error(
+        "{0}, so only admins can deploy or run new containers: an admin can run `hearth doctor` to see how \
+         to repair or accept that"
+    )]
+    Unisolated(String),
     /// A field of a privileged function that is not on the allow-list for members.
     #[error(
         "{field} differs from the stored function, expected no change: only admins change it while {reason}"
@@ -269,6 +275,38 @@ impl Catalog {
     pub fn authorize_command(&self, function: &Function) -> Result<(), Error> {
         self.require_admin_for(function.grants(None, &self.access))?;
         self.require_admin_for(self.volumes().shared_privilege(function))
+    }
+
+    /// Checks that the caller may start new code in a function's containers. Members may only if all nodes isolate it.
+    ///
+    /// # Errors
+    /// Fails if a node lacks the firewall or user namespaces, and the caller is not an admin.
+    pub async fn require_isolation(&self, function: &Function) -> Result<(), Error> {
+        if self.has_admin_rights() || !matches!(function.provider, Provider::Container(_)) {
+            return Ok(());
+        }
+        let gap = self.cluster.isolation_gap().await;
+        self.require_admin_for(gap.map(Privilege::Unisolated))
+    }
+
+    /// Like [`Catalog::require_isolation`], but allows what is already deployed: the code of the previous record, and
+    /// that of a published version, which a rollback restores.
+    pub(crate) async fn require_isolation_if_new(
+        &self,
+        function: &Function,
+        previous: Option<&Function>,
+    ) -> Result<(), Error> {
+        let Err(error) = self.require_isolation(function).await else {
+            return Ok(());
+        };
+        let registry = self.registry.load();
+        let published = registry.versions_of(&function.space, &function.function_id);
+        let versions = published.into_iter().flat_map(|all| all.versions.values());
+        let mut deployed = versions.map(|version| &*version.function).chain(previous);
+        if deployed.any(|deployed| changed_admin_field(function, deployed).is_none()) {
+            return Ok(());
+        }
+        Err(error)
     }
 
     /// Whether the caller is an admin, or auth is off.

@@ -129,6 +129,11 @@ pub trait Capabilities: std::fmt::Debug + Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Names a live node whose containers lack isolation, and what they lack, unless its operator has accepted that.
+    async fn isolation_gap(&self) -> Option<String> {
+        None
+    }
+
     /// The hosts at which clients reach the other nodes.
     fn peer_hosts(&self) -> Vec<String> {
         Vec::new()

@@ -126,6 +126,8 @@ impl Rules for Function {
         if self.concurrent_per_group().is_some() && !catalog.cluster.has_durable_queue() {
             return Err(Error::QueueNotDurable);
         }
+        let before = previous.and_then(Previous::record);
+        Box::pin(catalog.require_isolation_if_new(self, before)).await?;
         // A release can move names between its functions, so it checks them together.
         if self.has_private_name() && !catalog.is_staged {
             for other in catalog.known_functions(&self.space) {
@@ -136,7 +138,6 @@ impl Rules for Function {
         let space = self.space.as_str();
         let id = self.function_id.as_str();
         // Otherwise, running workflows would send their next checkpoints to AWS.
-        let before = previous.and_then(Previous::record);
         if before.is_some_and(Self::is_durable)
             && !self.is_durable()
             && catalog

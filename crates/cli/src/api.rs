@@ -29,6 +29,7 @@ mod discovery;
 mod failover;
 pub(crate) mod paths;
 mod pinned;
+mod plain_http;
 mod response;
 mod token;
 pub(crate) mod types;
@@ -39,6 +40,7 @@ pub(crate) use call::{ApiPath, Call};
 pub(crate) use ci::{CiJob, default_audience};
 pub(crate) use discovery::{discover, with_default_port};
 pub(crate) use failover::{Nodes, may_replace};
+pub(crate) use plain_http::PlainHttp;
 pub(crate) use response::{ApiResponse, LOG_IN_HINT};
 
 /// An address that accepts no connection within this time is down or wrong.
@@ -67,6 +69,7 @@ pub(crate) struct Api {
     nodes: Nodes,
     endpoint: Endpoint,
     has_token: bool,
+    plain_http: PlainHttp,
     /// Supplies a fresh login token for each request.
     session: Option<Arc<Session>>,
     /// The CI job that supplies tokens, and the options for its token exchange.
@@ -85,6 +88,8 @@ pub(crate) enum Endpoint {
 }
 
 impl Endpoint {
+    pub(crate) const ALL: [Self; 3] = [Self::Config, Self::Functions, Self::Events];
+
     fn name(self) -> &'static str {
         match self {
             Self::Config => "config API",
@@ -244,12 +249,14 @@ impl Api {
             )
             .hint("specify the certificates to trust with --ca-file FILE")
         })?;
+        let context = options.context.as_ref().map(|context| &context.record);
         Ok(Self {
             http,
             configured: base.clone(),
             nodes,
             endpoint,
             has_token,
+            plain_http: PlainHttp::new(options, context),
             session: options.session.clone().filter(|_| uses_login),
             ci_job: ci_job.map(|job| {
                 (

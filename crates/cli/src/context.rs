@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use crate::api::Certificates;
+use crate::api::{Certificates, Endpoint, PlainHttp};
 use crate::console::Console;
 use crate::credentials;
 use crate::failure::Failure;
@@ -38,7 +38,7 @@ Examples:
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum ContextCommand {
-    /// Save the values of --api, --functions-api, --events-api, --ca-file and --space as a context
+    /// Save the values of --api, --functions-api, --events-api, --ca-file, --allow-http and --space as a context
     #[command(after_help = EXAMPLES)]
     Add(AddArgs),
 
@@ -163,6 +163,11 @@ async fn add(options: &Options, args: &AddArgs, console: &mut Console<'_>) -> Re
         let path = held.file.path().display();
         let message = format!("context {name} already exists in {path}");
         return Err(Failure::usage(message).hint("to replace it, add --update"));
+    }
+    // Later commands send credentials to the saved addresses without asking.
+    let plain_http = PlainHttp::new(options, held.contexts.contexts.get(name));
+    for endpoint in Endpoint::ALL {
+        plain_http.check(context.own.url(endpoint))?;
     }
     let verb = if args.update { "updated" } else { "added" };
     let is_current = held.contexts.current.as_ref() == Some(name);

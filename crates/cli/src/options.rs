@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use clap::builder::BoolishValueParser;
 use protocol::id::InvalidId;
 use protocol::{AliasName, FunctionId, Space};
 use url::Url;
@@ -127,6 +128,17 @@ pub struct Options {
         value_name = "FILE"
     )]
     pub ca_file: Option<PathBuf>,
+
+    /// Send tokens and passwords over plain HTTP to other machines, where anyone on the network can read them
+    #[arg(
+        long,
+        global = true,
+        help_heading = HEADING,
+        env = "HEARTH_ALLOW_HTTP",
+        hide_env_values = true,
+        value_parser = BoolishValueParser::new()
+    )]
+    pub(crate) allow_http: bool,
 
     /// Print the API's JSON response to standard output, including errors; short for `--output json`
     #[arg(long, global = true, help_heading = HEADING)]

@@ -12,7 +12,7 @@
 //! | route with `jwt` | token of its issuer | drain, share, token |
 //! | domain | none | challenge, redirect, path, share |
 //!
-//! The Host is checked only without auth. Handlers check a space that the body names, the token of a download, and the JWT of
+//! The Host is checked only without auth, and so is the local user who requests a change. Handlers check a space that the body names, the token of a download, and the JWT of
 //! a domain.
 
 use std::net::IpAddr;
@@ -34,12 +34,14 @@ use protocol::Domain;
 use protocol::function_url::AuthType;
 
 use crate::listener::Listener;
+use crate::sender::Sender;
 
 mod endpoint;
 mod grant;
 mod guard;
 mod host;
 mod instances;
+mod local_users;
 pub(crate) mod management;
 mod required_access;
 mod signed;
@@ -169,6 +171,7 @@ impl Guard {
     pub(crate) async fn admit(
         &self,
         entry_point: &EntryPoint<'_>,
+        sender: &Sender,
         parts: &mut Parts,
         body: &mut Incoming,
         admission: &mut Admission,
@@ -176,12 +179,13 @@ impl Guard {
         // Boxed, to keep the future of the warm path small.
         match entry_point {
             EntryPoint::Invoke => {
-                self.admit_client(Listener::Functions, true, parts, admission)
+                self.admit_client(Listener::Functions, true, sender, parts, admission)
                     .await
             }
             EntryPoint::PlainUrl => Box::pin(self.admit_plain_url(parts, admission)).await,
             EntryPoint::Client(listener) => {
-                self.admit_client(*listener, false, parts, admission).await
+                self.admit_client(*listener, false, sender, parts, admission)
+                    .await
             }
             EntryPoint::Instance(callers, from, api) => {
                 Box::pin(self.admit_instance(*callers, *from, *api, parts, admission)).await
@@ -190,7 +194,7 @@ impl Guard {
                 Box::pin(self.admit_endpoint((*callers, *from), parts, body, admission)).await
             }
             EntryPoint::Lambda | EntryPoint::Logs => {
-                Box::pin(self.admit_lambda(parts, body, admission)).await
+                Box::pin(self.admit_lambda(sender, parts, body, admission)).await
             }
             EntryPoint::Download => Ok(Destination::Router(None)),
             EntryPoint::FunctionUrl(lookup) => {
@@ -210,6 +214,7 @@ impl Guard {
         &self,
         listener: Listener,
         is_invoke: bool,
+        sender: &Sender,
         parts: &mut Parts,
         admission: &mut Admission,
     ) -> Result<Destination<'_>, Error> {
@@ -243,6 +248,9 @@ impl Guard {
             return Err(Error::draining());
         }
         let caller = caller?;
+        if !is_invoke && !is_event && self.is_local_change(listener, parts) {
+            Box::pin(self.admit_local_change(listener, sender, parts, None)).await?;
+        }
         if is_event && caller.is_some() {
             parts.headers.remove(header::AUTHORIZATION);
         } else if is_event && self.shared.requires_token {
@@ -347,6 +355,7 @@ impl Guard {
     /// The body is read before the caller is known, because the signature covers it.
     async fn admit_lambda(
         &self,
+        sender: &Sender,
         parts: &mut Parts,
         body: &mut Incoming,
         admission: &mut Admission,
@@ -362,6 +371,10 @@ impl Guard {
         let body = gateway_lambda::read_body(shared, parts, body).await?;
         let (caller, region) = self.verify_signature(unverified, parts, &body).await?;
         DurableOperation::check(&parts.method, parts.uri.path())?;
+        let listener = Listener::Functions;
+        if self.is_local_change(listener, parts) {
+            Box::pin(self.admit_local_change(listener, sender, parts, Some(&body))).await?;
+        }
         admission.share = shared.enter_call(|| ShareOwner::of(&caller))?;
         admission.quota = self.count(&caller).await?;
         // No other operation streams.
@@ -444,6 +457,35 @@ impl Guard {
         admission.share =
             shared.enter_call(|| Some(ShareOwner::Space(domain.space.to_string())))?;
         Ok(Destination::Domain(domain))
+    }
+
+    /// Whether auth is off, and the request would change the configuration.
+    fn is_local_change(&self, listener: Listener, parts: &Parts) -> bool {
+        !self.shared.requires_token
+            && local_users::is_restricted(listener, &parts.method, parts.uri.path())
+    }
+
+    /// Checks that the client's user may change the configuration, or that the request has a credential that may write.
+    /// Requests of Lambda's API pass the body that their signature covers.
+    async fn admit_local_change(
+        &self,
+        listener: Listener,
+        sender: &Sender,
+        parts: &Parts,
+        signed_body: Option<&Bytes>,
+    ) -> Result<(), Error> {
+        let client = sender.socket_address();
+        let Err(denied) = self.local_users.check(listener, client).await else {
+            return Ok(());
+        };
+        let caller = match signed_body {
+            Some(body) => self.signer(parts, body).await,
+            None => self.caller(&parts.headers).await,
+        };
+        let Ok(caller) = caller else {
+            return Err(Error::local_user(&denied.to_string()));
+        };
+        guard::check(&RequiredAccess::Any(Scope::Write), &caller)
     }
 
     /// Counts a request against the limits of its user.

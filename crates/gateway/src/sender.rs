@@ -3,7 +3,7 @@
 //! Functions read it in `X-Forwarded-*` and `Forwarded` (RFC 7239). The node drops these headers when a client sends them, and
 //! uses those of a proxy that `listen.trusted_proxies` lists.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::OnceLock;
 
 use gateway_core::client::Client;
@@ -27,6 +27,7 @@ const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 #[derive(Debug, Clone)]
 pub(crate) struct Sender {
     address: IpAddr,
+    port: u16,
     is_https: bool,
     trust: Trust,
     /// Caches the first forwarded request's route and headers, which most later requests share.
@@ -78,6 +79,11 @@ impl Sender {
         Self::with_trust(address.to_canonical(), Trust::Anybody)
     }
 
+    /// The same sender, with the port that it connected from.
+    pub(crate) fn with_port(self, port: u16) -> Self {
+        Self { port, ..self }
+    }
+
     /// The same sender, after a TLS handshake.
     pub(crate) fn over_tls(self) -> Self {
         Self {
@@ -89,6 +95,7 @@ impl Sender {
     fn with_trust(address: IpAddr, trust: Trust) -> Self {
         Self {
             address,
+            port: 0,
             first: OnceLock::new(),
             is_https: false,
             trust,
@@ -98,6 +105,11 @@ impl Sender {
     /// The address of the other end.
     pub(crate) fn address(&self) -> IpAddr {
         self.address
+    }
+
+    /// The address and port of the other end.
+    pub(crate) fn socket_address(&self) -> SocketAddr {
+        SocketAddr::new(self.address, self.port)
     }
 
     /// Adds the client to the extensions of a request to the node itself. An instance is the client of its own requests, even if

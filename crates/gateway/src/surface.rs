@@ -144,9 +144,9 @@ impl Surface {
             return self.complete(response, &id, None, false);
         }
         let mut admission = Admission::default();
-        let admitted = self
-            .guard
-            .admit(&entry_point, &mut parts, &mut body, &mut admission);
+        let admitted =
+            self.guard
+                .admit(&entry_point, sender, &mut parts, &mut body, &mut admission);
         let mut response = match admitted.await {
             Ok(Destination::Invoke(caller)) => {
                 invoke::answer(shared, &id, &parts, &mut body, caller).await

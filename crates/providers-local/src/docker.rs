@@ -219,6 +219,12 @@ impl Launch for Docker {
         run::run(self, spec, invocation).await
     }
 
+    async fn missing_isolation(&self) -> Option<&'static str> {
+        let networks = &self.shared.networks;
+        let network = networks.resolve(&self.shared.engine, true);
+        networks.firewall.missing_isolation(network).await
+    }
+
     async fn find_program(&self, spec: LaunchSpec) -> Result<(), Error> {
         program::find(self, &spec).await
     }

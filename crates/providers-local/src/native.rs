@@ -219,6 +219,16 @@ impl Launch for Native {
         Ok(launched)
     }
 
+    async fn missing_isolation(&self) -> Option<&'static str> {
+        let is_required = self.0.setup.containers.require_user_namespaces;
+        if is_required && self.0.user_namespace_failure.is_some() {
+            return Some("user namespaces (containers.require_user_namespaces)");
+        }
+        let networks = &self.0.networks;
+        let bridge = networks.bridge(Network::Open);
+        networks.firewall.missing_isolation(bridge).await
+    }
+
     async fn prefetch_image(&self, function: &Function) {
         if let Ok(provider) = provider(function) {
             self.0.images.prefetch(&function.space, provider).await;

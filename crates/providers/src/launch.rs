@@ -154,6 +154,11 @@ pub trait Launch: Send + Sync + fmt::Debug + 'static {
     /// this for as long as it wants the image kept, and the provider paces its attempts. The default does nothing.
     async fn prefetch_image(&self, _function: &Function) {}
 
+    /// Describes the isolation that new instances would lack, unless the operator has accepted that. The default is none.
+    async fn missing_isolation(&self) -> Option<&'static str> {
+        None
+    }
+
     /// Runs a `stdio` function once: starts an instance, writes the payload, reads the result and removes the instance.
     /// Also returns the phases of this run. Dropping the future removes the instance too.
     ///

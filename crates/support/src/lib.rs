@@ -18,6 +18,8 @@ pub mod input;
 pub mod maintenance;
 mod periodic;
 pub mod printable;
+#[cfg(target_os = "linux")]
+pub mod socket_diagnostics;
 pub mod terminal;
 pub mod testing;
 pub mod tls;

@@ -3,14 +3,26 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 
+use cluster_tests::account::{Person, SPACE};
 use cluster_tests::process::with_environment;
 use cluster_tests::{NodeOptions, native};
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use super::support::{Host, WAIT_MAX, assert_fails_with, builder, command};
+use super::support::{Host, WAIT_MAX, assert_fails_with, builder, builder_with_etcd, command};
 
 const ROOT_ID: u32 = 1_900_000_000;
+
+/// Linux refuses user namespaces within a chroot.
+fn without_user_namespaces() -> NodeOptions {
+    let script = r#"mount --rbind / /mnt; exec chroot /mnt "$0" "$@""#;
+    NodeOptions {
+        wrapper: ["unshare", "--mount", "sh", "-ec", script]
+            .map(String::from)
+            .into(),
+        ..NodeOptions::default()
+    }
+}
 
 /// Starts a server as root on port 80, and checks the IDs that the machine sees for its process and for a file that it wrote.
 async fn check_root(host: &Host, image: &str, id: &str, sandbox: Value, expected: u32) {
@@ -70,15 +82,7 @@ async fn root_is_unprivileged_on_the_machine_unless_switched_off() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_without_user_namespaces_warns_and_uses_them_once_allowed() {
-    // Linux refuses user namespaces within a chroot.
-    let script = r#"mount --rbind / /mnt; exec chroot /mnt "$0" "$@""#;
-    let options = NodeOptions {
-        wrapper: ["unshare", "--mount", "sh", "-ec", script]
-            .map(String::from)
-            .into(),
-        ..NodeOptions::default()
-    };
-    let mut host = Host::start_with(builder("native").node(options)).await;
+    let mut host = Host::start_with(builder("native").node(without_user_namespaces())).await;
     let image = host.image(&[]).await;
     check_root(&host, &image, "before", json!({}), 0).await;
     let found = findings(&host).await;
@@ -139,4 +143,35 @@ async fn files_and_users_look_as_without_a_user_namespace() {
         &host.call("beyond", record).await,
         "ID 200000000, expected less than",
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_deploy_no_containers_while_a_peer_lacks_required_user_namespaces() {
+    let mut accepted = without_user_namespaces();
+    let setting = "HEARTH_CONTAINERS__REQUIRE_USER_NAMESPACES";
+    accepted.env.push((setting.into(), "false".into()));
+    let builder = builder_with_etcd("native").auth_required();
+    let host = Host::start_with(builder.node(accepted)).await;
+    let image = host.image(&[]).await;
+    let member = Person::sign_up(&host.sandbox).await;
+    let key = member.api_key(&["write"]).await;
+    let register = async |id: &str| {
+        let url = host
+            .node
+            .config_url(&format!("/v1/spaces/{SPACE}/functions"));
+        let record = json!({"functionId": id, "type": "container", "provider": {"image": image}});
+        let request = host.node.client().post(url).bearer_auth(&key).json(&record);
+        let response = request.send().await.expect("the node responds");
+        (response.status(), response.text().await.expect("a body"))
+    };
+    let (status, body) = register("before").await;
+    assert_eq!(status, 201, "{body}");
+
+    let peer = host.sandbox.add_node(without_user_namespaces());
+    peer.wait_ready(WAIT_MAX).await;
+    host.sandbox.wait_settled().await;
+    let (status, body) = register("after").await;
+    assert_eq!(status, 403, "{body}");
+    let gap = format!("node {} lacks user namespaces", peer.name());
+    assert!(body.contains(&gap), "{body}");
 }

@@ -7,7 +7,7 @@ use super::VARIABLE_PREFIX;
 
 /// Hearth variables that are not settings: the URL and credentials passed to functions, CLI options, the settings file,
 /// and variables of the project's scripts.
-const NO_SETTINGS: [&str; 16] = [
+const NO_SETTINGS: [&str; 17] = [
     "HEARTH_URL",
     "HEARTH_TOKEN",
     "HEARTH_SECRETS",
@@ -19,6 +19,7 @@ const NO_SETTINGS: [&str; 16] = [
     "HEARTH_TOKEN_FILE",
     "HEARTH_CREDENTIALS_FILE",
     "HEARTH_CA_FILE",
+    "HEARTH_ALLOW_HTTP",
     "HEARTH_SPACE",
     "HEARTH_ENGINE",
     "HEARTH_SETTINGS_FILE",

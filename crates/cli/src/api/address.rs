@@ -41,8 +41,7 @@ pub(super) fn check(options: &Options, endpoint: Endpoint) -> Result<(), Failure
         let message = format!("--context has the address {of_context}, but {variable} is {url}");
         return Err(Failure::usage(message).hint(format!("unset {variable}, or add {option} URL")));
     }
-    let all = [Endpoint::Config, Endpoint::Functions, Endpoint::Events];
-    let other = all
+    let other = Endpoint::ALL
         .into_iter()
         .map(|other| Address::of(options, other))
         .find(|other| {

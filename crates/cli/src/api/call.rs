@@ -148,6 +148,12 @@ impl<T> Call<T> {
 }
 
 impl Request {
+    /// Whether the body or the response may hold a password or a token. All such requests that need no token themselves,
+    /// such as a login, belong to the users API.
+    pub(super) fn exchanges_credentials(&self) -> bool {
+        self.method != Method::GET && self.path.segments.first().is_some_and(|root| root == "api")
+    }
+
     pub(super) fn url(&self, base: &Url) -> Url {
         let mut url = base.clone();
         url.path_segments_mut()

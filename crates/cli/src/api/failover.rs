@@ -90,7 +90,11 @@ impl Api {
     }
 
     async fn send_in_turn(&self, mut call: Box<Request>) -> Result<Response, Failure> {
-        let bases = self.bases();
+        let mut bases = self.bases();
+        if self.has_token || call.exchanges_credentials() {
+            self.plain_http.check(&bases[0])?;
+            bases.retain(|base| self.plain_http.check(base).is_ok());
+        }
         let mut request = self.http.request(call.method.clone(), call.url(&bases[0]));
         if let Some((content_type, body)) = call.body.take() {
             request = request.header(CONTENT_TYPE, content_type).body(body);

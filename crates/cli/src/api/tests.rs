@@ -265,3 +265,28 @@ fn retry_is_suggested_only_if_waiting_can_help() {
         assert_eq!(err.contains("try again"), is_suggested, "{err}");
     }
 }
+
+#[test]
+fn no_credential_is_sent_over_plain_http_unless_allowed() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), "correct-horse").unwrap();
+    let file = file.path().display();
+    let server = Server::new(&[("200 OK", &[], r#"{"functions":[]}"#)]);
+    // This address reaches the server, but is not a loopback address.
+    let url = server.url.replace("127.0.0.1", "0.0.0.0");
+    let list = format!("function list --token-file {file}");
+    for line in [
+        &list,
+        &format!("login a@b.c --password-file {file}"),
+        &format!("user sign-up a@b.c --password-file {file}"),
+    ] {
+        let outcome = run_against(&url, line, "", false);
+        assert_eq!(outcome.code, 64, "{line}: {}", outcome.err);
+        assert!(outcome.err.contains("--allow-http"), "{}", outcome.err);
+    }
+    assert!(server.requests().is_empty());
+    for line in ["function list", &format!("{list} --allow-http")] {
+        let outcome = run_against(&url, line, "", false);
+        assert_eq!(outcome.code, 0, "{line}: {}", outcome.err);
+    }
+}

@@ -283,3 +283,24 @@ fn command_that_changes_something_names_its_context() {
     );
     assert!(!home.run("secret list").err.contains("using context"));
 }
+
+#[test]
+fn context_remembers_that_plain_http_was_allowed() {
+    let home = Home::new();
+    let token = home.0.path().join("token");
+    std::fs::write(&token, "sesame").unwrap();
+    let server = Server::new(&[FUNCTIONS]);
+    // This address reaches the server, but is not a loopback address.
+    let url = server.url.replace("127.0.0.1", "0.0.0.0");
+    let outcome = home.run(&format!("context add lan --api {url}"));
+    assert_eq!(outcome.code, 64, "{}", outcome.err);
+    assert!(outcome.err.contains("--allow-http"), "{}", outcome.err);
+    assert!(!home.file().exists());
+
+    home.add("lan", &url, "--allow-http");
+    home.add("lan", &url, "--update --space team");
+    let token = token.display();
+    home.succeed(&format!("--context lan --token-file {token} function list"));
+    let expected = ["GET /v1/spaces/team/functions Bearer sesame"];
+    assert_eq!(requests(&server), expected);
+}

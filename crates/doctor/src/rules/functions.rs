@@ -2,6 +2,7 @@
 
 use protocol::api::Severity::Warning;
 
+use super::machine::missing_isolation;
 use super::{Outcome, Problem, format_time};
 use crate::facts::Facts;
 
@@ -32,7 +33,9 @@ pub(super) fn user_namespaces(facts: &Facts<'_>) -> Outcome {
         );
         let remedy = "allow user namespaces, then restart the node. Check `sysctl user.max_user_namespaces` and the \
          service's RestrictNamespaces=, and do not run the node in a chroot or an unprivileged container";
-        return Some(vec![Problem::new(Warning, text, remedy).here(facts)]);
+        let is_required = facts.settings.containers.require_user_namespaces;
+        let setting = is_required.then_some("containers.require_user_namespaces");
+        return Some(vec![missing_isolation(facts, &text, remedy, setting)]);
     }
     let listed = facts.ineffective_capabilities.iter().take(LISTED_MAX);
     let problems = listed.map(|((space, id), name)| {

@@ -160,7 +160,27 @@ pub(super) fn firewall(facts: &Facts<'_>) -> Outcome {
     };
     let text =
         format!("containers can reach the config store and every service on the machine: {cause}");
-    Some(vec![Problem::new(Warning, text, remedy).here(facts)])
+    let is_required = settings.docker.firewall && settings.containers.require_firewall;
+    let setting = is_required.then_some("containers.require_firewall");
+    Some(vec![missing_isolation(facts, &text, remedy, setting)])
+}
+
+/// Reports that containers lack isolation. That is an error if members cannot deploy because `required_by` is true.
+pub(super) fn missing_isolation(
+    facts: &Facts<'_>,
+    text: &str,
+    remedy: &str,
+    required_by: Option<&str>,
+) -> Problem {
+    let problem = match required_by.filter(|_| facts.settings.auth.mode != AuthMode::Off) {
+        Some(setting) => Problem::new(
+            Error,
+            format!("{text}; members' new containers are rejected"),
+            format!("{remedy}. If you trust all members, set {setting} = false instead"),
+        ),
+        None => Problem::new(Warning, text, remedy),
+    };
+    problem.here(facts)
 }
 
 pub(super) fn sign_up(facts: &Facts<'_>) -> Outcome {

@@ -600,6 +600,23 @@ fn unsafe_settings_and_mixed_versions_are_warnings() {
 
 #[test]
 #[rustfmt::skip]
+fn missing_isolation_is_an_error_with_auth_until_it_is_accepted() {
+    let no_firewall = |f: &mut Facts<'_>| f.firewall_failure = Some("denied".into());
+    let no_namespaces = |f: &mut Facts<'_>| f.user_namespaces = Some(Err("denied".into()));
+    let mut settings = by_hand();
+    check(&settings, no_namespaces, "warning user_namespaces a", "denied");
+    settings.auth.mode = AuthMode::Required;
+    check(&settings, no_firewall, "error firewall a", "containers.require_firewall = false");
+    check(&settings, no_namespaces, "error user_namespaces a", "containers.require_user_namespaces = false");
+    settings.containers.require_firewall = false;
+    check(&settings, no_firewall, "warning firewall a", "CAP_NET_ADMIN");
+    check(&settings, no_namespaces, "error user_namespaces a", "are rejected");
+    settings.containers.require_user_namespaces = false;
+    check(&settings, no_namespaces, "warning user_namespaces a", "denied");
+}
+
+#[test]
+#[rustfmt::skip]
 fn drained_node_is_an_error_if_no_node_takes_work() {
     let settings = &managed();
     check(settings, |f| f.drained = vec!["b".into()], "warning drains b", "`hearth cluster undrain b`");

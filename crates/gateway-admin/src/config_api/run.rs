@@ -69,6 +69,8 @@ pub(super) async fn run(
             "function {id} cannot run a command, expected a function with an image or of type process"
         )));
     }
+    let catalog = shared.catalog().on_behalf_of(&caller);
+    catalog.require_isolation(&function).await?;
     relay(
         shared,
         &note,

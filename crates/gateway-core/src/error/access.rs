@@ -76,6 +76,14 @@ impl Error {
         Self::refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message)
     }
 
+    /// Authentication is off, and a local user without the right to do so requested a change.
+    pub fn local_user(why: &str) -> Self {
+        let message = format!(
+            "without authentication, only root, the node's user, its group or a valid token can change the configuration: {why}"
+        );
+        Self::refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message)
+    }
+
     /// The key lacks a scope.
     pub fn scope_required(scope: Scope) -> Self {
         let message = format!(

@@ -1,7 +1,7 @@
 //! Checks Origin, Host and bearer token. With auth, a request needs a credential whose user or key has access to the space of the
 //! call; without auth, it needs a Host that is a loopback name. In both cases its Origin is checked.
 //!
-//! Without auth the node trusts every loopback connection. A web page can open one too, through a browser on this machine: by a
+//! Without auth the node trusts the loopback connections of its own user. A web page can open one too, through a browser on this machine: by a
 //! plain cross-origin request, which its Origin reveals, or after rebinding its own host name to 127.0.0.1, which its Host
 //! reveals.
 
@@ -22,12 +22,14 @@ use subtle::ConstantTimeEq;
 
 use super::grant::Grant;
 use super::host::{check_host, is_own_by_name, own_origins};
+use super::local_users::LocalUsers;
 use super::required_access::RequiredAccess;
 use crate::listener::Listener;
 
 /// The access rules of one node.
 pub(crate) struct Guard {
     pub(super) shared: Arc<GatewayState>,
+    pub(super) local_users: LocalUsers,
     admin_token: Option<Secret>,
     /// The node's own origins and the listed ones, in lower case.
     origins: Vec<String>,
@@ -37,7 +39,7 @@ pub(crate) struct Guard {
 
 impl Guard {
     /// Creates the guard. If authentication is required but there is neither a token nor accounts, it rejects every
-    /// caller. `page_servers` are the schemes and addresses of the listeners that serve the node's own web pages.
+    /// caller. `page_servers` are the schemes and addresses of the functions and the config listener, which serve the node's own web pages.
     pub(crate) fn new(
         shared: &Arc<GatewayState>,
         settings: &AuthSettings,
@@ -53,6 +55,7 @@ impl Guard {
             .map(|origin| origin.trim_end_matches('/').to_ascii_lowercase());
         Self {
             shared: Arc::clone(shared),
+            local_users: LocalUsers::new(page_servers.map(|(_, address)| address)),
             admin_token,
             origins: node_origins.chain(listed).collect(),
             page_ports: page_servers.map(|(scheme, address)| (scheme, address.port())),
@@ -126,7 +129,11 @@ impl Guard {
         if access == RequiredAccess::Nothing || !is_needed {
             return Ok(is_off.then(Caller::operator));
         }
-        let caller = self.caller(&parts.headers).await?;
+        let caller = self.caller(&parts.headers).await;
+        if access == RequiredAccess::SignUp {
+            return Ok(caller.ok().filter(Caller::is_admin));
+        }
+        let caller = caller?;
         if let Err(error) = check(&access, &caller) {
             // The audit log reads the caller from the extensions.
             parts.extensions.insert(caller);
@@ -223,7 +230,7 @@ const DEFAULT_SPACE: &str = "default";
 /// Checks that the caller has the required access.
 pub(super) fn check(required: &RequiredAccess, caller: &Caller) -> Result<(), Error> {
     match required {
-        RequiredAccess::Nothing | RequiredAccess::Credential => Ok(()),
+        RequiredAccess::Nothing | RequiredAccess::SignUp | RequiredAccess::Credential => Ok(()),
         RequiredAccess::Admin if caller.is_admin() => Ok(()),
         RequiredAccess::Admin => Err(Error::admin_required()),
         RequiredAccess::Space(space, scope) => may(caller, space, *scope),

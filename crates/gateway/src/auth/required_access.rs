@@ -18,6 +18,8 @@ pub(super) const QUERIES: [&str; 1] = ["events/match"];
 pub(super) enum RequiredAccess {
     /// No credential is needed.
     Nothing,
+    /// No credential is needed, but while sign-up is closed, the handler accepts only an admin's.
+    SignUp,
     /// Any valid credential; the handler shows only what the caller may see.
     Credential,
     /// A credential with this scope; the handler checks the space.
@@ -94,7 +96,8 @@ fn is_progress(method: &Method, path: &str) -> bool {
 fn user_api_access(method: &Method, path: &str) -> RequiredAccess {
     let is_run = path.starts_with("/functions/") && *method == Method::POST;
     match path {
-        "/users" | "/users/login" | "/users/refresh" | "/admin/init" | "/admin/recover"
+        "/users" if *method == Method::POST => RequiredAccess::SignUp,
+        "/users/login" | "/users/refresh" | "/admin/init" | "/admin/recover"
             if *method == Method::POST =>
         {
             RequiredAccess::Nothing
@@ -209,7 +212,7 @@ mod tests {
         requires("GET /docs/app.js", RequiredAccess::Nothing);
         requires("GET /docsx", RequiredAccess::Credential);
         requires("GET /openapi.json", RequiredAccess::Nothing);
-        requires("POST /api/v1/users", RequiredAccess::Nothing);
+        requires("POST /api/v1/users", RequiredAccess::SignUp);
         requires("POST /api/v1/users/login", RequiredAccess::Nothing);
         requires("POST /api/v1/users/refresh", RequiredAccess::Nothing);
         requires("POST /api/v1/admin/init", RequiredAccess::Nothing);

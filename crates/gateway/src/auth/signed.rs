@@ -57,6 +57,20 @@ impl Guard {
                 signed: None,
             });
         }
+        self.identify(service, parts).await
+    }
+
+    /// Authenticates a request of Lambda's API by its signature or token, even if auth is off.
+    ///
+    /// # Errors
+    /// When the credential is missing or invalid.
+    pub(super) async fn signer(&self, parts: &Parts, body: &Bytes) -> Result<Caller, Error> {
+        let unverified = self.identify(SERVICE, parts).await?;
+        unverified.check_signature(parts, body).await?;
+        Ok(unverified.caller)
+    }
+
+    async fn identify(&self, service: &str, parts: &Parts) -> Result<UnverifiedCaller, Error> {
         let Some(signature) = RequestSignature::read(parts).map_err(refused)? else {
             if token(&parts.headers).is_none() {
                 return Err(Error::aws(

@@ -1,7 +1,7 @@
 //! Accepts connections, up to the limits and the number of files that the process may open.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -92,7 +92,7 @@ pub(super) async fn accept(
             next = next => next,
         };
         match accepted {
-            Ok((stream, from, permit)) => accepting.admit(stream, from.ip(), permit).await,
+            Ok((stream, from, permit)) => accepting.admit(stream, from, permit).await,
             // The client disconnected before it was accepted.
             Err(error) if is_client_abort(&error) => {}
             Err(error) => {
@@ -116,7 +116,7 @@ pub(super) async fn accept(
             .set_nonblocking(true)
             .and_then(|()| TcpStream::from_std(stream))
         {
-            accepting.admit(stream, from.ip(), permit).await;
+            accepting.admit(stream, from, permit).await;
         }
     }
 }
@@ -140,7 +140,8 @@ async fn acquire_connection_permit(
 
 impl AcceptLoop {
     /// Serves a client, rejects its requests, or closes its connection, as the limits require.
-    async fn admit(&mut self, stream: TcpStream, from: IpAddr, permit: OwnedSemaphorePermit) {
+    async fn admit(&mut self, stream: TcpStream, peer: SocketAddr, permit: OwnedSemaphorePermit) {
+        let from = peer.ip();
         let surface = Arc::clone(&self.surface);
         let key = surface.listener.key();
         let files = &surface.open_files;
@@ -186,7 +187,7 @@ impl AcceptLoop {
         };
         let sender = match surface.listener {
             Listener::Inner => Sender::instance(from),
-            _ => Sender::new(from, &surface.trusted_proxies),
+            _ => Sender::new(from, &surface.trusted_proxies).with_port(peer.port()),
         };
         let client = AcceptedConnection {
             sender,

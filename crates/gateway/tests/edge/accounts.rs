@@ -25,7 +25,7 @@ mod shares;
 mod viewers;
 
 const PASSWORD: &str = "password123";
-const OPERATOR: &str = "0123456789abcdef";
+pub(crate) const OPERATOR: &str = "0123456789abcdef";
 
 /// An edge with auth and three users: an admin, a member of the space `team`, and one who is in no space but its own.
 struct Scene {
@@ -41,7 +41,7 @@ fn space(name: &str) -> Space {
     name.parse().unwrap()
 }
 
-async fn accounts(settings: &AuthSettings, data_dir: &tempfile::TempDir) -> Accounts {
+pub(crate) async fn accounts(settings: &AuthSettings, data_dir: &tempfile::TempDir) -> Accounts {
     let store: Arc<dyn Store> = Arc::new(MemoryStore::new());
     let keyring = watch::Sender::new(Keyring::with(&["a secret of sixteen bytes"]));
     let args = Args {
@@ -57,9 +57,11 @@ async fn accounts(settings: &AuthSettings, data_dir: &tempfile::TempDir) -> Acco
     Accounts::start(args).await
 }
 
-async fn user(accounts: &Accounts, email: &str) -> (User, Tokens) {
+pub(crate) async fn user(accounts: &Accounts, email: &str) -> (User, Tokens) {
     let password = Secret::new(PASSWORD);
-    let user = accounts.sign_up(None, email, &password).await.unwrap();
+    let operator = accounts::Caller::operator();
+    let created = accounts.sign_up(Some(&operator), email, &password);
+    let user = created.await.unwrap();
     let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
     let tried = async {
         loop {

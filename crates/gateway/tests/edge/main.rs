@@ -47,6 +47,7 @@ mod secrets;
 mod spaceless;
 mod subscriptions;
 mod support;
+mod system;
 mod versions;
 mod warnings;
 mod websockets;

@@ -2,7 +2,7 @@
 //!
 //! `machine.rs` covers traffic to the host, and `destinations.rs` covers traffic to other machines. Like the
 //! containers, the rules outlive the node, and all nodes on a machine share them. A node without permission to set
-//! rules logs this and continues.
+//! rules logs this and continues, but reports the missing isolation.
 
 mod destinations;
 mod domains;
@@ -36,6 +36,8 @@ const DROP_IN: &str = "/usr/share/hearth/firewall.conf";
 const INSTALL_DROP_IN: &str = "install -D -m 644 /usr/share/hearth/firewall.conf /etc/systemd/system/hearth.service.d/firewall.conf \
      && systemctl daemon-reload && systemctl restart hearth";
 
+const MISSING: &str = "the container firewall (containers.require_firewall)";
+
 /// The rules of a node's networks. Clones share everything.
 #[derive(Debug, Clone)]
 pub(crate) struct Firewall(Arc<Shared>);
@@ -43,6 +45,8 @@ pub(crate) struct Firewall(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     is_wanted: bool,
+    /// Whether rules are wanted, and the operator has not accepted that they may be missing.
+    is_required: bool,
     /// The port at which containers call this node.
     inner_port: u16,
     host_ports: Vec<u16>,
@@ -95,6 +99,7 @@ impl Firewall {
         let host_ports = settings.host_ports.iter();
         Self(Arc::new(Shared {
             is_wanted: settings.firewall,
+            is_required: settings.firewall && setup.containers.require_firewall,
             inner_port: setup.callers.port(),
             host_ports: host_ports.filter_map(|port| port.parse().ok()).collect(),
             domains: DomainRules::new(&blocked.domain_listeners, setup.node.as_str()),
@@ -143,6 +148,16 @@ impl Firewall {
         };
         let known = state.bridges.entry(bridge.into()).or_insert_with(added);
         self.maintain(bridge, known, &mut state.destinations).await;
+    }
+
+    /// Names the firewall if it is required, and its rules could not be set. That shows only once a bridge is added, so
+    /// `add_network` must do that first. Its own failure is left to the starts, which then fail too.
+    pub(crate) async fn missing_isolation(&self, add_network: impl Future) -> Option<&'static str> {
+        if !self.0.is_required {
+            return None;
+        }
+        add_network.await;
+        (!self.0.failures.borrow().is_empty()).then_some(MISSING)
     }
 
     /// Blocks the endpoints that the cluster has now, and restores rules that another program removed.
@@ -296,7 +311,8 @@ impl Firewall {
         tracing::warn!(
             bridge, %error, command,
             "firewall rules for function containers could not be set, so containers can reach all services on this machine, \
-             and the store; a node needs iptables and CAP_NET_ADMIN to set them, docker.firewall = false turns them off"
+             and the store; a node needs iptables and CAP_NET_ADMIN to set them. With authentication, members \
+             cannot deploy containers meanwhile, unless containers.require_firewall is false"
         );
     }
 

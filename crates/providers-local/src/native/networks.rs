@@ -41,7 +41,7 @@ pub(super) struct Networks {
     open: CachedBridge,
     internal: CachedBridge,
     pool: Ipv4Net,
-    firewall: Firewall,
+    pub(super) firewall: Firewall,
     tasks: TaskTracker,
 }
 

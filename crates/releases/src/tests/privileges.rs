@@ -301,3 +301,59 @@ async fn member_cannot_reach_a_privileged_function_through_shared_volumes() {
     shop.apply(deploy(rest)).await;
     authorize_data(&member).await.unwrap();
 }
+
+/// A cluster with every image, whose firewall can fail.
+#[derive(Debug, Default)]
+struct Firewalled {
+    has_failed: AtomicBool,
+}
+
+#[boxed_async::boxed_async]
+impl Capabilities for Firewalled {
+    async fn resolve_image(&self, image: &str) -> Result<String, Failure> {
+        Images::default().resolve_image(image).await
+    }
+
+    async fn resolve_public_image(&self, image: &str) -> Result<String, Failure> {
+        self.resolve_image(image).await
+    }
+
+    async fn isolation_gap(&self) -> Option<String> {
+        let has_failed = self.has_failed.load(Ordering::SeqCst);
+        has_failed.then(|| "node n2 lacks the firewall".to_owned())
+    }
+
+    fn allows_processes(&self) -> bool {
+        false
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_isolation_members_keep_only_what_is_deployed() {
+    const GAP: &str = "node n2 lacks the firewall";
+    let cluster = Arc::new(Firewalled::default());
+    let node = TestCatalog::start_with(Arc::new(MemoryStore::new()), cluster.clone());
+    let admin = node.catalog.clone();
+    let member = admin.on_behalf_of(&accounts::Caller::instance(Space::default_space()));
+    let running = |program: &str| json!({"type": "container", "provider": {"image": "app", "command": [program]}});
+    for program in ["first", "second"] {
+        release(&member, deploy_vpn(&running(program)))
+            .await
+            .unwrap();
+    }
+    cluster.has_failed.store(true, Ordering::SeqCst);
+
+    assert_forbidden(create(&member, "new", &running("first")).await, GAP);
+    assert_forbidden(update_vpn(&member, &running("third")).await, GAP);
+    assert_forbidden(release(&member, deploy_vpn(&running("third"))).await, GAP);
+    let one_off = function("vpn", &running("second"));
+    assert_forbidden(member.require_isolation(&one_off).await, GAP);
+
+    let back = request(ReleaseSource::Rollback(None));
+    release(&member, back).await.unwrap();
+    let larger = with(running("first"), "limits", json!({"memoryMb": 256}));
+    release(&member, deploy_vpn(&larger)).await.unwrap();
+    let webhook = json!({"type": "http", "provider": {"url": "https://example.com/"}});
+    create(&member, "hook", &webhook).await.unwrap();
+    create(&admin, "new", &running("third")).await.unwrap();
+}

@@ -16,27 +16,26 @@ fn exposes_sign_up(file: &str) -> bool {
 }
 
 #[test]
-fn sign_up_is_exposed_only_when_open_and_off_loopback() {
-    assert!(exposes_sign_up(EXPOSED));
-    assert!(!exposes_sign_up("auth.mode = \"required\""));
-    let closed = format!("{EXPOSED}auth.sign_up = \"admin\"");
-    assert!(!exposes_sign_up(&closed));
+fn sign_up_is_exposed_only_when_opened_and_off_loopback() {
+    let open = "auth.sign_up = \"open\"";
+    assert!(exposes_sign_up(&format!("{EXPOSED}{open}")));
+    assert!(!exposes_sign_up(EXPOSED));
+    assert!(!exposes_sign_up(open));
 }
 
 #[test]
-fn production_set_ups_close_sign_up() {
+fn production_set_ups_leave_sign_up_closed() {
     let packaged = format!("{EXPOSED}{}", project_file("deploy/node.toml"));
     assert!(!exposes_sign_up(&packaged));
-    let compose = project_file("docker-compose.cluster.yml");
-    assert!(compose.contains("HEARTH_AUTH__SIGN_UP: admin"));
-    let page = project_file("docs/get-started/install.md")
-        + &project_file("docs/operate/cluster.md")
-        + &project_file("docs/operate/manual-cluster.md");
-    for example in page.split("```").skip(1).step_by(2) {
-        let is_set_up = example.contains("auth.mode = \"required\"")
-            || example.contains("docker run --detach --name hearth ");
-        let is_closed = example.contains("auth.sign_up = \"admin\"")
-            || example.contains("HEARTH_AUTH__SIGN_UP=admin");
-        assert!(!is_set_up || is_closed, "{example}");
+    for name in [
+        "Dockerfile",
+        "docker-compose.cluster.yml",
+        "docs/get-started/install.md",
+        "docs/operate/cluster.md",
+        "docs/operate/manual-cluster.md",
+    ] {
+        let text = project_file(name).to_lowercase();
+        let opens = |line: &str| line.contains("sign_up") && line.contains("open");
+        assert!(!text.lines().any(opens), "{name}");
     }
 }

@@ -63,3 +63,21 @@ async fn only_admins_restore_or_delete_a_privileged_volume() {
         }
     }
 }
+
+#[tokio::test]
+async fn only_admins_create_accounts_by_default() {
+    let body = json!({"email": "new@example.com", "password": PASSWORD}).to_string();
+    let sign_up = || Call::post("/api/v1/users", body.clone());
+    let scene = Scene::start(AuthMode::Required).await;
+    let functions = scene.sandbox.addresses.functions;
+    for token in ["", "expired", scene.member.1.token.expose()] {
+        let answer = check(functions, sign_up(), token, 403, "closed").await;
+        assert!(answer.text().contains("auth.sign_up"), "{}", answer.text());
+    }
+    let admin = scene.admin.1.token.expose();
+    check(functions, sign_up(), admin, 201, "an admin").await;
+
+    let scene = Scene::start(AuthMode::Off).await;
+    let functions = scene.sandbox.addresses.functions;
+    check(functions, sign_up(), "", 201, "the node's user").await;
+}

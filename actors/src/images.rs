@@ -129,6 +129,9 @@ impl Images {
 
     /// Handles a peer's query; `None` if it is not about images.
     pub(crate) async fn answer(&self, query: &[u8]) -> Option<Bytes> {
+        if let Some(answer) = self.answer_volumes(query).await {
+            return Some(answer);
+        }
         let image = str::from_utf8(query.strip_prefix(LOCAL_IMAGE_QUERY.as_bytes())?).ok()?;
         let digests = self.resolve_local_image(image).await.unwrap_or_default();
         serde_json::to_vec(&digests).ok().map(Bytes::from)
@@ -149,6 +152,61 @@ impl Images {
                 Ok(Some(digest)) => return Some(digest),
                 Ok(None) => {}
                 Err(error) => tracing::info!(%image, %error, "image lookup on a peer failed"),
+            }
+        }
+        None
+    }
+
+    /// Handles a peer's query for the `VOLUME` paths of an image; `None` for any other query.
+    async fn answer_volumes(&self, query: &[u8]) -> Option<Bytes> {
+        let fields = query.strip_prefix(IMAGE_VOLUMES_QUERY.as_bytes())?;
+        let (space, image, digest, uses_credentials): (protocol::Space, String, String, bool) =
+            serde_json::from_slice(fields).ok()?;
+        let image = ImagePull {
+            space: &space,
+            image: &image,
+            digest: &digest,
+            uses_credentials,
+        };
+        let mut paths = None;
+        if self.has_digest(&digest) {
+            paths = self.volumes_here(image).await.ok();
+        }
+        serde_json::to_vec(&paths).ok().map(Bytes::from)
+    }
+
+    fn has_digest(&self, digest: &str) -> bool {
+        let launch = self.launchers.get(Kind::Container);
+        launch.is_some_and(|launch| launch.images().iter().any(|present| present == digest))
+    }
+
+    async fn volumes_here(&self, image: ImagePull<'_>) -> Result<Vec<String>, Failure> {
+        let launch = self.launchers.get(Kind::Container);
+        let launch = launch.ok_or_else(|| no_containers(image.image))?;
+        let paths = launch.image_volumes(image).await;
+        paths.map_err(|error| Failure::from(&error))
+    }
+
+    async fn volumes_at_peers(&self, image: ImagePull<'_>) -> Option<Vec<String>> {
+        let routes = self.routes.get();
+        let deadline = Deadline::at((Instant::now() + self.timeout).into_std());
+        let fields = serde_json::json!([
+            image.space,
+            image.image,
+            image.digest,
+            image.uses_credentials
+        ]);
+        let query = Bytes::from(format!("{IMAGE_VOLUMES_QUERY}{fields}"));
+        let peers = routes
+            .peers
+            .values()
+            .filter(|route| route.is_usable() && route.state.has_engine);
+        let mut answers: FuturesUnordered<_> = peers
+            .map(|route| self.client.query(&route.peer, query.clone(), deadline))
+            .collect();
+        while let Some(answer) = answers.next().await {
+            if let Ok(Ok(Some(paths))) = answer.map(|answer| serde_json::from_slice(&answer)) {
+                return Some(paths);
             }
         }
         None
@@ -242,6 +300,16 @@ impl Capabilities for Images {
             .ok_or_else(|| no_containers(pull.image))?
             .pull_into_space(pull)
             .await
+    }
+
+    async fn image_volumes(&self, image: ImagePull<'_>) -> Result<Vec<String>, Failure> {
+        // An image that a peer has built is in no registry.
+        if !self.has_digest(image.digest)
+            && let Some(paths) = self.volumes_at_peers(image).await
+        {
+            return Ok(paths);
+        }
+        self.volumes_here(image).await
     }
 
     async fn import_image(
@@ -351,6 +419,10 @@ impl Capabilities for Images {
         self.allows_processes || peers.any(|route| route.state.allows_processes)
     }
 }
+
+/// The prefix of the query for the `VOLUME` paths of an image that a peer has, followed by the fields of an [`ImagePull`]
+/// as a JSON list. The response is a JSON list of paths, or `null`.
+const IMAGE_VOLUMES_QUERY: &str = "image-volumes ";
 
 fn no_containers(image: &str) -> Failure {
     let message = format!(

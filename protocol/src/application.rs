@@ -102,6 +102,10 @@ pub struct FunctionSpec {
     /// empty, the container's usual command is the release command.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub release_entrypoint: bool,
+    /// The directories whose files may be discarded with an instance. Each `VOLUME` of the image must be in one of these, or
+    /// in a volume.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub temporary: Vec<String>,
 }
 
 /// The check that a new version must pass.
@@ -207,7 +211,7 @@ pub struct ReleasePlan {
     /// One sentence for each risk, such as a volume whose data the release takes out of service.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// One sentence for each default of a new function that its author should know about.
+    /// One sentence for each fact that the author should know, such as a default of a new function, or what a rollback keeps.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
     /// The functions whose groups the release stops running in order, or stops limiting. The node turns these into warnings.

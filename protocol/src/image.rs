@@ -72,6 +72,16 @@ pub struct PullRequest {
     pub directories: Vec<String>,
 }
 
+/// Reads the `VOLUME` paths from the configuration of an image.
+///
+/// # Errors
+/// When the configuration is not JSON.
+pub fn declared_volumes(configuration: &[u8]) -> serde_json::Result<Vec<String>> {
+    let configuration: serde_json::Value = serde_json::from_slice(configuration)?;
+    let volumes = configuration["config"]["Volumes"].as_object().into_iter();
+    Ok(volumes.flat_map(serde_json::Map::keys).cloned().collect())
+}
+
 /// A download from a registry into a space, which the space is allowed to make.
 #[derive(Debug, Clone, Copy)]
 pub struct ImagePull<'a> {

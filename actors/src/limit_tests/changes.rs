@@ -212,6 +212,7 @@ async fn release_record(node: &TestNode, web: Value) -> Option<Version> {
         author: "ada@example.com".to_owned(),
         source: ReleaseSource::Spec(serde_json::from_value(spec).unwrap()),
         mode: ReleaseMode::Apply,
+        is_confirmed: false,
     };
     let releases = Releases::new(control.catalog.clone());
     let (_, deploy) = Box::pin(releases.begin(&request)).await.unwrap();

@@ -55,6 +55,7 @@ impl Shop {
             author: "ada@example.com".to_owned(),
             source: ReleaseSource::Spec(serde_json::from_value(spec).unwrap()),
             mode: ReleaseMode::Apply,
+            is_confirmed: false,
         };
         let releases = Releases::new(self.node.catalog.clone());
         let (_, deploy) = Box::pin(releases.begin(&request)).await.unwrap();

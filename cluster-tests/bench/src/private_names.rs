@@ -38,6 +38,7 @@ command = ["sh", "-c", "trap exit INT TERM; sleep 99999 & wait"]
 needs = ["db"]
 placement.machine = "n1"
 env.PGUSER = "postgres"
+temporary = ["/var/lib/postgresql/data"]
 limits = { memoryMb = 1024, cpus = 2 }
 
 [functions.db]

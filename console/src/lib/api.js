@@ -33,10 +33,12 @@ export class ApiError extends Error {
   /**
    * @param {number} status
    * @param {string} body
+   * @param {string | null} [reason]
    */
-  constructor(status, body) {
+  constructor(status, body, reason) {
     super(body || `The node responded with status ${status}.`);
     this.status = status;
+    this.reason = reason;
     try {
       const { error, errors } = JSON.parse(body);
       this.message = error ?? errors[0].message;
@@ -78,7 +80,7 @@ export async function send(path, options = {}) {
  */
 export async function sendChecked(path, options) {
   const response = await send(path, options);
-  if (!response.ok) throw new ApiError(response.status, await response.text());
+  if (!response.ok) throw new ApiError(response.status, await response.text(), response.headers.get('x-hearth-reason'));
   return response;
 }
 
@@ -92,6 +94,22 @@ export async function sendChecked(path, options) {
 export async function request(method, path, body, headers) {
   const response = await sendChecked(path, { method, body, headers });
   return response.status === 204 ? undefined : response.json();
+}
+
+/**
+ * Like `request`. If the node requires a confirmation, shows the user what is at stake, and asks.
+ * @param {string} method
+ * @param {string} path without a query
+ * @param {unknown} [body]
+ */
+export async function requestOrAsk(method, path, body) {
+  try {
+    return await request(method, `${path}?confirm=false`, body);
+  } catch (error) {
+    const needsConfirmation = error instanceof ApiError && error.reason === 'confirmation_required';
+    if (!needsConfirmation || !confirm(`${error.message}\n\nContinue?`)) throw error;
+    return request(method, `${path}?confirm=true`, body);
+  }
 }
 
 /**

@@ -17,7 +17,7 @@ use crate::content::InputExcerpt;
 use crate::emit::Emitter;
 use crate::executions::{Error, removal_mark};
 use crate::groups::{Selection, StoredMember, waiting_since_ms};
-use crate::{content, destinations};
+use crate::{content, destinations, parked};
 
 #[cfg(test)]
 mod tests;
@@ -94,6 +94,22 @@ impl Emitter {
         let selection = Selection::new(space, Some(function_id), None);
         let counts = self.jobs().groups().count_waiting(Some(&selection)).await?;
         Ok(counts.into_functions().map(|waiting| waiting.len).sum())
+    }
+
+    /// Counts a function's work that waits outside the queues: its delayed jobs, and the backlog of its groups.
+    ///
+    /// # Errors
+    /// Returns [`Error::Store`].
+    pub async fn unqueued_backlog(
+        &self,
+        space: &Space,
+        function_id: &FunctionId,
+    ) -> Result<usize, Error> {
+        // Delayed jobs come first, because they move to their groups.
+        let store = self.executions().store();
+        let delayed =
+            parked::count_of_function(store, parked::DELAYED_AREA, space, function_id).await?;
+        Ok(delayed + self.group_backlog(space, function_id).await?)
     }
 
     /// Counts the work that waits in all groups. Every node gets the same result, so only one should report it.

@@ -318,6 +318,20 @@ impl ParkedUsage {
     }
 }
 
+/// Counts a function's deliveries in an area. One that is larger than [`PART_BYTES`] counts once per part.
+pub(crate) async fn count_of_function(
+    store: &dyn Store,
+    area: &str,
+    space: &Space,
+    function_id: &FunctionId,
+) -> Result<usize, StoreError> {
+    let counting = CLASSES.map(|class| async move {
+        let prefix = format!("{PREFIX}{area}/{class}/{space}/{function_id}/");
+        store.count(&prefix).await
+    });
+    Ok(try_join_all(counting).await?.into_iter().sum())
+}
+
 /// Checks that a delivery fits both the store and a queue that accepts batches of up to `batch_max` bytes.
 pub(crate) fn check_size(bytes: usize, batch_max: usize) -> Result<(), Failure> {
     let size_max = BYTES_MAX.min(batch_max.saturating_sub(QUEUE_OVERHEAD_BYTES));

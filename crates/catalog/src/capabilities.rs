@@ -88,6 +88,14 @@ pub trait Capabilities: std::fmt::Debug + Send + Sync + 'static {
         ))
     }
 
+    /// Reads the `VOLUME` paths of an image that is not in the blob store, from a node that has it or from its registry.
+    ///
+    /// # Errors
+    /// When neither responds with the image's configuration.
+    async fn image_volumes(&self, _image: ImagePull<'_>) -> Result<Vec<String>, Failure> {
+        Ok(Vec::new())
+    }
+
     /// Imports the images in an archive on this node, and returns their digests by tag. `name` adds a tag.
     ///
     /// # Errors

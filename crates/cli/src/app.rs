@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use crate::alias::{self, AliasArgs};
 use crate::api::types::{Applications, Releases};
 use crate::api::{Api, paths};
+use crate::confirmation;
 use crate::console::Console;
 use crate::doctor::describe_finding;
 use crate::failure::Failure;
@@ -49,6 +50,10 @@ pub struct DeleteArgs {
     /// Name of the application
     #[arg(value_name = "APP")]
     app: ApplicationName,
+
+    /// Delete without asking, even if jobs or events are waiting
+    #[arg(long)]
+    yes: bool,
 }
 
 #[derive(Debug, Clone, Args)]
@@ -96,6 +101,10 @@ pub struct RollbackArgs {
     /// Switch the alias at once, without waiting for instances of the previous version
     #[arg(long, requires = "alias")]
     immediate: bool,
+
+    /// Roll back the application without asking, even if that discards files or mounts another volume
+    #[arg(long, conflicts_with = "alias")]
+    yes: bool,
 }
 
 impl ReleasesArgs {
@@ -143,11 +152,11 @@ pub(crate) async fn run(
 ) -> Result<(), Failure> {
     let api = Api::config(options)?;
     let space = &options.space;
-    if let AppCommand::Delete(DeleteArgs { app }) = command {
+    if let AppCommand::Delete(DeleteArgs { app, yes }) = command {
         let path = paths::application(space, app);
         // Older nodes cannot list volumes.
         let volumes = volumes_of(&api, space, app).await.unwrap_or_default();
-        let response = api.call(path.delete()).await?.accept();
+        let response = confirmation::request(&api, || path.delete(), *yes, console).await;
         response.map_err(|failure| mention_space(space, failure))?;
         let confirmation = format!("deleted {app} from space {space}");
         if options.json {
@@ -269,11 +278,12 @@ pub(crate) async fn roll_back(
     }
     let app = args.application()?;
     let (options, name) = select(options, app.as_ref(), args.environment.as_deref(), console)?;
-    let call = paths::roll_back(&options.space, &name).post();
+    let path = paths::roll_back(&options.space, &name);
     let body = args.to.map(|to| json!({ "release": to }).to_string());
     let body = body.unwrap_or_default().into_bytes();
     let query = if args.dry_run { "dryRun=true" } else { "" };
-    let plan = release::begin(&options, call.query(query).raw_json(body)).await;
+    let call = || path.post().query(query).raw_json(body.clone());
+    let plan = release::begin(&options, call, args.yes, console).await;
     let plan = plan.map_err(|mut failure| {
         if args.function.is_some() && failure.has_reason(Reason::ApplicationNotFound) {
             failure = failure.hint(format!(

@@ -28,7 +28,7 @@ use crate::execution::{self, ExecutionCommand};
 use crate::failure::{EXIT_CODES, Failure};
 use crate::function::invoke::InvokeArgs;
 use crate::function::logs::LogsArgs;
-use crate::function::{self, FunctionArgs, FunctionCommand};
+use crate::function::{self, FunctionCommand};
 use crate::image::{self, ImageCommand};
 use crate::init::{self, InitArgs};
 use crate::key::{self, KeyCommand};
@@ -116,7 +116,7 @@ pub enum Command {
 
     /// Delete a function; short for `function delete`
     #[command(after_help = EXIT_CODES)]
-    Delete(FunctionArgs),
+    Delete(function::DeleteArgs),
 
     /// Emit an event to the functions that subscribe to it
     Emit(EmitArgs),

@@ -30,7 +30,7 @@ pub enum FunctionCommand {
     Get(FunctionArgs),
 
     /// Delete a function; running invocations finish first
-    Delete(FunctionArgs),
+    Delete(DeleteArgs),
 
     /// Pause a function's events, jobs and workflows; synchronous calls still run
     Pause(FunctionArgs),
@@ -56,6 +56,16 @@ pub struct FunctionArgs {
     id: FunctionId,
 }
 
+#[derive(Debug, Clone, Args)]
+pub struct DeleteArgs {
+    #[command(flatten)]
+    function: FunctionArgs,
+
+    /// Delete without asking, even if jobs or events are waiting
+    #[arg(long)]
+    yes: bool,
+}
+
 pub(crate) async fn run(
     options: &Options,
     command: &FunctionCommand,
@@ -77,14 +87,23 @@ pub(crate) async fn run(
     }
 }
 
-/// Deletes a function and prints a confirmation.
+/// Deletes a function, and asks first if work waits for it.
 pub(crate) async fn delete(
     options: &Options,
-    args: &FunctionArgs,
+    args: &DeleteArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let path = paths::function(&options.space, &args.id);
-    records::delete(options, path.delete(), args.id.as_str(), console).await
+    let id = &args.function.id;
+    let path = paths::function(&options.space, id);
+    // The route is also the Event Gateway's, so it asks for a confirmation only on request.
+    let call = path.delete().query("confirm=false");
+    match records::delete(options, call, id.as_str(), console).await {
+        Err(rejection) if rejection.has_reason(protocol::Reason::ConfirmationRequired) => {
+            crate::confirmation::obtain(rejection, args.yes, console)?;
+            records::delete(options, path.delete().confirmed(), id.as_str(), console).await
+        }
+        result => result,
+    }
 }
 
 /// Parses the ID of a function. `.` and `..` are rejected, because URLs resolve them to another path, even when escaped.

@@ -56,7 +56,7 @@ Examples:
 
 An application switches to a new release after all its new versions have passed their checks. The release continues even if you interrupt the command.
 
-A single function is replaced only after its new version handles a test invocation, and its new instances are ready. If either fails, the old version keeps serving.
+A single function is replaced only after its new version passes its check, and its new instances are ready. If either fails, the old version keeps serving. The check invokes the function with its payload. Without a payload, it only starts an instance.
 
 A single durable function is tested until its workflow first waits. The test execution keeps running if the function is new, and is \
 cancelled otherwise. The image is published as a version, so running executions keep their code.
@@ -120,6 +120,10 @@ pub struct UpArgs {
     /// Wait up to a minute if another release is in progress
     #[arg(long)]
     wait: bool,
+
+    /// Deploy without asking, even if files are discarded or another volume takes the place of one with data
+    #[arg(long)]
+    yes: bool,
 }
 
 /// Deploys the application, or builds, registers and invokes the function.
@@ -177,11 +181,11 @@ pub(crate) async fn run(
     let mut trial = match &args.payload {
         Some(text) => Some(Trial::Invoke(invoke::json(text, "the payload")?)),
         None if args.no_invoke => None,
-        None => manifest.version_check().and_then(Trial::of),
+        None => manifest.version_check().map(Trial::of),
     };
     // If the node does not respond or denies access, the command should fail before the build.
     let before = existing(options, &manifest, args.replace).await?;
-    if args.payload.is_none() && trial.is_some() {
+    if args.payload.is_none() && !matches!(trial, None | Some(Trial::Start)) {
         if let Some(warning) = manifest.ignored_check_field() {
             options.warnings.add(&warning);
         }

@@ -10,11 +10,12 @@ use boxed_async::boxed_async;
 use bytes::Bytes;
 use catalog::Registry;
 use futures_util::stream::BoxStream;
+use monitor::{Monitor, count_queued_in};
 use protocol::application::Release;
 use protocol::event::AwsAccount;
 use protocol::invocation::{Chain, TraceContext};
 use protocol::{Failure, FunctionId, Reply, Space};
-use releases::Invocation;
+use releases::{Invocation, WaitingWork, WorkCounter};
 
 use crate::node::Node;
 
@@ -23,6 +24,8 @@ use crate::node::Node;
 pub struct ReleaseNode {
     pub node: Arc<dyn Node>,
     pub emitter: Arc<Emitter>,
+    /// Reaches the queues of the peers. `None` only in tests that script the node.
+    pub monitor: Option<Arc<Monitor>>,
 }
 
 #[boxed_async]
@@ -86,6 +89,34 @@ impl releases::Node for ReleaseNode {
 
     async fn group_backlog(&self, space: &Space, id: &FunctionId) -> Option<usize> {
         self.emitter.group_backlog(space, id).await.ok()
+    }
+}
+
+#[boxed_async]
+impl WorkCounter for ReleaseNode {
+    async fn count(&self, space: &Space, ids: &[FunctionId]) -> WaitingWork {
+        let mut work = WaitingWork::default();
+        // Work moves from the store into the queues, so this order misses none that moves meanwhile.
+        for id in ids {
+            match self.emitter.unqueued_backlog(space, id).await {
+                Ok(count) => work.add(id, count),
+                Err(error) => work.uncounted = Some(error.to_string()),
+            }
+        }
+        let (queued, unknown) = match &self.monitor {
+            Some(monitor) => monitor.count_queued(space).await,
+            None => (count_queued_in(self.emitter.queue(), space), Vec::new()),
+        };
+        for id in ids {
+            work.add(id, queued.get(id).copied().unwrap_or_default());
+        }
+        if !unknown.is_empty() {
+            work.uncounted = Some(format!(
+                "these nodes did not report their queues: {}",
+                unknown.join(", ")
+            ));
+        }
+        work
     }
 }
 

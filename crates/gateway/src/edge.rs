@@ -302,12 +302,15 @@ impl Edge {
         ];
         let tasks = TaskTracker::new();
         let closing = CancellationToken::new();
+        let release_node = Arc::new(ReleaseNode {
+            node: Arc::clone(&node),
+            emitter: Arc::clone(&args.emitter),
+            monitor: (args.services.as_ref()).map(|services| Arc::clone(&services.monitor)),
+        });
         let release_runner = releases::Runner {
-            releases: Releases::new(node.catalog().clone()),
-            node: Arc::new(ReleaseNode {
-                node: Arc::clone(&node),
-                emitter: Arc::clone(&args.emitter),
-            }),
+            releases: Releases::new(node.catalog().clone())
+                .with_counter(Arc::clone(&release_node) as _),
+            node: release_node,
             accounts: access.accounts.clone(),
             tasks: tasks.clone(),
             closing: closing.clone(),

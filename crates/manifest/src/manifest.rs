@@ -44,7 +44,7 @@ pub use self::volumes::Seed;
 pub const FILE: &str = "hearth.toml";
 
 /// The fields that only the functions of an application have.
-const APPLICATION_FIELDS: [&str; 22] = [
+const APPLICATION_FIELDS: [&str; 23] = [
     "dir",
     "worker",
     "affinity",
@@ -56,6 +56,7 @@ const APPLICATION_FIELDS: [&str; 22] = [
     "schedules",
     "release",
     "volumes",
+    "temporary",
     "needs",
     "ports",
     "aliases",
@@ -175,6 +176,8 @@ struct File {
     release_entrypoint: bool,
     #[serde(default)]
     volumes: BTreeMap<VolumeName, Volume>,
+    #[serde(default)]
+    temporary: Vec<String>,
     #[serde(default)]
     needs: Vec<FunctionId>,
     #[serde(default)]
@@ -472,8 +475,7 @@ impl Manifest {
     pub fn version_check(&self) -> Option<VersionCheck> {
         let file = &self.file;
         let is_raw = file.event_format.as_deref() == Some("raw") && file.is_http();
-        // Only a release can start a version without calling it.
-        let starts = self.application.as_ref().map(|_| VersionCheck::Starts);
+        let starts = Some(VersionCheck::Starts);
         let is_call_wanted = file.payload.is_some() || file.trial == Some(true);
         if file.trial == Some(false) {
             None
@@ -487,7 +489,7 @@ impl Manifest {
             file.payload.clone().map(VersionCheck::Invoke).or(starts)
         } else if !file.domains.is_empty() || (is_raw && file.payload.is_none()) {
             Some(VersionCheck::Responds("/".to_owned()))
-        } else if starts.is_some() && !is_call_wanted && !file.worker {
+        } else if !is_call_wanted && !file.worker {
             starts
         } else {
             Some(VersionCheck::Invoke(

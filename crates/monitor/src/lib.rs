@@ -23,6 +23,7 @@ pub mod matching;
 mod monitor;
 mod oldest_lines;
 pub mod query;
+mod queued;
 mod usage;
 
 pub use cache::TickCache;
@@ -32,3 +33,4 @@ pub use log_store::{Filter, FoundLine, StatusFilter};
 pub use logs::Merged;
 pub use monitor::{Monitor, Scope};
 pub use oldest_lines::OldestLines;
+pub use queued::{QueuedCounts, count_queued_in};

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::{HistoryRange, MissingNode};
 use crate::dead_letters::{self, Change, Selection};
-use crate::{Monitor, Scope};
+use crate::{Monitor, Scope, count_queued_in};
 
 /// The timeout for queries that a peer serves from memory.
 pub const TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -41,6 +41,7 @@ pub(crate) enum Query {
     Lines(Filter),
     Calls(Filter),
     OldestLines(Filter),
+    Queued(Space),
 }
 
 /// The responses of all nodes to a query.
@@ -87,6 +88,7 @@ impl QueryHandler for Monitor {
             }
             Query::Lines(filter) => encode(&self.lines_here(filter).await),
             Query::OldestLines(filter) => encode(&self.oldest_lines_here(filter).await),
+            Query::Queued(space) => encode(&count_queued_in(self.emitter.queue(), &space)),
             Query::Calls(filter) => encode(&self.calls_here(filter).await),
         })
     }

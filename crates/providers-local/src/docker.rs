@@ -408,6 +408,17 @@ impl Launch for Docker {
         crate::containers::registry::pull_into_space(&self.shared.setup, pull).await
     }
 
+    async fn image_volumes(
+        &self,
+        image: protocol::image::ImagePull<'_>,
+    ) -> Result<Vec<String>, Error> {
+        let Shared { engine, setup, .. } = &*self.shared;
+        match image::lookup::volumes(engine, image).await? {
+            Some(paths) => Ok(paths),
+            None => crate::containers::registry::image_volumes(setup, image).await,
+        }
+    }
+
     async fn resolve_public(&self, image: &str) -> Result<String, Error> {
         let Shared { engine, setup, .. } = &*self.shared;
         let registries = registry_options(&setup.settings, &setup.containers);

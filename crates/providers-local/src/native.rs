@@ -373,6 +373,16 @@ impl Launch for Native {
         crate::containers::registry::pull_into_space(&self.0.setup, pull).await
     }
 
+    async fn image_volumes(
+        &self,
+        image: protocol::image::ImagePull<'_>,
+    ) -> Result<Vec<String>, Error> {
+        match self.0.images.volumes_in_engine(image).await {
+            Some(paths) => Ok(paths),
+            None => crate::containers::registry::image_volumes(&self.0.setup, image).await,
+        }
+    }
+
     async fn resolve_public(&self, image: &str) -> Result<String, Error> {
         self.0.images.resolve_public(image).await
     }

@@ -328,6 +328,14 @@ pub trait Launch: Send + Sync + fmt::Debug + 'static {
         }))
     }
 
+    /// Reads the `VOLUME` paths of an image, from the engine or else from its registry. Downloads no layers.
+    ///
+    /// # Errors
+    /// When the engine lacks the image, and the registry does not serve it within `docker.resolve_timeout`.
+    async fn image_volumes(&self, _image: ImagePull<'_>) -> Result<Vec<String>, Error> {
+        Ok(Vec::new())
+    }
+
     /// Imports the images of an archive, within `docker.image_disk_max` and `docker.pull_timeout`. `name` is one more tag, for
     /// an archive with one image. Returns the digests by tag; an image without a tag is listed by its id.
     ///

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use catalog::staging::{conflict, describe, is_unchanged, record_change, refused};
-use catalog::{Change, Error, Rules};
+use catalog::{Catalog, Change, Error, Rules};
 use futures_util::FutureExt;
 use protocol::application::{
     Application, ApplicationClaim, ApplicationSpec, RecordChange, Release, ReleasePlan,
@@ -25,9 +25,12 @@ use crate::lease::Lease;
 use crate::plan::{
     Ownership, Planner, dropped_functions, has_new_check, has_new_command, live_release,
 };
-use crate::releases::in_field;
+use crate::releases::{in_field, unconfirmed};
 use crate::verify::{invoked_functions, replace_default_job_check, skip_start_checks};
-use crate::{Releases, cron_defaults, generated_secrets, protection, unmounted};
+use crate::{
+    Releases, cron_defaults, generated_secrets, image_volumes, protection, rollback_guards,
+    unmounted,
+};
 
 const APPLICATIONS_PER_SPACE_MAX: usize = 50;
 
@@ -54,6 +57,8 @@ pub struct ReleaseRequest {
     pub source: ReleaseSource,
     /// Whether to apply the release or only plan it.
     pub mode: ReleaseMode,
+    /// Whether the release may discard or expose data.
+    pub is_confirmed: bool,
 }
 
 /// What a release puts into service.
@@ -85,6 +90,7 @@ struct PreparedRelease {
     commands: BTreeMap<FunctionId, Version>,
     rechecked: BTreeSet<FunctionId>,
     warnings: Vec<String>,
+    notes: Vec<String>,
     lifted_group_limits: Vec<FunctionId>,
 }
 
@@ -93,7 +99,7 @@ impl Releases {
     /// the returned [`Deploy`].
     ///
     /// # Errors
-    /// Fails without storing anything if a record is rejected or another release is in progress.
+    /// Fails without storing anything if a record is rejected, a confirmation is missing, or another release is in progress.
     pub async fn begin(
         &self,
         request: &ReleaseRequest,
@@ -135,12 +141,17 @@ impl Releases {
                 require_unclaimed(application)?;
             }
             require_capacity(&owners)?;
+            let mut plan = of_defaults.clone();
             let mut release = match &of_spec {
                 Some(release) => Release {
                     previous: application.live,
                     ..release.clone()
                 },
-                None => self.release_to_restore(request, &owners).boxed().await?,
+                None => {
+                    self.release_to_restore(request, &owners, &mut plan.notes)
+                        .boxed()
+                        .await?
+                }
             };
             release.number = application.last_release + 1;
             let prepared = self.prepare_release(request, &owners, &mut release);
@@ -150,10 +161,8 @@ impl Releases {
                 continue;
             }
             let prepared = prepared?;
-            let mut plan = ReleasePlan {
-                changes: release.changes.clone(),
-                ..of_defaults.clone()
-            };
+            plan.changes.clone_from(&release.changes);
+            plan.notes.extend(prepared.notes);
             plan.warnings.extend(prepared.warnings);
             plan.lifted_group_limits = prepared.lifted_group_limits;
             if request.mode != ReleaseMode::Apply {
@@ -199,7 +208,10 @@ impl Releases {
             else {
                 return Ok(());
             };
-            let mut release = self.release_to_restore(request, &owners).boxed().await?;
+            let mut release = self
+                .release_to_restore(request, &owners, &mut Vec::new())
+                .boxed()
+                .await?;
             release.number = owners.application.last_release + 1;
             let prepared = self.prepare_release(request, &owners, &mut release);
             match prepared.boxed().await {
@@ -382,6 +394,7 @@ impl Releases {
         &self,
         request: &ReleaseRequest,
         owners: &Ownership,
+        notes: &mut Vec<String>,
     ) -> Result<Release, Error> {
         let space = request.space.as_str();
         let name = request.name.as_str();
@@ -412,6 +425,10 @@ impl Releases {
             has_served: false,
             ..Release::clone(found)
         };
+        if let Some(live) = owners.application.live.and_then(find) {
+            notes.extend(rollback_guards::keep(live, &mut release));
+            image_volumes::keep_temporary(live, &mut release);
+        }
         for (id, function) in &mut release.functions {
             replace_default_job_check(function);
             // A deleted version is republished, so check that the space may still use its image. If the function was
@@ -524,9 +541,10 @@ impl Releases {
         changes.extend(planner.stage_switch(owners, &trial).boxed().await?);
         self.check_size(planner.transaction())?;
 
-        for id in dropped_functions(&owners.application, release) {
-            // Nothing may block a rollback. Running workflows do not block a deploy either: the function is retained
-            // for them.
+        let dropped = dropped_functions(&owners.application, release);
+        for id in &dropped {
+            // A function that is still in use must not block a rollback. Running workflows do not block a deploy either:
+            // the function is retained for them.
             let space = release.space.as_str();
             let is_rollback = release.restores.is_some();
             if !is_rollback
@@ -539,14 +557,24 @@ impl Releases {
                     .catalog
                     .delete_if_present::<Function>(space, id.as_str())
                     .await;
-                removed.map_err(|error| in_field(&id, "function", error))?;
+                removed.map_err(|error| in_field(id, "function", error))?;
             }
             changes.push(record_change("delete", "function", id.as_str(), Vec::new()));
         }
         release.changes = changes;
-        warnings.extend(unmounted::warnings(&self.catalog, &live, release).await?);
-        let weakened = protection::warnings(&self.catalog, &planner.catalog, release);
-        warnings.extend(weakened.boxed().await?);
+        let risks = self.find_risks(request, &live, &planner.catalog, release, &mut warnings);
+        let risks = risks.boxed().await?;
+        let mut notes = Vec::new();
+        if !risks.is_empty() && !release.changes.is_empty() && !request.is_confirmed {
+            if request.mode == ReleaseMode::Apply {
+                return Err(unconfirmed(risks.join("\n")));
+            }
+            notes.push("this release needs a confirmation".to_owned());
+        }
+        // A client that confirms has already seen them.
+        warnings.extend(risks.into_iter().filter(|_| !request.is_confirmed));
+        let waiting = self.waiting_work(&release.space, &dropped).boxed().await;
+        notes.extend(waiting.notes());
         warnings.extend(crate::needs::port_warnings(release));
         warnings.extend(unrestored_files_warning(&live, release));
         warnings.extend(generated_secrets::warnings(&self.catalog, release, &generated).await?);
@@ -556,8 +584,47 @@ impl Releases {
             commands,
             rechecked,
             warnings,
+            notes,
             lifted_group_limits: lifted_group_limits(&live, release),
         })
+    }
+
+    /// Describes what needs a confirmation in a release that has been applied to `staged`. Lesser risks become `warnings`.
+    async fn find_risks(
+        &self,
+        request: &ReleaseRequest,
+        live: &BTreeMap<FunctionId, ReleasedFunction>,
+        staged: &Catalog,
+        release: &mut Release,
+        warnings: &mut Vec<String>,
+    ) -> Result<Vec<String>, Error> {
+        let catalog = &self.catalog;
+        let mut replaced: Vec<_> = live.values().map(|live| live.record.clone()).collect();
+        let space = release.space.as_str();
+        for id in release.functions.keys() {
+            if !live.contains_key(id) {
+                replaced.extend(catalog.read::<Function>(space, id.as_str()).await?);
+            }
+        }
+        let is_unbuilt = request.mode == ReleaseMode::Unbuilt;
+        let losses = image_volumes::losses(catalog, live, &replaced, release, is_unbuilt);
+        let mut risks = losses.boxed().await?;
+        let volumes = unmounted::changes(catalog, &replaced, release)
+            .boxed()
+            .await?;
+        risks.extend(volumes.replacements);
+        warnings.extend(volumes.warnings);
+        let weakening = protection::compare(catalog, staged, release)
+            .boxed()
+            .await?;
+        // A rollback cannot keep a guard that is not its release's, such as one that was added to a path by hand.
+        if release.restores.is_some() {
+            risks.extend(weakening.exposures);
+        } else {
+            warnings.extend(weakening.exposures);
+        }
+        warnings.extend(weakening.warnings);
+        Ok(risks)
     }
 }
 

@@ -49,12 +49,13 @@ impl Releases {
     /// Deletes an application, its releases and all records that it owns.
     ///
     /// # Errors
-    /// Fails without deleting anything if a release is in progress, or if an outside record refers to one of its
-    /// functions.
+    /// Fails without deleting anything if a release is in progress, if an outside record refers to one of its
+    /// functions, or if work waits for them and the deletion is not confirmed.
     pub async fn delete_application(
         &self,
         space: &Space,
         name: &ApplicationName,
+        is_confirmed: bool,
     ) -> Result<(), Error> {
         let recovered = self.recover_application(space.as_str(), name.as_str());
         recovered.await?;
@@ -76,6 +77,10 @@ impl Releases {
             for id in &leftovers {
                 let removed = staged.delete_if_present::<Function>(space.as_str(), id.as_str());
                 removed.await?;
+            }
+            if !is_confirmed {
+                let ids = Vec::from_iter(leftovers.iter().cloned());
+                self.require_no_waiting_work(space, &ids).boxed().await?;
             }
             next.claim = Some(ApplicationClaim {
                 leftovers,
@@ -235,15 +240,20 @@ impl Lease {
             return self.releases.delete_releases(application).await;
         }
         let kept = self.releases.prune_releases(application).await?;
-        let held = self.releases.held_releases(application).await?;
+        (application.retained).retain(|id| !application.functions.contains_key(id));
+        let removed = &claim.leftovers | &application.retained;
+        let held = self
+            .releases
+            .held_releases(application, &removed)
+            .boxed()
+            .await?;
         let mut resumable = self.releases.resumable_releases(application, &held).await?;
         // A workflow that failed as this release's check is no reason to keep the release.
         resumable.retain(|number| Some(*number) != claim.release);
         (application.releases).retain(|number, _| {
             kept.contains(number) || held.contains(number) || resumable.contains(number)
         });
-        (application.retained).retain(|id| !application.functions.contains_key(id));
-        for id in &claim.leftovers | &application.retained {
+        for id in removed {
             let name = id.as_str();
             if !is_held(application, &held, name) {
                 ignore_permanent_error(catalog.delete_if_present::<Function>(space, name).await)?;

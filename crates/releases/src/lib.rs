@@ -2,12 +2,13 @@
 //!
 //! A release starts in [`Runner::start`], and goes through these steps:
 //!
-//! 1. `begin.rs` validates it on staged records (`plan.rs`) and claims the application under a lease (`lease.rs`).
+//! 1. `begin.rs` validates it on staged records (`plan.rs`) and claims the application under a lease (`lease.rs`). It
+//!    asks for a confirmation if data would be lost (`image_volumes.rs`, `unmounted.rs`) or exposed (`protection.rs`).
 //! 2. `verify.rs` orders its release commands and the checks of its new versions, and `node_verifier.rs` runs them.
 //! 3. `deploy.rs` switches all records in one transaction.
 //! 4. `cleanup.rs` prunes old releases and drops the claim, and `audit.rs` records the outcome.
 //!
-//! Later, `retained.rs` deletes the removed functions that workflows still needed.
+//! Later, `retained.rs` deletes the removed functions that workflows or waiting work (`waiting.rs`) still needed.
 //!
 //! # Invariants
 //!
@@ -24,6 +25,7 @@ mod cron_defaults;
 mod deploy;
 mod generated_secrets;
 mod http_check;
+mod image_volumes;
 mod lease;
 mod needs;
 mod node;
@@ -32,11 +34,13 @@ mod plan;
 mod protection;
 mod releases;
 mod retained;
+mod rollback_guards;
 mod runner;
 #[cfg(test)]
 mod tests;
 mod unmounted;
 mod verify;
+mod waiting;
 
 pub use audit::audit_name;
 pub use begin::{ReleaseMode, ReleaseRequest, ReleaseSource};
@@ -45,4 +49,5 @@ pub use http_check::HttpCheck;
 pub use node::{Invocation, Node};
 pub use releases::Releases;
 pub use runner::Runner;
-pub use verify::{Candidate, Rejection, Verifier};
+pub use verify::{Candidate, Rejection, Verifier, can_start_idle};
+pub use waiting::{WaitingWork, WorkCounter};

@@ -289,6 +289,9 @@ impl Planner {
         if has_new_check(before, wanted) {
             fields.insert("check".to_owned());
         }
+        if before.is_some_and(|before| before.temporary != wanted.temporary) {
+            fields.insert("temporary".to_owned());
+        }
         let differs = !is_in_service || !fields.is_empty();
         Ok(differs.then(|| record_change("update", "function", id, fields)))
     }

@@ -1,4 +1,4 @@
-//! Warns about the domains and routes whose authentication a release weakens.
+//! Finds the domains and routes whose authentication a release weakens.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,14 +9,23 @@ use protocol::{Domain, DomainName, JwtRequirement, Record, Subscription};
 
 use crate::plan::Trigger;
 
+/// How a release weakens authentication.
+#[derive(Debug, Default)]
+pub(crate) struct Weakening {
+    pub(crate) warnings: Vec<String>,
+    /// The warnings about domains that are left without any guard.
+    pub(crate) exposures: Vec<String>,
+}
+
 /// Compares the stored records with those in `staged`, to which `release` has been applied.
-pub(crate) async fn warnings(
+pub(crate) async fn compare(
     stored: &Catalog,
     staged: &Catalog,
     release: &Release,
-) -> Result<Vec<String>, Error> {
+) -> Result<Weakening, Error> {
     let space = release.space.as_str();
     let mut warnings = Vec::new();
+    let mut exposures = Vec::new();
     let names = changed_names::<Domain>(&release.changes);
     if !names.is_empty() {
         let before = list_domains(stored, space).await?;
@@ -25,7 +34,12 @@ pub(crate) async fn warnings(
             // Adding or deleting a path moves its requests between two domains of the host.
             if let (Some(before), Some(after)) = (serving(&before, &name), serving(&after, &name)) {
                 let losses = domain_losses(&name, before, after);
-                warnings.extend(describe::<Domain>(name.as_str(), losses));
+                let list = if after.is_guarded() {
+                    &mut warnings
+                } else {
+                    &mut exposures
+                };
+                list.extend(describe::<Domain>(name.as_str(), losses));
             }
         }
     }
@@ -46,7 +60,10 @@ pub(crate) async fn warnings(
             warnings.extend(describe::<Subscription>(&label, losses));
         }
     }
-    Ok(warnings)
+    Ok(Weakening {
+        warnings,
+        exposures,
+    })
 }
 
 fn changed_names<R: Trigger>(changes: &[RecordChange]) -> BTreeSet<&str> {
@@ -55,19 +72,24 @@ fn changed_names<R: Trigger>(changes: &[RecordChange]) -> BTreeSet<&str> {
 }
 
 /// Skips damaged records, which may belong to another application and must not block this release.
-async fn list_domains(catalog: &Catalog, space: &str) -> Result<Vec<Arc<Domain>>, Error> {
+async fn list_domains(catalog: &Catalog, space: &str) -> Result<Vec<Domain>, Error> {
     let listing = catalog.store().list(&Domain::prefix_of(space)).await?;
     let domains = listing.entries.iter().filter_map(Versioned::<Domain>::read);
-    Ok(domains.map(|stored| stored.record).collect())
+    Ok(domains
+        .map(|stored| Arc::unwrap_or_clone(stored.record))
+        .collect())
 }
 
 /// Finds the domain that passes the requests for `name` to a function. A redirect passes none.
-fn serving<'a>(domains: &'a [Arc<Domain>], name: &DomainName) -> Option<&'a Domain> {
+pub(crate) fn serving<'a>(
+    domains: impl IntoIterator<Item = &'a Domain>,
+    name: &DomainName,
+) -> Option<&'a Domain> {
     let domain = domains
-        .iter()
+        .into_iter()
         .filter(|domain| domain.name.host() == name.host() && domain.covers(name.prefix()))
         .max_by_key(|domain| domain.name.prefix().len())?;
-    domain.redirect_to.is_none().then_some(&**domain)
+    domain.redirect_to.is_none().then_some(domain)
 }
 
 fn domain_losses(name: &DomainName, before: &Domain, after: &Domain) -> Vec<String> {

@@ -5,13 +5,15 @@ use std::sync::Arc;
 
 use accounts::Caller;
 use parking_lot::Mutex;
-use protocol::FunctionId;
 use protocol::application::{Application, Release, ReleaseView};
+use protocol::{FunctionId, Reason};
 use store::Entry;
 use store::claim::ClaimTimer;
 
-use catalog::staging::{IN_TEMPLATE, keys_of};
+use catalog::staging::{IN_TEMPLATE, conflict, keys_of};
 use catalog::{Catalog, Error, Versioned};
+
+use crate::WorkCounter;
 
 /// Deploys, rolls back and deletes applications. Cheap to clone.
 ///
@@ -21,6 +23,8 @@ pub struct Releases {
     pub(crate) catalog: Catalog,
     /// How long this node has seen each application lease unchanged, by key.
     pub(crate) lease_timers: Arc<Mutex<BTreeMap<String, ClaimTimer>>>,
+    /// `None` if there are no queues.
+    pub(crate) counter: Option<Arc<dyn WorkCounter>>,
 }
 
 impl Releases {
@@ -29,7 +33,15 @@ impl Releases {
         Self {
             catalog,
             lease_timers: Arc::default(),
+            counter: None,
         }
+    }
+
+    /// Sets what counts the waiting work, for which removed functions are retained.
+    #[must_use]
+    pub fn with_counter(mut self, counter: Arc<dyn WorkCounter>) -> Self {
+        self.counter = Some(counter);
+        self
     }
 
     /// Returns a handle whose changes have the rights of `caller`.
@@ -42,6 +54,7 @@ impl Releases {
         Self {
             catalog,
             lease_timers: Arc::clone(&self.lease_timers),
+            counter: self.counter.clone(),
         }
     }
 
@@ -107,6 +120,11 @@ impl Releases {
         let prefix = keys_of::<Release>(space, name);
         Ok(self.catalog.store().list(&prefix).await?.entries)
     }
+}
+
+/// The error for a change that has this consequence, and that the client has not confirmed.
+pub(crate) fn unconfirmed(consequence: String) -> Error {
+    conflict(Some(Reason::ConfirmationRequired), consequence)
 }
 
 /// Prefixes an error with the path of the field in the application spec that caused it.

@@ -1,11 +1,11 @@
-//! Retains the parts of old releases that workflows need, and deletes their functions once they are unused.
+//! Retains the parts of old releases that workflows and waiting work need, and deletes their functions once they are unused.
 
 use std::collections::BTreeSet;
 
 use catalog::Error;
 use protocol::application::Application;
 use protocol::workflow::{release_prefix, resumable_prefix, resumable_until};
-use protocol::{ApplicationName, Function, Space};
+use protocol::{ApplicationName, Function, FunctionId, Space};
 use support::clock::now_ms;
 
 use crate::Releases;
@@ -30,7 +30,8 @@ impl Releases {
             .collect()
     }
 
-    /// Deletes at most one retained function that is no longer needed.
+    /// Returns the retained functions that are no longer needed, and deletes at most one that is also in `unused_before`.
+    /// One look is not enough, because no queue reports the deliveries of a killed node until another takes them over.
     ///
     /// # Errors
     /// Fails if the store is unavailable.
@@ -38,23 +39,27 @@ impl Releases {
         &self,
         space: &Space,
         name: &ApplicationName,
-    ) -> Result<(), Error> {
+        unused_before: &BTreeSet<FunctionId>,
+    ) -> Result<BTreeSet<FunctionId>, Error> {
         let owners = Ownership::read(&self.catalog, (space, name), false).await?;
         let application = &owners.application;
-        let held = self.held_releases(application).await?;
-        for id in application
-            .retained
-            .iter()
-            .filter(|_| application.claim.is_none())
-        {
+        let held = self
+            .held_releases(application, &application.retained)
+            .await?;
+        let mut unused = application.retained.clone();
+        // An older node that does not know `retained` leaves a function in that list when it redeploys it.
+        unused.retain(|id| {
+            application.claim.is_none()
+                && (application.functions.contains_key(id)
+                    || !is_held(application, &held, id.as_str()))
+        });
+        for id in unused.intersection(unused_before) {
             let (staged, staging) = self.catalog.stage();
-            // An older node that does not know `retained` leaves a function in that list when it redeploys it.
             if !application.functions.contains_key(id)
-                && (is_held(application, &held, id.as_str())
-                    || staged
-                        .delete_if_present::<Function>(space.as_str(), id.as_str())
-                        .await
-                        .is_err())
+                && staged
+                    .delete_if_present::<Function>(space.as_str(), id.as_str())
+                    .await
+                    .is_err()
             {
                 continue;
             }
@@ -62,21 +67,32 @@ impl Releases {
             let mut change = self.check_size(staging.transaction())?;
             next.retained.remove(id);
             owners.store(&next, &mut change);
-            return self.catalog.commit(change).await.map(drop);
+            self.catalog.commit(change).await?;
+            break;
         }
-        Ok(())
+        Ok(unused)
     }
 
-    /// The releases that still have running workflows.
+    /// The releases that still have running workflows, or that were the last with a `removed` function for which work waits.
     pub(crate) async fn held_releases(
         &self,
         application: &Application,
+        removed: &BTreeSet<FunctionId>,
     ) -> Result<BTreeSet<u64>, Error> {
+        let removed = Vec::from_iter(removed.iter().cloned());
+        let work = self.waiting_work(&application.space, &removed).await;
+        let awaited: BTreeSet<u64> = removed
+            .iter()
+            .filter(|id| work.may_exist_for(id))
+            .filter_map(|id| application.last_release_with(id.as_str()))
+            .collect();
         let mut held = BTreeSet::new();
         let mut count = 0;
         for (number, versions) in application.releases.iter().rev() {
             let prefix = release_prefix(&application.release_id(*number));
-            if count < HELD_VERSIONS_MAX && self.catalog.has_workflows(&prefix).await? {
+            if count < HELD_VERSIONS_MAX
+                && (awaited.contains(number) || self.catalog.has_workflows(&prefix).await?)
+            {
                 held.insert(*number);
                 count += versions.len();
             }
@@ -117,7 +133,7 @@ impl Releases {
     }
 }
 
-/// Whether a workflow of one of these releases may still call a function.
+/// Whether the work of one of these releases may still call a function.
 pub(crate) fn is_held(application: &Application, held: &BTreeSet<u64>, id: &str) -> bool {
     held.iter()
         .any(|number| application.version_in(*number, id).is_some())

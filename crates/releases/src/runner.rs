@@ -1,5 +1,6 @@
 //! Runs application releases on this node, and cleans up the releases of nodes that have stopped.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,8 +23,9 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(3);
 /// How long a change waits for the size of a backlog, which only words a warning.
 const COUNT_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// The number of sweeps between checks of retained functions.
-const RETAINED_EVERY: u32 = 10;
+/// The number of sweeps between checks of retained functions. A deletion takes two checks, which are further apart than
+/// the default `session_timeout` of a shared queue.
+const RETAINED_EVERY: u32 = 5;
 
 /// Runs releases on a node. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -87,6 +89,7 @@ impl Runner {
         let mut open = OpenReleases::default();
         let mut failed_recoveries = FailureLog::default();
         let mut failed_deletions = FailureLog::default();
+        let mut unused = BTreeMap::new();
         for round in (0..RETAINED_EVERY).cycle() {
             tokio::time::sleep(SWEEP_INTERVAL).await;
             for (space, name) in releases.claimed_applications() {
@@ -103,13 +106,18 @@ impl Runner {
             if round > 0 {
                 continue;
             }
-            for (space, name) in releases.applications_with_retained() {
-                if let Err(error) = releases.delete_retained(&space, &name).boxed().await
+            let mut unused_before = std::mem::take(&mut unused);
+            for place in releases.applications_with_retained() {
+                let before = unused_before.remove(&place).unwrap_or_default();
+                let (space, name) = &place;
+                let deleted = releases.delete_retained(space, name, &before).boxed().await;
+                if let Err(error) = &deleted
                     && let Some(FailureSummary { times, .. }) =
                         failed_deletions.record(Instant::now())
                 {
                     tracing::warn!(%space, application = %name, %error, times, "function of an earlier release not deleted, retrying");
                 }
+                unused.insert(place, deleted.unwrap_or_default());
             }
         }
     }

@@ -16,6 +16,7 @@ use store::{MemoryStore, Store};
 use super::*;
 
 mod defaults;
+mod image_volumes;
 mod manual_guards;
 mod private_ports;
 mod privileges;
@@ -23,9 +24,11 @@ mod protected_memory;
 mod protection;
 mod retention;
 mod rollback;
+mod rollback_guards;
 mod scheduled_jobs;
 mod secrets;
 mod volumes;
+mod waiting;
 
 /// Records what it runs, and rejects programs whose name contains `broken`.
 #[derive(Default)]
@@ -81,21 +84,41 @@ struct Images {
     lacks_user_namespaces: AtomicBool,
     lacks_start_checks: bool,
     capacities: Vec<catalog::NodeCapacity>,
+    /// The `VOLUME` paths by image; `None` if they cannot be read.
+    volumes: std::collections::BTreeMap<&'static str, Option<Vec<&'static str>>>,
 }
 
 #[boxed_async::boxed_async]
 impl Capabilities for Images {
-    async fn resolve_image(&self, _: &str) -> Result<String, Failure> {
+    async fn resolve_image(&self, image: &str) -> Result<String, Failure> {
         if self.is_closed.load(Ordering::SeqCst) {
             let code = ErrorCode::ImageNotFound;
             let effect = Effect::Refused;
             return Err(Failure::new(code, Component::Provider, effect, "closed"));
         }
-        Ok(format!("sha256:{}", "0".repeat(64)))
+        let index = self.volumes.keys().position(|name| *name == image);
+        Ok(format!("sha256:{:064}", index.map_or(0, |index| index + 1)))
     }
 
     async fn resolve_public_image(&self, image: &str) -> Result<String, Failure> {
         self.resolve_image(image).await
+    }
+
+    async fn image_volumes(
+        &self,
+        pull: protocol::image::ImagePull<'_>,
+    ) -> Result<Vec<String>, Failure> {
+        self.resolve_image(pull.image).await?;
+        match self.volumes.get(pull.image) {
+            Some(Some(paths)) => Ok(paths.iter().map(|path| (*path).to_owned()).collect()),
+            Some(None) => Err(Failure::new(
+                ErrorCode::EngineUnavailable,
+                Component::Provider,
+                Effect::Refused,
+                "no answer",
+            )),
+            None => Ok(Vec::new()),
+        }
     }
 
     async fn volume_nodes(&self) -> Vec<catalog::VolumeNode> {
@@ -165,6 +188,17 @@ impl Shop {
         error.to_string()
     }
 
+    /// What a release asks the user to confirm.
+    async fn question(&self, request: ReleaseRequest) -> String {
+        let error = self.begin(request.clone()).await.unwrap_err();
+        assert_eq!(
+            error.reason(),
+            Some(protocol::Reason::ConfirmationRequired),
+            "{error}"
+        );
+        self.refusal(request).await
+    }
+
     /// Runs a release to completion.
     async fn apply(&self, request: ReleaseRequest) -> ReleaseView {
         let (plan, deploy) = self.begin(request).await.unwrap();
@@ -229,6 +263,14 @@ fn request(source: ReleaseSource) -> ReleaseRequest {
         author: "ada@example.com".to_owned(),
         source,
         mode: ReleaseMode::Apply,
+        is_confirmed: false,
+    }
+}
+
+fn confirmed(request: ReleaseRequest) -> ReleaseRequest {
+    ReleaseRequest {
+        is_confirmed: true,
+        ..request
     }
 }
 
@@ -518,7 +560,7 @@ async fn imported_application_is_deleted_with_its_own_records_only() {
     let delete = || {
         Box::pin(
             shop.releases
-                .delete_application(&request.space, &request.name),
+                .delete_application(&request.space, &request.name, false),
         )
     };
     assert_eq!(delete().await.unwrap_err().code(), ErrorCode::Conflict);

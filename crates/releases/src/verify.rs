@@ -359,7 +359,7 @@ pub(crate) fn skip_start_checks(release: &mut Release) -> Vec<String> {
 }
 
 /// Whether a node can check a version without any work being done. It only looks for a `stdio` program.
-fn can_start_idle(function: &Function) -> bool {
+pub fn can_start_idle(function: &Function) -> bool {
     function.contract().is_some() && !Workload::of(function).is_resident()
 }
 

@@ -130,11 +130,14 @@ impl FunctionSpec {
             has_job_trial: false,
             command: self.release.clone(),
             uses_entrypoint: self.release_entrypoint,
+            temporary: self.temporary.clone(),
+            image_volumes: None,
             domains: Vec::new(),
             subscriptions: Vec::new(),
             schedules: Vec::new(),
         };
         function.check_command().map_err(|why| ("release", why))?;
+        check_temporary(&self.temporary).map_err(|why| ("temporary", why))?;
         if let Some(jwt) = &self.jwt {
             jwt.check().map_err(|why| ("jwt", why))?;
         }
@@ -220,6 +223,17 @@ fn reject_unknown(field: &'static str, unknown: &[UnknownField]) -> Result<(), F
     first.map_or(Ok(()), |unknown| Err((field, unknown.rejection())))
 }
 
+fn check_temporary(paths: &[String]) -> Result<(), String> {
+    let is_invalid =
+        |path: &&String| !path.starts_with('/') || path.split('/').any(|part| part == "..");
+    match paths.iter().find(is_invalid) {
+        Some(path) => Err(format!(
+            "the path is {path:?}, expected an absolute one without \"..\", such as /data"
+        )),
+        None => Ok(()),
+    }
+}
+
 /// Returns a trigger's JSON with the function's live alias as its target.
 fn with_target(fields: &Map<String, Value>, id: &FunctionId) -> String {
     let mut fields = fields.clone();
@@ -277,6 +291,7 @@ mod tests {
             (json!({"check": {"responds": "/a b"}}), "check"),
             (json!({"function": webhook, "release": ["a"]}), "release"),
             (json!({"domains": ["a.example", "A.example"]}), "domains"),
+            (json!({"temporary": ["data"]}), "temporary"),
             (json!({"subscriptions": [{}]}), "subscriptions"),
             (json!({"schedules": [{"cron": "never"}]}), "schedules"),
         ] {

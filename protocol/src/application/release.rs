@@ -43,7 +43,7 @@ pub struct Application {
     /// one being checked.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub releases: BTreeMap<u64, BTreeMap<FunctionId, Version>>,
-    /// Functions that exist only in earlier releases. They are kept while something, such as a workflow, needs them.
+    /// Functions that exist only in earlier releases. They are kept while a workflow or waiting work needs them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub retained: BTreeSet<FunctionId>,
     /// The names of the application's domains.
@@ -162,6 +162,12 @@ pub struct ReleasedFunction {
     /// Whether `command` is passed to the container's entry point.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub uses_entrypoint: bool,
+    /// The directories whose files may be discarded with an instance.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub temporary: Vec<String>,
+    /// The `VOLUME` paths of the image, if the release has read them. Later releases then need not ask its registry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image_volumes: Option<Vec<String>>,
     /// The function's domains.
     #[serde(
         default,
@@ -259,6 +265,12 @@ impl Application {
     /// A function's version in one of the `releases`.
     pub fn version_in(&self, release: u64, id: &str) -> Option<Version> {
         self.releases.get(&release)?.get(id).copied()
+    }
+
+    /// The last release before the live one that had a function.
+    pub fn last_release_with(&self, id: &str) -> Option<u64> {
+        let mut earlier = self.releases.range(..self.live?).rev();
+        earlier.find_map(|(number, versions)| versions.contains_key(id).then_some(*number))
     }
 
     /// The ID of this application's release with the given number.

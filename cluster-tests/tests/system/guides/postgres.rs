@@ -21,6 +21,7 @@ const WRITER: &str = r#"
 image.from = "postgres:17"
 worker = true
 placement.machine = "n3"
+temporary = ["/var/lib/postgresql/data"]
 env.URL = { template = "postgres://postgres:${db-password}@HOSTS/postgres?target_session_attrs=read-write&connect_timeout=TIMEOUT" }
 command = ["sh", "-c", """
 trap exit TERM INT; n=0

@@ -25,6 +25,7 @@ const LOAD: &str = r#"
 image.from = "hearth-test-postgres:latest"
 worker = true
 needs = ["db"]
+temporary = ["/var/lib/postgresql/data"]
 command = ["sh", "-c", "trap exit INT TERM; while :; do pgbench -h db.internal -U postgres -n -c 4 -R 200 -T 9999 postgres & wait; sleep 1; done"]
 "#;
 

@@ -1,6 +1,6 @@
 import { DialogButton } from '../../components/DialogButton.js';
 import { Facts } from '../../components/Facts.js';
-import { request } from '../../lib/api.js';
+import { requestOrAsk } from '../../lib/api.js';
 import { html } from '../../lib/html.js';
 import { spacePath } from '../../lib/paths.js';
 
@@ -14,11 +14,12 @@ export function RollBack({ application, release, onDone }) {
 
   async function rollBack() {
     /** @type {Api['ReleasePlan']} */
-    const plan = await request('POST', spacePath(space, 'applications', name, 'rollback'), { release: number });
+    const plan = await requestOrAsk('POST', spacePath(space, 'applications', name, 'rollback'), { release: number });
     onDone();
     return plan.release
       ? [
           `Started the rollback as release ${plan.release.number}.`,
+          ...(plan.notes ?? []).map((text) => `Note: ${text}.`),
           ...(plan.warnings ?? []).map((text) => `Warning: ${text}.`),
         ].join(' ')
       : `Release ${number} is identical to the live release.`;
@@ -31,7 +32,7 @@ export function RollBack({ application, release, onDone }) {
   return html`
     <${DialogButton} label="Roll back to this release" title="Roll ${name} back to release ${number}" submit="Roll back" onSubmit=${rollBack}>
       <p>A new release restores its functions, domains, subscriptions and schedules, and deletes any that were added later.</p>
-      <p>It does not undo release commands, such as migrations.</p>
+      <p>It does not undo release commands, such as migrations, and it keeps authentication that was added later.</p>
       ${application.deploying && html`<p class="notice warn">Release ${application.deploying} is in progress. The rollback cancels it.</p>`}
       ${changed.length > 0 && html`<${Facts} facts=${facts} />`}
     <//>

@@ -3,7 +3,7 @@ import { DeleteButton } from '../../components/DeleteButton.js';
 import { DialogButton } from '../../components/DialogButton.js';
 import { Facts } from '../../components/Facts.js';
 import { Field } from '../../components/Field.js';
-import { ApiError, request } from '../../lib/api.js';
+import { ApiError, request, requestOrAsk } from '../../lib/api.js';
 import { formatJson, parseJson } from '../../lib/format.js';
 import { flattenSettings } from '../../lib/functions.js';
 import { html } from '../../lib/html.js';
@@ -38,6 +38,12 @@ export function SettingsTab({ space, id, path, record, etag, reload, application
     name,
     CREDENTIAL.test(name) ? 'hidden' : value,
   ]);
+  async function remove() {
+    await requestOrAsk('DELETE', path);
+    location.assign(pageUrl(space, ['functions']));
+    return `Removed ${id}.`;
+  }
+
   const actions = html`
     <${DialogButton} label="Edit" title="Edit ${id}" submit="Save" tone="primary" onSubmit=${save}>
       <${ReleaseNotice} application=${application} />
@@ -45,7 +51,7 @@ export function SettingsTab({ space, id, path, record, etag, reload, application
         hint="Common fields: provider.env, limits.memoryMb, limits.diskMb, limits.timeoutMs, limits.concurrency, scaling.min, scaling.max." />
       <label><input type="checkbox" name="keep" defaultChecked /> Keep the previous settings as a version</label>
     <//>
-    <${DeleteButton} name=${id} target=${path} onDone=${() => location.assign(pageUrl(space, ['functions']))}>
+    <${DeleteButton} name=${id} target=${remove}>
       Its versions and aliases are deleted with it.
     <//>
   `;

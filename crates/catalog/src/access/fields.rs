@@ -107,6 +107,7 @@ const DECISIONS: &[(&str, Decision, &str)] = &[
     ("release::Release", Harmless, "has_served error error_field output cron_functions"),
     ("release::ReleasedFunction", PROCESS, "command"),
     ("release::ReleasedFunction", Harmless, "record version check has_job_trial uses_entrypoint domains subscriptions schedules"),
+    ("release::ReleasedFunction", Harmless, "temporary image_volumes"),
     ("sandbox::SandboxSpec", CAPABILITIES, "capabilities"),
     ("sandbox::SandboxSpec", USER_NAMESPACE, "user_namespace"),
     ("sandbox::SandboxSpec", Harmless, "read_only_root network user init short_names"),

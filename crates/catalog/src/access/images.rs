@@ -9,6 +9,7 @@ use accounts::records::user;
 use accounts::{Role, UserId};
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
+use protocol::image::{ImagePull, declared_volumes, parse_digest};
 use protocol::{ErrorCode, Failure, Space};
 use serde::Deserialize;
 
@@ -120,6 +121,36 @@ impl Images<'_> {
             self.catalog.cluster.resolve_image(&name).await
         };
         resolved.map_err(Error::Image)
+    }
+
+    /// Reads the `VOLUME` paths of an image that a reference has resolved to.
+    ///
+    /// # Errors
+    /// Fails if neither the cluster nor the image's registry can provide its configuration.
+    pub async fn volumes(
+        self,
+        space: &Space,
+        image: &str,
+        digest: &str,
+    ) -> Result<Vec<String>, Error> {
+        if let Some((packages, sha256)) = self.catalog.packages().zip(parse_digest(digest))
+            && let Some(json) = Box::pin(packages.image_configuration(space, sha256)).await?
+        {
+            return declared_volumes(json.as_bytes()).map_err(|why| {
+                let why = format!("the configuration of image {image} is invalid: {why}");
+                crate::staging::refused(ErrorCode::InvalidRequest, why)
+            });
+        }
+        let uses_credentials =
+            self.uses_private_images(space).await? || self.shared_reference(image).await?.is_some();
+        let image = ImagePull {
+            space,
+            image,
+            digest,
+            uses_credentials,
+        };
+        let paths = self.catalog.cluster.image_volumes(image).await;
+        paths.map_err(Error::Image)
     }
 
     /// Checks that a space may use an image reference.

@@ -60,6 +60,22 @@ impl Registry {
         self.application_of(space, id)?.functions.get(id).copied()
     }
 
+    /// Like [`Registry::live_version`], but a function that a release has removed keeps the version that it had last.
+    pub fn last_released_version(&self, space: &Space, id: &FunctionId) -> Option<Version> {
+        let live = self.live_version(space, id);
+        live.or_else(|| self.retained_version(space, id))
+    }
+
+    /// The last version in service of a function that a release has removed. Waiting work runs on it.
+    pub(super) fn retained_version(&self, space: &Space, id: &FunctionId) -> Option<Version> {
+        let application = self
+            .application_of(space, id)
+            .filter(|application| !application.functions.contains_key(id))?;
+        let release = application.last_release_with(id.as_str())?;
+        let version = application.version_in(release, id.as_str())?;
+        self.version(space, id, version).map(|_| version)
+    }
+
     /// The record in service: the version of the live release, or the current record of a function without one.
     pub fn in_service(&self, space: &Space, id: &FunctionId) -> Option<&Arc<RegisteredFunction>> {
         self.at(space, id, self.live_version(space, id))

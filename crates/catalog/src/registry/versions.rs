@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use protocol::application::LIVE_ALIAS;
 use protocol::{
     Alias, AliasName, Component, Effect, ErrorCode, Failure, Function, FunctionId,
     PublishedVersion, Qualifier, Record, Space, Version,
@@ -211,6 +212,12 @@ impl Registry {
                 Some(found) => {
                     let target = found.record.target.as_ref();
                     Ok(target.map(|target| target.choose(header, dice)))
+                }
+                // A removed function has lost the alias, which its queued events still name.
+                None if name.as_str() == LIVE_ALIAS
+                    && let Some(version) = self.retained_version(space, id) =>
+                {
+                    Ok(Some(version))
                 }
                 None => {
                     let (space, id) = names();

@@ -5,11 +5,12 @@ use std::time::Duration;
 use protocol::application::{RecordChange, ReleasePlan, ReleaseStatus, ReleaseView};
 use protocol::hint::{QUOTED_OUTPUT, START_FAILED};
 use protocol::reason::legacy;
-use protocol::{ApplicationName, FunctionId};
+use protocol::{ApplicationName, FunctionId, Reason};
 use reqwest::StatusCode;
 use tokio::time::{Instant, sleep};
 
 use crate::api::{Api, Call, paths};
+use crate::confirmation;
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::image::send::UNKNOWN_PATH;
@@ -27,11 +28,23 @@ const WAIT_MAX: Duration = Duration::from_secs(2 * 60 * 60);
 /// Maximum lines printed after a failed check. Checks are retried, so their tracebacks repeat.
 const CHECK_LINES_MAX: usize = 40;
 
-/// Sends a deploy or rollback request, and returns the resulting plan.
+/// Sends a deploy or rollback request, with a confirmation if the node requires one, and returns the resulting plan.
 pub(crate) async fn begin(
     options: &Options,
-    call: Call<ReleasePlan>,
+    call: impl Fn() -> Call<ReleasePlan>,
+    has_yes_flag: bool,
+    console: &mut Console<'_>,
 ) -> Result<ReleasePlan, Failure> {
+    match send(options, call()).await {
+        Err(rejection) if rejection.has_reason(Reason::ConfirmationRequired) => {
+            confirmation::obtain(rejection, has_yes_flag, console)?;
+            send(options, call().confirmed()).await
+        }
+        result => result,
+    }
+}
+
+async fn send(options: &Options, call: Call<ReleasePlan>) -> Result<ReleasePlan, Failure> {
     let call = call.timeout(BEGIN_TIMEOUT);
     let response = Api::config(options)?.call(call).await?;
     if response.status == StatusCode::NOT_FOUND && response.text().trim_end() == UNKNOWN_PATH {

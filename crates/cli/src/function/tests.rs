@@ -459,7 +459,7 @@ fn delete_says_what_it_deleted_and_fails_for_what_is_not_there() {
     );
     assert_eq!(
         server.request().line,
-        "DELETE /v1/spaces/default/functions/hello"
+        "DELETE /v1/spaces/default/functions/hello?confirm=false"
     );
     check_ok(&server.run("function delete hello --json"), "");
     let missing = r#"{"errors":[{"message":"Function \"hello\" not found."}]}"#;

@@ -179,10 +179,9 @@ impl Deploy<'_> {
         let began = Instant::now();
         let mut is_announced = false;
         loop {
-            let call = paths::new_release(&self.options.space, name)
-                .post()
-                .query(query);
-            let posted = release::begin(self.options, call.json(spec)).await;
+            let path = paths::new_release(&self.options.space, name);
+            let call = || path.post().query(query).json(spec);
+            let posted = release::begin(self.options, call, self.args.yes, console).await;
             let is_blocked =
                 matches!(&posted, Err(failure) if failure.has_reason(Reason::ReleaseInProgress));
             if !is_blocked || !self.args.wait || began.elapsed() >= OTHER_RELEASE_WAIT_MAX {

@@ -1,4 +1,4 @@
-//! Tests a single function for `hearth up` with an invocation, a workflow or a `GET` request.
+//! Tests a single function for `hearth up` with an invocation, a workflow, a `GET` request or a start.
 
 use std::time::Duration;
 
@@ -32,33 +32,34 @@ pub(super) enum Trial {
     },
     /// A `GET` request for the path returns a status below the bound.
     Get { path: String, status_below: u16 },
+    /// An instance starts, and is not called.
+    Start,
 }
 
 /// The response to a trial, and its latency.
 pub(super) struct Invocation {
     response: ApiResponse,
     took: Duration,
-    /// The outcome of a `GET` trial.
+    /// The outcome of a `GET` or a start.
     verdict: Option<Result<String, String>>,
     /// The outcome of a workflow trial. In that case, `response` contains the execution.
     progress: Option<Progress>,
 }
 
 impl Trial {
-    /// The trial for a check; `None` for one that only a release can run.
-    pub(super) fn of(check: VersionCheck) -> Option<Self> {
+    /// The trial for a check.
+    pub(super) fn of(check: VersionCheck) -> Self {
         let (path, status_below) = match check {
             VersionCheck::Health(path) => (path, 300),
             VersionCheck::Responds(path) => (path, 500),
             VersionCheck::Invoke(payload) => {
-                return Some(Self::Invoke(
-                    to_raw_value(&payload).expect("a JSON value has a JSON form"),
-                ));
+                return Self::Invoke(to_raw_value(&payload).expect("a JSON value has a JSON form"));
             }
-            VersionCheck::Starts => return None,
+            VersionCheck::Starts => return Self::Start,
         };
-        Some(Self::Get { path, status_below })
+        Self::Get { path, status_below }
     }
+
     /// Sends the request, and retries while the node does not know the function yet.
     pub(super) async fn run(
         &self,
@@ -73,6 +74,7 @@ impl Trial {
                     (invoke::start(options, id, payload).await?, None)
                 }
                 Self::Get { path, status_below } => get(options, id, path, *status_below).await?,
+                Self::Start => start(options, id).await?,
             };
             if let Self::Workflow { keeps_running, .. } = self
                 && response.status.is_success()
@@ -102,6 +104,28 @@ impl Trial {
     }
 }
 
+async fn start(
+    options: &Options,
+    id: &FunctionId,
+) -> Result<(ApiResponse, Option<Result<String, String>>), Failure> {
+    let call = paths::check_function(&options.space, id).post();
+    let call = call.json(&CheckFunction { path: None });
+    let response = Api::config(options)?
+        .call(call.timeout(invoke::INVOKE_TIMEOUT))
+        .await?;
+    let verdict = if response.status.is_success() {
+        let FunctionChecked { error, .. } = response.json()?;
+        Some(error.map_or_else(|| Ok("an instance started".to_owned()), Err))
+    } else if response.status == StatusCode::BAD_REQUEST {
+        // An older node requires a path.
+        options.warnings.add("the function is not checked, because the node is too old to start it without calling it");
+        Some(Ok("skipped the check".to_owned()))
+    } else {
+        None
+    };
+    Ok((response, verdict))
+}
+
 async fn get(
     options: &Options,
     id: &FunctionId,
@@ -110,7 +134,7 @@ async fn get(
 ) -> Result<(ApiResponse, Option<Result<String, String>>), Failure> {
     let route = paths::check_function(&options.space, id);
     let body = CheckFunction {
-        path: path.to_owned(),
+        path: Some(path.to_owned()),
     };
     let call = route.post().json(&body).timeout(invoke::INVOKE_TIMEOUT);
     let response = Api::config(options)?.call(call).await?;
@@ -143,8 +167,8 @@ impl Invocation {
         }
         match &self.verdict {
             Some(Err(why)) => Some(Failure::new(Exit::Failed, why.as_str())),
-            _ if self.response.status.is_success() => None,
-            _ => Some(on_api_error(&self.response)),
+            None if !self.response.status.is_success() => Some(on_api_error(&self.response)),
+            _ => None,
         }
     }
 

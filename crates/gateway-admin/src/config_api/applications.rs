@@ -20,6 +20,7 @@ use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 
 use super::{JsonLine, no_content_response, read_body, read_json, record_warnings};
+use crate::confirmation::Confirmation;
 
 /// The author of a release on a node without authentication.
 const ANONYMOUS: &str = "anonymous";
@@ -56,6 +57,9 @@ struct ReleaseQuery {
     /// Skip image lookups, because the images are not built yet. Requires `dryRun`.
     #[serde(default)]
     unbuilt: bool,
+    /// Makes the release even if it would be rejected with the reason `confirmation_required`.
+    #[serde(default)]
+    confirm: bool,
 }
 
 pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
@@ -111,18 +115,19 @@ async fn read(
     operation_id = "delete_application",
     path = "/v1/spaces/{space}/applications/{name}",
     tag = "config",
-    params(("space" = Space, Path, description = "The space"), ("name" = ApplicationName, Path, description = "The application")),
+    params(("space" = Space, Path, description = "The space"), ("name" = ApplicationName, Path, description = "The application"), Confirmation),
     responses(
         (status = 204, description = "Removed"),
         (status = 404, description = "There is no such application", body = Errors),
-        (status = 409, description = "A release is in progress", body = Errors),
+        (status = 409, description = "A release is in progress, or work waits and the deletion is not confirmed", body = Errors),
     ),
 )]
 async fn delete(
     State(shared): State<Arc<GatewayState>>,
     PathParams((space, name)): PathParams<(Space, ApplicationName)>,
+    Query(Confirmation { confirm }): Query<Confirmation>,
 ) -> Result<Response, Error> {
-    let deleted = shared.releases().delete_application(&space, &name);
+    let deleted = shared.releases().delete_application(&space, &name, confirm);
     deleted.boxed().await?;
     Ok(no_content_response())
 }
@@ -179,7 +184,7 @@ async fn read_release(
         (status = 200, description = "There are no changes, or this was a dry run", body = ReleasePlan),
         (status = 202, description = "The release has begun", body = ReleasePlan),
         (status = 404, description = "An image does not exist", body = Errors),
-        (status = 409, description = "Another release is in progress, or the application does not own one of the records", body = Errors),
+        (status = 409, description = "Another release is in progress, the application does not own one of the records, or the release needs a confirmation", body = Errors),
     ),
 )]
 async fn deploy(
@@ -210,6 +215,8 @@ async fn deploy(
 
 /// Roll back by redeploying an earlier release as a new one.
 ///
+/// Keeps the live `basicAuth`, `jwt` and authorizers where the earlier release has none.
+///
 /// Cancels any release in progress, but lets its running release command finish. If that release is a deploy and the
 /// request names no release, the cancellation is the only change: `{"action": "cancel", "kind": "release", "name":
 /// NUMBER}`.
@@ -224,7 +231,7 @@ async fn deploy(
         (status = 200, description = "There are no changes, a deploy was only cancelled, or this was a dry run", body = ReleasePlan),
         (status = 202, description = "The release has begun", body = ReleasePlan),
         (status = 404, description = "There is no such application or release", body = Errors),
-        (status = 409, description = "There is no release to return to, or another one has just begun", body = Errors),
+        (status = 409, description = "There is no release to return to, another one has just begun, or the rollback needs a confirmation", body = Errors),
     ),
 )]
 async fn roll_back(
@@ -272,6 +279,7 @@ async fn release(
         author,
         source,
         mode,
+        is_confirmed: query.confirm,
     };
     Ok(shared.release_runner.start(caller, request).await?)
 }

@@ -1,4 +1,4 @@
-//! Sends a `GET` directly to a function, so that a web application can be tested before it receives traffic.
+//! Sends a `GET` directly to a function, or only starts it, so that it can be tested before it receives traffic.
 
 use std::sync::Arc;
 
@@ -9,13 +9,14 @@ use gateway_core::{Error, GatewayState, PathParams};
 use protocol::api::{CheckFunction, Errors, FunctionChecked};
 use protocol::id::InvalidId;
 use protocol::invocation::{AnswerRule, Call, TraceContext};
+use protocol::one_off::OneOff;
 use protocol::subscription::PATH_BYTES_MAX;
-use protocol::{ErrorCode, FunctionId, InvocationId, Space};
-use releases::HttpCheck;
+use protocol::{ErrorCode, Function, FunctionId, InvocationId, Space};
+use releases::{HttpCheck, can_start_idle};
 
 use super::{JsonLine, read_json};
 
-/// Send a `GET` request to a function and report the response status.
+/// Send a `GET` request to a function and report the response status, or only start an instance.
 #[utoipa::path(
     post,
     operation_id = "check_function",
@@ -37,7 +38,8 @@ pub(super) async fn check(
     let Ok(_permit) = shared.in_flight.try_acquire() else {
         return Err(Error::in_flight(shared.limits.in_flight_max));
     };
-    let CheckFunction { path } = read_json(&shared, request, "an object with a path").await?;
+    let CheckFunction { path } =
+        read_json(&shared, request, "an object with an optional path").await?;
     let not_found = |_: InvalidId| Error::function_not_found(&id);
     let mut request = invoker::Request {
         id: InvocationId::random(),
@@ -46,7 +48,7 @@ pub(super) async fn check(
         version: None,
         payload: Bytes::new(),
         content_type: String::new(),
-        call: Some(Arc::new(get_call(path.clone())?)),
+        call: path.clone().map(get_call).transpose()?.map(Arc::new),
         trace: TraceContext::default(),
         begun: None,
         is_from_release: false,
@@ -58,6 +60,14 @@ pub(super) async fn check(
         .registry()
         .function(&request.space, &request.function_id)
         .cloned();
+    let Some(path) = path else {
+        let registered = registered.ok_or_else(|| Error::function_not_found(&id))?;
+        let error = Box::pin(start(&shared, &registered.function, request)).await;
+        return Ok(JsonLine(FunctionChecked {
+            status: None,
+            error,
+        }));
+    };
     // A server with `health` serves plain requests whatever its event format, because periodic checks require that.
     let check = registered
         .as_ref()
@@ -90,6 +100,26 @@ pub(super) async fn check(
         Err(failed) => (None, Some(failed.failure.message)),
     };
     Ok(JsonLine(FunctionChecked { status, error }))
+}
+
+/// Starts an instance of its own without calling it, and returns why that failed.
+async fn start(
+    shared: &GatewayState,
+    function: &Function,
+    mut request: invoker::Request,
+) -> Option<String> {
+    if !can_start_idle(function) {
+        return None;
+    }
+    // The check of new secrets does just that. Here none are new.
+    request.payload = "[]".into();
+    request.content_type = "application/json".to_owned();
+    request.call = Some(Arc::new(Call {
+        one_off: Some(Box::new(OneOff::CheckSecrets)),
+        ..Call::default()
+    }));
+    let started = shared.node.run_one_off(request).await;
+    started.err().map(|failure| failure.message)
 }
 
 fn get_call(path: String) -> Result<Call, Error> {

@@ -9,11 +9,13 @@ use actors::replacement::Replacement;
 use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use gateway_core::{Error, GatewayState, PathParams, warnings};
+use gateway_core::{Error, GatewayState, PathParams, Query, warnings};
 use http::{HeaderMap, StatusCode};
 use protocol::api::{self, Errors, Functions};
 use protocol::{Function, FunctionId, Space};
+use serde::Deserialize;
 use tokio::time::timeout;
+use utoipa::IntoParams;
 
 use super::filter::MetadataFilter;
 use super::{JsonLine, etag, no_content_response, read_body, record_warnings, refused};
@@ -21,6 +23,14 @@ use crate::graceful::{self, GracefulOption};
 
 /// How long a deletion waits for the size of the backlog, which it only needs for a warning.
 const COUNT_TIME_MAX: Duration = Duration::from_secs(1);
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct DeleteQuery {
+    /// With `false`, the deletion is rejected with the reason `confirmation_required` while work waits for the function. The
+    /// default is `true`, as clients of the Event Gateway expect.
+    confirm: Option<bool>,
+}
 
 /// Create a function.
 #[utoipa::path(
@@ -163,21 +173,32 @@ pub(super) async fn replace(
     operation_id = "delete_function",
     path = "/v1/spaces/{space}/functions/{id}",
     tag = "config",
-    params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function's id"), ("if-match" = Option<String>, Header, description = "Only if the record has this `ETag`")),
+    params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function's id"), ("if-match" = Option<String>, Header, description = "Only if the record has this `ETag`"), DeleteQuery),
     responses(
         (status = 204, description = "Removed"),
         (status = 404, description = "There is no such function", body = Errors),
-        (status = 409, description = "A concurrent request changed the function", body = Errors),
+        (status = 409, description = "A concurrent request changed the function, or the deletion needs a confirmation", body = Errors),
         (status = 412, description = "`if-match` does not match the current revision", body = Errors),
     ),
 )]
 pub(super) async fn delete(
     State(shared): State<Arc<GatewayState>>,
     PathParams((space, id)): PathParams<(String, String)>,
+    Query(query): Query<DeleteQuery>,
     fields: HeaderMap,
 ) -> Result<Response, Error> {
     let expected = etag::expected_revision::<Function>(&shared, &space, &id, &fields).await?;
     let catalog = shared.catalog();
+    if query.confirm == Some(false) {
+        let function = catalog.get::<Function>(&space, &id).await?.record;
+        let ids = std::slice::from_ref(&function.function_id);
+        Box::pin(
+            shared
+                .releases()
+                .require_no_waiting_work(&function.space, ids),
+        )
+        .await?;
+    }
     // Count meanwhile, because the backlog starts to fail with the deletion.
     let (warning, deleted) = tokio::join!(
         Box::pin(backlog_warning(&shared, &space, &id)),

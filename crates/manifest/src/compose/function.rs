@@ -5,11 +5,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::credentials::{has_word, is_secret};
-use super::images::MEMORY_MB;
+use super::images::{MEMORY_MB, scratch_volumes};
 use super::network::Endpoint;
 use super::report::Report;
 use super::secrets::Secrets;
-use super::service::{Build, Service};
+use super::service::{Build, MountSource, Service};
 use super::storage::{Mounts, definition};
 use super::table::{Table, key, quoted};
 use super::variables::{MARK, Variables};
@@ -560,6 +560,24 @@ impl FunctionWriter<'_, '_> {
                 format!("{{ {} }}", fields.join(", ")),
             );
         }
+        let service = self.service;
+        let in_memory = (service.mounts.iter())
+            .filter(|mount| mount.source == MountSource::Memory)
+            .map(|mount| mount.target.as_str());
+        let mut temporary: BTreeSet<&str> = in_memory.collect();
+        let command = [&service.entrypoint.words[..], &service.command.words]
+            .concat()
+            .join(" ");
+        for path in scratch_volumes(&service.image, &command) {
+            temporary.insert(path);
+        }
+        temporary.retain(|path| {
+            !volumes
+                .values()
+                .any(|volume| Path::new(path).starts_with(volume))
+        });
+        self.table
+            .set_array("temporary", temporary.into_iter().map(quoted));
         for (target, template) in &self.mounts.templates {
             self.table.set(&key("secretFiles", target), template);
         }

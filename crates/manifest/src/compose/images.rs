@@ -83,6 +83,15 @@ static IMAGES: &[KnownImage] = &[
     server("tika", &[9998], 1024),
 ];
 
+/// The `VOLUME`s of images that hold nothing worth keeping, by the last part of the repository's name.
+const SCRATCH_VOLUMES: [(&str, &str); 4] = [
+    // Only the configuration servers of a sharded cluster use it.
+    ("mongo mongodb-community-server", "/data/configdb"),
+    ("neo4j", "/logs"),
+    ("zookeeper", "/logs"),
+    ("phpmyadmin", "/sessions"),
+];
+
 /// Ports of mail, SSH, DNS and other protocols that a domain cannot serve.
 const NOT_HTTP: [u16; 22] = [
     21, 22, 23, 25, 53, 110, 143, 222, 389, 465, 587, 636, 993, 995, 1025, 1883, 1935, 2222, 3478,
@@ -125,12 +134,9 @@ impl KnownImage {
             has_word(self.names, name)
                 || has_word("server start start-dev mysqld mariadbd mongod", name)
         };
-        let is_client = ["-cli", "dump", "psql", "mysql ", "mongosh"]
-            .iter()
-            .any(|name| command.contains(name));
         command.is_empty()
             || command.starts_with('-')
-            || (!is_client && command.split_whitespace().any(is_server))
+            || (!runs_client(command) && command.split_whitespace().any(is_server))
     }
 
     /// The directory that the image declares as a volume.
@@ -151,6 +157,27 @@ impl KnownImage {
             self.data
         })
     }
+}
+
+fn runs_client(command: &str) -> bool {
+    let clients = ["-cli", "dump", "psql", "mysql ", "mongosh"];
+    clients.iter().any(|name| command.contains(name))
+}
+
+/// The `VOLUME`s of an image that may be discarded. A database's client, such as a backup script, leaves its data directory
+/// unused.
+pub(super) fn scratch_volumes(image: &str, command: &str) -> impl Iterator<Item = &'static str> {
+    let (repository, _) = split(image);
+    let program = repository.rsplit('/').next().unwrap_or_default();
+    let listed = SCRATCH_VOLUMES
+        .into_iter()
+        .filter(move |(names, _)| has_word(names, program));
+    let may_run_server = ["entrypoint", "-server", " & "]
+        .iter()
+        .any(|text| command.contains(text));
+    let unused = KnownImage::find(image).filter(|_| runs_client(command) && !may_run_server);
+    let unused = unused.and_then(|known| known.data_path(image));
+    listed.map(|(_, path)| path).chain(unused)
 }
 
 /// Whether a service is a tool beside the application, such as a database's admin page or a mail catcher.

@@ -49,6 +49,24 @@ fn assert_any(lines: &[String], expected: &str) {
     );
 }
 
+#[test]
+fn scratch_directories_become_temporary_and_data_does_not() {
+    for (service, expected) in [
+        ("{image: 'redis:7', tmpfs: /data}", json!(["/data"])),
+        ("{image: 'redis:7'}", Value::Null),
+        ("{image: 'postgres:17', command: ./start.sh}", Value::Null),
+        ("{image: 'mongo:8'}", json!(["/data/configdb"])),
+        ("{image: 'mongo:8', volumes: [/data]}", Value::Null),
+        (
+            "{image: 'postgres:17', command: 'psql -h db'}",
+            json!(["/var/lib/postgresql/data"]),
+        ),
+    ] {
+        let (_, functions) = converted(&format!("services: {{one: {service}}}"), &[]);
+        assert_eq!(functions["one"]["temporary"], expected, "{service}");
+    }
+}
+
 const SHOP: &str = include_str!("../../samples/shop/compose.yaml");
 
 const SHOP_FILES: [(&str, &str); 3] = [

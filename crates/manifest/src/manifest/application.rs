@@ -298,6 +298,7 @@ impl Manifest {
             trial: self.has_null_trial(),
             release,
             release_entrypoint: file.release_entrypoint,
+            temporary: file.temporary.clone(),
         })
     }
 

@@ -52,7 +52,7 @@ fn the_shortest_file_is_an_id() {
     let manifest = parse(SHORT).unwrap();
     assert_eq!(manifest.image_name().unwrap(), "hearth/shop-orders");
     assert_eq!(manifest.dockerfile(), "Dockerfile");
-    assert_eq!(manifest.version_check(), invoked_with(Value::Null));
+    assert_eq!(manifest.version_check(), Some(VersionCheck::Starts));
 }
 
 const LONG: &str = r#"

@@ -57,15 +57,14 @@ impl Manifest {
             .hint("to start with a new volume that lacks these files, remove `seed`")
     }
 
-    /// Returns a warning if none of the function's volumes covers this `VOLUME` of its image.
+    /// Returns a warning if this `VOLUME` of the function's image is neither in a volume nor temporary.
     pub fn warning_for_image_volume(&self, path: &str) -> Option<String> {
         // Engines resolve a relative `VOLUME` against the root directory.
         let path = Path::new("/").join(path);
-        if self
-            .file
-            .volumes
-            .values()
-            .any(|volume| path.starts_with(&volume.path))
+        let mounts = self.file.volumes.values().map(|volume| &volume.path);
+        if mounts
+            .chain(&self.file.temporary)
+            .any(|dir| path.starts_with(dir))
         {
             return None;
         }
@@ -78,7 +77,8 @@ impl Manifest {
         };
         Some(format!(
             "warning: the image of {id} has VOLUME {path}, but no volume keeps it: what is written there is lost when the instance stops\n\
-             hint: to keep it, add this to [functions.{id}]{condition}: volumes.NAME = {{ path = \"{path}\", sizeMb = 1024 }}"
+             hint: to keep it, add this to [functions.{id}]{condition}: volumes.NAME = {{ path = \"{path}\", sizeMb = 1024 }}\n\
+             hint: if it may be discarded, add this instead: temporary = [\"{path}\"]"
         ))
     }
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use config::settings::{ContainersSettings, DockerSettings};
 use futures_util::{StreamExt, TryStreamExt};
-use images::{Credentials, Registry, RegistryOptions};
+use images::{Credentials, Registry, RegistryOptions, RemoteImage};
 use protocol::Failure;
-use protocol::image::ImagePull;
+use protocol::image::{ImagePull, declared_volumes};
 use protocol::package::Digest;
 use tokio::time::timeout;
 
@@ -82,6 +82,30 @@ pub(crate) async fn login(settings: &DockerSettings, image: &str) -> Result<Cred
     })
 }
 
+/// Reads the configuration of an image from its registry.
+async fn open(setup: &Setup, pull: ImagePull<'_>) -> Result<RemoteImage, Error> {
+    let credentials = if pull.uses_credentials {
+        login(&setup.settings, pull.image).await?
+    } else {
+        Credentials::Anonymous
+    };
+    let options = registry_options(&setup.settings, &setup.containers);
+    let failed = |error: images::Error| lookup_error(pull.image, &error);
+    let registry = Registry::connect(pull.image, Some(pull.digest), credentials, &options);
+    registry.await.map_err(failed)?.open().await.map_err(failed)
+}
+
+/// Reads the `VOLUME` paths of an image from its registry.
+pub(crate) async fn image_volumes(
+    setup: &Setup,
+    pull: ImagePull<'_>,
+) -> Result<Vec<String>, Error> {
+    let limit = setup.settings.resolve_timeout;
+    let opened = timeout(limit, Box::pin(open(setup, pull))).await;
+    let remote = opened.map_err(|_| lookup_error(pull.image, &no_answer(limit)))??;
+    declared_volumes(&remote.configuration).map_err(|why| unavailable(pull.image, why.to_string()))
+}
+
 /// See [`crate::Launch::pull_into_space`].
 pub(crate) async fn pull_into_space(setup: &Setup, pull: ImagePull<'_>) -> Result<Digest, Failure> {
     let image = pull.image;
@@ -91,21 +115,7 @@ pub(crate) async fn pull_into_space(setup: &Setup, pull: ImagePull<'_>) -> Resul
         .as_ref()
         .ok_or_else(|| failure(unavailable(image, "this node stores no images")))?;
     let copy = async {
-        let credentials = if pull.uses_credentials {
-            login(&setup.settings, image).await.map_err(failure)?
-        } else {
-            Credentials::Anonymous
-        };
-        let options = registry_options(&setup.settings, &setup.containers);
-        let open = async {
-            Registry::connect(image, Some(pull.digest), credentials, &options)
-                .await?
-                .open()
-                .await
-        };
-        let remote = Box::pin(open)
-            .await
-            .map_err(|error| failure(lookup_error(image, &error)))?;
+        let remote = Box::pin(open(setup, pull)).await.map_err(failure)?;
         let layer = |index: usize| remote.layer(index).map_err(io::Error::other).boxed();
         let received =
             packages.receive_image(pull.space, remote.configuration.clone().into(), &layer);

@@ -20,6 +20,7 @@ use futures_util::stream::BoxStream;
 use images::{Image, Origin, RegistryOptions, Store};
 use parking_lot::Mutex;
 use protocol::function::ContainerProvider;
+use protocol::image::ImagePull;
 use protocol::{ErrorCode, Failure, Space};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
@@ -222,6 +223,11 @@ impl Images {
     /// See [`crate::Launch::resolve_local`]. The store is not asked: its own images were imported or pulled.
     pub(super) async fn resolve_local(&self, image: &str) -> Result<Vec<String>, Error> {
         self.0.engine.resolve_local(&self.0.settings, image).await
+    }
+
+    /// The `VOLUME` paths of an image, if the engine has it. The store does not record them.
+    pub(super) async fn volumes_in_engine(&self, image: ImagePull<'_>) -> Option<Vec<String>> {
+        self.0.engine.volumes(image).await
     }
 
     /// See [`crate::Launch::resolve_public`].

@@ -107,7 +107,7 @@ async fn limit_counts_what_a_rollback_or_a_running_deploy_can_protect() {
         .await
         .unwrap();
     assert_rejected(release(&member, second()).await, "would have 600 MiB");
-    Box::pin(releases.delete_application(&first.space, &first.name))
+    Box::pin(releases.delete_application(&first.space, &first.name, false))
         .await
         .unwrap();
     release(&member, second()).await.unwrap();

@@ -60,8 +60,10 @@ async fn only_a_weaker_domain_or_route_gets_a_warning() {
         assert_eq!(warnings_of(&shop, strong.clone()).await, [""; 0]);
         shop.apply(strong).await;
         assert_eq!(warnings_of(&shop, weak).await, [expected]);
+        // A rollback restores a weaker guard, but removes none.
         let rollback = request(ReleaseSource::Rollback(None));
-        assert_eq!(warnings_of(&shop, rollback).await, [expected]);
+        let restored = Vec::from_iter((!expected.contains("loses its")).then_some(expected));
+        assert_eq!(warnings_of(&shop, rollback).await, restored);
     }
 }
 

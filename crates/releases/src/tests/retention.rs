@@ -22,7 +22,8 @@ async fn function_in_service_is_kept_though_an_earlier_node_left_it_in_retained(
         if is_sweep {
             let space = Space::default_space();
             let name = "shop".parse().unwrap();
-            let swept = shop.releases.delete_retained(&space, &name);
+            let unused = ["job".parse().unwrap()].into();
+            let swept = shop.releases.delete_retained(&space, &name, &unused);
             Box::pin(swept).await.unwrap();
         } else {
             shop.apply(release("broken")).await;

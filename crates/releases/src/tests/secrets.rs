@@ -60,7 +60,7 @@ async fn generated_secret_survives_failure_rollback_and_deletion() {
     }
     let name = "shop".parse().unwrap();
     let space = Space::default_space();
-    let deleted = shop.releases.delete_application(&space, &name);
+    let deleted = shop.releases.delete_application(&space, &name, false);
     Box::pin(deleted).await.unwrap();
     shop.apply(generating(&["pw"], "one")).await;
     assert_eq!(stored(&shop).await, Some(first));

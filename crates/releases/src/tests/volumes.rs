@@ -23,6 +23,12 @@ fn database(program: &str, size_mb: u32) -> Value {
     spec
 }
 
+fn mounting(name: &str, path: &str) -> Value {
+    let mut spec = worker("one", &[]);
+    spec["function"]["volumes"] = json!({name: {"path": path, "sizeMb": 64}});
+    spec
+}
+
 impl Shop {
     async fn volume(&self) -> Arc<Volume> {
         self.node
@@ -31,6 +37,15 @@ impl Shop {
             .await
             .unwrap()
             .record
+    }
+
+    /// Marks a volume as a node does when it first mounts it.
+    async fn initialize(&self, name: &str) {
+        let volume = self.node.catalog.read::<Volume>("default", name).await;
+        let mut volume = volume.unwrap().unwrap();
+        volume.is_initialized = true;
+        let value = protocol::stored::encode(&volume).into();
+        self.store.put(&volume.key(), value, None).await.unwrap();
     }
 
     fn take_runs(&self) -> String {
@@ -109,7 +124,7 @@ async fn volume_outlives_releases_and_its_application() {
     );
     let space = Space::default_space();
     let name = "shop".parse().unwrap();
-    Box::pin(shop.releases.delete_application(&space, &name))
+    Box::pin(shop.releases.delete_application(&space, &name, false))
         .await
         .unwrap();
     shop.apply(renamed()).await;
@@ -119,11 +134,6 @@ async fn volume_outlives_releases_and_its_application() {
 #[tokio::test(start_paused = true)]
 async fn release_warns_of_each_volume_whose_data_leaves_its_path() {
     let shop = Shop::with_images(Arc::default());
-    let mounting = |name: &str, path: &str| {
-        let mut spec = worker("one", &[]);
-        spec["function"]["volumes"] = json!({name: {"path": path, "sizeMb": 64}});
-        spec
-    };
     let warnings = async |request: ReleaseRequest| {
         let mode = ReleaseMode::DryRun;
         let (plan, _) = shop
@@ -162,6 +172,7 @@ async fn release_warns_of_each_volume_whose_data_leaves_its_path() {
     }
     shop.apply(deploy(json!({"db": mounting("books", "/data")})))
         .await;
+    shop.initialize("data").await;
     let (plan, _) = shop
         .begin(request(ReleaseSource::Rollback(None)))
         .await
@@ -169,6 +180,43 @@ async fn release_warns_of_each_volume_whose_data_leaves_its_path() {
     let expected = "the data of volume books goes out of service at /data in function db, and the data of volume data \
                     takes its place; nothing is copied or deleted";
     assert_eq!(plan.warnings, [expected]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn another_volume_takes_the_place_of_data_only_with_a_confirmation() {
+    let shop = Shop::with_images(Arc::default());
+    shop.apply(deploy(json!({"db": mounting("data", "/pg/data")})))
+        .await;
+    shop.initialize("data").await;
+    for functions in [
+        json!({"db": mounting("books", "/pg/data")}),
+        json!({"db": mounting("books", "/pg")}),
+        json!({"sql": mounting("books", "/pg/data")}),
+    ] {
+        let question = shop.question(deploy(functions)).await;
+        assert!(
+            question.contains("volume data goes out of service"),
+            "{question}"
+        );
+        assert!(question.contains("empty volume books"), "{question}");
+    }
+    shop.apply(confirmed(deploy(json!({"db": mounting("books", "/pg")}))))
+        .await;
+    shop.initialize("books").await;
+
+    let back = || request(ReleaseSource::Rollback(None));
+    let question = shop.question(back()).await;
+    assert!(
+        question.contains("the data of volume data takes its place"),
+        "{question}"
+    );
+    assert_eq!(
+        shop.apply(confirmed(back())).await.status,
+        ReleaseStatus::Live
+    );
+    // Nothing stands in for a volume that is only removed.
+    let unrelated = deploy(json!({"db": mounting("logs", "/logs")}));
+    assert_eq!(shop.apply(unrelated).await.status, ReleaseStatus::Live);
 }
 
 #[tokio::test(start_paused = true)]

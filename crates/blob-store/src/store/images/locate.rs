@@ -87,7 +87,7 @@ impl Packages {
         search.await.ok().flatten()
     }
 
-    async fn find_record(
+    pub(super) async fn find_record(
         &self,
         space: &Space,
         sha256: Digest,

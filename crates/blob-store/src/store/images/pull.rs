@@ -80,6 +80,28 @@ impl Packages {
             .map(Some)
     }
 
+    /// Reads the configuration of an image of a space or of the cluster; `None` if the image is not stored.
+    ///
+    /// # Errors
+    /// When the config store fails, or no live node has the configuration.
+    pub async fn image_configuration(
+        &self,
+        space: &Space,
+        sha256: Digest,
+    ) -> Result<Option<String>, Error> {
+        let Some(image) = self
+            .find_record(space, sha256)
+            .await
+            .map_err(Error::Store)?
+        else {
+            return Ok(None);
+        };
+        let config = self.open_blob(image.space.as_ref(), image.config).await?;
+        self.blocking(move |_| read_configuration(config))
+            .await
+            .map(Some)
+    }
+
     /// Returns the configuration of an image whose blobs a space has, and the directories that lead to each path.
     ///
     /// # Errors

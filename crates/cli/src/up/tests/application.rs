@@ -46,6 +46,28 @@ fn release_is_followed_through_a_failure_of_the_node() {
 }
 
 #[test]
+fn release_that_needs_a_confirmation_is_sent_again_only_with_yes() {
+    let question: Response = (
+        "409 Conflict",
+        &["x-hearth-reason: confirmation_required"],
+        r#"{"errors":[{"message":"files are lost"}]}"#,
+    );
+    let server = Server::new(&[SAME, question]);
+    let outcome = Work::new(SHOP).run(&server, "up", "--process");
+    assert_eq!(outcome.code, 1);
+    assert!(
+        outcome.err.contains("files are lost") && outcome.err.contains("--yes"),
+        "{outcome:?}"
+    );
+    assert_eq!(lines(&server.requests()), [CHECK, POST]);
+
+    let server = Server::new(&[SAME, question, SAME]);
+    let outcome = Work::new(SHOP).run(&server, "up", "--process --yes");
+    assert_eq!(outcome.code, 0, "{outcome:?}");
+    assert_eq!(lines(&server.requests())[2], format!("{POST}?confirm=true"));
+}
+
+#[test]
 fn failed_release_prints_its_output() {
     let failed = r#"{"number":4,"status":"failed","author":"a","createdAtMs":1,"error":"web returned 500","output":"a\nb\n"}"#;
     let server = Server::new(&[SAME, BEGUN, ("200 OK", &[], failed)]);

@@ -291,6 +291,34 @@ fn node_of_an_earlier_version_invokes_a_web_application() {
 }
 
 #[test]
+fn function_without_a_payload_is_only_started() {
+    let check = "POST /v1/spaces/default/functions/greet.candidate/check";
+    let too_old = r#"{"errors":[{"message":"missing field `path`"}]}"#;
+    for (status, response, code) in [
+        ("200 OK", "{}", 0),
+        ("200 OK", r#"{"error":"the instance did not start"}"#, 1),
+        ("400 Bad Request", too_old, 0),
+    ] {
+        let work = Work::new(&SHORT.replace("payload = \"Ada\"\n", ""));
+        let server = Server::new(&[
+            EXISTING,
+            REGISTERED,
+            (status, &[], response),
+            ("200 OK", &[], ""),
+        ]);
+        let outcome = work.run(&server, "up", "--process");
+        assert_eq!(outcome.code, code, "{response}: {}", outcome.err);
+        let requests = server.requests();
+        assert_eq!(
+            (requests[2].line.as_str(), body(&requests[2])),
+            (check, json!({}))
+        );
+        assert!(!lines(&requests).contains(&INVOKE));
+        assert_eq!(lines(&requests).contains(&PUT), code == 0);
+    }
+}
+
+#[test]
 fn manifest_switches_the_trial_off() {
     let server = Server::new(&[EXISTING, UPDATED]);
     let outcome = Work::new(&format!("trial = false\n{SHORT}")).run(&server, "up", "--process");
@@ -341,7 +369,7 @@ async fn ctrl_c_deletes_the_candidate() {
 fn single_function_with_only_schedules_is_not_invoked() {
     let triggers = r#"{"schedules":[{"functionId":"greet"}],"subscriptions":[{"functionId":"other"}],"domains":[]}"#;
     let server = Server::new(&[EXISTING, ("200 OK", &[], triggers)]);
-    let work = Work::new(&SHORT.replace("payload = \"Ada\"\n", ""));
+    let work = Work::new(&SHORT.replace("payload = \"Ada\"", "eventFormat = \"raw\""));
     let outcome = work.run(&server, "up", "--process");
     assert!(
         outcome.code == 0 && outcome.err.contains("trial = true"),

@@ -6,6 +6,7 @@ use bollard::auth::DockerCredentials;
 use bollard::models::{ImageInspect, ImageSummary};
 use bollard::query_parameters::{InspectImageOptions, ListImagesOptionsBuilder};
 use config::settings::DockerSettings;
+use protocol::image::ImagePull;
 
 use super::private;
 use super::pull::is_permanent;
@@ -53,6 +54,23 @@ pub(crate) async fn find(
         }
     }
     Ok(None)
+}
+
+/// Returns the `VOLUME` paths of an image; `None` if the engine lacks it.
+pub(crate) async fn volumes(
+    engine: &Engine,
+    image: ImagePull<'_>,
+) -> Result<Option<Vec<String>>, Error> {
+    let Some(id) = find(engine, image.image, Some(image.digest)).await? else {
+        return Ok(None);
+    };
+    let inspected = inspect(engine, &id).await?;
+    Ok(inspected.map(|image| {
+        image
+            .config
+            .and_then(|config| config.volumes)
+            .unwrap_or_default()
+    }))
 }
 
 /// Inspects an image, ignoring images that have only [`private`] names.

@@ -9,6 +9,7 @@ use config::settings::DockerSettings;
 use futures_util::{StreamExt, TryStreamExt};
 use images::{Image, Origin, Parts, RegistryOptions, Store};
 use parking_lot::Mutex;
+use protocol::image::ImagePull;
 
 use crate::Error;
 use crate::containers::reference::Reference;
@@ -80,6 +81,12 @@ impl LocalEngine {
     pub(super) async fn has(&self, digest: &str) -> bool {
         let id = self.index.lock().id_or_digest(digest);
         self.answers().await && matches!(lookup::inspect(&self.engine, &id).await, Ok(Some(_)))
+    }
+
+    /// The `VOLUME` paths of an image, if the engine has it.
+    pub(super) async fn volumes(&self, image: ImagePull<'_>) -> Option<Vec<String>> {
+        self.answers().await.then_some(())?;
+        lookup::volumes(&self.engine, image).await.ok()?
     }
 
     /// The bytes of an image, if the engine has it.

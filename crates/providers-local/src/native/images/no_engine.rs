@@ -6,6 +6,7 @@ use std::time::SystemTime;
 
 use config::settings::DockerSettings;
 use images::{Image, Parts, RegistryOptions, Store};
+use protocol::image::ImagePull;
 
 use crate::Error;
 use crate::containers::registry;
@@ -36,6 +37,10 @@ impl LocalEngine {
 
     pub(super) async fn has(&self, _: &str) -> bool {
         false
+    }
+
+    pub(super) async fn volumes(&self, _: ImagePull<'_>) -> Option<Vec<String>> {
+        None
     }
 
     pub(super) async fn size(&self, _: &str) -> Option<u64> {

@@ -166,3 +166,38 @@ async fn job_runs_the_live_release_unless_it_names_latest() {
         .await;
     assert!(!calls.contains("crashed"), "{calls}");
 }
+
+#[tokio::test]
+async fn waiting_jobs_outlast_a_rename_and_make_a_deletion_ask() {
+    let node = Fixture::start_with_retries().await;
+    let up = |id: &str| {
+        node.up(
+            &format!("app = 'shop'\n[functions.{id}]\ndelivery.concurrentPerGroup = 1"),
+            "",
+        )
+    };
+    node.succeed(&up("remind")).await;
+    node.succeed("function pause remind").await;
+    for flags in [
+        "--idempotency-key queued",
+        "--idempotency-key first --group ada",
+        "--idempotency-key second --group ada",
+        "--delay 1d",
+    ] {
+        node.succeed(&format!("invoke remind --async {flags}"))
+            .await;
+    }
+    node.succeed(&up("send-reminder")).await;
+    for line in ["delete remind", "app delete shop"] {
+        node.fail(line, "add --yes").await;
+    }
+
+    node.succeed("function resume remind").await;
+    for key in ["queued", "first", "second"] {
+        node.output_with(&format!("execution show remind/{key}"), "succeeded")
+            .await;
+    }
+    node.fail("delete remind", "add --yes").await;
+    node.succeed("delete remind --yes").await;
+    node.succeed("app delete shop").await;
+}

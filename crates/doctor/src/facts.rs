@@ -18,7 +18,7 @@ use protocol::certificate::CertificateStatus;
 use protocol::function::AlertingSpec;
 use protocol::schedule::Plan;
 use protocol::{ExecutionId, FunctionId, ScheduleRecord, Space};
-use queue::backend::{Backlog, Stats};
+use queue::backend::{Backlog, DeadLetterShare, Stats};
 use serde::{Deserialize, Serialize};
 use store::etcd::MemberHealth;
 use support::Disk;
@@ -78,6 +78,7 @@ pub(crate) struct Facts<'a> {
     pub(crate) queue_stats: Stats,
     /// The function with the most deliveries waiting on this node.
     pub(crate) largest_backlog: Option<Backlog>,
+    pub(crate) fullest_dead_letter_share: Option<DeadLetterShare>,
     /// The work that waits in the groups of the whole cluster. Empty on all nodes but one.
     pub(crate) groups: Vec<GroupBacklog>,
     pub(crate) paused_functions: Vec<PausedFunction>,

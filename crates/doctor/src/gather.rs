@@ -190,6 +190,7 @@ impl Doctor {
             queue_overflow: emitter.queue().recent_overflow(),
             queue_stats: emitter.queue().stats(),
             largest_backlog: backlogs.into_iter().max_by_key(|backlog| backlog.waiting),
+            fullest_dead_letter_share: emitter.queue().fullest_dead_letter_share(),
             groups: Vec::new(),
             paused_functions: emitter.paused_functions(),
             failing_tasks,

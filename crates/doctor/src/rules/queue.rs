@@ -3,6 +3,7 @@
 use bytesize::ByteSize;
 use config::settings::QueueBackend;
 use protocol::api::Severity::{Error, Warning};
+use queue::backend::etcd::storage_limit;
 
 use super::{Outcome, Problem};
 use crate::facts::{Etcd, Facts};
@@ -11,11 +12,14 @@ use crate::facts::{Etcd, Facts};
 const WARNING_SHARE: f64 = 0.8;
 /// The part at which it counts as full. A full queue dips below its limit whenever it delivers an event.
 const ERROR_SHARE: f64 = 0.98;
+/// The part of a function's share of the dead letters at which it is reported. Repairing a function takes time.
+const DEAD_WARNING_SHARE: f64 = 0.5;
 
 pub(super) fn limits(facts: &Facts<'_>) -> Outcome {
     let problems = [
         overflow(facts),
         backlog(facts),
+        dead_letters(facts),
         etcd_storage(facts),
         stall(facts),
     ];
@@ -78,6 +82,37 @@ fn backlog(facts: &Facts<'_>) -> Option<Problem> {
     Some(problem.here(facts).about("backlog"))
 }
 
+fn dead_letters(facts: &Facts<'_>) -> Option<Problem> {
+    let share = facts.fullest_dead_letter_share.as_ref()?;
+    let (severity, consequence) = if share.used >= 1.0 {
+        (Error, "further ones count")
+    } else if share.used >= DEAD_WARNING_SHARE {
+        (Warning, "above 100%, they count")
+    } else {
+        return None;
+    };
+    let id = &share.function_id;
+    let space = &share.space;
+    let text = format!(
+        "function {id} in space {space} has {} dead letters, and its capacity for them is {:.0}% used; {consequence} toward \
+         its backlog, and its events and jobs are rejected once that is full",
+        share.len,
+        share.used * 100.0,
+    );
+    let remedy = format!(
+        "fix the function and run `hearth dead-letter redrive --all --space {space}`, delete dead letters with `hearth \
+         dead-letter purge`, or raise queue.dead_len_max and queue.dead_bytes_max"
+    );
+    let problem = Problem::new(severity, text, remedy).about("dead_letters");
+    let settings = facts.settings;
+    let is_local = settings.queue.backend_for(&settings.store) == QueueBackend::Embedded;
+    Some(if is_local {
+        problem.here(facts)
+    } else {
+        problem
+    })
+}
+
 /// A queue in etcd rejects events long before etcd is full, to leave space for the cluster's records.
 fn etcd_storage(facts: &Facts<'_>) -> Option<Problem> {
     let settings = facts.settings;
@@ -91,12 +126,12 @@ fn etcd_storage(facts: &Facts<'_>) -> Option<Problem> {
     let statuses = || members.iter().filter_map(|member| member.0.status.as_ref());
     let used = statuses().map(|status| status.used).max()?;
     let size = statuses().map(|status| status.size).max()?;
-    let (severity, state) = if used > quota / 2 {
-        (Error, "are rejected, because etcd's data takes over 50%")
+    let (severity, state) = if used > storage_limit(quota) {
+        (Error, "are rejected, because etcd's data takes over 75%")
     } else if size > quota - quota / 10 {
         (Error, "are rejected, because etcd's files take over 90%")
-    } else if used > quota / 10 * 4 {
-        let state = "will be rejected at 50%, and etcd's data takes over 40%";
+    } else if used > quota / 10 * 6 {
+        let state = "will be rejected at 75%, and etcd's data takes over 60%";
         (Warning, state)
     } else {
         return None;

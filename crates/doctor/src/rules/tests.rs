@@ -126,6 +126,7 @@ pub(super) fn healthy(settings: &Settings) -> Facts<'_> {
         queue_overflow: None,
         queue_stats: ::queue::backend::Stats::default(),
         largest_backlog: None,
+        fullest_dead_letter_share: None,
         closed_records: Vec::new(),
         groups: Vec::new(),
         paused_functions: Vec::new(),
@@ -635,11 +636,36 @@ fn warnings_of_the_last_backup_are_reported() {
 #[rustfmt::skip]
 fn queue_in_etcd_is_reported_before_it_rejects_events() {
     let mut settings = by_hand();
-    check(&settings, |f| status(f).used = GIB * 79 / 100, "", "");
-    check(&settings, |f| status(f).used = GIB * 81 / 100, "warning queue -", "will be rejected at 50%");
-    check(&settings, |f| status(f).used = GIB + 1, "error queue -", "are rejected");
+    check(&settings, |f| status(f).used = GIB * 119 / 100, "", "");
+    check(&settings, |f| status(f).used = GIB * 121 / 100, "warning queue -", "will be rejected at 75%");
+    check(&settings, |f| status(f).used = GIB * 3 / 2 + 1, "error queue -", "are rejected");
     settings.queue.backend = Some(config::settings::QueueBackend::Embedded);
-    check(&settings, |f| status(f).used = GIB + 1, "", "");
+    check(&settings, |f| status(f).used = GIB * 3 / 2 + 1, "", "");
+}
+
+#[test]
+fn dead_letters_are_reported_from_half_of_a_share() {
+    use config::settings::QueueBackend;
+
+    let command = "hearth dead-letter redrive --all --space shop";
+    let mut settings = by_hand();
+    for (backend, used, expected, text) in [
+        (QueueBackend::Etcd, 0.49, "", ""),
+        (QueueBackend::Etcd, 0.5, "warning queue -", "50% used"),
+        (QueueBackend::Etcd, 1.2, "error queue -", command),
+        (QueueBackend::Embedded, 0.5, "warning queue a", command),
+    ] {
+        settings.queue.backend = Some(backend);
+        let fill = |facts: &mut Facts<'_>| {
+            facts.fullest_dead_letter_share = Some(::queue::backend::DeadLetterShare {
+                space: "shop".parse().unwrap(),
+                function_id: "mail".parse().unwrap(),
+                len: 7,
+                used,
+            });
+        };
+        check(&settings, fill, expected, text);
+    }
 }
 
 #[test]

@@ -77,7 +77,7 @@ async fn without_auth_other_users_need_a_token_only_for_changes() {
     assert!(admitted.ends_with(" 404"), "{admitted}");
 
     let login = r#"{"email": "ada@example.com", "password": "password123"}"#;
-    let invoke = "POST /2015-03-31/functions/f/invocations";
+    let invoke = "POST /2015-03-31/functions/missing/invocations";
     let event = ["--header", "event: user.created"];
     for (address, line, body, options, status) in [
         (
@@ -95,7 +95,7 @@ async fn without_auth_other_users_need_a_token_only_for_changes() {
             &[],
             "200",
         ),
-        (functions, invoke, "{}", &[], "200"),
+        (functions, invoke, "{}", &[], "404"),
         (sandbox.addresses.events, "POST /", "{}", &event, "202"),
     ] {
         let response = send(address, line, body, options).await;

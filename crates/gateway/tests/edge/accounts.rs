@@ -19,6 +19,7 @@ use crate::support::{Answer, Call, PATIENCE, Sandbox};
 
 mod audit;
 mod aws_logs;
+mod confirmations;
 mod privileges;
 mod revocation;
 mod shares;

@@ -10,7 +10,6 @@ use crate::console::Console;
 use crate::credentials;
 use crate::failure::Failure;
 use crate::options::Options;
-use crate::replaced::FieldChanges;
 use crate::table::table;
 
 mod authority;
@@ -61,7 +60,7 @@ pub struct AddArgs {
     #[arg(value_name = "NAME", value_parser = context_name)]
     name: String,
 
-    /// Replace an existing context
+    /// Change the addresses of an existing context; its space and CA stay unless you pass new ones
     #[arg(long)]
     update: bool,
 
@@ -142,7 +141,7 @@ async fn add(options: &Options, args: &AddArgs, console: &mut Console<'_>) -> Re
         (None, Some(file)) => (Some(absolute(file)?), Some(Certificates::read(file)?)),
         (None, None) => (None, None),
     };
-    let context = Context {
+    let mut context = Context {
         own: Node {
             api: api.clone(),
             functions_api: options.functions_api.clone(),
@@ -158,11 +157,16 @@ async fn add(options: &Options, args: &AddArgs, console: &mut Console<'_>) -> Re
     };
     let mut held = LockedContexts::open(options)?;
     if args.update {
-        held.contexts.find(name, &held.file)?;
+        let before = held.contexts.find(name, &held.file)?;
+        context.space = context.space.or_else(|| before.space.clone());
+        if context.authority.is_none() {
+            context.authority.clone_from(&before.authority);
+            context.ca_file.clone_from(&before.ca_file);
+        }
     } else if held.contexts.contexts.contains_key(name) {
         let path = held.file.path().display();
         let message = format!("context {name} already exists in {path}");
-        return Err(Failure::usage(message).hint("to replace it, add --update"));
+        return Err(Failure::usage(message).hint("to change it, add --update"));
     }
     // Later commands send credentials to the saved addresses without asking.
     let plain_http = PlainHttp::new(options, held.contexts.contexts.get(name));
@@ -171,14 +175,8 @@ async fn add(options: &Options, args: &AddArgs, console: &mut Console<'_>) -> Re
     }
     let verb = if args.update { "updated" } else { "added" };
     let is_current = held.contexts.current.as_ref() == Some(name);
-    let optional_fields = |context: &Context| serde_json::json!({"space": context.space, "authority": context.authority});
-    let after = optional_fields(&context);
-    let replaced = held.contexts.contexts.insert(name.clone(), context);
+    held.contexts.contexts.insert(name.clone(), context);
     held.save()?;
-    if let Some(before) = &replaced {
-        FieldChanges::between(&optional_fields(before), &after)
-            .warn_of_removed(options, &format!("context {name}"));
-    }
     if options.json {
         return print_json(&shown(options, &held.contexts, name)?, console);
     }

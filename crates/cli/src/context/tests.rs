@@ -191,9 +191,10 @@ CURRENT  CONTEXT  API                                SPACE  USER
     assert_eq!(home.run(&update).code, 64);
     fs::write(&ca_file, Authority::new("ca").pem()).unwrap();
     home.succeed(&update);
+    home.succeed("context add staging --update --api http://127.0.0.1:2");
     let updated = home.succeed("context show");
     assert!(
-        updated.contains(&ca_file) && !updated.contains("team"),
+        updated.contains(&ca_file) && updated.contains("team"),
         "{updated}"
     );
 

@@ -255,6 +255,11 @@ pub(crate) struct BackupStatus {
     pub(crate) destination: String,
     #[serde(default)]
     pub(crate) warnings: Vec<String>,
+    #[serde(default)]
+    pub(crate) is_encrypted: bool,
+    /// How many backups in a row lack code.
+    #[serde(default)]
+    pub(crate) lacking_code: u32,
 }
 
 /// Returns whether the nodes run etcd themselves. After `hearth cluster init --etcd`, the machines are managed but etcd

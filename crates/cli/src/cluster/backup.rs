@@ -259,6 +259,26 @@ mod tests {
     }
 
     #[test]
+    fn first_schedule_prints_the_recovery_key_and_sends_it_back() {
+        let key = r#"{"password":"the-key"}"#;
+        let reason = ["x-hearth-reason: recovery_key_required"];
+        let server = Server::new(&[
+            ("200 OK", &[], r#"{"status":null}"#),
+            ("409 Conflict", &reason, r#"{"errors":[{"message":"no"}]}"#),
+            ("200 OK", &[], key),
+            ("204 No Content", &[], ""),
+            ("200 OK", &[], r#"{"status":{"destination":"/b"}}"#),
+        ]);
+        let outcome = server.run("cluster backup schedule /b");
+        assert_eq!(outcome.code, 0, "{outcome:?}");
+        assert!(outcome.err.contains("recovery key: the-key"), "{outcome:?}");
+        let requests = server.requests();
+        assert_eq!(requests[3].line, "PUT /v1/cluster/backups/password");
+        assert_eq!(requests[3].body, key);
+        assert_eq!(requests[4].line, "PUT /v1/cluster/backups/schedule");
+    }
+
+    #[test]
     fn schedule_sends_and_prints_daily_and_weekly_retention() {
         let body = r#"{"status":{"destination":"/b","keep":7,"keepDaily":14,"keepWeekly":8}}"#;
         let server = Server::new(&[("200 OK", &[], body)]);

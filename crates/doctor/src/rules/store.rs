@@ -280,9 +280,35 @@ pub(super) fn backup(facts: &Facts<'_>) -> Outcome {
     Some(
         late.into_iter()
             .chain(unavailable)
+            .chain(unencrypted_backup(status))
+            .chain(incomplete_backup(status))
             .chain(warnings)
             .collect(),
     )
+}
+
+fn unencrypted_backup(status: &BackupStatus) -> Option<Problem> {
+    if status.is_encrypted || status.last_success_at.is_none() {
+        return None;
+    }
+    let destination = &status.destination;
+    let text = format!(
+        "the last backup in {destination} is not encrypted, so whoever can read it has the cluster's secrets"
+    );
+    let remedy = "upgrade all nodes, run `hearth cluster backup key`, and store the output outside the cluster and its backups";
+    Some(Problem::new(Error, text, remedy).about("encryption"))
+}
+
+fn incomplete_backup(status: &BackupStatus) -> Option<Problem> {
+    if status.lacking_code == 0 {
+        return None;
+    }
+    let destination = &status.destination;
+    let text = format!(
+        "the last backup in {destination} lacks code, so some functions would not start after a recovery from it"
+    );
+    let remedy = "start the nodes that are down, or deploy the code again. Then run `hearth cluster backup now`";
+    Some(Problem::new(Error, text, remedy).about("code"))
 }
 
 fn late_or_failed_backup(facts: &Facts<'_>, status: &BackupStatus) -> Option<Problem> {

@@ -69,7 +69,7 @@ fn member(id: u64, name: &str) -> (MemberHealth, Duration) {
 
 fn backup_status(success_at: &str, error: &str) -> Backup {
     let json = format!(
-        r#"{{"everyMs":{DAY_MS},"lastSuccessAt":{success_at},"lastError":{error},"destination":"/backups"}}"#
+        r#"{{"everyMs":{DAY_MS},"lastSuccessAt":{success_at},"lastError":{error},"isEncrypted":true,"destination":"/backups"}}"#
     );
     Backup::Scheduled(serde_json::from_str(&json).unwrap())
 }
@@ -622,6 +622,15 @@ fn drained_node_is_an_error_if_no_node_takes_work() {
     let settings = &managed();
     check(settings, |f| f.drained = vec!["b".into()], "warning drains b", "`hearth cluster undrain b`");
     check(settings, |f| { f.drained = vec!["a".into()]; f.has_working_node = false; }, "error drains a", "`hearth cluster undrain a`");
+}
+
+#[test]
+#[rustfmt::skip]
+fn unencrypted_or_incomplete_backup_is_an_error() {
+    let now = NOW_MS.to_string();
+    let plain = || serde_json::from_str(&format!(r#"{{"everyMs":1000,"lastSuccessAt":{now},"destination":"/b"}}"#)).unwrap();
+    check(&by_hand(), |f| f.backup = Backup::Scheduled(plain()), "error backup -", "hearth cluster backup key");
+    check(&by_hand(), |f| f.backup = backup_status(&now, r#"null,"lackingCode":1"#), "error backup -", "lacks code");
 }
 
 #[test]

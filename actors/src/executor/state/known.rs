@@ -58,6 +58,7 @@ impl KnownFunctions {
         let gone: BTreeSet<_> = gone.map(|old| name_of(old)).collect();
         let forget = |(space, id): (Space, FunctionId)| Action::Forget {
             keeps_logs: is_listed
+                || registry.function(&space, &id).is_some()
                 || is_in_release(&earlier, &space, &id)
                 || is_in_release(registry, &space, &id),
             name: (space, id),
@@ -162,6 +163,19 @@ mod tests {
             assert!(
                 matches!(actions[..], [Action::Forget { keeps_logs, .. }] if keeps_logs == expected),
                 "{claim} {is_listed}"
+            );
+        }
+    }
+
+    #[test]
+    fn logs_stay_when_a_webhook_gets_another_url_or_type() {
+        for new in [webhook("http://b"), json!({})] {
+            let mut known = KnownFunctions::default();
+            known.on_registry(&registry(&[&registered("f", &webhook("http://a"))]));
+            let (_, actions) = known.on_registry(&registry(&[&registered("f", &new)]));
+            assert!(
+                matches!(actions[..], [Action::Forget { keeps_logs, .. }] if keeps_logs),
+                "{new}"
             );
         }
     }

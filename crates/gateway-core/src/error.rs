@@ -389,6 +389,23 @@ impl Error {
         self.failure
     }
 
+    /// The authorizer of an event type neither allowed nor denied an event. The cause is logged, but not sent to the client.
+    pub fn authorizer_failed(event_type: &str) -> Self {
+        let message = format!(
+            "the event was not accepted, because the authorizer of event type {event_type:?} failed; the node's log has the cause"
+        );
+        let status = StatusCode::SERVICE_UNAVAILABLE;
+        Self::refused(status, ErrorCode::Unreachable, message)
+    }
+
+    /// A web page of another site sent an event to a node without authentication.
+    pub fn foreign_page(origin: &str) -> Self {
+        let message = format!(
+            "origin {origin:?} may not send events to a node without authentication, expected a page on localhost or an origin that a CORS configuration allows"
+        );
+        Self::refused(StatusCode::FORBIDDEN, ErrorCode::Forbidden, message)
+    }
+
     /// The authorizer of an event type or subscription rejected an event. The reason is logged, but not sent to the
     /// client.
     pub fn not_authorized(event_type: &str) -> Self {

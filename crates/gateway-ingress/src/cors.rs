@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
-use gateway_core::Node;
 use gateway_core::access::named_space;
+use gateway_core::{Error, GatewayState, Node};
 use http::header::{
     ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
     ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_REQUEST_HEADERS, ACCESS_CONTROL_REQUEST_METHOD,
@@ -14,6 +14,7 @@ use http::header::{
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use protocol::CorsRecord;
+use protocol::jwt::is_loopback;
 use protocol::subscription::Cors;
 
 use crate::names;
@@ -89,6 +90,24 @@ pub(crate) fn of_custom_preflight(node: &dyn Node, parts: &Parts) -> HeaderMap {
     match configured(node, method.unwrap_or_default(), parts) {
         Some(cors) => Rules::from(&*cors).preflight(fields),
         None => CUSTOM.preflight(fields),
+    }
+}
+
+/// Rejects an event from a web page of another site, if the node has no authentication and no CORS configuration allows
+/// the page. Otherwise any site that the user visits could run functions on this machine, and read their results.
+pub(crate) fn check_sender(shared: &GatewayState, parts: &Parts) -> Result<(), Error> {
+    let origin = parts.headers.get(ORIGIN);
+    let Some(origin) = origin.filter(|_| !shared.requires_token) else {
+        return Ok(());
+    };
+    let origin = String::from_utf8_lossy(origin.as_bytes());
+    let is_allowed = origin.parse().is_ok_and(|url| is_loopback(&url))
+        || configured(&*shared.node, parts.method.as_str(), parts)
+            .is_some_and(|cors| Rules::from(&*cors).allowed_origin(&parts.headers).is_some());
+    if is_allowed {
+        Ok(())
+    } else {
+        Err(Error::foreign_page(&origin))
     }
 }
 

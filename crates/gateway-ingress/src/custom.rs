@@ -10,7 +10,7 @@ use protocol::{InvocationId, Space};
 
 use crate::arrival::BufferedRequest;
 use crate::typed::{TypedRequest, reserved_warning};
-use crate::{invoke, queueing, response};
+use crate::{cors, invoke, queueing, response};
 
 /// Handles an event that the `Event` header names.
 pub(crate) async fn answer(
@@ -75,6 +75,7 @@ async fn answer_batch(
     events: &mut [Event],
     space: Option<&Space>,
 ) -> Result<Response<AnswerBody>, Error> {
+    cors::check_sender(shared, &arrival.parts)?;
     let registry = shared.node.registry();
     let mut typed_request = TypedRequest::new(shared, id, arrival, &registry, space);
     for event in &mut *events {
@@ -94,7 +95,7 @@ async fn answer_batch(
         arrival.notify_received(shared, event);
         emissions.push(Emission {
             event,
-            typed: typed_request.queued_from_batch(event).await,
+            typed: typed_request.queued_from_batch(event).await?,
             is_custom: true,
             is_unreadable: false,
         });
@@ -127,6 +128,7 @@ pub(crate) async fn handle_event(
     arrival: &BufferedRequest,
     mut event: Event,
 ) -> Result<Response<AnswerBody>, Error> {
+    cors::check_sender(shared, &arrival.parts)?;
     check_name(&event)?;
     event.attributes.chain = arrival.chain();
     if event.event_type != event::INVOKE {

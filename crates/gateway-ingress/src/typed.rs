@@ -28,6 +28,9 @@ use crate::arrival::{BufferedRequest, Params};
 use crate::queueing;
 use crate::response::{self, ResponseFormat};
 
+/// The subscriptions that an event is queued for, each with the event that it gets.
+type Recipients<'e> = Vec<(Arc<Subscription>, Cow<'e, Event>)>;
+
 /// A request whose event typed subscriptions may get.
 pub(crate) struct TypedRequest<'a> {
     pub(crate) shared: &'a GatewayState,
@@ -123,7 +126,7 @@ impl<'a> TypedRequest<'a> {
         }
         let emission = Emission {
             event,
-            typed: self.queued(event).await,
+            typed: self.queued(event).await?,
             // A custom event comes with POST.
             is_custom: self.arrival.parts.method == Method::POST,
             is_unreadable: self.arrival.unreadable().is_some(),
@@ -178,14 +181,14 @@ impl<'a> TypedRequest<'a> {
     pub(crate) async fn queued_from_batch<'e>(
         &mut self,
         event: &'e Event,
-    ) -> Vec<(Arc<Subscription>, Cow<'e, Event>)> {
+    ) -> Result<Recipients<'e>, Error> {
         self.is_batch = true;
         self.authorizers = Authorizers::default();
         self.queued(event).await
     }
 
-    /// The subscriptions that an emitted event is queued for, each with the event that it gets.
-    async fn queued<'e>(&mut self, event: &'e Event) -> Vec<(Arc<Subscription>, Cow<'e, Event>)> {
+    /// The subscriptions that an emitted event is queued for.
+    async fn queued<'e>(&mut self, event: &'e Event) -> Result<Recipients<'e>, Error> {
         let subscribers = self.subscribers(&event.event_type);
         self.authorized(event, subscribers).await
     }
@@ -198,7 +201,7 @@ impl<'a> TypedRequest<'a> {
     /// Queues a plain request for its subscribers.
     ///
     /// # Errors
-    /// Fails if the queue is full.
+    /// Fails if the queue is full, or the event type's authorizer fails.
     pub(crate) async fn queue_request(
         &mut self,
         subscribers: Vec<Arc<Subscription>>,
@@ -206,7 +209,7 @@ impl<'a> TypedRequest<'a> {
     ) -> Result<(), Error> {
         let mut event = self.request_event(body, None);
         spans::link_event(self.shared, &mut event, &self.arrival.parts.headers);
-        let typed = self.authorized(&event, subscribers).await;
+        let typed = self.authorized(&event, subscribers).await?;
         let emission = Emission {
             event: &event,
             typed,
@@ -282,12 +285,13 @@ impl<'a> TypedRequest<'a> {
         Some(Arc::clone(subscription))
     }
 
-    /// The subscribers that the authorizer allows, each with the event that it gets.
+    /// The subscribers that the authorizer allows. Fails if it reaches no decision, because an accepted event must
+    /// not be dropped.
     async fn authorized<'e>(
         &mut self,
         event: &'e Event,
         subscribers: Vec<Arc<Subscription>>,
-    ) -> Vec<(Arc<Subscription>, Cow<'e, Event>)> {
+    ) -> Result<Recipients<'e>, Error> {
         let mut allowed = Vec::with_capacity(subscribers.len());
         for subscription in subscribers {
             match self.verdict(&subscription, event).await {
@@ -296,9 +300,10 @@ impl<'a> TypedRequest<'a> {
                     allowed.push((subscription, authorized(event, Some(&authorization))));
                 }
                 Verdict::Refused => {}
+                Verdict::Undecided => return Err(Error::authorizer_failed(&event.event_type)),
             }
         }
-        allowed
+        Ok(allowed)
     }
 
     /// The decision of the event type's authorizer on an event, for the subscriptions of a space.
@@ -351,7 +356,7 @@ impl<'a> TypedRequest<'a> {
             Some(_) => match self.verdict(subscription, event).await {
                 Verdict::NoAuthorizer => None,
                 Verdict::Authorized(authorization) => Some(authorization),
-                Verdict::Refused => return Err(refused()),
+                Verdict::Refused | Verdict::Undecided => return Err(refused()),
             },
             None => None,
         };

@@ -39,6 +39,8 @@ pub(super) enum Verdict {
     Authorized(Arc<Value>),
     /// The event may not be delivered.
     Refused,
+    /// The authorizer failed or timed out.
+    Undecided,
 }
 
 /// The request and its event, on which authorizers decide.
@@ -67,7 +69,7 @@ pub(crate) struct AuthorizedCaller {
 
 /// Caches the authorizer's result for each space, so that it is called once per event.
 #[derive(Default)]
-pub(super) struct Authorizers(BTreeMap<Space, Option<Arc<Value>>>);
+pub(super) struct Authorizers(BTreeMap<Space, Verdict>);
 
 #[derive(Serialize)]
 struct AuthorizerRequest<'a> {
@@ -99,15 +101,12 @@ impl Authorizers {
         let Some(authorizer) = authorizer_call.authorizer(space) else {
             return Verdict::NoAuthorizer;
         };
-        let authorization = match self.0.get(space) {
-            Some(authorization) => authorization.clone(),
-            None => {
-                let authorization = authorizer_call.authorize(space, &authorizer).await;
-                self.0.insert(space.clone(), authorization.clone());
-                authorization
-            }
-        };
-        authorization.map_or(Verdict::Refused, Verdict::Authorized)
+        if let Some(verdict) = self.0.get(space) {
+            return verdict.clone();
+        }
+        let verdict = authorizer_call.decide(space, &authorizer).await;
+        self.0.insert(space.clone(), verdict.clone());
+        verdict
     }
 }
 
@@ -176,15 +175,27 @@ impl AuthorizerCall<'_> {
         space: &Space,
         authorizer: &FunctionId,
     ) -> Option<Arc<Value>> {
-        let result = self.call(space, authorizer).await.inspect_err(|why| {
-            let invocation = self.id;
-            let event_type = &self.event.event_type;
-            tracing::info!(%space, function = %authorizer, %invocation, event_type, why, "event not authorized, and not delivered");
-        });
-        result.ok().map(Arc::new)
+        match self.decide(space, authorizer).await {
+            Verdict::Authorized(authorization) => Some(authorization),
+            Verdict::NoAuthorizer | Verdict::Refused | Verdict::Undecided => None,
+        }
     }
 
-    async fn call(&self, space: &Space, authorizer: &FunctionId) -> Result<Value, String> {
+    async fn decide(&self, space: &Space, authorizer: &FunctionId) -> Verdict {
+        let response = self.call(space, authorizer).await;
+        let (verdict, why) = match response.map(|response| read_authorization(&response)) {
+            Ok(Ok(authorization)) => return Verdict::Authorized(Arc::new(authorization)),
+            Ok(Err(why)) => (Verdict::Refused, why),
+            Err(why) => (Verdict::Undecided, why),
+        };
+        let invocation = self.id;
+        let event_type = &self.event.event_type;
+        tracing::info!(%space, function = %authorizer, %invocation, event_type, why, "event not authorized, and not delivered");
+        verdict
+    }
+
+    /// Returns the body of the authorizer's response.
+    async fn call(&self, space: &Space, authorizer: &FunctionId) -> Result<Bytes, String> {
         let call = FunctionCall {
             shared: self.shared,
             // Use a new invocation ID, because the request's ID belongs to the function that responds.
@@ -209,30 +220,7 @@ impl AuthorizerCall<'_> {
             let failure = failed.failure;
             format!("the authorizer cannot be called: {failure}")
         })?;
-        let response = completed.reply.body.expect_whole();
-        let response: AuthorizerResponse = serde_json::from_slice(response)
-            .map_err(|error| format!("the authorizer's response cannot be parsed: {error}"))?;
-        match (response.error, response.authorization) {
-            (Some(error), _) => Err(match error.get("message").and_then(Value::as_str) {
-                Some(message) => format!("the authorizer denied access: {message}"),
-                None => "the authorizer denied access without a message".to_owned(),
-            }),
-            (None, Some(authorization)) => {
-                let authorization =
-                    serde_json::to_value(authorization).map_err(|error| error.to_string())?;
-                let bytes = authorization.to_string().len();
-                if bytes <= AUTHORIZATION_BYTES_MAX {
-                    Ok(authorization)
-                } else {
-                    Err(format!(
-                        "authorization has {bytes} bytes, expected at most {AUTHORIZATION_BYTES_MAX}"
-                    ))
-                }
-            }
-            (None, None) => {
-                Err("the authorizer's response has neither authorization nor error".to_owned())
-            }
-        }
+        Ok(completed.reply.body.expect_whole().clone())
     }
 
     /// Encodes `{"event","request"}`. The request includes its body, as in an `http.request` event.
@@ -262,6 +250,33 @@ impl AuthorizerCall<'_> {
                 ..Call::default()
             },
         })
+    }
+}
+
+/// Reads an authorizer's response. Anything but a valid authorization denies access.
+fn read_authorization(response: &[u8]) -> Result<Value, String> {
+    let response: AuthorizerResponse = serde_json::from_slice(response)
+        .map_err(|error| format!("the authorizer's response cannot be parsed: {error}"))?;
+    match (response.error, response.authorization) {
+        (Some(error), _) => Err(match error.get("message").and_then(Value::as_str) {
+            Some(message) => format!("the authorizer denied access: {message}"),
+            None => "the authorizer denied access without a message".to_owned(),
+        }),
+        (None, Some(authorization)) => {
+            let authorization =
+                serde_json::to_value(authorization).map_err(|error| error.to_string())?;
+            let bytes = authorization.to_string().len();
+            if bytes <= AUTHORIZATION_BYTES_MAX {
+                Ok(authorization)
+            } else {
+                Err(format!(
+                    "authorization has {bytes} bytes, expected at most {AUTHORIZATION_BYTES_MAX}"
+                ))
+            }
+        }
+        (None, None) => {
+            Err("the authorizer's response has neither authorization nor error".to_owned())
+        }
     }
 }
 

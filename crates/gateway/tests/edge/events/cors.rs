@@ -190,9 +190,9 @@ async fn actual_requests_run_and_get_cors_headers() {
 }
 
 #[tokio::test]
-async fn custom_events_may_be_emitted_from_any_page() {
+async fn custom_events_may_be_emitted_from_local_pages() {
     let sandbox = subscribed();
-    let a = "http://a.example";
+    let a = "http://localhost:5173";
     for (section, call, expected) in [
         (
             "6 preflight",
@@ -238,4 +238,24 @@ async fn custom_events_may_be_emitted_from_any_page() {
         (200, [a, "", "", "true"])
     );
     assert_eq!(answer.header("vary"), Some("Origin"));
+}
+
+#[tokio::test]
+async fn foreign_pages_cannot_emit_without_authentication() {
+    let sandbox = sandbox(&[("default", json!({"event": "a", "functionId": "f"}))]);
+    let batch = r#"[{"specversion":"1.0","id":"1","source":"/","type":"a"}]"#;
+    for origin in ["https://a.example", "http://localhost.a.example", "null"] {
+        for call in [
+            Call::post("/", "").header("event", "a"),
+            Call::post("/", "")
+                .header("event", "invoke")
+                .header("function-id", "f"),
+            Call::post("/", batch).header("content-type", "application/cloudevents-batch+json"),
+        ] {
+            let answer = send(&sandbox, call.header("origin", origin)).await;
+            assert_eq!(answer.status, 403, "{origin}: {answer:?}");
+        }
+    }
+    super::typed::delivered(&sandbox).await;
+    assert_eq!(sandbox.node.calls(), 0);
 }

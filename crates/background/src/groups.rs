@@ -25,6 +25,7 @@ use store::{
 use support::clock::now_ms;
 
 use crate::damaged;
+use crate::executions::JobContext;
 use crate::node::Node;
 use crate::parked::{DELAYED_AREA, Parked, ParkedUsage, Reservation, Share, charge};
 use crate::quota_queue::QuotaQueue;
@@ -216,12 +217,34 @@ impl Groups {
         if let Some(limit) = limit(node, space, function_id) {
             return Ok(Some(limit));
         }
-        let key = Function::key_of(space.as_str(), function_id.as_str());
-        let Some(entry) = self.store.get(&key).await? else {
+        let Some(entry) = self.read_function(space, function_id).await? else {
             return Ok(None);
         };
         let function = entry.decode::<Function>();
         Ok(function.map_or(Some(1), |function| function.concurrent_per_group()))
+    }
+
+    /// Like [`concurrency`], but `None` only if the store confirms that the function was deleted.
+    async fn confirmed_concurrency(
+        &self,
+        node: &dyn Node,
+        group: &GroupId,
+    ) -> Result<Option<u32>, StoreError> {
+        if let Some(concurrency) = concurrency(node, group) {
+            return Ok(Some(concurrency));
+        }
+        let entry = self.read_function(&group.space, &group.function_id).await?;
+        let function = entry.map(|entry| entry.decode::<Function>());
+        Ok(function.map(|function| function.as_ref().map_or(1, concurrency_of)))
+    }
+
+    async fn read_function(
+        &self,
+        space: &Space,
+        function_id: &FunctionId,
+    ) -> Result<Option<store::Entry>, StoreError> {
+        let key = Function::key_of(space.as_str(), function_id.as_str());
+        self.store.get(&key).await
     }
 
     /// Reserves storage for a new member's delivery, and returns the transaction that parks it.
@@ -466,6 +489,23 @@ pub(crate) fn limit(node: &dyn Node, space: &Space, function_id: &FunctionId) ->
     let registry = node.registry();
     let registered = registry.function(space, function_id)?;
     registered.function.concurrent_per_group()
+}
+
+/// How many members of a group may run at once, or `None` if this node does not know the function.
+fn concurrency(node: &dyn Node, group: &GroupId) -> Option<u32> {
+    let registry = node.registry();
+    let registered = registry.function(&group.space, &group.function_id)?;
+    Some(concurrency_of(&registered.function))
+}
+
+fn concurrency_of(function: &Function) -> u32 {
+    function.concurrent_per_group().unwrap_or(1)
+}
+
+/// Whether a function's jobs and workflows join the group that they name. They need no limit for that, unless the queue can
+/// lose them, which would block the group.
+pub(crate) fn orders_jobs(jobs: &JobContext, space: &Space, function_id: &FunctionId) -> bool {
+    jobs.queue().is_durable() || limit(jobs.node(), space, function_id).is_some()
 }
 
 /// The prefix of all groups of a function.

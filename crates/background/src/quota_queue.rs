@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use limits::ExternalUsage;
 use protocol::{Failure, Space};
-use queue::{Delivery, Queue};
+use queue::{Delivery, DeliveryGuarantee, Queue};
 
 use crate::node::Node;
 
@@ -24,6 +24,11 @@ impl QuotaQueue {
     /// The underlying queue, which checks no quotas.
     pub(crate) fn inner(&self) -> &dyn Queue {
         self.queue.as_ref()
+    }
+
+    /// Whether deliveries survive the loss of their node.
+    pub(crate) fn is_durable(&self) -> bool {
+        self.queue.guarantee() == DeliveryGuarantee::AtLeastOnce
     }
 
     /// Queues all deliveries or none, within the quotas of their spaces.

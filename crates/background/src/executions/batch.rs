@@ -106,7 +106,7 @@ fn leading_members<'a>(
         let is_member = new.group.is_some()
             && (new.space, new.function_id, new.group)
                 == (first.space, first.function_id, first.group)
-            && groups::limit(jobs.node(), new.space, new.function_id).is_some();
+            && groups::orders_jobs(jobs, new.space, new.function_id);
         let is_plain = !function.is_durable()
             && new.not_before.is_none()
             && options.key.as_ref().is_none_or(|key| keys.insert(key));

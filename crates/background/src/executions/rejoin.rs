@@ -15,6 +15,7 @@ use super::{Error, Executions, Record, VersionedRecord, delivery_id, execution_k
 use crate::groups::{self, GroupId, Member, Wakeup, requeue};
 use crate::node::Node;
 use crate::parked;
+use crate::quota_queue::QuotaQueue;
 
 /// Due jobs that join their groups in one transaction. Each needs six writes.
 const JOINS_MAX: usize = 16;
@@ -30,10 +31,11 @@ impl Executions {
     pub(super) async fn join_due(
         &self,
         node: &dyn Node,
+        queue: &QuotaQueue,
         timers: Vec<Entry>,
     ) -> Result<Option<Vec<Entry>>, Error> {
-        let records = try_join_all(timers.iter().map(|timer| self.read_if_grouped(node, timer)));
-        let records = records.await?;
+        let read = |timer| self.read_if_grouped(node, queue, timer);
+        let records = try_join_all(timers.iter().map(read)).await?;
         let mut joining = Vec::new();
         let mut others = Vec::new();
         for (timer, stored) in timers.into_iter().zip(records) {
@@ -106,6 +108,7 @@ impl Executions {
     async fn read_if_grouped(
         &self,
         node: &dyn Node,
+        queue: &QuotaQueue,
         timer: &Entry,
     ) -> Result<Option<VersionedRecord>, Error> {
         let Some(timer) = timer.decode::<Timer>().ok().filter(|timer| timer.has_group) else {
@@ -114,7 +117,7 @@ impl Executions {
         let limit = self
             .groups
             .confirmed_limit(node, &timer.space, &timer.function_id);
-        if limit.await?.is_none() {
+        if !queue.is_durable() && limit.await?.is_none() {
             return Ok(None);
         }
         let stored = self.read_intact(&timer.space, timer.id).await?;

@@ -148,8 +148,7 @@ pub async fn submit(
         age_max,
     )?;
     let not_before = new.not_before;
-    let is_grouped =
-        new.group.is_some() && groups::limit(jobs.node(), new.space, new.function_id).is_some();
+    let is_grouped = new.group.is_some() && groups::orders_jobs(jobs, new.space, new.function_id);
     let position = if is_grouped && not_before.is_none() {
         Some(Box::pin(jobs.groups().next_position()).await?)
     } else {

@@ -141,7 +141,7 @@ impl DelayTimers {
 
     /// Leases and fires timers. Returns `false` if another node leased them first, or the queue rejected a delivery.
     async fn fire_batch(&self, timers: Vec<Entry>, now_ms: u64) -> Result<bool, Error> {
-        let joining = Box::pin(self.executions.join_due(&*self.node, timers));
+        let joining = Box::pin(self.executions.join_due(&*self.node, &self.queue, timers));
         let Some(timers) = joining.await? else {
             return Ok(false);
         };

@@ -15,7 +15,7 @@ use super::view::View;
 use super::{Error, GroupDispatcher, GroupId, Groups, MemberRecord, Wakeup, admission};
 use crate::damaged;
 
-/// The concurrency at which a backlog drains after its function's limit is removed.
+/// The concurrency at which a backlog drains after its function is deleted.
 const DRAIN_LIMIT: u32 = 100;
 
 /// Members that one commit releases.
@@ -42,7 +42,7 @@ impl GroupDispatcher {
         mut timers: Vec<String>,
     ) -> Result<(), Error> {
         let groups = &self.groups;
-        let limit = groups.confirmed_limit(&*self.node, &group.space, &group.function_id);
+        let limit = groups.confirmed_concurrency(&*self.node, group);
         let limit = limit.await?.unwrap_or(DRAIN_LIMIT);
         let unqueued = groups.states.lock(group).await.unqueued.take();
         if let Some((check, delivery)) = unqueued {

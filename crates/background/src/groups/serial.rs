@@ -21,7 +21,7 @@ use store::{Error as StoreError, Precondition, Revision, Transaction, Write, unl
 use super::advance::claim;
 use super::check::Check;
 use super::view::{GroupGuard, View, read_head, released_of};
-use super::{Groups, Member, MemberRecord, Wakeup, limit};
+use super::{Groups, Member, MemberRecord, Wakeup, concurrency};
 use crate::node::Node;
 use crate::quota_queue::QuotaQueue;
 
@@ -239,7 +239,7 @@ impl SerialGroups<'_> {
 impl Member {
     /// Whether the member's function runs one member of a group at a time.
     pub(crate) fn is_serial(&self, node: &dyn Node) -> bool {
-        limit(node, &self.group.space, &self.group.function_id) == Some(1)
+        concurrency(node, &self.group) == Some(1)
     }
 }
 

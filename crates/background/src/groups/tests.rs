@@ -331,7 +331,7 @@ async fn first_job_of_a_group_does_not_wait_behind_a_large_group() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn backlog_drains_when_the_limit_is_removed() {
+async fn backlog_drains_when_the_limit_is_raised() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
     for mark in ['1', '2', '3'] {
@@ -339,15 +339,15 @@ async fn backlog_drains_when_the_limit_is_removed() {
     }
     assert_eq!(release(node).await.len(), 1);
     let paused = watch::channel(false).1;
-    let removal = async {
-        cluster.set_limit(None);
+    let raise = async {
+        cluster.set_limit(Some(5));
         until("all are queued", || node.queue().stats().waiting == 2).await;
     };
     let dispatcher = node.jobs().group_dispatcher();
     tokio::select! {
         biased;
         () = dispatcher.run(&paused) => unreachable!(),
-        () = removal => {}
+        () = raise => {}
     }
 }
 

@@ -148,8 +148,11 @@ impl GroupDispatcher {
         let outcomes = join_all(firing).await;
         if has_malformed {
             // Any group may have depended on such a timer to advance.
-            for (space, function_id) in limits_of(&self.node.registry()).keys() {
-                self.wake_function(space, function_id).await?;
+            let registry = self.node.registry();
+            let functions = Vec::from_iter(registry.iter().map(|known| &known.function));
+            for function in functions {
+                self.wake_function(&function.space, &function.function_id)
+                    .await?;
             }
         }
         for outcome in outcomes {
@@ -199,6 +202,11 @@ impl GroupDispatcher {
                     .await?;
             }
             if now.get(function).is_none_or(|new| new > limit) {
+                self.wake_function(&function.0, &function.1).await?;
+            }
+        }
+        for (function, limit) in now {
+            if *limit > 1 && !before.contains_key(function) {
                 self.wake_function(&function.0, &function.1).await?;
             }
         }

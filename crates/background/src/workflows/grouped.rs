@@ -48,7 +48,9 @@ impl Emitter {
         };
         let groups = self.jobs().groups();
         let limit = groups.confirmed_limit(self.node(), &head.space, &head.function_id);
-        if limit.await.map_err(|error| requeue(&error))?.is_none() {
+        if !self.jobs().queue().is_durable()
+            && limit.await.map_err(|error| requeue(&error))?.is_none()
+        {
             return Ok(None);
         }
         // The new member replaces this one in the head, after which nothing would remove it.

@@ -13,7 +13,8 @@ use protocol::{ErrorCode, ExecutionId, Failure, Function, InvocationId, Space};
 use queue::backend::memory;
 use queue::delivery::FunctionState;
 use queue::{
-    Attempt, Completion, Deliver, LeasedDelivery, Location, MemoryQueue, Outcome, Permits,
+    Attempt, Completion, Deliver, DeliveryGuarantee, LeasedDelivery, Location, MemoryQueue,
+    Outcome, Permits,
 };
 use serde_json::json;
 use store::{MemoryStore, Store, Transaction, Write};
@@ -51,16 +52,23 @@ struct Peer {
 
 impl Cluster {
     fn new(limit: u32, location: Location) -> Self {
+        let cluster = Self::without_limit(location, DeliveryGuarantee::AtMostOnce);
+        cluster.register(limit, None);
+        cluster
+    }
+
+    fn without_limit(location: Location, guarantee: DeliveryGuarantee) -> Self {
         let records = Arc::new(MemoryStore::new());
         let functions = Arc::<TestNode>::default();
-        let nodes = [(); 2].map(|()| Peer::new(&records, &functions, location));
-        let cluster = Self {
+        let nodes = [(); 2].map(|()| Peer::new(&records, &functions, location, guarantee));
+        let body = br#"{"type":"http","provider":{"url":"http://a.example/"}}"#;
+        let function = Function::parse("default", Some("f"), body).unwrap();
+        *functions.registry.lock() = Arc::new(catalog::testing::registry([function], []));
+        Self {
             records,
             functions,
             nodes,
-        };
-        cluster.register(limit, None);
-        cluster
+        }
     }
 
     /// Registers the functions `f` and `g`.
@@ -92,7 +100,12 @@ impl Cluster {
 }
 
 impl Peer {
-    fn new(records: &Arc<MemoryStore>, functions: &Arc<TestNode>, location: Location) -> Self {
+    fn new(
+        records: &Arc<MemoryStore>,
+        functions: &Arc<TestNode>,
+        location: Location,
+        guarantee: DeliveryGuarantee,
+    ) -> Self {
         let settings = Settings::default();
         let store = Arc::new(Connection {
             records: Arc::clone(records),
@@ -110,6 +123,7 @@ impl Peer {
             deliveries: new_queue(),
             store: Arc::clone(&store),
             location,
+            guarantee,
         };
         let destinations = Destinations {
             settings: settings.destinations,
@@ -277,12 +291,24 @@ async fn job_in_a_backlog_takes_three_commits_and_shares_a_scan() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn jobs_of_a_group_run_one_at_a_time_without_a_limit() {
+    for location in LOCATIONS {
+        let cluster = Cluster::without_limit(location, DeliveryGuarantee::AtLeastOnce);
+        let node = &cluster.nodes[0];
+        node.send(0..5).await;
+        for _ in 0..5 {
+            let leased = node.lease(5).await;
+            assert_eq!(leased.len(), 1);
+            node.run(&leased[0]).await;
+        }
+        assert_eq!(cluster.runs(), Vec::from_iter(0..5));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn adopted_backlog_is_not_scanned_for_each_job() {
-    let cluster = Cluster::new(1, Location::Store);
+    let cluster = Cluster::without_limit(Location::Store, DeliveryGuarantee::AtMostOnce);
     let node = &cluster.nodes[0];
-    let body = br#"{"type":"http","provider":{"url":"http://a.example/"}}"#;
-    let unlimited = Function::parse("default", Some("f"), body).unwrap();
-    *cluster.functions.registry.lock() = Arc::new(catalog::testing::registry([unlimited], []));
     node.send(0..100).await;
     cluster.register(1, None);
     node.work(100).await;

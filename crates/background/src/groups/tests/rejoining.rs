@@ -77,11 +77,20 @@ async fn newer_member_waits_for_the_backlog_from_before_the_limit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn rollback_recalls_the_members_that_were_released_without_a_limit() {
+async fn backlog_keeps_its_order_when_the_limit_is_removed() {
+    let cluster = Cluster::new(1);
+    send_mixed(&cluster.nodes[0], "123456").await;
+    lift_limit(&cluster).await;
+    work_in_reverse(&cluster, Vec::new()).await;
+    assert_eq!(cluster.runs(), "123456");
+}
+
+#[tokio::test(start_paused = true)]
+async fn rollback_recalls_the_members_that_were_released_under_a_higher_limit() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
     send_mixed(node, "123456").await;
-    lift_limit(&cluster).await;
+    cluster.set_limit(Some(100));
     let released = release(node).await;
     assert_eq!(released.len(), 6);
     cluster.set_limit(Some(1));

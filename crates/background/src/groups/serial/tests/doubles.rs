@@ -50,6 +50,7 @@ pub(super) struct TestQueue {
     pub(super) deliveries: MemoryQueue,
     pub(super) store: Arc<Connection>,
     pub(super) location: Location,
+    pub(super) guarantee: DeliveryGuarantee,
 }
 
 impl Connection {
@@ -136,7 +137,7 @@ impl Store for Connection {
 #[boxed_async]
 impl Queue for TestQueue {
     fn guarantee(&self) -> DeliveryGuarantee {
-        self.deliveries.guarantee()
+        self.guarantee
     }
 
     fn location(&self) -> Location {

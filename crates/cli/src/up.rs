@@ -32,7 +32,7 @@ mod candidate;
 mod explain;
 mod images;
 mod output;
-mod pin;
+pub(crate) mod pin;
 mod pulled;
 mod secrets;
 mod seeds;
@@ -373,7 +373,7 @@ async fn deploy(
     };
     writeln!(console.err, "{verb} {id} in space {space}")?;
     if manifest.is_durable() && !is_process {
-        pin::publish(options, id, &revision, console).await?;
+        pin::publish(options, id, &revision, "up", console).await?;
     } else if manifest.is_durable() && is_update {
         pin::warn_of_running(options, id, console).await?;
     }
@@ -455,7 +455,7 @@ async fn existing(
 }
 
 /// Returns a record's `ETag`. Nodes always send one; the fallback matches any revision.
-fn revision(headers: &HeaderMap) -> HeaderValue {
+pub(crate) fn revision(headers: &HeaderMap) -> HeaderValue {
     let any = || HeaderValue::from_static("*");
     headers.get(ETAG).cloned().unwrap_or_else(any)
 }

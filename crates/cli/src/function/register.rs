@@ -3,19 +3,20 @@
 use std::path::PathBuf;
 
 use clap::{ArgGroup, Args, ValueEnum};
-use protocol::function::SecretHeader;
+use protocol::function::{Provider, SecretHeader};
 use protocol::id::InvalidId;
 use protocol::{Destination, Function, FunctionId, Reason, SecretUse};
 use reqwest::StatusCode;
-use reqwest::header::ETAG;
+use reqwest::header::{ETAG, HeaderValue};
 
 use super::record;
+use crate::api::types::Applications;
 use crate::api::{Api, paths};
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::{Options, function_and_alias, pair};
-use crate::placement;
 use crate::replaced::PreviousRecord;
+use crate::{placement, up};
 
 mod update;
 
@@ -354,20 +355,54 @@ pub(super) async fn run(
         previous.report(options, &subject, &response, console)?;
     }
     placement::warn_if_unsatisfied(options, &record.body).await;
+    // The node may have registered a type of function that this version does not know.
+    let stored = response.json::<Function>().ok();
+    if let Some(function) = stored.as_ref().filter(|function| function.is_durable()) {
+        let revision = up::revision(&response.headers);
+        pin_workflows(options, function, &revision, args.update, console).await?;
+    }
     if options.json {
         return Ok(console.json(&response.text())?);
     }
     let verb = if args.update { "updated" } else { "registered" };
-    let digest = match response.json::<Function>() {
-        Ok(function) => function
-            .image_digest()
-            .map(|digest| format!(", image {digest}"))
-            .unwrap_or_default(),
-        // The node has registered the function, although this version does not know its type.
-        Err(_) => String::new(),
-    };
+    let digest = stored
+        .as_ref()
+        .and_then(Function::image_digest)
+        .map(|digest| format!(", image {digest}"))
+        .unwrap_or_default();
     console.text(&format!("{verb} {} in space {space}{digest}", record.id))?;
     Ok(())
+}
+
+/// Publishes a durable function, so that later updates do not change the code of running workflows.
+async fn pin_workflows(
+    options: &Options,
+    function: &Function,
+    revision: &HeaderValue,
+    is_update: bool,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let id = &function.function_id;
+    if is_update {
+        let listed = paths::applications(&options.space).get();
+        let Applications { applications } = Api::config(options)?.fetch(listed).await?;
+        // An application's workflows run the versions that its releases publish.
+        if applications
+            .iter()
+            .any(|app| app.functions.contains_key(id))
+        {
+            return Ok(());
+        }
+    }
+    if matches!(function.provider, Provider::Container(_)) {
+        let hint = "the function is registered, but may have no version for its workflows; run the command again with --update";
+        let published = up::pin::publish(options, id, revision, "function register", console).await;
+        published.map_err(|failure| failure.hint(hint))
+    } else if is_update {
+        up::pin::warn_of_running(options, id, console).await
+    } else {
+        Ok(())
+    }
 }
 
 fn warn_of_ignored_options(options: &Options, args: &RegisterArgs) {

@@ -517,6 +517,41 @@ fn records_in_utf_16_and_with_a_byte_order_mark_are_sent_as_utf_8() {
 }
 
 #[test]
+fn registering_a_durable_container_publishes_a_version_for_its_workflows() {
+    let stored = r#"{"space":"default","functionId":"f","type":"container","provider":{"image":"f:1","contract":"lambda"},"durable":{}}"#;
+    let server = Server::new(&[
+        ("201 Created", &["etag: \"7\""], stored),
+        ("201 Created", &[], r#"{"version":1}"#),
+        ("200 OK", &[], r#"{"versions":[]}"#),
+    ]);
+    let outcome = server.run("function register f --image f:1 --durable");
+    assert!(
+        outcome.code == 0 && outcome.err.contains("run f:1 to"),
+        "{outcome:?}"
+    );
+    let publish = &server.requests()[1];
+    assert_eq!(publish.line, "POST /v1/spaces/default/functions/f/versions");
+    assert_eq!(publish.header("if-match"), Some("\"7\""));
+}
+
+#[test]
+fn updating_a_durable_function_of_an_application_publishes_nothing() {
+    let stored = r#"{"space":"default","functionId":"f","type":"container","provider":{"image":"f:1","contract":"lambda"},"durable":{}}"#;
+    let applications =
+        r#"{"applications":[{"space":"default","name":"shop","functions":{"f":1}}]}"#;
+    let server = Server::new(&[
+        ("200 OK", &[], stored),
+        ("200 OK", &[], stored),
+        ("200 OK", &[], applications),
+    ]);
+    let outcome = server.run("function register f --update --memory-mb 256");
+    assert_eq!(outcome.code, 0, "{outcome:?}");
+    let requests = server.requests();
+    assert_eq!(requests[2].line, "GET /v1/spaces/default/applications");
+    assert_eq!(requests.len(), 3, "{requests:?}");
+}
+
+#[test]
 fn durable_flag_selects_the_lambda_contract() {
     let server = Server::new(&[("201 Created", &[], "{}")]);
     let outcome = server.run("function register f --image f:1 --durable --retention-days 3");

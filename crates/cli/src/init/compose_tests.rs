@@ -140,6 +140,27 @@ fn missing_features_name_file_service_and_key() {
 }
 
 #[test]
+fn unfinished_conversion_is_not_deployed() {
+    let compose =
+        "services:\n  web: {image: a, networks: [front]}\n  store: {image: a, networks: [back]}\n";
+    let sample = Sample::new(compose, &[]);
+    assert_eq!(sample.init("").code, 1);
+    let server = crate::testing::Server::new(&[("200 OK", &[], "{}")]);
+    let outcome = server.run(&format!("up {}", sample.dir().display()));
+    assert!(
+        outcome.code == 64 && outcome.err.contains("NOT CONVERTED: compose.yaml:2"),
+        "{outcome:?}"
+    );
+    let requests = server.requests();
+    assert!(
+        requests
+            .iter()
+            .all(|request| request.line.starts_with("GET ")),
+        "{requests:?}"
+    );
+}
+
+#[test]
 fn bad_input_names_file_and_line_and_writes_nothing() {
     let aliases =
         (1..30).map(|level| format!("x-{level}: &a{level} [*a{0}, *a{0}, *a{0}]\n", level - 1));

@@ -68,7 +68,7 @@ pub(super) async fn run(
             options.warnings.add(&warning);
         }
     }
-    for warning in manifest::compose::review(&application.dir) {
+    for warning in manifest::compose::review(&application.dir)? {
         options.warnings.add(&warning);
     }
     options.warnings.print(console);

@@ -6,6 +6,7 @@ use sha2::{Digest, Sha256};
 use support::input::read_text;
 
 use super::table::shell_word;
+use crate::Error;
 use crate::manifest::FILE;
 
 /// Starts each comment about something that the manifest lacks.
@@ -23,17 +24,19 @@ pub(super) fn source_comment(dir: &Path, files: &[String]) -> String {
 }
 
 /// Returns the warnings about the manifest in a directory. One that was written by hand has none.
-pub fn review(dir: &Path) -> Vec<String> {
+///
+/// # Errors
+/// While the manifest has a `NOT CONVERTED` comment. Deleting the comment is how the user accepts the difference.
+pub fn review(dir: &Path) -> Result<Vec<String>, Error> {
     let text = read_text(&dir.join(FILE)).unwrap_or_default();
     let mut warnings = Vec::new();
+    let mut unresolved = Vec::new();
     for (number, line) in (1_usize..).zip(text.lines()) {
         let Some(comment) = line.trim().strip_prefix('#').map(str::trim) else {
             continue;
         };
         if comment.starts_with(NOT_CONVERTED) {
-            warnings.push(format!(
-                "{FILE}:{number}: {comment}; resolve this, and delete the comment"
-            ));
+            unresolved.push(format!("{FILE}:{number}: {comment}"));
         } else if let Some((files, known)) = comment
             .strip_prefix(CONVERTED_FROM)
             .and_then(|rest| rest.rsplit_once(CHECKSUM))
@@ -50,7 +53,14 @@ pub fn review(dir: &Path) -> Vec<String> {
  and then change the checksum in line {number} to {current}"));
         }
     }
-    warnings
+    if unresolved.is_empty() {
+        return Ok(warnings);
+    }
+    let message = format!(
+        "the conversion from Compose is unfinished:\n  {}",
+        unresolved.join("\n  ")
+    );
+    Err(Error::new(message).hint("fix or accept each difference, and then delete its comment"))
 }
 
 /// Short, because the files may contain passwords. `None` if one cannot be read.

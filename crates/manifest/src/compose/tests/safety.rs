@@ -304,18 +304,22 @@ fn review_finds_open_comments_and_a_changed_compose_file() {
     let dir = sample.dir();
     let manifest = sample.convert().unwrap().manifest;
     fs::write(dir.join(FILE), &manifest).unwrap();
-    assert_any(&review(&dir), "NOT CONVERTED: compose.yaml:4");
+    let message = review(&dir).unwrap_err().message;
+    assert!(
+        message.contains("NOT CONVERTED: compose.yaml:4"),
+        "{message}"
+    );
 
     fs::write(dir.join(FILE), manifest.replace(review::NOT_CONVERTED, "")).unwrap();
     fs::write(dir.join("compose.yaml"), compose.replace('\n', "\r\n")).unwrap();
-    assert_eq!(review(&dir), [""; 0]);
+    assert_eq!(review(&dir).unwrap(), [""; 0]);
     fs::write(
         dir.join("compose.yaml"),
         compose.replace("app\n", "app:2\n"),
     )
     .unwrap();
     assert_any(
-        &review(&dir),
+        &review(&dir).unwrap(),
         "compose.yaml has changed since it was converted",
     );
 }

@@ -345,6 +345,20 @@ pub fn check_group(name: &str) -> Result<(), String> {
     Ok(())
 }
 
+/// The response to a retry.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Retried {
+    /// The ID of the new execution. A job in backoff keeps its own.
+    pub execution: ExecutionId,
+    /// That execution's status. Absent if it has finished and is no longer stored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub status: Option<Status>,
+    /// Whether an earlier request created the new execution, so that this one started nothing.
+    #[serde(default)]
+    pub already_retried: bool,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,8 +4,11 @@
 //! request, and a request that finds a claim waits for it. No event is therefore lost. An event is queued twice only if
 //! its node failed to store the mark in time, or never learned whether the queue accepted it. Events in groups are
 //! stored together with the mark, so a retry does not add them again.
+//!
+//! A key lasts for its window, and then while `backlogs.rs` finds that a subscriber may not have finished its event.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,9 +24,11 @@ use support::clock::now_ms;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
+use self::backlogs::{OldBacklogs, Subscriber};
 use crate::emit::{self, Emission, Emitted, Emitter};
 use crate::key_retention;
 
+mod backlogs;
 mod sweep;
 #[cfg(test)]
 mod tests;
@@ -80,6 +85,9 @@ struct KeyRecord {
     created_at_ms: u64,
     /// Whether the events are queued; until then the record is a claim.
     is_queued: bool,
+    /// The functions that the events were queued for.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    subscribers: Vec<Subscriber>,
 }
 
 /// A key that this request has claimed.
@@ -87,6 +95,7 @@ struct KeyClaim {
     store_key: String,
     digest: String,
     revision: Revision,
+    subscribers: Vec<Subscriber>,
 }
 
 /// An [`Emission`] that outlives its request. A subscriber without an event of its own gets `event`.
@@ -117,7 +126,7 @@ impl Emitter {
     /// Like [`Emitter::emit`], but does nothing if a request with the same key has already queued its events.
     ///
     /// # Errors
-    /// Also fails if that request had a different body, or the store is unavailable.
+    /// Also fails if that request had a different body, the space has too many keys, or the store is unavailable.
     ///
     /// # Cancel safety
     /// Once the key is claimed, a task on `tasks` finishes the work, because a client that disconnects is likely to
@@ -128,9 +137,10 @@ impl Emitter {
         emissions: &[Emission<'_>],
         tasks: &TaskTracker,
     ) -> Result<(), Error> {
-        let Some(claim) = self.claim_key(key).await? else {
+        let Some(mut claim) = self.claim_key(key).await? else {
             return Ok(());
         };
+        claim.subscribers = self.subscribers_of(emissions, key);
         let owned: Vec<_> = emissions.iter().map(OwnedEmission::new).collect();
         let emitter = Arc::clone(self);
         let space = key.space.cloned();
@@ -158,6 +168,23 @@ impl Emitter {
         }
     }
 
+    /// The functions that subscribe to the events. Filters are not applied.
+    fn subscribers_of(&self, emissions: &[Emission<'_>], key: EventKey<'_>) -> Vec<Subscriber> {
+        let registry = self.node().registry();
+        let mut subscribers = BTreeSet::new();
+        for emission in emissions {
+            let name = &emission.event.event_type;
+            let custom = registry
+                .subscriptions
+                .subscribers(key.space, name, key.path);
+            let typed = emission.typed.iter().map(|(subscription, _)| subscription);
+            for subscription in custom.filter(|_| emission.is_custom).chain(typed) {
+                subscribers.insert((subscription.space.clone(), subscription.function_id.clone()));
+            }
+        }
+        subscribers.into_iter().collect()
+    }
+
     /// Claims a key; `None` if its events are queued already.
     async fn claim_key(&self, key: EventKey<'_>) -> Result<Option<KeyClaim>, Error> {
         let store = self.executions().store();
@@ -169,14 +196,19 @@ impl Emitter {
         // Most keys are new, so the first write is tried without a read.
         let mut free = Some(Precondition::Absent);
         while Instant::now() < deadline {
-            if free.is_some() {
-                let value = KeyRecord::encode(&digest, false);
+            let mut admitted = Ok(());
+            if free == Some(Precondition::Absent) {
+                admitted = self.executions().key_quota().admit(key.owner()).await;
+            }
+            if free.is_some() && admitted.is_ok() {
+                let value = KeyRecord::encode(&digest, false, &[]);
                 match store.put(&store_key, value, free).await {
                     Ok(revision) => {
                         return Ok(Some(KeyClaim {
                             store_key,
                             digest,
                             revision,
+                            subscribers: Vec::new(),
                         }));
                     }
                     Err(StoreError::Precondition { .. }) => {}
@@ -185,11 +217,17 @@ impl Emitter {
             }
             let entry = store.get(&store_key).await;
             let Some(entry) = entry.map_err(|error| store_failed(&error))? else {
+                admitted.map_err(failed)?;
                 free = Some(Precondition::Absent);
                 continue;
             };
-            let record = entry.decode::<KeyRecord>().ok();
-            free = match record.filter(|record| record.is_current(now_ms(), window)) {
+            let mut record = entry.decode::<KeyRecord>().ok();
+            if let Some(old) = record.take_if(|record| !record.is_current(now_ms(), window)) {
+                let backlogs = OldBacklogs::read(store, now_ms()).await;
+                let backlogs = backlogs.map_err(|error| store_failed(&error))?;
+                record = Some(old).filter(|old| old.may_be_unfinished(&backlogs));
+            }
+            free = match record {
                 None => Some(Precondition::At(entry.revision)),
                 Some(record) if !record.is_queued => {
                     backoff.sleep().await;
@@ -211,7 +249,7 @@ impl Emitter {
     /// because it is correct even if the claim was taken over.
     async fn mark_key_queued(&self, claim: KeyClaim) {
         let store = self.executions().store();
-        let value = KeyRecord::encode(&claim.digest, true);
+        let value = KeyRecord::encode(&claim.digest, true, &claim.subscribers);
         let mut backoff = OUTAGE_BACKOFF;
         for attempt in 1..=MARK_ATTEMPTS {
             match store.put(&claim.store_key, value.clone(), None).await {
@@ -241,8 +279,16 @@ impl EventKey<'_> {
             hasher.update((part.len() as u64).to_be_bytes());
             hasher.update(part);
         }
-        let space = self.space.map_or(ALL_SPACES, Space::as_str);
-        format!("{PREFIX}{space}/{}", hex::encode(hasher.finalize()))
+        format!(
+            "{PREFIX}{}/{}",
+            self.owner(),
+            hex::encode(hasher.finalize())
+        )
+    }
+
+    /// The space that the key counts towards.
+    fn owner(&self) -> &str {
+        self.space.map_or(ALL_SPACES, Space::as_str)
     }
 }
 
@@ -254,18 +300,19 @@ impl KeyClaim {
             preconditions: vec![(key.clone(), Precondition::At(self.revision))],
             writes: vec![Write::Put(
                 key.clone(),
-                KeyRecord::encode(&self.digest, true),
+                KeyRecord::encode(&self.digest, true, &self.subscribers),
             )],
         }
     }
 }
 
 impl KeyRecord {
-    fn encode(digest: &str, is_queued: bool) -> Bytes {
+    fn encode(digest: &str, is_queued: bool, subscribers: &[Subscriber]) -> Bytes {
         let record = Self {
             digest: digest.to_owned(),
             created_at_ms: now_ms(),
             is_queued,
+            subscribers: subscribers.to_vec(),
         };
         let value = serde_json::to_vec(&record).expect("a record has string keys only");
         value.into()
@@ -280,6 +327,10 @@ impl KeyRecord {
         };
         // The absolute difference, so that a record from a clock that is ahead expires too.
         now_ms.abs_diff(self.created_at_ms) < duration_ms(age_max)
+    }
+
+    fn may_be_unfinished(&self, backlogs: &OldBacklogs) -> bool {
+        backlogs.reach(&self.subscribers, self.created_at_ms)
     }
 }
 

@@ -11,7 +11,6 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -33,7 +32,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::content::InputExcerpt;
 use crate::groups::{self, Groups, Member};
-use crate::key_retention;
+use crate::key_retention::{self, KeyQuota};
 use crate::node::Node;
 use crate::parked::{DELAYED_AREA, ParkedUsage};
 
@@ -68,7 +67,7 @@ pub use batch::{TOGETHER_MAX, submit_together};
 pub(crate) use cancel::removal_mark;
 pub use context::JobContext;
 pub use list::Filter;
-pub use maintenance::Capacity;
+pub use maintenance::{Capacity, Usage};
 pub use notification::{CompletionNotifier, PendingNotification};
 pub use retry::retry;
 pub use run::{BeginOutcome, EndOutcome, Run, Success};
@@ -81,6 +80,9 @@ const EXECUTIONS: &str = "executions/";
 const RESULTS: &str = "results/";
 const KEYS: &str = key_retention::OF_EXECUTIONS.prefix;
 const CANCELLED: &str = "cancelled/";
+
+/// What a finished execution takes in the store besides its record and result: three keys, and etcd's overhead.
+const OVERHEAD_BYTES: usize = 400;
 
 /// Records per page read from the store.
 const PAGE: usize = 200;
@@ -95,8 +97,8 @@ pub struct Executions {
     settings: ExecutionsSettings,
     node_name: Arc<str>,
     running: Arc<Mutex<LocalRuns>>,
-    /// The payload bytes that this node has stored since it last enforced the limits.
-    untrimmed_bytes: Arc<AtomicU64>,
+    failed_usage: Arc<ParkedUsage>,
+    key_quota: Arc<KeyQuota>,
     delayed_usage: Arc<ParkedUsage>,
     groups: Arc<Groups>,
     deletions: Arc<deleted::DeletionTimes>,
@@ -162,6 +164,9 @@ struct Record {
     /// Stored after the first failed attempt, until the execution finishes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     input: Option<Box<InputExcerpt>>,
+    /// The size of the stored result.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    result_bytes: Option<usize>,
     /// Whether the record was read from `delayed/`. The first update moves it to `executions/`.
     #[serde(skip)]
     is_delayed: bool,
@@ -189,6 +194,9 @@ pub enum Error {
     /// The execution cannot be retried.
     #[error("execution {id} cannot be retried: {why}")]
     NotRetryable { id: ExecutionId, why: String },
+    /// Only a failed or expired job can be deleted.
+    #[error("execution {id} cannot be deleted: {why}")]
+    NotDeletable { id: ExecutionId, why: String },
     /// The key was used with another payload.
     #[error(
         "Idempotency-Key: this key was already used with a different payload, for execution {0}; use a new key for a new payload"
@@ -212,7 +220,9 @@ impl Error {
     pub fn code(&self) -> ErrorCode {
         match self {
             Self::NotFound { .. } => ErrorCode::NotFound,
-            Self::Ended { .. } | Self::NotRetryable { .. } => ErrorCode::Conflict,
+            Self::Ended { .. } | Self::NotRetryable { .. } | Self::NotDeletable { .. } => {
+                ErrorCode::Conflict
+            }
             Self::KeyReused(_) => ErrorCode::InvalidRequest,
             Self::Contended(_) | Self::GivenUp(_) => ErrorCode::Overloaded,
             Self::Failed(failure) => failure.code,
@@ -228,6 +238,7 @@ impl Error {
             Self::NotFound { .. }
             | Self::Ended { .. }
             | Self::NotRetryable { .. }
+            | Self::NotDeletable { .. }
             | Self::KeyReused(_)
             | Self::Contended(_)
             | Self::GivenUp(_) => Effect::Refused,
@@ -267,7 +278,8 @@ impl Executions {
             groups: Arc::new(groups),
             deletions: Arc::default(),
             recent: Arc::default(),
-            untrimmed_bytes: Arc::default(),
+            failed_usage: Arc::new(ParkedUsage::new(Arc::clone(&store), payloads::FAILED_AREA)),
+            key_quota: Arc::new(KeyQuota::new(Arc::clone(&store), settings.keys_max)),
             delayed_usage: Arc::new(ParkedUsage::new(Arc::clone(&store), DELAYED_AREA)),
             timer_stored: Arc::default(),
             node: None,
@@ -290,6 +302,14 @@ impl Executions {
 
     pub(crate) fn store(&self) -> &dyn Store {
         self.store.as_ref()
+    }
+
+    pub(crate) fn node_name(&self) -> &str {
+        &self.node_name
+    }
+
+    pub(crate) fn key_quota(&self) -> &KeyQuota {
+        &self.key_quota
     }
 
     pub fn settings(&self) -> &ExecutionsSettings {
@@ -479,6 +499,11 @@ impl Record {
             json = protocol::stored::keep_unknown::<Self>(&self.stored, json);
         }
         Bytes::copy_from_slice(&json)
+    }
+
+    /// What a finished execution counts towards `executions.keep_bytes_max`, if its record has this size.
+    fn retained_bytes(&self, record_bytes: usize) -> u64 {
+        (record_bytes + self.result_bytes.unwrap_or(0) + OVERHEAD_BYTES) as u64
     }
 }
 

@@ -77,7 +77,6 @@ mod workflows;
 pub use deliver::DeliveryInvoker;
 pub use emit::Emitter;
 pub use executions::Executions;
-pub use key_retention::KeyEviction;
 pub use node::Node;
 pub use pause::PausedFunction;
 pub use scheduler::Scheduler;

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use boxed_async::boxed_async;
 use config::Settings;
-use config::settings::ExecutionsSettings;
 use parking_lot::Mutex;
 use plugins::Hooks;
 use protocol::destination::{Message, MessageArn};
@@ -91,6 +90,7 @@ impl Queues {
             post: Arc::clone(&posts) as Arc<dyn WebhookSender>,
             messages: Arc::clone(&posts) as Arc<dyn MessageSender>,
         };
+        let executions = settings.executions.clone();
         let settings = &settings.queue;
         let queue = |len_max| {
             let limits = memory::Limits {
@@ -104,11 +104,7 @@ impl Queues {
         };
         let custom = queue(settings.len_max);
         let system = queue(settings.system_len_max);
-        let executions = Executions::new(
-            Arc::new(MemoryStore::new()),
-            ExecutionsSettings::default(),
-            "n1".into(),
-        );
+        let executions = Executions::new(Arc::new(MemoryStore::new()), executions, "n1".into());
         let emitter = Emitter::new(
             node,
             executions,

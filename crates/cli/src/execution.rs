@@ -19,6 +19,7 @@ use crate::table::table;
 
 mod callback;
 mod cancel;
+mod delete;
 mod each;
 mod events;
 mod filter;
@@ -31,6 +32,7 @@ mod wait;
 
 use callback::{CallbackArgs, CompleteArgs, FailArgs};
 use cancel::CancelArgs;
+use delete::DeleteArgs;
 use events::Target;
 use reference::Reference;
 use resume::ResumeArgs;
@@ -67,6 +69,10 @@ pub enum ExecutionCommand {
     /// Run failed or expired jobs again as new executions, or end the backoff of jobs and grouped events
     #[command(after_help = each::after_help(retry::HELP))]
     Retry(RetryArgs),
+
+    /// Delete failed or expired jobs with their payloads, to free their storage
+    #[command(after_help = each::after_help(delete::HELP))]
+    Delete(DeleteArgs),
 
     /// Resume failed workflows from the operation that failed
     #[command(after_help = each::after_help(resume::HELP))]
@@ -228,6 +234,7 @@ pub(crate) async fn run(
         ExecutionCommand::Wait(args) => wait::run(&api, options, args, console).await,
         ExecutionCommand::Cancel(args) => Box::pin(cancel::run(&api, options, args, console)).await,
         ExecutionCommand::Retry(args) => Box::pin(retry::run(&api, options, args, console)).await,
+        ExecutionCommand::Delete(args) => Box::pin(delete::run(&api, options, args, console)).await,
         ExecutionCommand::Resume(args) => Box::pin(resume::run(&api, options, args, console)).await,
     }
 }

@@ -343,6 +343,7 @@ fn is_destructive(command: &Command) -> bool {
         Command::Schedule(ScheduleCommand::Create(args)) => args.update,
         Command::Rollback(args) => !args.dry_run,
         Command::Execution(ExecutionCommand::Cancel(args)) => !args.is_dry_run(),
+        Command::Execution(ExecutionCommand::Delete(args)) => !args.is_dry_run(),
         Command::Volume(VolumeCommand::Restore(args)) => args.new_name.is_none(),
         Command::Secret(command) => !matches!(command, SecretCommand::List),
         Command::Admin(AdminCommand::Leave(_))

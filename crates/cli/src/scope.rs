@@ -36,7 +36,7 @@ const COMMANDS: [(SpaceUse, &[&str]); 4] = [
         "subscription create", "subscription list", "subscription get", "subscription delete",
         "event-type create", "event-type list", "event-type get", "event-type delete",
         "execution list", "execution get", "execution wait", "execution cancel", "execution retry", "execution resume",
-        "execution show", "execution logs", "execution complete", "execution fail", "execution heartbeat",
+        "execution show", "execution logs", "execution complete", "execution fail", "execution heartbeat", "execution delete",
         "schedule create", "schedule list", "schedule get", "schedule enable", "schedule disable", "schedule delete",
         "domain add", "domain list", "domain remove",
         "certificate list", "certificate upload", "certificate remove", "certificate retry",

@@ -188,6 +188,7 @@ pub(crate) fn executions() -> OpenApiRouter<Arc<GatewayState>> {
         .routes(routes!(executions::list))
         .routes(routes!(executions::read, executions::cancel))
         .routes(routes!(executions::retry))
+        .routes(routes!(executions::delete))
         .routes(routes!(groups::list_events))
         .routes(routes!(groups::read_event, groups::cancel_event))
         .routes(routes!(groups::retry_event))

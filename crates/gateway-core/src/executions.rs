@@ -49,7 +49,7 @@ impl AsyncOptions {
     /// Reads the options of an asynchronous invocation; `None` for a synchronous one. Adds a warning for each ignored option.
     ///
     /// # Errors
-    /// When an option is invalid, or a synchronous call has a delay.
+    /// When an option is invalid, or a synchronous call has a delay or an idempotency key.
     pub(crate) fn read(
         fields: &HeaderMap,
         request: &api::InvokeRequest<'_>,
@@ -168,7 +168,7 @@ fn parse_option<T: DeserializeOwned>(
     })
 }
 
-/// Rejects a synchronous call that would run earlier than its client asked for, and warns about its other options.
+/// Rejects a synchronous call that would run earlier or more often than its client asked for, and warns about its other options.
 fn check_synchronous(
     fields: &HeaderMap,
     request: &api::InvokeRequest<'_>,
@@ -204,6 +204,14 @@ fn check_synchronous(
             fields.contains_key(IDEMPOTENCY_KEY),
         ),
         ("idempotency_key", request.idempotency_key.is_some()),
+    ] {
+        if is_set {
+            return Err(Error::invalid(format!(
+                r#"{name} is set, expected "async": true as well: a synchronous call runs every time it is sent"#
+            )));
+        }
+    }
+    for (name, is_set) in [
         ("callback", request.callback.is_some()),
         ("group", request.group.is_some()),
     ] {

@@ -221,7 +221,7 @@ impl Cluster {
 
     async fn retry(&self, id: ExecutionId) -> Result<ExecutionId, Error> {
         let retrying = executions::retry(self.nodes[1].jobs(), &self.space, id, HOUR);
-        Ok(Box::pin(retrying).await?.0)
+        Ok(Box::pin(retrying).await?.execution)
     }
 
     async fn cancel(&self, request: &CancelGroups) -> GroupsCancelled {

@@ -20,6 +20,7 @@ use crate::executions::{
     BeginOutcome, EndOutcome, Error, Executions, PendingNotification, QueuedInvocation, Run,
     Success, concurrent_change, conversion,
 };
+use crate::groups::postponed;
 use crate::node::{admit, check_reserved, failed_before_call, loaded};
 use crate::{content, destinations, loops};
 
@@ -99,9 +100,9 @@ pub(super) async fn run(
         // The execution has finished, but its node died or failed to queue the notifications.
         BeginOutcome::Ended(notification) => {
             notify(emitter, *notification, &submitted, None).await?;
-            return Ok(Completion::Void);
+            return Box::pin(skip(executions, delivery, id)).await;
         }
-        BeginOutcome::Obsolete => return Ok(Completion::Void),
+        BeginOutcome::Obsolete => return Box::pin(skip(executions, delivery, id)).await,
     };
     check_reserved(function)?;
     let request = request(emitter, (delivery, id), &mut submitted, function);
@@ -143,6 +144,21 @@ pub(super) async fn run(
     match outcome {
         Ok(completed) => succeed(emitter, &gate, &submitted, completed).await,
         Err(failed) => fail(&gate, *failed).await,
+    }
+}
+
+/// Drops a delivery that has nothing to run, unless it holds the only copy of a failed job's payload.
+async fn skip(
+    executions: &Executions,
+    delivery: &Delivery,
+    id: ExecutionId,
+) -> Result<Completion, Failure> {
+    let token = read(delivery)?.fencing_token;
+    let moved = executions.move_payload(&delivery.space, id, token, &delivery.event);
+    match moved.await {
+        Ok(None) => Ok(Completion::Void),
+        Ok(Some(pause)) => Err(postponed("the storage for failed jobs is full", pause)),
+        Err(error) => Err(postponed(&error.to_string(), RECORD_RETRY_PAUSE)),
     }
 }
 
@@ -295,7 +311,8 @@ async fn fail(gate: &RunGate<'_>, failed: FailedInvocation) -> Result<Completion
 }
 
 /// If `outcome` is a permanent failure, records it, sends the notifications and returns [`Outcome::Failed`]. No dead
-/// letter is needed, because the execution's record holds the failure.
+/// letter is needed, because the execution's record holds the failure. The delivery stays queued while the store has no
+/// capacity for its payload.
 pub(super) async fn failed(
     emitter: &Emitter,
     delivery: &Delivery,
@@ -313,7 +330,11 @@ pub(super) async fn failed(
         return outcome;
     }
     match give_up(emitter, delivery, id, failure).await {
-        Ok(()) => Outcome::Failed,
+        Ok(None) => Outcome::Failed,
+        Ok(Some(after)) => Outcome::Retry {
+            after,
+            counts: false,
+        },
         // A damaged record cannot store the failure, so the payload is kept as a dead letter.
         Err(error) if error.code == ErrorCode::Internal && error.component == Component::Store => {
             outcome
@@ -328,12 +349,13 @@ pub(super) async fn failed(
     }
 }
 
+/// Fails an execution. Returns a pause if its payload must stay in the queue.
 async fn give_up(
     emitter: &Emitter,
     delivery: &Delivery,
     id: ExecutionId,
     failure: &Failure,
-) -> Result<(), Failure> {
+) -> Result<Option<Duration>, Failure> {
     let submitted = read(delivery).ok();
     // A malformed invocation never started, so it still has its first fencing token.
     let fencing_token = submitted
@@ -348,23 +370,24 @@ async fn give_up(
     let space = &delivery.space;
     // Store the payload first, so that a crash cannot leave a failed execution without one.
     let kept = executions
-        .store_payload(space, id, fencing_token, &delivery.event)
+        .move_payload(space, id, fencing_token, &delivery.event)
         .await;
-    kept.map_err(|error| Failure::from(&error))?;
+    let pause = kept.map_err(|error| Failure::from(&error))?;
     let given_up = executions.give_up(space, id, fencing_token, failure, has_destination);
     let notification = given_up.await.map_err(|error| Failure::from(&error))?;
     match (notification, submitted) {
-        (None, _) => Ok(()),
+        (None, _) => {}
         (Some(notification), Some(submitted)) => {
-            notify(emitter, notification, &submitted, None).await
+            notify(emitter, notification, &submitted, None).await?;
         }
         (Some(notification), None) => {
             let retry_for = executions.settings().record_timeout;
             let outcome =
                 destinations::notify_execution_end(emitter, notification, None, None, retry_for);
-            outcome.await.map(|_| ())
+            outcome.await?;
         }
     }
+    Ok(pause)
 }
 
 /// The version or alias of a queued execution.

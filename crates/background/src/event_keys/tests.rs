@@ -64,6 +64,7 @@ async fn claim_of_a_dead_node_and_key_past_its_window_suppress_nothing() {
             digest: "of another body".to_owned(),
             created_at_ms: now_ms() - duration_ms(age),
             is_queued,
+            subscribers: Vec::new(),
         };
         let store_key = key("k", None).store_key();
         let value = serde_json::to_vec(&record).unwrap();
@@ -74,7 +75,7 @@ async fn claim_of_a_dead_node_and_key_past_its_window_suppress_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn sweep_removes_old_keys_and_the_oldest_of_the_space_that_has_most() {
+async fn sweep_removes_keys_only_after_their_window() {
     let queues = start();
     let emitter = &queues.emitter;
     let space = Space::default_space();
@@ -89,11 +90,62 @@ async fn sweep_removes_old_keys_and_the_oldest_of_the_space_that_has_most() {
     };
     let store = emitter.executions().store();
     let later = now_ms() + duration_ms(settings.key_window);
-    for (now, expected) in [(now_ms(), [true, false, true]), (later, [false; 3])] {
+    for (now, expected) in [(now_ms(), [true; 3]), (later, [false; 3])] {
         sweep::sweep(store, &settings, now).await.unwrap();
         let left = store.list(PREFIX).await.unwrap().entries;
         let is_left = keys.map(|key| left.iter().any(|entry| entry.key == key.store_key()));
         assert_eq!(is_left, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_key_storage_rejects_a_new_key_and_recognizes_a_stored_one() {
+    let mut settings = Settings::default();
+    settings.executions.keys_max = 1;
+    let queues = Queues::start(&settings, Arc::new(TestNode::default()), None);
+    let emitter = &queues.emitter;
+    let claim = emitter.claim_key(key("1", None)).await.unwrap().unwrap();
+    emitter.mark_key_queued(claim).await;
+    assert!(emitter.claim_key(key("1", None)).await.unwrap().is_none());
+    let error = emitter.claim_key(key("2", None)).await.err().unwrap();
+    assert!(error.to_string().contains("executions.keys_max"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn key_outlasts_its_window_until_its_subscriber_has_caught_up() {
+    let queues = start();
+    let emitter = &queues.emitter;
+    let store = emitter.executions().store();
+    let settings = emitter.executions().settings();
+    let window = settings.key_window;
+    let subscriber: Subscriber = (Space::default_space(), "f".parse().unwrap());
+    let accepted_at = support::clock::now() - 2 * window;
+    let record = KeyRecord {
+        digest: hex::encode(Sha256::digest(key("k", None).body)),
+        created_at_ms: protocol::time::unix_ms(accepted_at),
+        is_queued: true,
+        subscribers: vec![subscriber.clone()],
+    };
+    let value = serde_json::to_vec(&record).unwrap();
+    store
+        .put(&key("k", None).store_key(), value.into(), None)
+        .await
+        .unwrap();
+    let backlog = queue::backend::Backlog {
+        space: subscriber.0,
+        function_id: subscriber.1,
+        waiting: 1,
+        leased: 0,
+        oldest: accepted_at,
+        is_failing: false,
+    };
+    for (queued, is_known) in [(vec![backlog], true), (Vec::new(), false)] {
+        backlogs::report(store, "n2", queued, window, now_ms())
+            .await
+            .unwrap();
+        sweep::sweep(store, settings, now_ms()).await.unwrap();
+        let claim = emitter.claim_key(key("k", None)).await.unwrap();
+        assert_eq!(claim.is_none(), is_known);
     }
 }
 

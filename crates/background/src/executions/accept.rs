@@ -118,8 +118,8 @@ impl Executions {
     /// Records a new execution, or finds the existing one for its idempotency key.
     ///
     /// # Errors
-    /// Returns [`Error::KeyReused`], [`Error::Contended`] or [`Error::Store`]. Nothing was accepted in any of these
-    /// cases.
+    /// Returns [`Error::KeyReused`], [`Error::Contended`] or [`Error::Store`], or [`Error::Failed`] if the space has too
+    /// many keys. Nothing was accepted in any of these cases.
     ///
     /// # Cancel safety
     /// Dropping the future may leave an unacknowledged record. The next request with the same key claims it, or the
@@ -155,6 +155,7 @@ impl Executions {
             let outcome = match lookup {
                 KeyLookup::Resolved(accepted) => return Ok(accepted),
                 KeyLookup::Free(precondition) => {
+                    self.admit_key(new, precondition).await?;
                     let key = key.as_ref().zip(payload.as_ref());
                     let (record, transaction) =
                         self.new_record(new, ExecutionId::at(new.accepted_at), key, precondition);
@@ -293,7 +294,7 @@ impl Executions {
     }
 
     /// Makes the record of a new execution, and a transaction that writes its idempotency key. Returns `None` if the key
-    /// is in use.
+    /// is in use, or cannot be added.
     pub(super) async fn draft_if_new(
         &self,
         new: &NewExecution<'_>,
@@ -305,15 +306,31 @@ impl Executions {
         let payload = hex::encode(Sha256::digest(key.payload));
         let key = key_of(new, key);
         match self.look_up_key(new, &key, &payload).await {
-            Ok(KeyLookup::Free(precondition)) => Ok(Some(self.new_record(
-                new,
-                id,
-                Some((&key, &payload)),
-                precondition,
-            ))),
+            Ok(KeyLookup::Free(precondition))
+                if self.admit_key(new, precondition).await.is_ok() =>
+            {
+                Ok(Some(self.new_record(
+                    new,
+                    id,
+                    Some((&key, &payload)),
+                    precondition,
+                )))
+            }
             Ok(_) | Err(Error::KeyReused(_)) => Ok(None),
             Err(error) => Err(error),
         }
+    }
+
+    /// Counts a key that is not stored yet. A manual retry is exempt, because it frees the storage of a failed job.
+    async fn admit_key(
+        &self,
+        new: &NewExecution<'_>,
+        precondition: Precondition,
+    ) -> Result<(), Error> {
+        if new.key.is_some() && new.retry_of.is_none() && precondition == Precondition::Absent {
+            self.key_quota.admit(new.space.as_str()).await?;
+        }
+        Ok(())
     }
 
     async fn look_up_key(
@@ -329,7 +346,10 @@ impl Executions {
         let Ok(key_record) = entry.decode::<KeyRecord>() else {
             return Ok(KeyLookup::Free(at));
         };
-        if !self.is_in_window(&key_record, unix_ms(new.accepted_at)) {
+        if !self
+            .is_key_current(new.space, &key_record, unix_ms(new.accepted_at))
+            .await?
+        {
             return Ok(KeyLookup::Free(at));
         }
         let id = key_record.execution;
@@ -351,9 +371,19 @@ impl Executions {
         })
     }
 
-    pub(super) fn is_in_window(&self, key: &KeyRecord, now: u64) -> bool {
+    /// Whether a key is within its window, or its execution has not finished.
+    pub(super) async fn is_key_current(
+        &self,
+        space: &Space,
+        key: &KeyRecord,
+        now: u64,
+    ) -> Result<bool, StoreError> {
         let age = Duration::from_millis(now.saturating_sub(key.created_at_ms));
-        age < self.settings.key_window
+        if age < self.settings.key_window {
+            return Ok(true);
+        }
+        let stored = self.read_intact(space, key.execution).await?;
+        Ok(stored.is_some_and(|stored| !stored.record.execution.status.is_end()))
     }
 
     /// Makes the record of a new execution, and a transaction that writes its key.
@@ -397,6 +427,7 @@ impl Executions {
             workflow_name: None,
             attempts_before_turn: None,
             input: None,
+            result_bytes: None,
             is_delayed: false,
             stored: Bytes::new(),
         };

@@ -151,7 +151,12 @@ impl Executions {
             FailedAttempt::Job { space, id, number } => {
                 self.read_intact(space, *id).await?.is_some_and(|stored| {
                     let execution = &stored.record.execution;
-                    execution.status == Status::Queued && execution.attempts_made == *number
+                    // The delivery of a failed job remains while it holds the payload.
+                    let is_waiting = matches!(
+                        execution.status,
+                        Status::Queued | Status::Failed | Status::Expired
+                    );
+                    is_waiting && execution.attempts_made == *number
                 })
             }
             FailedAttempt::Event {
@@ -189,7 +194,7 @@ impl WakeupRequest {
 
 impl Record {
     /// The write that asks the node with the execution's delivery to make it due.
-    fn wakeup(&self, at_ms: u64) -> Write {
+    pub(super) fn wakeup(&self, at_ms: u64) -> Write {
         let execution = &self.execution;
         let request = WakeupRequest {
             delivery: delivery_id(execution.id, self.fencing_token).to_string(),

@@ -1,14 +1,15 @@
 //! Lets the sweep find executions without reading all of them.
 //!
 //! IDs sort by time, so the sweep reads each record while it is new, and again after a day. An execution that finishes
-//! quickly therefore writes no index entry. Two indexes with empty values cover the rest:
+//! quickly therefore writes no index entry. Two indexes cover the rest:
 //!
-//! - `execution-ends/<time>/<space>/<id>`: finished executions that are retained.
+//! - `execution-ends/<time>/<space>/<id>`: finished executions that are retained, with their sizes.
 //! - `execution-checks/<time>/<space>/<id>`: executions to read again at that time.
 //!
 //! The sweep writes these entries, except for changes that it would miss: a late finish, and the release of a delayed
 //! execution.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -33,8 +34,14 @@ pub(super) const LOST_AFTER_MS: u64 = 25 * 3_600_000;
 /// How long a notification may be pending before another node sends it. If its own node is still trying, it is sent twice.
 const NOTIFICATION_DELAY_MAX_MS: u64 = 60_000;
 
+/// The size of an execution that an earlier version has indexed, with an empty value.
+const UNKNOWN_BYTES: u64 = 1024;
+
 /// The size of the first page per space. If the space has no new executions, the sweep reads no further.
 const FIRST_PAGE: usize = 16;
+
+/// Index entries per page. Pages are long, because etcd visits all remaining keys for each.
+const INDEX_PAGE: usize = 10_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct IndexEntry {
@@ -64,8 +71,12 @@ impl IndexEntry {
         Self::of(record, ended_at_ms + NOTIFICATION_DELAY_MAX_MS)
     }
 
-    pub(super) fn put(&self, index: &str) -> Write {
-        Write::Put(self.key(index), Bytes::new())
+    pub(super) fn put_check(&self) -> Write {
+        Write::Put(self.key(CHECKS), Bytes::new())
+    }
+
+    pub(super) fn put_end(&self, bytes: u64) -> Write {
+        Write::Put(self.key(ENDS), bytes.to_string().into())
     }
 
     pub(super) fn delete(&self, index: &str) -> Write {
@@ -141,7 +152,7 @@ pub(super) fn writes(record: &Record) -> Vec<Write> {
     let mut writes = Vec::new();
     let Some(ended_at_ms) = execution.ended_at_ms else {
         if record.is_delayed {
-            writes.push(lost().put(CHECKS));
+            writes.push(lost().put_check());
         }
         return writes;
     };
@@ -150,9 +161,9 @@ pub(super) fn writes(record: &Record) -> Vec<Write> {
     }
     if ended_at_ms >= execution.accepted_at_ms + LATE_END_MS {
         let put = if record.has_pending_notifications {
-            IndexEntry::of_notification(record, ended_at_ms).put(CHECKS)
+            IndexEntry::of_notification(record, ended_at_ms).put_check()
         } else {
-            IndexEntry::of(record, ended_at_ms).put(ENDS)
+            IndexEntry::of(record, ended_at_ms).put_end(record.retained_bytes(record.write().len()))
         };
         writes.retain(|write| write.key() != put.key());
         writes.push(put);
@@ -160,21 +171,24 @@ pub(super) fn writes(record: &Record) -> Vec<Write> {
     writes
 }
 
-/// Reads the entries of an index before a time, oldest first.
+/// Reads the entries of an index before a time, with their sizes.
 pub(super) async fn read(
     store: &dyn Store,
     index: &str,
     before_ms: u64,
-) -> Result<Vec<IndexEntry>, StoreError> {
+) -> Result<BTreeMap<IndexEntry, u64>, StoreError> {
     let end = format!("{index}{:016}", before_ms.min(9_999_999_999_999_999));
-    let mut all = Vec::new();
+    let mut all = BTreeMap::new();
     let mut after = None::<String>;
     loop {
         let range = (after.as_deref(), end.as_str());
-        let entries = store.list_range(index, range, 5 * PAGE).await?;
-        all.extend(entries.iter().filter_map(IndexEntry::parse));
+        let entries = store.list_range(index, range, INDEX_PAGE).await?;
+        all.extend(entries.iter().filter_map(|entry| {
+            let bytes = serde_json::from_slice(&entry.value).unwrap_or(UNKNOWN_BYTES);
+            Some((IndexEntry::parse(entry)?, bytes))
+        }));
         match entries.last() {
-            Some(last) if entries.len() == 5 * PAGE => after = Some(last.key.clone()),
+            Some(last) if entries.len() == INDEX_PAGE => after = Some(last.key.clone()),
             _ => return Ok(all),
         }
     }

@@ -1,23 +1,41 @@
 //! Runs a node's background tasks for executions: watching cancellations and sweeping. Also reports storage usage.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use support::Pace;
 use support::failure_log::FailureSummary;
 use support::maintenance::Task;
 
+use super::payloads::PAYLOADS;
 use super::{CompletionNotifier, Error, Executions};
-use crate::key_retention::{self, KeyEviction};
+use crate::key_retention::{OF_EVENTS, OF_EXECUTIONS};
 
-/// Storage usage of delayed executions, groups and idempotency keys, for `hearth doctor`.
+/// The usage from which the largest space is looked for.
+const LARGEST_FROM_PERCENT: u64 = 40;
+
+/// The most spaces that are compared.
+const SPACES_MAX: usize = 100;
+
+/// Storage usage of delayed and failed jobs, groups and idempotency keys, for `hearth doctor`.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Capacity {
     /// Usage of `executions.delayed_bytes_max`. No space is rejected below 80%.
     pub delayed_percent: u64,
     /// Usage of `executions.grouped_bytes_max`.
     pub grouped_percent: u64,
-    /// Recent evictions of idempotency keys that had not expired.
-    pub evictions: Vec<KeyEviction>,
+    /// Usage of `executions.payloads_bytes_max`.
+    pub failed: Usage,
+    /// Usage of `executions.keys_max`.
+    pub keys: Usage,
+}
+
+/// The usage of a limit that all spaces share.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    pub percent: u64,
+    /// The space with the most entries. `None` while usage is low.
+    pub largest_space: Option<String>,
 }
 
 impl Executions {
@@ -37,11 +55,42 @@ impl Executions {
     /// Returns [`Error::Store`].
     pub async fn capacity(&self) -> Result<Capacity, Error> {
         let used = self.delayed_usage.total().await?;
-        let evictions = key_retention::evictions(self.store(), &self.settings).await?;
+        let failed = self.failed_usage.total().await? * 100;
+        let failed = failed.checked_div(self.settings.payloads_bytes_max.as_u64());
+        let keys = self.key_quota.used_percent().await?;
         Ok(Capacity {
             delayed_percent: used * 100 / self.settings.delayed_bytes_max.as_u64(),
             grouped_percent: self.groups.used_percent().await?,
-            evictions,
+            failed: self.usage(failed.unwrap_or(0), &[PAYLOADS]).await?,
+            keys: self
+                .usage(keys, &[OF_EXECUTIONS.prefix, OF_EVENTS.prefix])
+                .await?,
+        })
+    }
+
+    /// Finds the space with the most keys under `<prefix><space>/`, if usage is high.
+    async fn usage(&self, percent: u64, prefixes: &[&str]) -> Result<Usage, Error> {
+        let mut lens = BTreeMap::<String, usize>::new();
+        for prefix in prefixes {
+            let mut after = None::<String>;
+            while percent >= LARGEST_FROM_PERCENT
+                && lens.len() < SPACES_MAX
+                && let Some(first) = self
+                    .store
+                    .list_page(prefix, after.as_deref(), 1)
+                    .await?
+                    .pop()
+            {
+                let space = first.key.split('/').nth(1).unwrap_or_default();
+                let of_space = format!("{prefix}{space}/");
+                *lens.entry(space.to_owned()).or_default() += self.store.count(&of_space).await?;
+                after = Some(format!("{of_space}~").max(first.key));
+            }
+        }
+        let largest = lens.into_iter().max_by_key(|(_, len)| *len);
+        Ok(Usage {
+            percent,
+            largest_space: largest.map(|(space, _)| space),
         })
     }
 

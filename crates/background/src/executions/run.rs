@@ -250,6 +250,7 @@ impl Executions {
                 (attempt.start, attempt.phases) = (Some(start), phases);
                 attempt.version = run.version;
             }
+            record.result_bytes = Some(result.len());
             vec![Write::Put(result_key(&run.space, run.id), result.clone())]
         });
         let (outcome, notification) = ended.await?;

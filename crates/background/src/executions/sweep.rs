@@ -1,14 +1,15 @@
-//! Removes old and unacknowledged executions, and expired idempotency keys. If too many remain, the space with the most
-//! is evicted first. `index.rs` explains which records a sweep reads.
+//! Removes old and unacknowledged executions, and expired idempotency keys. If too many finished ones remain, the
+//! space with the most is evicted first, but never a job whose payload is kept. `index.rs` explains which records a sweep reads.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use protocol::execution::{Status, Trouble};
+use protocol::retention::RetentionIndex;
 use protocol::time::{duration_ms, unix_ms};
-use protocol::{Component, ErrorCode, ExecutionId, retention};
+use protocol::{Component, ErrorCode, ExecutionId};
 use serde::{Deserialize, Serialize};
 use store::{Entry, Error as StoreError, Precondition, Transaction, Write, unless_conflict};
 use support::clock::retention_ms;
@@ -41,6 +42,9 @@ const CANCELLATION_AGE_MAX: Duration = Duration::from_secs(600);
 /// Records removed per transaction. etcd accepts 128 operations by default, and a record may need three.
 const DELETIONS_PER_TRANSACTION: usize = 40;
 
+/// A generous estimate of a finished execution's size without its result.
+const RECORD_BYTES: u64 = 2048;
+
 /// What a sweep did.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct SweepReport {
@@ -54,8 +58,6 @@ pub(super) struct SweepReport {
     pub(super) told: usize,
     /// Keys whose window had expired.
     pub(super) keys: usize,
-    /// Keys beyond `executions.keys_max`, removed within their window.
-    pub(super) keys_dropped: usize,
 }
 
 /// Where the next sweep continues. Without it, a sweep reads all records, and so indexes those of earlier versions.
@@ -67,14 +69,17 @@ struct Progress {
     /// Executions accepted at or after this time have not had their second read.
     reread_from_ms: u64,
     payloads_len: usize,
+    /// The number and size of the finished executions without a payload, when they were last added up.
+    kept_len: usize,
+    kept_bytes: u64,
 }
 
 /// The executions that a sweep has read, grouped by the action they need.
 #[derive(Default)]
 struct SweepCandidates {
     read: HashSet<ExecutionId>,
-    /// Finished executions, which may not be indexed yet.
-    ended: BTreeSet<IndexEntry>,
+    /// Finished executions, which may not be indexed yet, with their sizes.
+    ended: BTreeMap<IndexEntry, u64>,
     /// The checks that later sweeps need.
     checks: BTreeSet<IndexEntry>,
     unheard: Vec<VersionedRecord>,
@@ -126,6 +131,7 @@ impl Executions {
     ) -> Result<SweepReport, StoreError> {
         let mut progress = self.read_progress(now).await?;
         let due_checks = index::read(self.store(), CHECKS, now).await?;
+        let due_checks = Vec::from_iter(due_checks.into_keys());
         let candidates = self.collect_candidates(now, &mut progress, &due_checks);
         let candidates = candidates.await?;
         let checks = check_writes(&candidates.checks, &due_checks);
@@ -147,7 +153,7 @@ impl Executions {
         // Save the progress last, so that the next sweep redoes the work of a failed one.
         let progress = serde_json::to_vec(&progress).expect("numbers can be serialized");
         self.store.put(PROGRESS_KEY, progress.into(), None).await?;
-        (report.keys, report.keys_dropped) = self.sweep_keys(now).await?;
+        report.keys = self.sweep_keys(now).await?;
         self.sweep_cancellations(now).await?;
         if report != SweepReport::default() {
             tracing::debug!(swept = ?report, "old executions removed");
@@ -224,7 +230,8 @@ impl Executions {
             }
             Some(ended_at_ms) => {
                 let ended = IndexEntry::of(&record, ended_at_ms);
-                candidates.ended.insert(ended);
+                let bytes = record.retained_bytes(entry.value.len());
+                candidates.ended.insert(ended, bytes);
             }
             None if age_ms <= NEW_AGE_MAX_MS => {}
             // A group member may wait indefinitely, and its group detects lost deliveries.
@@ -270,7 +277,7 @@ impl Executions {
         &self,
         now: u64,
         progress: &mut Progress,
-        mut ended: BTreeSet<IndexEntry>,
+        mut ended: BTreeMap<IndexEntry, u64>,
     ) -> Result<usize, StoreError> {
         let len_max = self.settings.keep_len_max;
         let age_max_ms = duration_ms(self.settings.keep_age_max);
@@ -279,22 +286,31 @@ impl Executions {
         let first = index::first(self.store(), ENDS).await?;
         let first_ms = first
             .iter()
-            .chain(ended.first())
+            .chain(ended.keys().next())
             .map(|entry| entry.at_ms)
             .min();
-        // Reading the index is expensive, so wait until the count is 10% over its limit, or the age 1% over.
-        let is_long = len.saturating_sub(payloads_len + len_max / 10) > len_max;
+        // Reading the index is expensive, so wait until the count is 10% over its limit, the size may be, or the age is
+        // 1% over.
+        let len = len.saturating_sub(payloads_len);
+        let is_long = len.saturating_sub(len_max / 10) > len_max;
+        let added = len.saturating_sub(progress.kept_len) as u64;
+        let bytes =
+            progress.kept_bytes + added * (self.settings.result_max.as_u64() + RECORD_BYTES);
+        let may_be_large = bytes - bytes / 11 > self.settings.keep_bytes_max.as_u64();
         let overdue_ms = now.saturating_sub(age_max_ms.saturating_add(age_max_ms / 100));
         let mut removed = 0;
-        if is_long || first_ms.is_some_and(|at_ms| at_ms < overdue_ms) {
-            removed = self.remove_excess(now, &mut ended).await?;
-        } else if payloads_len != progress.payloads_len {
+        if is_long || may_be_large || first_ms.is_some_and(|at_ms| at_ms < overdue_ms) {
+            removed = self.remove_excess(now, progress, &mut ended).await?;
+        } else if payloads_len < progress.payloads_len {
             self.trim_payloads(now).await?;
         }
         progress.payloads_len = payloads_len;
         // The next sweep reads the new ones again.
-        ended.retain(|entry| unix_ms(entry.id.created_at()) < progress.new_from_ms);
-        let writes = ended.iter().map(|entry| entry.put(ENDS)).collect();
+        ended.retain(|entry, _| unix_ms(entry.id.created_at()) < progress.new_from_ms);
+        let writes = ended
+            .iter()
+            .map(|(entry, bytes)| entry.put_end(*bytes))
+            .collect();
         self.commit_all(writes).await?;
         Ok(removed)
     }
@@ -304,39 +320,41 @@ impl Executions {
     async fn remove_excess(
         &self,
         now: u64,
-        ended: &mut BTreeSet<IndexEntry>,
+        progress: &mut Progress,
+        ended: &mut BTreeMap<IndexEntry, u64>,
     ) -> Result<usize, StoreError> {
         let indexed = index::read(self.store(), ENDS, u64::MAX).await?;
-        let indexed = BTreeSet::from_iter(indexed);
+        ended.retain(|entry, _| !indexed.contains_key(entry));
         // An execution is retained as long as its payload.
         let with_payload = self.trim_payloads(now).await?;
         let oldest_ms = now.saturating_sub(duration_ms(self.settings.keep_age_max));
         let mut expired = Vec::new();
-        let mut young = Vec::new();
-        for entry in indexed.union(ended) {
+        let mut young = RetentionIndex::default();
+        for (entry, bytes) in indexed.iter().chain(&*ended) {
             if with_payload.contains(&entry.id) {
                 continue;
             }
             if entry.at_ms < oldest_ms {
                 expired.push(entry.clone());
             } else {
-                young.push((entry.space.clone(), entry.clone(), 0));
+                young.insert(&entry.space, (entry.at_ms, entry.id), entry.clone(), *bytes);
             }
         }
         let len_max = self.settings.keep_len_max;
-        expired.extend(retention::excess(young, len_max, u64::MAX));
+        let bytes_max = self.settings.keep_bytes_max.as_u64();
+        expired.extend(std::iter::from_fn(|| young.pop_excess(len_max, bytes_max)));
+        (progress.kept_len, progress.kept_bytes) = young.size();
         for batch in expired.chunks(DELETIONS_PER_TRANSACTION) {
             let mut writes = Vec::new();
             for entry in batch {
                 let key = execution_key(&entry.space, entry.id);
                 writes.extend([key, result_key(&entry.space, entry.id)].map(Write::Delete));
-                writes.extend(indexed.contains(entry).then(|| entry.delete(ENDS)));
+                writes.extend(indexed.contains_key(entry).then(|| entry.delete(ENDS)));
                 ended.remove(entry);
             }
             // No precondition: an ended execution stays ended.
             self.store.commit(unconditional(writes)).await?;
         }
-        ended.retain(|entry| !indexed.contains(entry));
         Ok(expired.len())
     }
 
@@ -400,15 +418,23 @@ impl Executions {
         Ok(is_ended)
     }
 
-    async fn sweep_keys(&self, now: u64) -> Result<(usize, usize), StoreError> {
-        let created_at_ms = |entry: &Entry| {
+    async fn sweep_keys(&self, now: u64) -> Result<usize, StoreError> {
+        let kept_since_ms = |entry: Entry| async move {
             let record: KeyRecord = entry.decode()?;
-            let is_current = self.is_in_window(&record, now);
+            let space = entry
+                .key
+                .split('/')
+                .nth(1)
+                .and_then(|name| name.parse().ok());
+            let is_current = match space {
+                Some(space) => self.is_key_current(&space, &record, now).await?,
+                None => false,
+            };
             Ok(is_current.then_some(record.created_at_ms))
         };
         let store = self.store();
         let settings = &self.settings;
-        key_retention::sweep(store, settings, OF_EXECUTIONS, now, &created_at_ms).await
+        key_retention::sweep(store, settings, OF_EXECUTIONS, now, kept_since_ms).await
     }
 
     async fn sweep_cancellations(&self, now: u64) -> Result<(), StoreError> {
@@ -425,7 +451,7 @@ impl Executions {
 fn check_writes(wanted: &BTreeSet<IndexEntry>, due: &[IndexEntry]) -> Vec<Write> {
     let wanted: BTreeSet<_> = wanted.iter().collect();
     let due: BTreeSet<_> = due.iter().collect();
-    let puts = wanted.difference(&due).map(|check| check.put(CHECKS));
+    let puts = wanted.difference(&due).map(|check| check.put_check());
     let deletions = due.difference(&wanted).map(|check| check.delete(CHECKS));
     puts.chain(deletions).collect()
 }

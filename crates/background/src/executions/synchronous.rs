@@ -74,6 +74,7 @@ impl Executions {
             workflow_name: None,
             attempts_before_turn: None,
             input: None,
+            result_bytes: None,
             is_delayed: false,
             stored: Bytes::new(),
         };
@@ -114,6 +115,7 @@ impl Executions {
                 (attempt.start, attempt.phases) = (ended.start, ended.phases);
                 attempt.error.clone_from(&ended.error);
             }
+            record.result_bytes = result.as_ref().map(Bytes::len);
             let key = result_key(&run.space, run.id);
             let result = result.clone().map(|result| Write::Put(key, result));
             result.into_iter().collect()

@@ -15,6 +15,7 @@ use super::*;
 
 mod attempts;
 mod delayed;
+mod failed;
 mod joined;
 mod notification;
 mod retention;
@@ -226,6 +227,12 @@ async fn key_matches_only_within_window_and_with_same_payload() {
     let first = cluster.claim(0, key).await;
     let id = first.id;
     node.mark_queued(first).await.unwrap();
+    let unfinished = node.accept(&cluster.new_at(at(61), key)).await.unwrap();
+    assert!(
+        matches!(unfinished, Accepted::Known(known, _) if known == id),
+        "{unfinished:?}"
+    );
+    node.cancel(&cluster.space, id).await.unwrap();
     for (seconds, key, expected) in [
         (59, ("k", "payload"), Some(id)),
         (59, ("K", "payload"), None),
@@ -233,7 +240,7 @@ async fn key_matches_only_within_window_and_with_same_payload() {
     ] {
         let accepted = node.accept(&cluster.new_at(at(seconds), Some(key))).await;
         let known = match accepted.unwrap() {
-            Accepted::Known(id, Status::Queued) => Some(id),
+            Accepted::Known(id, Status::Cancelled) => Some(id),
             Accepted::New(claim) => {
                 node.mark_queued(claim).await.unwrap();
                 None
@@ -440,7 +447,6 @@ async fn sweep_removes_only_expired_records() {
         keep_len_max: 2,
         keep_age_max: Duration::from_secs(3_600),
         key_window: Duration::from_secs(7_200),
-        keys_max: 1,
         ..ExecutionsSettings::default()
     };
     let cluster = Cluster::new(1, settings);
@@ -453,7 +459,6 @@ async fn sweep_removes_only_expired_records() {
     let cancelled = cluster.queued(0).await;
     node.cancel(&cluster.space, cancelled).await.unwrap();
     cluster.queued(0).await;
-    // The older one of the two keys.
     let before = SystemTime::now() - Duration::from_secs(1);
     let unheard = cluster.new_at(before, Some(("unheard", "")));
     let Accepted::New(unheard) = node.accept(&unheard).await.unwrap() else {
@@ -465,7 +470,6 @@ async fn sweep_removes_only_expired_records() {
     let report = node.sweep(at(0), &NullNotifier).await.unwrap();
     let expected = SweepReport {
         removed: 2,
-        keys_dropped: 1,
         ..SweepReport::default()
     };
     assert_eq!(report, expected);
@@ -480,22 +484,20 @@ async fn sweep_removes_only_expired_records() {
         node.sweep(at(3_500), &NullNotifier).await.unwrap(),
         SweepReport::default()
     );
-    // First the executions expire, then the key.
+    // The key of a queued execution outlasts its window.
     assert_eq!(
         node.sweep(at(3_700), &NullNotifier).await.unwrap().removed,
         2
     );
-    assert_eq!(node.sweep(at(7_300), &NullNotifier).await.unwrap().keys, 1);
+    assert_eq!(node.sweep(at(7_300), &NullNotifier).await.unwrap().keys, 0);
     let remaining = [Status::Queued, Status::Queued];
     assert_eq!(cluster.statuses().await, remaining);
     // The queued ones count as lost after the longest possible run.
-    assert_eq!(
-        node.sweep(at(25 * 3_600 + 120), &NullNotifier)
-            .await
-            .unwrap()
-            .lost,
-        2
-    );
+    let report = node
+        .sweep(at(25 * 3_600 + 120), &NullNotifier)
+        .await
+        .unwrap();
+    assert_eq!((report.lost, report.keys), (2, 1));
     let remaining = [Status::Expired, Status::Expired];
     assert_eq!(cluster.statuses().await, remaining);
     assert!(
@@ -519,10 +521,9 @@ async fn sweep_removes_only_expired_records() {
 }
 
 #[tokio::test]
-async fn space_with_most_executions_and_keys_loses_first() {
+async fn space_with_most_executions_loses_records_first_but_no_keys() {
     let settings = ExecutionsSettings {
         keep_len_max: 3,
-        keys_max: 3,
         ..ExecutionsSettings::default()
     };
     let mut cluster = Cluster::new(1, settings);
@@ -535,8 +536,8 @@ async fn space_with_most_executions_and_keys_loses_first() {
         }
     }
     let swept = cluster.nodes[0].sweep(now_ms(), &NullNotifier).await;
-    assert_eq!(swept.unwrap().keys_dropped, 7);
-    for kind in [EXECUTIONS, RESULTS, KEYS] {
+    assert_eq!((swept.unwrap().removed, cluster.keys().await), (7, 10));
+    for kind in [EXECUTIONS, RESULTS] {
         for (space, expected) in [("quiet", 1), ("noisy", 2)] {
             let kept = cluster.store.list(&format!("{kind}{space}/")).await;
             assert_eq!(kept.unwrap().entries.len(), expected, "{kind}{space}");

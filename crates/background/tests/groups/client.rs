@@ -234,7 +234,7 @@ impl<'a> Client<'a> {
         ))
         .await;
         retried
-            .map(|(new, _)| new)
+            .map(|retried| retried.execution)
             .map_err(|error| Failure::from(&error))
     }
 

@@ -6,6 +6,7 @@
 
 use protocol::alert::{AlertTargetList, AlertTargetStatus};
 use protocol::application::{ApplicationView, ReleasePlan, ReleaseView};
+use protocol::execution::Retried;
 use protocol::package::Digest;
 use protocol::silence::{AddedSilence, SilenceList};
 use protocol::workflow::Timeline;
@@ -128,7 +129,8 @@ paths! {
     executions(space: &Space) -> api::Executions = space(space) / "executions";
     execution(space: &Space, id: ExecutionId) -> Execution = executions(space) / id;
     timeline(space: &Space, id: ExecutionId) -> Timeline = execution(space, id) / "operations";
-    retry_execution(space: &Space, id: ExecutionId) -> api::Accepted = execution(space, id) / "retry";
+    retry_execution(space: &Space, id: ExecutionId) -> Retried = execution(space, id) / "retry";
+    delete_execution(space: &Space, id: ExecutionId) = execution(space, id) / "delete";
     resume_execution(space: &Space, id: ExecutionId) = execution(space, id) / "resume";
     groups(space: &Space) = space(space) / "groups";
     cancel_groups(space: &Space) -> api::GroupsCancelled = groups(space) / "cancel";

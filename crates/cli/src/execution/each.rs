@@ -1,4 +1,4 @@
-//! Cancels, retries or resumes executions concurrently, and reports the outcomes.
+//! Cancels, retries, deletes or resumes executions concurrently, and reports the outcomes.
 
 use std::collections::HashMap;
 
@@ -14,8 +14,8 @@ use crate::failure::{Exit, Failure};
 use crate::options::Options;
 
 const HELP: &str = "\
-With --all, executions are selected up front, so none is processed twice. If one is rejected, the command continues; \
-cancel and resume then exit with 1. Any other error, or Ctrl-C, stops it once the requests in flight finish. It always prints how many \
+With --all, executions are selected up front, so none is processed twice. If one is rejected, the command continues, \
+and then exits with 1. Any other error, or Ctrl-C, stops it once the requests in flight finish. It always prints how many \
 executions it changed, and shows a progress bar for more than 500 if standard error is a terminal.
 
 Exit codes:
@@ -65,13 +65,11 @@ pub(super) struct Report {
     pub(super) skipped: usize,
     /// The events in groups that were changed together with the executions.
     pub(super) events: usize,
-    /// Whether a rejected execution fails the command.
-    pub(super) fails_on_refusal: bool,
     /// Why the command stopped early.
     failure: Option<Failure>,
 }
 
-/// Appends the help text that `cancel`, `retry` and `resume` share.
+/// Appends the help text that `cancel`, `retry`, `delete` and `resume` share.
 pub(super) fn after_help(own: &str) -> String {
     format!("{own}\n\n{HELP}")
 }
@@ -128,7 +126,6 @@ where
         pending: Vec::new(),
         skipped: 0,
         events: 0,
-        fails_on_refusal: true,
         failure: stop_reason(tally.failure, count - tally.outcomes.len(), count),
     };
     for outcome in tally.outcomes {
@@ -180,7 +177,7 @@ impl Report {
         if let Some(failure) = self.failure {
             return Err(failure);
         }
-        if self.refused.is_empty() || !self.fails_on_refusal {
+        if self.refused.is_empty() {
             return Ok(());
         }
         let refused = self.refused.len();

@@ -1,4 +1,4 @@
-//! The executions that `cancel`, `retry` and `resume` select with `--all`.
+//! The executions that `cancel`, `retry`, `delete` and `resume` select with `--all`.
 
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 //! jobs and grouped events.
 
 use clap::Args;
-use protocol::execution::Status;
+use protocol::execution::{Retried, Status};
 use protocol::{ExecutionId, Space, api};
 use reqwest::StatusCode;
 
@@ -16,8 +16,8 @@ use crate::failure::Failure;
 use crate::options::Options;
 
 pub(super) const HELP: &str = "You can retry failed and expired executions as long as their payload is stored. Each execution is retried \
- only once, so the command is safe to rerun. An execution that cannot be retried fails the command only if you \
- passed its ID. A job or grouped event that is waiting for its next attempt runs immediately instead, and keeps its ID and \
+ only once, so the command is safe to rerun. A delayed job keeps its due time. \
+ A job or grouped event that is waiting for its next attempt runs immediately instead, and keeps its ID and \
  its place in its group; select all of these with `--all --status queued`. For workflows, use `hearth execution resume`.";
 
 const LABELS: ReportLabels = ReportLabels {
@@ -38,7 +38,7 @@ pub struct RetryArgs {
 /// Retries the executions that the arguments select.
 ///
 /// # Errors
-/// When a request failed, a named execution cannot be retried, or the user stopped the command. The report is printed before.
+/// When a request failed, an execution cannot be retried, or the user stopped the command. The report is printed before.
 pub(super) async fn run(
     api: &Api,
     options: &Options,
@@ -91,9 +91,8 @@ pub(super) async fn run(
     let retried_events = retry_events(api, &options.space, &event_ids, args).await?;
     let request = move |id| retry(api, &options.space, id);
     let mut report = each::send_in_order(LABELS, &ids, &groups, request, console.is_watched).await;
-    report.skipped = already_retried;
+    report.skipped += already_retried;
     report.events = retried_events;
-    report.fails_on_refusal = !args.named.is_empty();
     if !args.named.is_empty() && !options.json {
         for Done { id, retried_as } in &report.done {
             console.text(&match retried_as {
@@ -146,7 +145,11 @@ async fn retry(api: &Api, space: &Space, id: ExecutionId) -> Result<Outcome, Fai
     if let Some(refusal) = Outcome::refusal(id, &response) {
         return Ok(refusal);
     }
-    let api::Accepted { execution, status } = response.accept()?.json()?;
+    let Retried {
+        execution,
+        status,
+        already_retried,
+    } = response.accept()?.json()?;
     if execution == id {
         return Ok(Outcome::done(id));
     }
@@ -154,6 +157,9 @@ async fn retry(api: &Api, space: &Space, id: ExecutionId) -> Result<Outcome, Fai
         let message =
             format!("it was retried as {execution}, which did not succeed: retry that one");
         return Ok(Outcome::Refused(Refused { id, message }));
+    }
+    if already_retried {
+        return Ok(Outcome::Skipped);
     }
     let retried_as = Some(execution);
     Ok(Outcome::Done(Done { id, retried_as }))

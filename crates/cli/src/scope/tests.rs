@@ -30,7 +30,7 @@ pub(crate) fn line(command: &str) -> String {
         "execution get" | "execution wait" | "execution cancel" | "execution retry" => {
             "01a2b3c4-d5e6-7f80-8182-838485868788"
         }
-        "execution show" | "execution logs" | "execution resume" => {
+        "execution show" | "execution logs" | "execution resume" | "execution delete" => {
             "01a2b3c4-d5e6-7f80-8182-838485868788"
         }
         "execution complete" | "execution fail" | "execution heartbeat" => "c0ffee",

@@ -1,8 +1,9 @@
-//! Rules about stuck groups, and the storage limits for delayed executions, groups and idempotency keys.
+//! Rules about stuck groups, and the storage limits for delayed and failed jobs, groups and idempotency keys.
 
 use std::time::Duration;
 
 use background::backlog::GroupBacklog;
+use background::executions::Usage;
 use protocol::api::Severity::Warning;
 use protocol::text::truncate_middle;
 
@@ -15,6 +16,9 @@ const WARNING_PERCENT: u64 = 70;
 
 /// Warns before one function has used its share of the storage for groups, which is 60%.
 const GROUPS_WARNING_PERCENT: u64 = 50;
+
+/// Warns well before one function has used its share of the storage for failed jobs, which is 60%.
+const FAILED_WARNING_PERCENT: u64 = 40;
 
 /// Work that has waited in a group for this long is reported, as by the alert `HearthQueueBehind`.
 const WAIT_MAX: Duration = Duration::from_secs(900);
@@ -81,17 +85,37 @@ fn stuck_group(facts: &Facts<'_>, backlog: &GroupBacklog) -> Option<Problem> {
     Some(problem.in_space(space).about(format!("function/{id}")))
 }
 
-pub(super) fn idempotency_keys(facts: &Facts<'_>) -> Outcome {
-    let problems = facts.executions.as_ref()?.evictions.iter().map(|eviction| {
-        let kind = eviction.kind;
-        let time = format_time(eviction.at_ms);
-        let spaces = eviction.spaces.join(", ");
+pub(super) fn failed_jobs(facts: &Facts<'_>) -> Outcome {
+    let usage = &facts.executions.as_ref()?.failed;
+    let problem = (usage.percent >= FAILED_WARNING_PERCENT).then(|| {
         let text = format!(
-            "idempotency keys of {kind} were evicted before they expired, so a retried request may run twice; \
-             the last eviction was at {time}, in: {spaces}"
+            "failed jobs use over {FAILED_WARNING_PERCENT}% of their storage limit{}; at 60%, those of a single function \
+             stay in the queue, until its new work is rejected",
+            largest_space(usage)
+        );
+        let remedy = "run them again with `hearth execution retry --all`, delete them with `hearth execution delete --all`, \
+                      or raise executions.payloads_bytes_max";
+        Problem::new(Warning, text, remedy)
+    });
+    Some(problem.into_iter().collect())
+}
+
+pub(super) fn idempotency_keys(facts: &Facts<'_>) -> Outcome {
+    let usage = &facts.executions.as_ref()?.keys;
+    let problem = (usage.percent >= WARNING_PERCENT).then(|| {
+        let text = format!(
+            "idempotency keys use over {WARNING_PERCENT}% of their limit{}; at 100%, the space with the most cannot add more",
+            largest_space(usage)
         );
         let remedy = "raise executions.keys_max, or lower executions.key_window";
-        Problem::new(Warning, text, remedy).about(kind)
+        Problem::new(Warning, text, remedy)
     });
-    Some(problems.collect())
+    Some(problem.into_iter().collect())
+}
+
+fn largest_space(usage: &Usage) -> String {
+    let space = usage.largest_space.as_ref();
+    space.map_or_else(String::new, |space| {
+        format!(", and space {space} has the most")
+    })
 }

@@ -217,19 +217,22 @@ fn spaces_without_room_for_workflows_are_reported_once() {
 }
 
 #[test]
-fn tight_room_for_waiting_work_and_evicted_keys_are_warnings() {
+fn nearly_full_storage_for_jobs_and_keys_is_a_warning() {
     let fill = |facts: &mut Facts<'_>| {
         facts.executions = Some(background::executions::Capacity {
             delayed_percent: 70,
             grouped_percent: 50,
-            evictions: vec![background::KeyEviction {
-                kind: "events",
-                at_ms: NOW_MS,
-                spaces: vec!["shop".to_owned()],
-            }],
+            failed: background::executions::Usage {
+                percent: 40,
+                largest_space: Some("shop".to_owned()),
+            },
+            keys: background::executions::Usage {
+                percent: 70,
+                largest_space: None,
+            },
         });
     };
-    let expected = "warning delayed_executions -, warning groups -, warning idempotency_keys -";
+    let expected = "warning delayed_executions -, warning failed_jobs -, warning groups -, warning idempotency_keys -";
     check(&by_hand(), fill, expected, "executions.delayed_bytes_max");
     insta::assert_snapshot!(describe(&by_hand(), fill));
 }

@@ -8,8 +8,8 @@ use axum::http::StatusCode;
 use background::destinations;
 use background::executions::{self, Filter};
 use gateway_core::{Error, GatewayState, PathParams, Query};
-use protocol::api::{self, Accepted, Errors, ExecutionDetail, Executions, InvokeError};
-use protocol::execution::{Status, check_group};
+use protocol::api::{self, Errors, ExecutionDetail, Executions, InvokeError};
+use protocol::execution::{Retried, Status, check_group};
 use protocol::{Execution, ExecutionId, FunctionId, Space};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -237,7 +237,7 @@ pub(super) async fn cancel(
     tag = "executions",
     params(("space" = Space, Path, description = "The space"), ("id" = ExecutionId, Path, description = "The execution's id")),
     responses(
-        (status = 202, description = "The new execution; a repeated request returns the same one. A job in backoff keeps its ID", body = Accepted),
+        (status = 202, description = "The new execution; a repeated request returns the same one. A job in backoff keeps its ID", body = Retried),
         (status = 404, description = "There is no such execution, or its function is gone", body = ErrorBody),
         (status = 409, description = "The execution has not failed and is not in backoff, or its payload is not kept", body = ErrorBody),
     ),
@@ -245,7 +245,7 @@ pub(super) async fn cancel(
 pub(super) async fn retry(
     State(shared): State<Arc<GatewayState>>,
     PathParams((space, id)): PathParams<(String, String)>,
-) -> Result<(StatusCode, JsonLine<Accepted>), Error> {
+) -> Result<(StatusCode, JsonLine<Retried>), Error> {
     let (space, id) = parse_path(&space, &id)?;
     if shared.closing.is_cancelled() {
         return Err(Error::draining());
@@ -254,12 +254,39 @@ pub(super) async fn retry(
         let why = "it is a workflow, whose steps would run again: resume it".to_owned();
         return Err(executions::Error::NotRetryable { id, why }.into());
     }
-    let (execution, status) =
+    let retried =
         executions::retry(shared.emitter.jobs(), &space, id, shared.queued_age_max).await?;
-    Ok((
-        StatusCode::ACCEPTED,
-        JsonLine(Accepted { execution, status }),
-    ))
+    Ok((StatusCode::ACCEPTED, JsonLine(retried)))
+}
+
+/// Delete a failed or expired job with its payload, to free its storage.
+#[utoipa::path(
+    post,
+    operation_id = "delete_execution",
+    path = "/v1/spaces/{space}/executions/{id}/delete",
+    tag = "executions",
+    params(("space" = Space, Path, description = "The space"), ("id" = ExecutionId, Path, description = "The execution's id")),
+    responses(
+        (status = 204, description = "The job is deleted"),
+        (status = 404, description = "There is no such execution", body = ErrorBody),
+        (status = 409, description = "The execution has not failed or expired, or is a workflow", body = ErrorBody),
+    ),
+)]
+pub(super) async fn delete(
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, id)): PathParams<(String, String)>,
+) -> Result<StatusCode, Error> {
+    let (space, id) = parse_path(&space, &id)?;
+    if find(&shared, &space, id).await?.is_some() {
+        let why = "it is a workflow, which stays for its retention period".to_owned();
+        return Err(executions::Error::NotDeletable { id, why }.into());
+    }
+    shared
+        .emitter
+        .executions()
+        .delete_failed(&space, id)
+        .await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 pub(super) fn page_len(limit: Option<usize>) -> Result<usize, Error> {

@@ -244,9 +244,9 @@ async fn equal_idempotency_keys_run_one_execution() {
         assert_eq!(answer.status, 202, "a key is of one function: {answer:?}");
         assert_ne!(answer.json()["execution"], json!(id));
     }
-    // A synchronous call ignores the key.
+    // A synchronous call cannot have a key.
     let waited = json!({ "function_name": "f", "payload": 5 });
-    assert_eq!(sandbox.submit_with(waited, &key).await.status, 200);
+    assert_eq!(sandbox.submit_with(waited, &key).await.status, 400);
 }
 
 #[tokio::test]

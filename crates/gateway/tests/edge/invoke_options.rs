@@ -108,7 +108,6 @@ async fn synchronous_call_reports_what_it_ignores() {
         (json!({"delay_seconds": 0, "group": null}), &[][..]),
         (json!({"not_before_ms": 5}), &[]),
         (json!({"delay_seconds": "soon"}), &["delay_seconds was"]),
-        (json!({"idempotencyKey": "k"}), &["idempotency_key was"]),
         (json!({"callback": {}, "group": 7}), &["callback", "group"]),
         (json!({"paylaod": 1}), &[r#"the nearest is "payload""#]),
         (json!({"é\r\n\"": 1}), &[r#""\u{e9}\r\n\"""#]),
@@ -116,7 +115,20 @@ async fn synchronous_call_reports_what_it_ignores() {
         let answer = post(&sandbox, "/invoke", body, &[]).await;
         answer.has_warnings(200, warnings);
     }
-    let key = [("idempotency-key", "k")];
-    let answer = post(&sandbox, "/invoke?async=true", json!({}), &key).await;
-    answer.has_warnings(200, &["put options in the body", "Idempotency-Key"]);
+    let answer = post(&sandbox, "/invoke?async=true", json!({}), &[]).await;
+    answer.has_warnings(200, &["put options in the body"]);
+}
+
+#[tokio::test]
+async fn synchronous_call_with_an_idempotency_key_is_rejected() {
+    let sandbox = sandbox(&[]);
+    for (body, headers) in [
+        (json!({}), &[("idempotency-key", "k")][..]),
+        (json!({"idempotencyKey": "k"}), &[]),
+    ] {
+        let answer = post(&sandbox, "/invoke", body, headers).await;
+        assert_eq!(answer.status, 400);
+        assert!(answer.text().contains("runs every time"), "{answer:?}");
+    }
+    assert_eq!(sandbox.node.calls(), 0);
 }

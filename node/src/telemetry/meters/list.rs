@@ -518,16 +518,6 @@ pub const METERS: &[Meter] = &[
         &[],
         "storage used by workflows across all nodes and spaces, limited by `workflows.bytes_max`",
     ),
-    counter(
-        "hearth_execution_payloads_dropped_total",
-        &[],
-        "payloads of failed executions that were dropped because there were too many (`executions.payloads_len_max`, `executions.payloads_bytes_max`)",
-    ),
-    counter(
-        "hearth_idempotency_keys_dropped_total",
-        &[],
-        "idempotency keys removed within `executions.key_window`, because there were more than `executions.keys_max`",
-    ),
     gauge(
         "hearth_domains",
         &[("space", &[])],

@@ -31,7 +31,7 @@ async fn fail_with_payload(cluster: &Cluster, bytes: usize) -> Execution {
         qualifier: None,
     };
     let queued = rmp_serde::to_vec_named(&submitted).unwrap().into();
-    node.store_payload(&cluster.space, id, 1, &queued)
+    node.move_payload(&cluster.space, id, 1, &queued)
         .await
         .unwrap();
     let failed = failure(ErrorCode::FunctionFailed);
@@ -121,10 +121,10 @@ async fn end_of_attempt_is_recorded_although_the_answer_of_the_store_is_lost() {
 }
 
 #[tokio::test]
-async fn payloads_are_kept_whole_within_their_limits() {
+async fn failed_jobs_are_kept_whole_for_their_retention_period() {
     let settings = ExecutionsSettings {
         keep_len_max: 1,
-        payloads_bytes_max: "3MiB".parse().unwrap(),
+        payloads_bytes_max: "6MiB".parse().unwrap(),
         ..ExecutionsSettings::default()
     };
     let cluster = Cluster::new(2, settings);
@@ -137,9 +137,7 @@ async fn payloads_are_kept_whole_within_their_limits() {
         let payload = cluster.nodes[1].payload(execution).await.unwrap();
         kept.push(payload.map(|payload| payload.value.get().len()));
     }
-    assert_eq!(kept.pop(), Some(None));
-    kept.sort_unstable();
-    assert_eq!(kept, [None, Some(1_500_002), Some(1_500_002)]);
+    assert_eq!(kept, [Some(1_500_002), Some(1_500_002), None, None]);
 
     cluster.nodes[1]
         .sweep(now_ms(), &NullNotifier)
@@ -147,8 +145,8 @@ async fn payloads_are_kept_whole_within_their_limits() {
         .unwrap();
     assert_eq!(
         cluster.statuses().await.len(),
-        3,
-        "those with a payload stay"
+        4,
+        "those whose payload is queued stay too"
     );
     let next_month = now_ms() + 30 * 86_400_000;
     cluster.nodes[1]
@@ -156,6 +154,7 @@ async fn payloads_are_kept_whole_within_their_limits() {
         .await
         .unwrap();
     assert!(cluster.statuses().await.is_empty());
+    assert_eq!(cluster.store.count("parked/").await.unwrap(), 0);
     assert!(
         cluster
             .store

@@ -371,3 +371,50 @@ async fn list_merges_delayed_executions_with_the_others() {
         assert_eq!(listed, expected, "{filter:?}");
     }
 }
+
+/// Fails the job of a delivery, and keeps its payload.
+async fn fail(node: &Emitter, id: ExecutionId, fencing_token: u32) {
+    let space = Space::default_space();
+    let queued = QueuedInvocation {
+        fencing_token,
+        payload: Bytes::from_static(b"x"),
+        content_type: "text/plain".to_owned(),
+        trace: TraceContext::default(),
+        qualifier: None,
+    };
+    let executions = node.executions();
+    let queued = queued.encode();
+    executions
+        .store_payload(&space, id, fencing_token, &queued)
+        .await
+        .unwrap();
+    let failed = failure(ErrorCode::FunctionFailed);
+    executions
+        .give_up(&space, id, fencing_token, &failed, false)
+        .await
+        .unwrap();
+}
+
+#[tokio::test]
+async fn retry_keeps_the_due_time_and_passes_a_full_queue() {
+    let (_, [node, _]) = two_nodes(1024);
+    let space = Space::default_space();
+    let executions = node.executions();
+    let due_ms = async |id| executions.get(&space, id).await.unwrap().0.not_before_ms;
+    let delayed = delay(&node, "default/f").await.unwrap();
+    fail(&node, delayed, 0).await;
+    let retried = Box::pin(retry(node.jobs(), &space, delayed, WEEK))
+        .await
+        .unwrap();
+    assert_eq!(due_ms(retried.execution).await, due_ms(delayed).await);
+
+    let queue = async || send(&node, "default/f", 1, Options::default()).await;
+    let first = queue().await.unwrap();
+    queue().await.unwrap();
+    assert_eq!(queue().await.unwrap_err().code(), ErrorCode::Overloaded);
+    fail(&node, first, 1).await;
+    let retried = Box::pin(retry(node.jobs(), &space, first, WEEK))
+        .await
+        .unwrap();
+    assert!(due_ms(retried.execution).await.unwrap() <= now_ms() + 1_000);
+}

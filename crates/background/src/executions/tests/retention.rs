@@ -75,27 +75,70 @@ async fn backlog_is_read_again_only_after_a_day() {
     }
 }
 
-#[tokio::test]
-async fn keys_are_evicted_a_tenth_beyond_their_limit_and_reported() {
+#[tokio::test(start_paused = true)]
+async fn full_key_storage_rejects_only_new_keys_of_the_largest_space() {
     let settings = ExecutionsSettings {
-        keys_max: 10,
+        keys_max: 20,
+        ..ExecutionsSettings::default()
+    };
+    let mut cluster = Cluster::new(1, settings);
+    for number in 0..20 {
+        let claim = cluster.claim(0, Some((&number.to_string(), ""))).await;
+        cluster.nodes[0].mark_queued(claim).await.unwrap();
+    }
+    cluster.nodes[0]
+        .sweep(now_ms(), &NullNotifier)
+        .await
+        .unwrap();
+    for (space, key, is_accepted) in [
+        ("default", Some("new"), false),
+        ("default", Some("0"), true),
+        ("default", None, true),
+        ("small", Some("new"), true),
+        ("default", Some("new"), false),
+    ] {
+        cluster.space = space.parse().unwrap();
+        let new = cluster.new_at(SystemTime::now(), key.map(|key| (key, "")));
+        let code = cluster.nodes[0]
+            .accept(&new)
+            .await
+            .err()
+            .map(|error| error.code());
+        assert_eq!(
+            code,
+            (!is_accepted).then_some(ErrorCode::Overloaded),
+            "{space} {key:?}"
+        );
+    }
+    assert_eq!(cluster.keys().await, 21);
+    let usage = cluster.nodes[0].capacity().await.unwrap().keys;
+    assert_eq!(
+        (usage.percent, usage.largest_space.as_deref()),
+        (105, Some("default"))
+    );
+}
+
+#[tokio::test]
+async fn large_results_are_evicted_by_size() {
+    let settings = ExecutionsSettings {
+        keep_bytes_max: "40KiB".parse().unwrap(),
         ..ExecutionsSettings::default()
     };
     let cluster = Cluster::new(1, settings);
     let node = &cluster.nodes[0];
-    for number in 1..=12 {
-        cluster.claim(0, Some((&number.to_string(), ""))).await;
-        node.sweep(now_ms(), &NullNotifier).await.unwrap();
-        let evictions = node.capacity().await.unwrap().evictions;
-        let spaces: Vec<_> = evictions
-            .iter()
-            .map(|eviction| eviction.spaces.join(","))
-            .collect();
-        let expected = if number < 12 {
-            (number, "")
-        } else {
-            (10, "default")
+    let result = result(&"x".repeat(16_000));
+    // The older jobs write their own index entries.
+    for minutes in [0, 0, 10, 10, 10] {
+        let id = queued_at(&cluster, SystemTime::now() - MINUTE * minutes).await;
+        let run = cluster.begin(0, id, 1).await.unwrap();
+        let success = Success {
+            node: "n0",
+            start: StartKind::Warm,
+            phases: Phases::default(),
+            result: &result,
         };
-        assert_eq!((cluster.keys().await, spaces.concat().as_str()), expected);
+        node.succeed(&run, success, false).await.unwrap();
     }
+    node.sweep(now_ms(), &NullNotifier).await.unwrap();
+    assert_eq!(cluster.store.count(RESULTS).await.unwrap(), 2);
 }

@@ -94,16 +94,16 @@ fn all_lists_every_page_first_and_skips_retried_executions() {
 }
 
 #[test]
-fn all_goes_on_after_a_refusal() {
+fn all_goes_on_after_a_refusal_and_then_fails() {
     let server = Server::new(&[
         ("200 OK", &[], &long_page()),
         ("409 Conflict", &[], NOT_KEPT),
         ("202 Accepted", &[], &accepted()),
     ]);
     let outcome = server.run("execution retry --all --status failed --since 1h");
-    check_ok(&outcome, "retried: 29\n");
+    assert_eq!((outcome.code, &*outcome.out), (1, "retried: 29\n"));
     let end = ": its payload is not kept\nrefused: 1\n";
-    assert!(outcome.err.ends_with(end), "{outcome:?}");
+    assert!(outcome.err.contains(end), "{outcome:?}");
     let lines = request_lines(&server);
     assert!(lines[0].contains("&status=failed&since="), "{lines:?}");
 }
@@ -149,6 +149,15 @@ fn earlier_retry_that_failed_is_not_reported_as_a_new_run() {
     let outcome = server.run(&format!("execution retry {}", id(1)));
     assert_eq!(outcome.out, "retried: 0\n");
     assert!(outcome.err.contains("retry that one"), "{}", outcome.err);
+}
+
+#[test]
+fn repeated_retry_is_not_reported_as_a_new_run() {
+    let earlier = json!({"execution": id(99), "status": "succeeded", "alreadyRetried": true});
+    let server = Server::new(&[("202 Accepted", &[], &earlier.to_string())]);
+    let outcome = server.run(&format!("execution retry {}", id(1)));
+    check_ok(&outcome, "retried: 0\n");
+    assert_eq!(outcome.err, "already retried: 1\n");
 }
 
 #[test]

@@ -156,7 +156,7 @@ fn every_global_option_has_a_decision() {
         "environment",
     ];
     let used_by_every_request = ["token-file", "credentials-file", "ca-file", "timeout"];
-    let narrow_nothing = ["json", "output"];
+    let narrow_nothing = ["json", "output", "allow-http"];
     let decided = [&checked[..], &used_by_every_request, &narrow_nothing].concat();
     for option in Hearth::command()
         .get_arguments()

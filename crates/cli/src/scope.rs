@@ -56,7 +56,8 @@ const COMMANDS: [(SpaceUse, &[&str]); 4] = [
         "image import", "image share", "image unshare", "image shared",
         "admin init", "admin recover", "admin create-user", "admin set-role", "admin set-password", "admin set-limits",
         "admin delete-user", "alert add", "alert list", "alert remove", "alert test", "alert silences", "alert unsilence",
-        "cluster backup", "cluster backup schedule", "cluster backup unschedule", "cluster backup now", "volume password",
+        "cluster backup", "cluster backup schedule", "cluster backup unschedule", "cluster backup now", "cluster backup key",
+        "volume password",
         "certificate acme enable", "certificate acme show", "certificate acme disable",
     ]),
     (SpaceUse::Unrelated, &[

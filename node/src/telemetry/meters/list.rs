@@ -442,11 +442,6 @@ pub const METERS: &[Meter] = &[
         "deliveries dead-lettered without an attempt, because their subscriber was failing and its share of \
          the queue was full (`delivery.whenFull`)",
     ),
-    counter(
-        "hearth_queue_overflow_dropped_total",
-        &[],
-        "overflow dead letters evicted by newer ones; their subscribers never receive these events",
-    ),
     gauge(
         "hearth_queue_stalled",
         &[],
@@ -455,7 +450,7 @@ pub const METERS: &[Meter] = &[
     counter(
         "hearth_dead_letters_dropped_total",
         &[],
-        "dead letters dropped because there were too many (`queue.dead_len_max`, `queue.dead_bytes_max`) or they were too old",
+        "dead letters deleted after their retention period (`queue.dead_age_max`)",
     ),
     gauge(
         "hearth_queue_disk_bytes",
@@ -465,7 +460,7 @@ pub const METERS: &[Meter] = &[
     gauge(
         "hearth_queue_etcd_bytes",
         &[],
-        "with `etcd`: bytes that etcd uses; at half of `queue.storage_max`, events are rejected with 503",
+        "with `etcd`: bytes that etcd uses; at 75% of `queue.storage_max`, events are rejected with 503",
     ),
     gauge(
         "hearth_queue_etcd_bytes_max",

@@ -37,7 +37,7 @@ pub(crate) struct TypedRequest<'a> {
     pub(crate) id: &'a InvocationId,
     pub(crate) arrival: &'a BufferedRequest,
     pub(crate) registry: &'a Registry,
-    /// The space whose subscriptions count; `None` for all spaces.
+    /// The space whose subscriptions count; `None` if the request names none.
     pub(crate) space: Option<&'a Space>,
     /// The verified token, if the route requires one.
     pub(crate) token: Option<Arc<oidc::VerifiedToken>>,
@@ -157,18 +157,19 @@ impl<'a> TypedRequest<'a> {
             return None;
         }
         let path = self.arrival.target.event_path();
-        let mut custom = self
-            .registry
-            .subscriptions
-            .subscribers(self.space, name, &path);
+        let mut custom =
+            self.registry
+                .subscriptions
+                .subscribers(self.registry.scope(self.space), name, &path);
         if custom.next().is_some() || self.has_subscribers(emission.event) {
             return None;
         }
-        let space = self
-            .space
-            .map_or_else(|| "any space".to_owned(), |space| format!("space {space}"));
+        let (space, remedy) = match self.space {
+            Some(space) => (space.as_str(), ""),
+            None => ("default", ", or name its space in the Space header"),
+        };
         Some(format!(
-            "event {name:?} has no subscribers at path {path:?} in {space}, so no function runs: check its name with `hearth subscription list`"
+            "event {name:?} has no subscribers at path {path:?} in space {space}, so no function runs: check its name with `hearth subscription list`{remedy}"
         ))
     }
 
@@ -266,7 +267,12 @@ impl<'a> TypedRequest<'a> {
         }
         let path = self.arrival.target.event_path();
         let method = self.arrival.parts.method.as_str();
-        let subscribers = subscriptions.async_subscribers(self.space, event_type, method, &path);
+        let subscribers = subscriptions.async_subscribers(
+            self.registry.scope(self.space),
+            event_type,
+            method,
+            &path,
+        );
         subscribers.cloned().collect()
     }
 
@@ -277,7 +283,12 @@ impl<'a> TypedRequest<'a> {
         }
         let path = self.arrival.target.route_path();
         let method = self.arrival.parts.method.as_str();
-        let matched = subscriptions.sync_route(self.space, &event.event_type, method, &path)?;
+        let matched = subscriptions.sync_route(
+            self.registry.scope(self.space),
+            &event.event_type,
+            method,
+            &path,
+        )?;
         let subscription = matched.subscription;
         // A subscription without its function is ignored.
         self.registry

@@ -184,7 +184,7 @@ fn request(
             |_| None,
             rand::random(),
         )?,
-        None => loaded(emitter.node())?.live_version(space, function_id),
+        None => loaded(emitter.node())?.last_released_version(space, function_id),
     };
     Ok(Request {
         // The same id for each attempt, so that a function can recognize a repeated one.

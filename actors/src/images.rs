@@ -393,7 +393,7 @@ impl Capabilities for Images {
                 }
                 // An earlier version does not know the query, and a node that is down must not block deploys.
                 Err(error) => {
-                    tracing::info!(peer = name, %error, "isolation of a peer not checked")
+                    tracing::info!(peer = name, %error, "isolation of a peer not checked");
                 }
             }
         }

@@ -58,7 +58,7 @@ pub fn redact(value: &mut Value) {
 
 /// Hides the credentials of end users in a log line or an error message.
 pub fn redact_text(text: &str) -> Cow<'_, str> {
-    visitors::redact_text(text, visitors::EMBEDDINGS_MAX).map_or(text.into(), Cow::Owned)
+    visitors::redact_text(text, visitors::EMBEDDINGS_MAX).map_or_else(|| text.into(), Cow::Owned)
 }
 
 fn redact_records(value: &mut Value) {

@@ -117,7 +117,9 @@ impl Emitter {
         let registry = self.node().registry();
         emissions.iter().any(|emission| {
             let name = &emission.event.event_type;
-            let mut custom = registry.subscriptions.subscribers(space, name, path);
+            let mut custom = registry
+                .subscriptions
+                .subscribers(registry.scope(space), name, path);
             let has_custom = emission.is_custom && custom.next().is_some();
             !emission.event.is_system() && (has_custom || !emission.typed.is_empty())
         })

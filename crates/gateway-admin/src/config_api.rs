@@ -319,7 +319,10 @@ pub(crate) async fn read_json<T: DeserializeOwned>(
             Err(refused(&format!("{field}: {error}")))
         }
         (Err(error), _) => Err(refused(&error)),
-        (Ok(_), Some(path)) => Err(refused(&format!("unknown field `{path}`"))),
+        (Ok(_), Some(path)) => {
+            let hint = protocol::json::UnknownField::within::<T>(&path).hint();
+            Err(refused(&format!("unknown field `{path}`{hint}")))
+        }
         (Ok(parsed), None) => Ok(parsed),
     }
 }

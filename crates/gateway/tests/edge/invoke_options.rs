@@ -102,6 +102,20 @@ async fn option_of_a_wrong_type_is_rejected_by_name() {
 }
 
 #[tokio::test]
+async fn misspelled_option_is_rejected() {
+    let sandbox = sandbox(&[]);
+    for (body, nearest) in [
+        (json!({"paylaod": 1}), "payload"),
+        (json!({"async": true, "delay": 3600}), "delay_seconds"),
+        (json!({"async": true, "key": "k"}), "idempotency_key"),
+    ] {
+        let answer = post(&sandbox, "/invoke", body, &[]).await;
+        assert_eq!(answer.status, 400, "{answer:?}");
+        assert!(answer.text().contains(nearest), "{answer:?}");
+    }
+}
+
+#[tokio::test]
 async fn synchronous_call_reports_what_it_ignores() {
     let sandbox = sandbox(&[]);
     for (body, warnings) in [
@@ -109,7 +123,7 @@ async fn synchronous_call_reports_what_it_ignores() {
         (json!({"not_before_ms": 5}), &[]),
         (json!({"delay_seconds": "soon"}), &["delay_seconds was"]),
         (json!({"callback": {}, "group": 7}), &["callback", "group"]),
-        (json!({"paylaod": 1}), &[r#"the nearest is "payload""#]),
+        (json!({"request_id": 1}), &[r#"ignored: "request_id""#]),
         (json!({"é\r\n\"": 1}), &[r#""\u{e9}\r\n\"""#]),
     ] {
         let answer = post(&sandbox, "/invoke", body, &[]).await;

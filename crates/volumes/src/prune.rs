@@ -3,18 +3,25 @@
 //! A failed attempt may have written markers for only some of the volumes, and a snapshot may have disappeared. Such a
 //! backup cannot be restored, so it must not displace an older, complete one.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use backups::Retention;
 use config::settings::Secret;
-use protocol::VolumeName;
 use protocol::api::{BackupIntegrity, BackupStatus};
+use protocol::{Volume, VolumeName};
+use support::clock::now_ms;
 
 use crate::Error;
 use crate::inventory::BackupId;
 use crate::repository::{Listing, Marker, Repository};
 use crate::restic::Repack;
 use crate::target::Target;
+
+/// For how long after its creation a volume keeps the last backups of deleted volumes that had its name.
+const PREDECESSOR_KEEP_MS: u64 = 30 * 24 * 3_600_000;
+/// Limits those backups, because a member could otherwise fill the destination by recreating a volume.
+const PREDECESSORS_MAX: usize = 5;
 
 /// The number and time of each backup that has both its marker and its snapshot, by volume.
 type IntactBackups<'a> = BTreeMap<&'a VolumeName, BTreeSet<(u64, u64)>>;
@@ -36,9 +43,14 @@ pub(crate) async fn prune(
         let content = read_markers(&target.repository, intact).await;
         contents.push(target.retire_if_damaged(content).await?);
     }
+    // The volumes of a backup are restored together, so all of them keep it.
+    let mut protected = BTreeSet::new();
+    for (target, (markers, listing)) in targets.iter().zip(&contents) {
+        protected.extend(predecessor_backups(target.volume, markers, listing));
+    }
     let mut outcome = Ok(());
     for (target, (markers, listing)) in targets.iter().zip(contents) {
-        let (kept, expired) = select(markers, &intact, schedule);
+        let (kept, expired) = select(markers, &intact, &protected, schedule);
         let pruned = remove(target, &listing, &kept, &expired, password, repack).await;
         outcome = outcome.and(pruned);
     }
@@ -59,10 +71,32 @@ async fn read_markers(
     Ok((markers, listing))
 }
 
+/// Returns the number and time of the last backup of each deleted volume that had this volume's name, because it may be the
+/// only copy of that data. The largest are preferred, so that empty volumes cannot displace one with data.
+fn predecessor_backups(volume: &Volume, markers: &[Marker], listing: &Listing) -> Vec<(u64, u64)> {
+    if now_ms().saturating_sub(volume.created_at_ms) >= PREDECESSOR_KEEP_MS {
+        return Vec::new();
+    }
+    // The creation time identifies a volume, because moves and restores change its disk.
+    let mut seen = BTreeSet::from([volume.created_at_ms]);
+    let mut last: Vec<_> = markers
+        .iter()
+        .filter(|marker| listing.contains(&BackupId::from(&marker.backup)))
+        .filter(|marker| seen.insert(marker.volume.created_at_ms))
+        .map(|marker| &marker.backup)
+        .collect();
+    last.sort_by_key(|backup| Reverse(backup.bytes));
+    last.iter()
+        .take(PREDECESSORS_MAX)
+        .map(|backup| (backup.number, backup.taken_at))
+        .collect()
+}
+
 /// Splits markers, newest first, into those to keep and the rest.
 fn select(
     markers: Vec<Marker>,
     intact: &IntactBackups<'_>,
+    protected: &BTreeSet<(u64, u64)>,
     schedule: &BackupStatus,
 ) -> (Vec<Marker>, Vec<Marker>) {
     let mut scheduled = Retention::of(schedule);
@@ -76,14 +110,16 @@ fn select(
             } else {
                 &mut scheduled
             };
+            let id = (backup.number, backup.taken_at);
+            let is_protected = protected.contains(&id);
             // A volume that the function no longer mounts is not needed for a restore.
             let mut members = group.iter().filter_map(|name| intact.get(name));
-            if !members.all(|intact| intact.contains(&(backup.number, backup.taken_at))) {
-                return retention.wants_recent();
+            if !members.all(|intact| intact.contains(&id)) {
+                return retention.wants_recent() || is_protected;
             }
             let is_newest_verified = !has_verified && backup.integrity == BackupIntegrity::Verified;
             has_verified |= is_newest_verified;
-            retention.keeps(backup.taken_at) || is_newest_verified
+            retention.keeps(backup.taken_at) || is_newest_verified || is_protected
         })
 }
 

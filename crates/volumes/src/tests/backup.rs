@@ -188,6 +188,29 @@ async fn daily_backup_outlives_keep() {
         .unwrap();
 }
 
+#[tokio::test(start_paused = true)]
+async fn new_volume_keeps_the_last_backup_of_a_deleted_namesake_for_30_days() {
+    const DAY_MS: u64 = 24 * 3_600_000;
+    for (age_days, expected) in [(29, vec![4, 2]), (30, vec![4])] {
+        let cluster = cluster_with_two_backups().await;
+        let mut volume = cluster.volume("data").await;
+        volume.created_at_ms = now_ms() - age_days * DAY_MS;
+        cluster.table.lock().disks.remove(&volume.disk);
+        cluster.table.lock().insert(&volume, "empty\n".to_owned());
+        cluster.put(&volume).await;
+        cluster.back_up("data").await.unwrap();
+        cluster.back_up("data").await.unwrap();
+        for name in GROUP {
+            assert_eq!(cluster.backup_numbers(name).await, expected, "{name}");
+        }
+        if expected.contains(&2) {
+            let restored = cluster.restore("data", json!({"backup": 2}), true).await;
+            restored.unwrap();
+            assert!(cluster.content("data").await.starts_with("data\n"));
+        }
+    }
+}
+
 /// Takes two backups, and then lowers `keep` to 1.
 async fn cluster_with_two_backups() -> Cluster {
     let cluster = Cluster::start().await;

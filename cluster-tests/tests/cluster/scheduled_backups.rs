@@ -60,6 +60,11 @@ async fn backup_has_etcd_and_the_code_of_another_node() {
 
     first.kill9();
     second.kill9();
+    let secret = fs::read(location.join("secret.age")).unwrap();
+    assert_eq!(
+        decrypt(&key, &secret),
+        fs::read(sandbox.dir().join("secret")).unwrap()
+    );
     let snapshot = sandbox.dir().join("etcd.db");
     let encrypted = fs::read(location.join("etcd.db.age")).unwrap();
     fs::write(&snapshot, decrypt(&key, &encrypted)).unwrap();

@@ -60,7 +60,7 @@ async fn long_backup_in_s3_is_uploaded_in_parts_and_restores_etcd() {
     assert_eq!(report["status"]["warnings"], json!([]), "{report}");
     let listing = s3(Method::GET, "backups?list-type=2").await;
     let listing = String::from_utf8_lossy(&listing);
-    assert!(listing.contains("<KeyCount>3<"), "{listing}");
+    assert!(listing.contains("<KeyCount>4<"), "{listing}");
 
     let location = report["status"]["location"].as_str().unwrap();
     let backup = location.strip_prefix("s3://").unwrap();

@@ -28,6 +28,7 @@ mod single_node;
 mod source;
 #[cfg(test)]
 mod testing;
+mod verification;
 
 pub use error::Error;
 pub use fetch::{FetchedBackup, directories_of, fetch, is_single_node_backup, newest_backup};

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::Error;
 use crate::copy::read_to_end;
 use crate::location::{Location, stream_of};
+use crate::verification::CodeChecks;
 
 /// The format version. Increase it for changes that older versions cannot read.
 pub(crate) const FORMAT: u32 = 2;
@@ -19,10 +20,11 @@ pub(crate) const MANIFEST: &str = "manifest.json";
 pub(crate) const SNAPSHOT: &str = "etcd.db";
 pub(crate) const NODE_SNAPSHOT: &str = "node.tar";
 pub(crate) const STATE: &str = "state.json";
+pub(crate) const SECRET: &str = "secret";
 pub(crate) const KEY_FILE: &str = "key.age";
 pub(crate) const ENCRYPTED_SUFFIX: &str = ".age";
 
-/// The size limit for files that are read into memory. A manifest of this size lists about a million code files.
+/// The size limit for files that are read into memory. A manifest of this size lists about half a million code files.
 pub(crate) const IN_MEMORY_BYTES_MAX: u64 = 256 << 20;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -47,6 +49,8 @@ pub(crate) struct Manifest {
     /// How many more code files the cluster used, but could not provide.
     #[serde(default)]
     pub(crate) missing_code_count: usize,
+    #[serde(default)]
+    pub(crate) code_checks: CodeChecks,
 }
 
 /// Where a series of backups comes from. A cluster that is restored from a snapshot begins a new one.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! CLUSTER-RANDOM/backup-NUMBER-TIME/{etcd.db,node.tar,state.json,manifest.json}
-//! CLUSTER-RANDOM/backup-NUMBER-TIME/{etcd.db,node.tar,state.json,key}.age
+//! CLUSTER-RANDOM/backup-NUMBER-TIME/{etcd.db,node.tar,state.json,secret,key}.age
 //! CLUSTER-RANDOM/code/SPACE/{SHA256,SHA256.KEY_ID.age}
 //! ```
 
@@ -20,12 +20,13 @@ use protocol::package::Digest;
 
 use crate::copy::{CopyError, copy, read_to_end, verified};
 use crate::directory::final_name;
-use crate::encryption::{EncryptionKey, encrypted_size_min};
+use crate::encryption::EncryptionKey;
 use crate::location::{Location, stream_of};
 use crate::manifest::{
     ENCRYPTED_SUFFIX, FORMAT, KEY_FILE, Lineage, MANIFEST, Manifest, NODE_SNAPSHOT, PLAIN_FORMAT,
-    SNAPSHOT, STATE, snapshot_name, stored_name,
+    SECRET, SNAPSHOT, STATE, snapshot_name, stored_name,
 };
+use crate::verification::{CodeVerifier, Condition};
 use crate::{ChunkStream, Error, Retention, Source};
 
 const CODE: &str = "code";
@@ -117,6 +118,16 @@ impl Series {
         Ok(None)
     }
 
+    /// The newest readable manifest. Pruning reports the unreadable ones, which must not prevent new backups.
+    pub(crate) async fn newest_manifest(&self) -> Result<Option<Manifest>, Error> {
+        for (_, backup) in self.backups().await? {
+            if let Ok(Some(manifest)) = Manifest::read(&backup).await {
+                return Ok(Some(manifest));
+            }
+        }
+        Ok(None)
+    }
+
     /// Returns whether `location` names a backup of this series that is no longer complete.
     pub(crate) async fn has_lost(&self, location: &str) -> Result<bool, Error> {
         let Some(name) = location.strip_prefix(&format!("{}/", self.0)) else {
@@ -162,7 +173,20 @@ impl Series {
             location.join(KEY_FILE).write(content).await?;
         }
         let wanted_count = code.len();
-        let (code, warnings) = Box::pin(self.write_code(source, code, key)).await?;
+        let mut verifier = CodeVerifier::new(Box::pin(self.newest_manifest()).await?, taken_at_ms);
+        let (code, mut warnings) =
+            Box::pin(self.write_code(source, code, key, &mut verifier)).await?;
+        // The state and a single node's snapshot already contain the cluster secret.
+        if key.is_some() && state.is_none() && !is_single_node {
+            match source.cluster_secret().await {
+                Ok(secret) => {
+                    Box::pin(write_file(stream_of(secret), &location, SECRET, key)).await?;
+                }
+                Err(error) => {
+                    warnings.push(format!("the backup lacks the cluster secret: {error}"))
+                }
+            }
+        }
         let manifest = Manifest {
             format: key.map_or(PLAIN_FORMAT, |_| FORMAT),
             taken_at_ms,
@@ -174,6 +198,7 @@ impl Series {
             state,
             missing_code_count: wanted_count - code.len(),
             code,
+            code_checks: verifier.finish(),
         };
         Ok(PendingBackup {
             location,
@@ -244,38 +269,50 @@ impl Series {
         Ok(())
     }
 
-    /// Copies the code that the series does not have yet. Returns the code that is now stored, and warnings about the
-    /// rest.
+    /// Copies the code that the series does not have yet, or whose file is damaged. Returns the code that is now
+    /// stored, and warnings.
     async fn write_code(
         &self,
         source: &dyn Source,
         wanted: Vec<Code>,
         key: Option<&EncryptionKey>,
+        verifier: &mut CodeVerifier,
     ) -> Result<(Vec<Code>, Vec<String>), Error> {
         let key_id = key.map(EncryptionKey::id);
         let sizes = self.code_sizes().await?;
         let mut stored = Vec::new();
         let mut warnings = Vec::new();
         let mut unnamed = 0_usize;
+        let mut repaired = 0_usize;
         for code in wanted {
             let content = code.content();
-            let size = sizes.get(&code_path(&code, key_id.as_deref()));
-            let is_stored = size.is_some_and(|size| match key {
-                Some(_) => *size >= encrypted_size_min(content.size),
-                None => *size == content.size,
-            });
-            if is_stored {
+            let path = code_path(&code, key_id.as_deref());
+            let file = self.code_file(&code, key_id.as_deref());
+            let condition = match sizes.get(&path) {
+                Some(size) => {
+                    Box::pin(verifier.check(&file, &path, *size, content, key.is_some())).await
+                }
+                None => Condition::Missing,
+            };
+            if condition == Condition::Intact {
                 stored.push(code);
                 continue;
             }
             let pieces = source.read_code(&code).await;
             let copied = match pieces.and_then(|pieces| encrypt(verified(pieces, content), key)) {
-                Ok(pieces) => copy(pieces, &self.code_file(&code, key_id.as_deref())).await,
+                Ok(pieces) => copy(pieces, &file).await,
                 Err(error) => Err(CopyError::Read(error)),
             };
             match copied {
-                Ok(_) => stored.push(code),
+                Ok(written) => {
+                    verifier.record_copy(path, key.map(|_| written.sha256));
+                    repaired += usize::from(condition == Condition::Damaged);
+                    stored.push(code);
+                }
                 Err(CopyError::Write(error)) => return Err(error),
+                Err(CopyError::Read(_)) if condition == Condition::Unverifiable => {
+                    stored.push(code)
+                }
                 Err(CopyError::Read(error)) if warnings.len() < MISSING_NAMED_MAX => {
                     let path = code_path(&code, None);
                     warnings.push(format!("the backup lacks the code {path}: {error}"));
@@ -285,6 +322,11 @@ impl Series {
         }
         if unnamed > 0 {
             warnings.push(format!("the backup lacks {unnamed} more code files"));
+        }
+        if repaired > 0 {
+            warnings.push(format!(
+                "{repaired} code files in the destination were damaged, and were copied again"
+            ));
         }
         Ok((stored, warnings))
     }
@@ -347,7 +389,7 @@ async fn remove_backup(backup: &Location) -> Result<(), Error> {
         let own = final_name(&name);
         let plain = own.strip_suffix(ENCRYPTED_SUFFIX).unwrap_or(own);
         let is_own = [MANIFEST, KEY_FILE].contains(&own)
-            || [SNAPSHOT, NODE_SNAPSHOT, STATE].contains(&plain);
+            || [SNAPSHOT, NODE_SNAPSHOT, STATE, SECRET].contains(&plain);
         if size.is_some() && is_own {
             backup.join(&name).remove().await?;
         }

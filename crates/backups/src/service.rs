@@ -97,6 +97,10 @@ struct SeriesRecord {
     etcd_id: u64,
     #[serde(default)]
     lineage: Lineage,
+    /// The latest time of a backup in the series. It is stored after the snapshot and before the manifest, so only a
+    /// restored store can be behind the destination. Earlier versions do not maintain it.
+    #[serde(default)]
+    last_backup_at_ms: Option<u64>,
 }
 
 impl Backups {
@@ -280,6 +284,50 @@ impl Backups {
     /// Returns the cluster's series in a destination. A restored cluster starts a new series, so that it never prunes
     /// the original's backups.
     async fn series(&self, destination: &Location) -> Result<(Series, Lineage), Error> {
+        self.series_or_new(destination, |_| false).await
+    }
+
+    /// Like [`Backups::series`], but also detects a restore that kept the store's ID: the destination then has a backup
+    /// that the store does not know.
+    async fn series_for_backup(
+        &self,
+        destination: &Location,
+        status: &BackupStatus,
+    ) -> Result<(Series, Lineage), Error> {
+        let (series, _) = self.series(destination).await?;
+        let newest = Box::pin(series.newest_manifest()).await?;
+        let newest_at_ms = newest.map(|manifest| manifest.taken_at_ms);
+        let name = series.0.split().map(|(_, name)| name);
+        let is_restored = |known: &SeriesRecord| {
+            let known_at_ms = known.last_backup_at_ms.max(status.last_success_at);
+            name == Some(known.name.as_str()) && known_at_ms.is_some() && newest_at_ms > known_at_ms
+        };
+        self.series_or_new(destination, is_restored).await
+    }
+
+    async fn record_backup_time(&self, taken_at_ms: u64) -> Result<(), Error> {
+        let store = &self.0.store;
+        retry_on_conflict!("the series of backups", {
+            let entry = store.get(SERIES_KEY).await?.ok_or(Error::ClaimLost)?;
+            let mut record: SeriesRecord = entry.decode()?;
+            record.last_backup_at_ms = record.last_backup_at_ms.max(Some(taken_at_ms));
+            let value = protocol::stored::rewrite(&entry.value[..], &record);
+            let put = store.put(
+                SERIES_KEY,
+                value.into(),
+                Some(Precondition::At(entry.revision)),
+            );
+            if unless_conflict(put.await)?.is_some() {
+                return Ok(());
+            }
+        })
+    }
+
+    async fn series_or_new(
+        &self,
+        destination: &Location,
+        is_restored: impl Fn(&SeriesRecord) -> bool,
+    ) -> Result<(Series, Lineage), Error> {
         let store = &self.0.store;
         retry_on_conflict!("the series of backups", {
             let entry = store.get(SERIES_KEY).await?;
@@ -288,7 +336,7 @@ impl Backups {
             let mut unchanged = Precondition::Absent;
             if let Some(entry) = entry {
                 let known: SeriesRecord = entry.decode()?;
-                if known.etcd_id == etcd_id {
+                if known.etcd_id == etcd_id && !is_restored(&known) {
                     return Ok((Series(destination.join(&known.name)), known.lineage));
                 }
                 ancestors.push(known.name);
@@ -303,6 +351,7 @@ impl Backups {
                     began_at_ms: now_ms(),
                     ancestors,
                 },
+                last_backup_at_ms: Some(0),
             };
             let value = protocol::stored::rewrite(&[], &record);
             unless_conflict(store.put(SERIES_KEY, value.into(), Some(unchanged)).await)?;

@@ -42,6 +42,12 @@ pub trait Source: Debug + Send + Sync {
     /// Fails on a disk error.
     async fn state(&self) -> Result<Option<Vec<u8>>, Error>;
 
+    /// Returns the content of the file with the cluster's secrets.
+    ///
+    /// # Errors
+    /// Fails on a disk error.
+    async fn cluster_secret(&self) -> Result<Vec<u8>, Error>;
+
     /// Lists the cluster's code archives and blobs.
     ///
     /// # Errors
@@ -63,6 +69,8 @@ pub struct ClusterSource {
     pub packages: Packages,
     /// `node.data_dir`.
     pub data_dir: PathBuf,
+    /// `cluster.secret_file`, or the file that the node generated instead.
+    pub secret_file: PathBuf,
     /// The settings and key files to include in a single node's snapshot, by entry name.
     pub node_files: Vec<(String, PathBuf)>,
 }
@@ -126,6 +134,20 @@ impl Source for ClusterSource {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(unreadable(&path, &error)),
         }
+    }
+
+    async fn cluster_secret(&self) -> Result<Vec<u8>, Error> {
+        let path = &self.secret_file;
+        // A pipe cannot be read a second time.
+        let metadata = tokio::fs::metadata(path).await;
+        if metadata.is_ok_and(|metadata| !metadata.is_file()) {
+            return Err(Error::Unavailable(format!(
+                "{} is not a regular file",
+                path.display()
+            )));
+        }
+        let secret = tokio::fs::read(path).await;
+        secret.map_err(|error| unreadable(path, &error))
     }
 
     async fn list_code(&self) -> Result<Vec<Code>, Error> {

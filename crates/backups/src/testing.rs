@@ -26,6 +26,9 @@ pub(crate) struct Content {
     pub(crate) snapshot: &'static str,
     /// The contents of blobs. `lost` is on no node, `rotten` is read with other bytes, and `endless` never arrives.
     pub(crate) code: Vec<&'static str>,
+    /// Whether every blob is like `lost`.
+    pub(crate) is_code_lost: bool,
+    pub(crate) is_manual_cluster: bool,
     /// The blobs that were read.
     pub(crate) reads: Vec<&'static str>,
 }
@@ -52,7 +55,11 @@ impl Source for FakeSource {
     }
 
     async fn state(&self) -> Result<Option<Vec<u8>>, Error> {
-        Ok(Some(b"keys".to_vec()))
+        Ok((!self.0.lock().is_manual_cluster).then(|| b"keys".to_vec()))
+    }
+
+    async fn cluster_secret(&self) -> Result<Vec<u8>, Error> {
+        Ok(b"secret".to_vec())
     }
 
     async fn list_code(&self) -> Result<Vec<Code>, Error> {
@@ -65,6 +72,7 @@ impl Source for FakeSource {
         let found = content.code.iter().find(|text| blob(text) == *code);
         let text = *found.unwrap();
         content.reads.push(text);
+        let text = if content.is_code_lost { "lost" } else { text };
         match text {
             "lost" => Err(io::Error::other("no live peer has it")),
             "rotten" => Ok(stream_of(b"ROTTEN".to_vec())),

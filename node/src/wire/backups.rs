@@ -38,12 +38,14 @@ pub(crate) fn open(
             .require_features([Feature::EncryptedBackups])
             .is_ok()
     };
+    let secret_file = settings.cluster.secret_file.clone();
     Some(Backups::new(backups::Args {
         store: Arc::clone(store),
         source: Arc::new(ClusterSource {
             store: Arc::clone(store),
             packages: packages.clone(),
             data_dir: settings.node.data_dir.clone(),
+            secret_file: secret_file.unwrap_or_else(|| settings.node.data_dir.join("secret")),
             node_files: machines::setup::node_files(settings, settings_file),
         }),
         s3: backup_storage(aws),

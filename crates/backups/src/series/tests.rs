@@ -55,6 +55,21 @@ impl Cluster {
         draft
     }
 
+    /// Takes a backup without pruning.
+    async fn take_on_day(&self, day: u64) -> PendingBackup {
+        let taken_at_ms = day * 24 * 3_600_000;
+        let draft = self.series.draft(
+            &self.source,
+            "hearth",
+            Lineage::default(),
+            taken_at_ms,
+            self.key.as_ref(),
+        );
+        let draft = draft.await.unwrap();
+        draft.manifest.write(&draft.location).await.unwrap();
+        draft
+    }
+
     /// Takes a backup in a series that began at `began_at_ms`.
     async fn take_in_line(&self, began_at_ms: u64, taken_at_ms: u64, ancestors: &[&Self]) {
         let mut draft = self.draft("snapshot", &[]).await;
@@ -344,4 +359,78 @@ async fn damaged_encrypted_file_is_named_and_truncated_code_is_copied_again() {
     fs::write(cluster.code_file("code"), "truncated").unwrap();
     cluster.take("data", &["code"]).await;
     assert_eq!(cluster.snapshot_at(&cluster.destination()).await, "data");
+}
+
+#[tokio::test]
+async fn corrupt_code_is_copied_again_within_a_week() {
+    for new in [Cluster::new, Cluster::encrypted] {
+        let dir = TempDir::new().unwrap();
+        let cluster = new(&dir);
+        cluster.source.set("data", &["a", "b"]);
+        let first = cluster.take_on_day(0).await.location.to_string();
+        corrupt(&cluster.code_file("a"));
+        let mut warnings = Vec::new();
+        for day in 1..=7 {
+            warnings.extend(cluster.take_on_day(day).await.warnings);
+        }
+        assert_eq!(
+            warnings,
+            ["1 code files in the destination were damaged, and were copied again"]
+        );
+        assert!(cluster.take_on_day(14).await.warnings.is_empty());
+        assert_eq!(cluster.source.0.lock().reads, ["a", "b", "a"]);
+        assert_eq!(cluster.snapshot_at(&first).await, "data");
+    }
+}
+
+#[tokio::test]
+async fn corrupt_code_counts_as_missing_until_a_node_has_it() {
+    for new in [Cluster::new, Cluster::encrypted] {
+        let dir = TempDir::new().unwrap();
+        let cluster = new(&dir);
+        cluster.source.set("data", &["a"]);
+        cluster.take_on_day(0).await;
+        corrupt(&cluster.code_file("a"));
+        for (is_code_lost, missing) in [(true, 1), (true, 1), (false, 0)] {
+            cluster.source.0.lock().is_code_lost = is_code_lost;
+            let taken = cluster.take_on_day(7).await;
+            assert_eq!(taken.manifest.missing_code_count, missing);
+            assert_eq!(cluster.snapshot_at(&cluster.destination()).await, "data");
+        }
+    }
+}
+
+#[tokio::test]
+async fn encrypted_code_of_an_interrupted_backup_is_kept_until_it_can_be_replaced() {
+    let dir = TempDir::new().unwrap();
+    let cluster = Cluster::encrypted(&dir);
+    cluster.draft("interrupted", &["a"]).await;
+    for (day, is_code_lost, reads) in [(0, false, 1), (7, true, 2), (14, false, 3), (21, false, 3)]
+    {
+        cluster.source.0.lock().is_code_lost = is_code_lost;
+        assert!(cluster.take_on_day(day).await.warnings.is_empty());
+        assert_eq!(cluster.source.0.lock().reads.len(), reads, "{day}");
+    }
+}
+
+#[tokio::test]
+async fn secret_of_a_manual_cluster_is_only_in_encrypted_backups() {
+    for new in [Cluster::new, Cluster::encrypted] {
+        let dir = TempDir::new().unwrap();
+        let cluster = new(&dir);
+        cluster.source.0.lock().is_manual_cluster = true;
+        let first = path(&cluster.take("1", &[]).await.location);
+        assert!(!first.join(SECRET).exists());
+        assert_eq!(first.join("secret.age").exists(), cluster.key.is_some());
+        cluster.take("2", &[]).await;
+        cluster.take("3", &[]).await;
+        assert!(!first.exists());
+    }
+}
+
+/// Changes a file's content, but not its size.
+fn corrupt(file: &Path) {
+    let mut bytes = fs::read(file).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    fs::write(file, bytes).unwrap();
 }

@@ -186,7 +186,7 @@ impl Backups {
 
     async fn take(&self, claimed: &BackupStatus, began_at: u64) -> Result<PendingBackup, Error> {
         let destination = Location::parse("destination", &claimed.destination, &self.0.s3)?;
-        let (series, lineage) = self.series(&destination).await?;
+        let (series, lineage) = Box::pin(self.series_for_backup(&destination, claimed)).await?;
         let previous = claimed.location.as_deref().unwrap_or_default();
         // Errors are left to the backup itself, and to pruning.
         let is_lost = Box::pin(series.has_lost(previous)).await.unwrap_or(false);
@@ -231,6 +231,7 @@ impl Backups {
         // Confirm the claim. A node that took over may have removed files of this draft, and `prune` would remove that
         // node's files.
         let retention = Retention::of(&self.renew_claim().await?.status);
+        Box::pin(self.record_backup_time(began_at)).await?;
         draft.manifest.write(&draft.location).await?;
         if let Err(error) = Box::pin(series.prune(retention)).await {
             let warning = format!("old backups or unused code were not removed: {error}");

@@ -329,6 +329,42 @@ async fn restored_cluster_keeps_the_backups_of_the_original() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn store_that_is_restored_with_the_same_id_keeps_the_newer_backups() {
+    // If only the status is behind, a node stopped between writing a backup and reporting it.
+    for (keys, is_restored) in [
+        (&[STATUS_KEY, SERIES_KEY][..], true),
+        (&[STATUS_KEY][..], false),
+    ] {
+        let dir = TempDir::new().unwrap();
+        let store = Arc::new(MemoryStore::new());
+        let node = Node::start("n1", &store).await;
+        let schedule = BackupSchedule {
+            keep: Some(1),
+            ..schedule(&dir)
+        };
+        node.backups.schedule(&schedule).await.unwrap();
+        node.until(|status| status.node.is_some()).await;
+        let mut snapshot = Vec::new();
+        for key in keys {
+            snapshot.push(store.get(key).await.unwrap().unwrap());
+        }
+        node.back_up().await;
+        let newer = node.back_up().await.location.unwrap();
+
+        for entry in snapshot {
+            store.put(&entry.key, entry.value, None).await.unwrap();
+        }
+        node.back_up().await;
+        let last = node.back_up().await.location.unwrap();
+        assert_eq!(std::fs::exists(&newer).unwrap(), is_restored);
+        let (found, _) = crate::newest_backup(&schedule.destination, &no_s3())
+            .await
+            .unwrap();
+        assert_eq!(found, last);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn invalid_schedule_is_refused_with_its_cause() {
     let dir = TempDir::new().unwrap();
     let store = Arc::new(MemoryStore::new());

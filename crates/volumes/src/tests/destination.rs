@@ -86,6 +86,10 @@ pub(super) struct EmptyCluster;
 
 #[boxed_async]
 impl Source for EmptyCluster {
+    async fn cluster_secret(&self) -> Result<Vec<u8>, Error> {
+        Ok(Vec::new())
+    }
+
     async fn store_id(&self) -> Result<u64, Error> {
         Ok(1)
     }

@@ -175,6 +175,36 @@ async fn configuration_is_exported_and_imported_into_empty_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn import_fails_if_its_access_keys_do_not_work() {
+    let from = Sandbox::builder().nodes(1).auth_required().start().await;
+    let node = from.node(0);
+    let post = async |path: &str, token: &str, body: Value| {
+        let (status, body) = call(&from, Method::POST, node.functions_url(path), token, body).await;
+        assert_eq!(status, 201, "{body}");
+        body
+    };
+    let user = json!({"email": "ada@example.com", "password": "password123"});
+    post("/api/v1/users", "", user.clone()).await;
+    let session = post("/api/v1/users/login", "", user).await;
+    let key = json!({"name": "sdk", "scopes": ["read"], "aws": true});
+    post(
+        "/api/v1/keys",
+        session["token"].as_str().expect("a token"),
+        key,
+    )
+    .await;
+    let file = from.dir().join("export.json");
+    done(&from, &node, &["export", "--out", text(&file)]);
+    done(&from, &node, &["import", text(&file)]);
+
+    let into = Sandbox::builder().nodes(1).auth_required().start().await;
+    let imported = run(&into, &into.node(0), &["import", text(&file)]);
+    assert_eq!(imported.status.code(), Some(1), "{imported:?}");
+    let stderr = String::from_utf8_lossy(&imported.stderr);
+    assert!(stderr.contains("some access keys do not work"), "{stderr}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn admin_is_recovered_on_a_running_node_with_either_store() {
     for builder in [Sandbox::builder(), Sandbox::builder().embedded()] {
         let sandbox = builder.auth_required().start().await;

@@ -90,7 +90,7 @@ pub(crate) async fn export(
 /// Imports a configuration into a cluster that has none.
 ///
 /// # Errors
-/// When the file cannot be read, or the node rejects it.
+/// When the file cannot be read, the node rejects it, or imported functions or access keys cannot work.
 pub(crate) async fn import(
     options: &Options,
     args: &ImportArgs,
@@ -98,21 +98,21 @@ pub(crate) async fn import(
 ) -> Result<(), Failure> {
     let document = console.read_large(&args.file)?;
     let api = Api::config(options)?;
+    let code = CodeFiles::of(&document);
     let UploadCounts { archives, images } = if args.file.as_os_str() == "-" {
         UploadCounts::default()
     } else {
-        CodeFiles::of(&document)
-            .upload(&api, &code::directory(&args.file))
-            .await?
+        code.upload(&api, &code::directory(&args.file)).await?
     };
     let call = paths::import().post().raw_json(document);
     let response = api.request(call).await?;
-    let ImportSummary { imported, warnings } = response.json()?;
-    for warning in &warnings {
+    let summary: ImportSummary = response.json()?;
+    for warning in &summary.warnings {
         options.warnings.add(warning);
     }
     if options.json {
-        return Ok(console.json(&response.text())?);
+        console.json(&response.text())?;
+        return require_complete(&summary, &code);
     }
     if archives + images > 0 {
         let plural = |count: usize| if count == 1 { "" } else { "s" };
@@ -122,5 +122,27 @@ pub(crate) async fn import(
             plural(images)
         ))?;
     }
-    Ok(console.text(&format!("imported {imported} records"))?)
+    console.text(&format!("imported {} records", summary.imported))?;
+    require_complete(&summary, &code)
+}
+
+/// Like an export, an import may lack images that nothing uses.
+fn require_complete(summary: &ImportSummary, code: &CodeFiles) -> Result<(), Failure> {
+    let mut problems = Vec::new();
+    if summary
+        .missing_images
+        .iter()
+        .any(|key| code.needs_image(key))
+    {
+        problems.push("functions or versions need images that no live node has");
+    }
+    if summary.has_unusable_access_keys {
+        problems.push("some access keys do not work");
+    }
+    if problems.is_empty() {
+        return Ok(());
+    }
+    let message = format!("the records were imported, but {}", problems.join(", and "));
+    Err(Failure::new(Exit::Failed, message)
+        .hint("supply what the warnings name, then import the same file again"))
 }

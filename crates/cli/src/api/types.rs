@@ -94,8 +94,13 @@ pub(crate) struct EventStep {
 }
 
 #[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct ImportSummary {
     pub(crate) imported: usize,
+    #[serde(default)]
+    pub(crate) missing_images: Vec<String>,
+    #[serde(default)]
+    pub(crate) has_unusable_access_keys: bool,
     #[serde(default)]
     pub(crate) warnings: Vec<String>,
 }

@@ -30,7 +30,8 @@ const ARCHIVE_BYTES_MAX: u64 = 2_000 << 20;
 pub(super) struct CodeFiles {
     archives: Vec<ArchiveRef>,
     blobs: BTreeSet<(Option<Space>, Digest)>,
-    images: Vec<StoredImage>,
+    /// The images, by the key of their record.
+    images: BTreeMap<String, StoredImage>,
     /// Maps each image digest to the spaces whose functions or versions use it.
     users: BTreeMap<Digest, BTreeSet<Space>>,
 }
@@ -68,7 +69,7 @@ impl CodeFiles {
     pub(super) fn of(document: &[u8]) -> Self {
         let Export { archives, records } = serde_json::from_slice(document).unwrap_or_default();
         let mut blobs = BTreeSet::new();
-        let mut images = Vec::new();
+        let mut images = BTreeMap::new();
         let mut users = BTreeMap::<Digest, BTreeSet<Space>>::new();
         for (key, value) in records {
             if key.starts_with(StoredImage::PREFIX)
@@ -77,7 +78,7 @@ impl CodeFiles {
                 for blob in image.blobs() {
                     blobs.insert((image.space.clone(), blob.sha256));
                 }
-                images.push(image);
+                images.insert(key, image);
             } else if let Some((sha256, space)) = image_use(&key, &value) {
                 users.entry(sha256).or_default().insert(space);
             }
@@ -126,7 +127,7 @@ impl CodeFiles {
                 });
             }
         }
-        for image in &self.images {
+        for image in self.images.values() {
             let mut blobs = image.blobs().into_iter();
             if let Some(why) = blobs.find_map(|blob| errors.get(&blob_file(blob.sha256))) {
                 let digest = format_digest(image.sha256);
@@ -138,6 +139,13 @@ impl CodeFiles {
             }
         }
         Ok(missing)
+    }
+
+    /// Whether a function or a version uses the image of this record.
+    pub(super) fn needs_image(&self, key: &str) -> bool {
+        self.images
+            .get(key)
+            .is_some_and(|image| self.is_used(image))
     }
 
     fn is_used(&self, image: &StoredImage) -> bool {
@@ -181,7 +189,7 @@ impl CodeFiles {
             .await?;
             uploaded.insert(*sha256);
         }
-        let images = self.images.iter().filter(|image| {
+        let images = self.images.values().filter(|image| {
             let mut blobs = image.blobs().into_iter();
             blobs.all(|blob| uploaded.contains(&blob.sha256))
         });
@@ -293,6 +301,32 @@ mod tests {
         );
         std::fs::remove_dir_all(super::directory(&file)).unwrap();
         check_ok(&import(), "imported 1 records\n");
+    }
+
+    #[test]
+    fn import_fails_if_a_needed_image_is_missing_or_access_keys_do_not_work() {
+        let config = "1".repeat(64);
+        let image = json!({"space": "team", "sha256": config, "config": {"sha256": config, "size": 4}, "layers": []});
+        let lacks_image = r#"{"imported":2,"missingImages":["images/stored/team/1"]}"#;
+        let lacks_keys = r#"{"imported":2,"hasUnusableAccessKeys":true}"#;
+        for (space, response, flag, code, expected) in [
+            ("other", lacks_image, "", 0, ""),
+            ("team", lacks_image, "", 1, "need images"),
+            ("team", lacks_image, "--json ", 1, "need images"),
+            ("team", lacks_keys, "", 1, "access keys do not work"),
+        ] {
+            let function =
+                json!({"space": space, "provider": {"digest": format!("sha256:{config}")}});
+            let records = json!({"images/stored/team/1": image, "functions/team/f": function});
+            let dir = tempfile::tempdir().unwrap();
+            let file = dir.path().join("backup.json");
+            std::fs::write(&file, json!({"records": records}).to_string()).unwrap();
+            let server = Server::new(&[("200 OK", &[], response)]);
+            let outcome = server.run(&format!("import {flag}{}", file.display()));
+            assert_eq!(outcome.code, code, "{}", outcome.err);
+            assert!(outcome.err.contains(expected), "{}", outcome.err);
+            assert!(outcome.out.contains("imported"), "{}", outcome.out);
+        }
     }
 
     #[test]

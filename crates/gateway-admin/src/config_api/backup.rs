@@ -22,6 +22,9 @@ const FORMAT: u32 = 1;
 
 const WORKFLOWS_WARNING: &str = "workflows are running or waiting, but exports do not include them: use `hearth cluster backup schedule`";
 
+/// Identifies the import's warning about access keys whose secrets could not be recovered.
+const ACCESS_KEYS_WARNING: &str = "access keys for AWS clients";
+
 /// The whole configuration of a cluster.
 #[derive(Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -53,12 +56,19 @@ struct ExportedArchive {
 
 /// The result of an import.
 #[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
 pub(super) struct Imported {
     /// The number of records written, excluding those that already existed.
     imported: usize,
     /// Warnings and follow-up steps, such as logging in again.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
+    /// The keys of the imported image records whose blobs no live node stores.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    missing_images: Vec<String>,
+    /// Whether some imported access keys do not work, because this cluster lacks the exported cluster's secret.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    has_unusable_access_keys: bool,
 }
 
 /// Export the whole configuration: functions, subscriptions, event types, CORS, schedules, secrets, users, keys and space settings.
@@ -138,16 +148,26 @@ pub(super) async fn import(
     let imported = imported.await.map_err(Failure::from)?;
     tracing::info!(records = imported.written, "configuration imported");
     let mut warnings = imported.warnings;
-    warnings.extend(Box::pin(missing_images(&shared, &document.records)).await);
+    let has_unusable_access_keys = warnings
+        .iter()
+        .any(|warning| warning.contains(ACCESS_KEYS_WARNING));
+    let missing = Box::pin(missing_images(&shared, &document.records)).await;
+    warnings.extend(missing.values().cloned());
     Ok(JsonLine(Imported {
         imported: imported.written,
         warnings,
+        missing_images: missing.into_keys().collect(),
+        has_unusable_access_keys,
     }))
 }
 
-/// Warns about images with blobs that no live node stores. This is not an error, because their nodes may come back.
-async fn missing_images(shared: &GatewayState, records: &BTreeMap<String, Value>) -> Vec<String> {
-    let mut warnings = Vec::new();
+/// Returns a warning for each image with blobs that no live node stores, by the key of its record. The records are still
+/// imported, because those nodes may come back.
+async fn missing_images(
+    shared: &GatewayState,
+    records: &BTreeMap<String, Value>,
+) -> BTreeMap<String, String> {
+    let mut warnings = BTreeMap::new();
     let Some(packages) = shared.catalog().packages() else {
         return warnings;
     };
@@ -160,7 +180,7 @@ async fn missing_images(shared: &GatewayState, records: &BTreeMap<String, Value>
         };
         for blob in image.blobs() {
             if !packages.is_blob_available(image.space.as_ref(), blob).await {
-                warnings.push(format!(
+                warnings.insert(key.clone(), format!(
                     "no live node has all of image {}: import a backup with its directory FILE.code, or import or send the image again",
                     format_digest(image.sha256)
                 ));

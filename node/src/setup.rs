@@ -36,16 +36,17 @@ pub fn run(
                 machine,
                 etcd,
                 tls_name,
-            } => Box::pin(setup::init(
-                &target(machine),
-                &InitOptions {
-                    etcd: etcd.clone(),
-                    tls_names: tls_name,
-                    check_move: Some(crate::wire::check_move),
-                },
-            ))
-            .await
-            .inspect(|setup| warn_of_ignored_etcd(&etcd, setup)),
+            } => {
+                Box::pin(setup::init(
+                    &target(machine),
+                    &InitOptions {
+                        etcd,
+                        tls_names: tls_name,
+                        check_move: Some(crate::wire::check_move),
+                    },
+                ))
+                .await
+            }
             SetupCommand::Join {
                 machine,
                 join_token,
@@ -94,20 +95,6 @@ pub fn run(
     })
 }
 
-/// A repeated `init` keeps the etcd that the first one chose.
-fn warn_of_ignored_etcd(requested: &[String], setup: &MachineSetup) {
-    let file = &setup.settings_file;
-    if !requested.is_empty()
-        && let Ok(settings) = Settings::load(Some(Path::new(file)), &[].into_iter().collect())
-        && settings.store.etcd.endpoints != requested
-    {
-        let _ = writeln!(
-            std::io::stderr(),
-            "warning: --etcd has no effect, because this machine is already set up; see store.etcd.endpoints in {file}"
-        );
-    }
-}
-
 fn target(machine: MachineArgs) -> SetupOptions {
     let MachineArgs {
         advertise,
@@ -134,7 +121,13 @@ async fn recover(
     let from = from.map(backup_of_file);
     let Some(location) = from.as_deref().filter(|from| !Path::new(from).is_file()) else {
         if recovery_key_file.is_some() {
-            warn_of_unchecked_key();
+            if options.is_drill {
+                return Err(unchecked_key());
+            }
+            let _ = writeln!(
+                std::io::stderr(),
+                "warning: --recovery-key-file has no effect, because --from is an unencrypted snapshot"
+            );
         }
         let snapshot = from.map(|file| RestoreSource {
             snapshot: file.clone().into(),
@@ -171,7 +164,7 @@ async fn recover(
         }
         if options.is_drill {
             if key.is_some() && !fetched.is_encrypted && !has_volumes {
-                warn_of_unchecked_key();
+                return Err(unchecked_key());
             }
         } else {
             if let Some(key) = key {
@@ -254,12 +247,12 @@ async fn verify_volumes(
     Ok(notes)
 }
 
-/// Without this warning, a successful drill would suggest that the key is correct.
-fn warn_of_unchecked_key() {
-    let _ = writeln!(
-        std::io::stderr(),
-        "warning: --recovery-key-file was not checked, because nothing at --from is encrypted"
-    );
+/// A successful drill would suggest that the key is correct.
+fn unchecked_key() -> Error {
+    Error::invalid(
+        "the drill cannot check --recovery-key-file, because nothing at --from is encrypted",
+        "set --from to an encrypted backup, or leave out --recovery-key-file",
+    )
 }
 
 /// Maps the path of a file in a backup to the backup itself. Other paths, such as unencrypted etcd snapshots, are unchanged.

@@ -336,6 +336,13 @@ async fn calls_on_shared_etcd_outlast_renewal_rotation_and_removal() {
     let site = Site::loopback().set("machine.certificate_lifetime=10s");
     let [first, second] = site.machines();
     let token = first.init(&["--etcd", &etcd.url()]).await;
+    first
+        .set_up("init", &["--etcd", &etcd.url()])
+        .await
+        .assert_ok();
+    let other = Etcd::temporary().await.url();
+    let repeated = first.set_up("init", &["--etcd", &other]).await;
+    repeated.assert_fails(1, "already set up with another etcd");
     first.start().await;
     second.join(&token).await;
     wait_healthy(&[&first, &second]).await;

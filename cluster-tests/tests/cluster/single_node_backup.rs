@@ -170,3 +170,28 @@ async fn running_single_node_is_restored_with_secrets_code_and_waiting_events() 
     .await;
     assert_eq!(status(&restored, &delayed).await, "queued");
 }
+
+#[test]
+fn drill_fails_if_it_cannot_check_the_recovery_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let key = cluster_tests::backups::key_option(dir.path());
+    let backup = dir.path().join("backups/backup-000001-19700101T000001Z");
+    std::fs::create_dir_all(&backup).unwrap();
+    let empty = json!({"sha256": "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855", "size": 0});
+    let manifest = json!({"format": 1, "takenAtMs": 1000, "cluster": "hearth", "isSingleNode": true, "snapshot": empty, "code": []});
+    std::fs::write(backup.join("manifest.json"), manifest.to_string()).unwrap();
+    std::fs::write(backup.join("node.tar"), "").unwrap();
+    let snapshot = dir.path().join("etcd.db");
+    std::fs::write(&snapshot, "").unwrap();
+    for from in [backup, snapshot] {
+        let (is_ok, printed) = recover(
+            from.to_str().unwrap(),
+            &dir.path().join("restored"),
+            &["--drill", &key],
+        );
+        assert!(
+            !is_ok && printed.contains("cannot check --recovery-key-file"),
+            "{printed}"
+        );
+    }
+}

@@ -66,6 +66,7 @@ pub async fn init(target: &SetupOptions, options: &InitOptions) -> Result<Machin
             ));
         }
         Some(state) => {
+            check_same_etcd(&draft, &state, &options.etcd)?;
             if !draft.before.machine.managed {
                 StoppedNode::ensure(&draft).await?;
             }
@@ -88,6 +89,34 @@ pub async fn init(target: &SetupOptions, options: &InitOptions) -> Result<Machin
         admin_token_file,
         ..Box::pin(prepared.finish()).await?
     })
+}
+
+/// A repeated `init` cannot change the etcd that the first one chose.
+fn check_same_etcd(
+    draft: &SettingsDraft,
+    state: &State,
+    requested: &[String],
+) -> Result<(), Error> {
+    // An interrupted `init` may have saved the state, but not the settings file.
+    let is_same = if draft.before.machine.managed {
+        draft.before.store.etcd.endpoints == requested
+    } else {
+        let saved = state.membership.settings.values.get("store.etcd.endpoints");
+        saved == Some(&toml::Value::from(requested.to_vec()))
+    };
+    if requested.is_empty() || is_same {
+        return Ok(());
+    }
+    Err(Error::conflict(
+        format!(
+            "--etcd is {}, but this machine is already set up with another etcd",
+            requested.join(",")
+        ),
+        format!(
+            "leave out --etcd, or change store.etcd.endpoints in {} if that etcd has moved",
+            draft.settings_file.display()
+        ),
+    ))
 }
 
 async fn create(

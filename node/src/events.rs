@@ -102,8 +102,10 @@ impl Queues {
         let node = Arc::new(control.clone());
         let queue = Arc::clone(&custom);
         let emitter = Emitter::new(node, executions, queue, Arc::clone(&system), destinations);
+        let is_durable = custom.guarantee() == DeliveryGuarantee::AtLeastOnce;
         let emitter = emitter
             .with_aws_account(lambda)
+            .with_durable_age_max(is_durable.then_some(settings.max_age))
             .with_workflows(Arc::clone(&workflows));
         let emitter = Arc::new(match plugins.hooks() {
             Some(hooks) => emitter.with_plugins(hooks),

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use catalog::Registry;
@@ -151,6 +151,13 @@ impl Emitter {
             Box::pin(executions.follow_wakeups(self.queue())),
             Box::pin(executions.follow_deletions()),
         );
+    }
+
+    /// Sets how long the queue keeps a delivery by default; `None` if it is not durable.
+    #[must_use]
+    pub fn with_durable_age_max(mut self, age_max: Option<Duration>) -> Self {
+        self.jobs.set_durable_age_max(age_max);
+        self
     }
 
     /// Enables durable functions.

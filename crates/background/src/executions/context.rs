@@ -1,6 +1,7 @@
 //! The parts of a node that jobs depend on.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use protocol::{Component, Effect, ErrorCode, Failure};
 use queue::Queue;
@@ -20,6 +21,7 @@ pub struct JobContext {
     executions: Executions,
     workflows: Option<Arc<Workflows>>,
     run_times: Arc<RunTimes>,
+    durable_age_max: Option<Duration>,
 }
 
 impl JobContext {
@@ -30,11 +32,21 @@ impl JobContext {
             node,
             workflows: None,
             run_times: Arc::default(),
+            durable_age_max: None,
         }
     }
 
     pub(crate) fn set_workflows(&mut self, workflows: Arc<Workflows>) {
         self.workflows = Some(workflows);
+    }
+
+    pub(crate) fn set_durable_age_max(&mut self, age_max: Option<Duration>) {
+        self.durable_age_max = age_max;
+    }
+
+    /// How long the queue keeps a delivery by default, if it is durable.
+    pub(crate) fn durable_age_max(&self) -> Option<Duration> {
+        self.durable_age_max
     }
 
     pub(crate) fn node(&self) -> &dyn Node {

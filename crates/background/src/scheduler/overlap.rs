@@ -25,8 +25,8 @@ use crate::executions::JobContext;
 use crate::node::loaded;
 use crate::run_times::RunTimer;
 
-/// How long a run may wait and be retried before it counts as lost, if its function has no `delivery.maxAgeSeconds`.
-const WAIT_MAX: Duration = Duration::from_secs(3600);
+/// How long a run may wait before it counts as lost, in a queue that loses its deliveries at every restart.
+const VOLATILE_WAIT_MAX: Duration = Duration::from_secs(3600);
 
 /// Failed attempts replace the recorded failure at most this often, which limits the writes of quick retries.
 const RETRY_RECORD_INTERVAL_MS: u64 = 60_000;
@@ -100,6 +100,7 @@ pub(crate) async fn begin_run(
     now_ms: u64,
 ) -> Result<bool, Failure> {
     let lost_after = lost_after(jobs, delivery)?;
+    let age_ms = |queued_at_ms| age_ms(jobs, delivery, queued_at_ms, now_ms);
     let store = jobs.executions().store();
     let schedule_id = schedule.schedule_id.as_str();
     let key = run_key(schedule.space.as_str(), schedule_id);
@@ -112,7 +113,7 @@ pub(crate) async fn begin_run(
     match earlier.delivery.as_ref().zip(earlier.at_ms) {
         // This is a retry of the same slot, after its node died or the queue did not respond.
         Some((last, _)) if *last == id => return Ok(true),
-        Some((_, at_ms)) if now_ms.abs_diff(at_ms) < duration_ms(lost_after) => return Ok(false),
+        Some((_, at_ms)) if age_ms(at_ms) < duration_ms(lost_after) => return Ok(false),
         Some((last, _)) => tracing::warn!(
             space = %schedule.space, schedule = %schedule.schedule_id, delivery = %last,
             "run of a schedule counts as lost: it has not ended within {lost_after:?}"
@@ -359,14 +360,23 @@ fn unchanged(read: Option<&Entry>) -> Precondition {
     })
 }
 
+/// The age of a run. As in the queue, it restarts when a pause of the function ends.
+fn age_ms(jobs: &JobContext, delivery: &Delivery, queued_at_ms: u64, now_ms: u64) -> u64 {
+    let registry = jobs.node().registry();
+    let registered = registry.function(&delivery.space, &delivery.function_id);
+    let restart_ms = registered.and_then(|registered| registered.function.age_start_ms(now_ms));
+    now_ms.abs_diff(queued_at_ms.max(restart_ms.unwrap_or_default()))
+}
+
 /// The age at which a run counts as lost: its maximum wait plus the function's timeout.
 fn lost_after(jobs: &JobContext, delivery: &Delivery) -> Result<Duration, Failure> {
     let registry = loaded(jobs.node())?;
+    let wait_max = jobs.durable_age_max().unwrap_or(VOLATILE_WAIT_MAX);
     let Ok(callee) = Callee::of(&registry, delivery) else {
-        return Ok(WAIT_MAX);
+        return Ok(wait_max);
     };
     let alias = alias_of(delivery);
     let settings = delivery_settings(&registry, &callee.current, alias.as_ref(), callee.version);
     let age_max = settings.and_then(|spec| spec.age_max());
-    Ok(age_max.unwrap_or(WAIT_MAX) + callee.function.limits().timeout)
+    Ok(age_max.unwrap_or(wait_max) + callee.function.limits().timeout)
 }

@@ -224,6 +224,39 @@ async fn slots_are_skipped_until_the_last_run_has_ended() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn run_blocks_its_schedule_while_the_queue_can_still_deliver_it() {
+    const HOUR_MS: u64 = 3_600_000;
+    let day = Some(std::time::Duration::from_hours(24));
+    for (age_max, pause, hour, is_lost) in [
+        (day, None, 23, false),
+        (day, None, 25, true),
+        (day, Some((true, 1)), 99, false),
+        (day, Some((false, 50)), 73, false),
+        (day, Some((false, 50)), 75, true),
+        (None, None, 2, true),
+        (None, Some((true, 1)), 2, false),
+    ] {
+        let node = Arc::new(TestNode::default());
+        let record = br#"{"type":"http","provider":{"url":"http://a.example/"}}"#;
+        let mut function = Function::parse("default", Some("f"), record).unwrap();
+        if let Some((is_paused, hour)) = pause {
+            function.set_paused(is_paused, hour * HOUR_MS);
+        }
+        *node.registry.lock() = Arc::new(catalog::testing::registry([function], []));
+        let emitter = crate::fixtures::emitter(Arc::new(store::MemoryStore::new()), node);
+        let emitter = Arc::into_inner(emitter)
+            .unwrap()
+            .with_durable_age_max(age_max);
+        mark_remote_run(&emitter, &exclusive(0), 0).await;
+
+        let next = exclusive(1);
+        let run = emitter.deliveries(&next).unwrap().remove(0);
+        let begun = overlap::begin_run(emitter.jobs(), &next.schedule, &run, hour * HOUR_MS).await;
+        assert_eq!(begun.unwrap(), is_lost, "{age_max:?} {pause:?} {hour}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn failure_is_stored_until_a_later_run_succeeds() {
     use catalog::progress::{FailedRun, RUNS_PREFIX};
     use overlap::RunEnd;

@@ -101,14 +101,15 @@ export async function request(method, path, body, headers) {
  * @param {string} method
  * @param {string} path without a query
  * @param {unknown} [body]
+ * @param {Fields} [headers]
  */
-export async function requestOrAsk(method, path, body) {
+export async function requestOrAsk(method, path, body, headers) {
   try {
-    return await request(method, `${path}?confirm=false`, body);
+    return await request(method, `${path}?confirm=false`, body, headers);
   } catch (error) {
     const needsConfirmation = error instanceof ApiError && error.reason === 'confirmation_required';
     if (!needsConfirmation || !confirm(`${error.message}\n\nContinue?`)) throw error;
-    return request(method, `${path}?confirm=true`, body);
+    return request(method, `${path}?confirm=true`, body, headers);
   }
 }
 

@@ -17,13 +17,23 @@ pub(crate) async fn request<T>(
     has_yes_flag: bool,
     console: &mut Console<'_>,
 ) -> Result<ApiResponse, Failure> {
-    match api.request(call()).await {
-        Err(rejection) if rejection.has_reason(Reason::ConfirmationRequired) => {
-            obtain(rejection, has_yes_flag, console)?;
-            api.request(call().confirmed()).await
-        }
-        result => result,
+    self::call(api, call, has_yes_flag, console).await?.accept()
+}
+
+/// Like [`request`], but returns a response of any status.
+pub(crate) async fn call<T>(
+    api: &Api,
+    call: impl Fn() -> Call<T>,
+    has_yes_flag: bool,
+    console: &mut Console<'_>,
+) -> Result<ApiResponse, Failure> {
+    let response = api.call(call()).await?;
+    if response.status.is_success() || !response.failure().has_reason(Reason::ConfirmationRequired)
+    {
+        return Ok(response);
     }
+    obtain(response.failure(), has_yes_flag, console)?;
+    api.call(call().confirmed()).await
 }
 
 /// Succeeds if the user accepts the consequence that `rejection` describes.

@@ -121,7 +121,7 @@ pub struct UpArgs {
     #[arg(long)]
     wait: bool,
 
-    /// Deploy without asking, even if files are discarded or another volume takes the place of one with data
+    /// Deploy without asking, even if files are discarded, another volume takes the place of one with data, or waiting work loses its order
     #[arg(long)]
     yes: bool,
 }
@@ -229,6 +229,7 @@ pub(crate) async fn run(
         trial: trial.as_ref(),
         is_graceful: !args.no_invoke,
         is_process: args.process,
+        has_yes_flag: args.yes,
     };
     let outcome = Box::pin(deploy(options, deployment, console)).await;
     let lacks_image = matches!(&outcome, Err(failure) if failure.field() == Some("provider.image"));
@@ -320,6 +321,7 @@ struct Deployment<'a> {
     /// Whether the old instances serve until their replacements are ready.
     is_graceful: bool,
     is_process: bool,
+    has_yes_flag: bool,
 }
 
 /// Uploads an image to the space. Returns false if the cluster is too old to store images.
@@ -356,6 +358,7 @@ async fn deploy(
         trial,
         is_graceful,
         is_process,
+        has_yes_flag,
     } = deployment;
     let id = manifest.id();
     let space = &options.space;
@@ -365,7 +368,23 @@ async fn deploy(
         None => None,
     };
     let is_graceful = is_graceful && is_update;
-    let revision = register(options, id, before, record.to_vec(), is_graceful).await?;
+    let send = |is_confirmed| {
+        register(
+            options,
+            id,
+            before,
+            record.to_vec(),
+            is_graceful,
+            is_confirmed,
+        )
+    };
+    let revision = match send(false).await {
+        Err(rejection) if rejection.has_reason(Reason::ConfirmationRequired) => {
+            crate::confirmation::obtain(rejection, has_yes_flag, console)?;
+            send(true).await?
+        }
+        result => result?,
+    };
     let verb = if before.is_none() {
         "registered"
     } else {
@@ -487,6 +506,7 @@ async fn register(
     before: Option<&LiveFunction>,
     record: Vec<u8>,
     is_graceful: bool,
+    is_confirmed: bool,
 ) -> Result<HeaderValue, Failure> {
     let space = &options.space;
     let function = paths::function(space, id);
@@ -497,6 +517,7 @@ async fn register(
         }
         None => paths::functions(space).post().raw_json(record),
     };
+    let call = if is_confirmed { call.confirmed() } else { call };
     let response = Api::config(options)?.call(call).await?;
     if response.status.is_success() {
         if let (Some(before), Ok(stored)) = (before, response.json::<Value>()) {

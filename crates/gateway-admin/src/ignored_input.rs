@@ -15,13 +15,11 @@ use utoipa::openapi::Paths;
 
 mod selectors;
 
-/// Headers with which a client expects to control a change. Proxies and libraries add many others, which are not reported.
-const CONTROL_HEADERS: [&str; 4] = ["idempotency-key", "if-match", "if-none-match", "prefer"];
+/// Headers that make a change conditional. Ignoring one would make a change that the client has ruled out.
+const PRECONDITIONS: [&str; 3] = ["if-match", "if-none-match", "if-unmodified-since"];
 
-/// The last segments of the `POST` routes that delete or replace data.
-const DESTRUCTIVE_ACTIONS: [&str; 6] = [
-    "cancel", "delete", "import", "releases", "restore", "rollback",
-];
+/// Other headers with which a client expects to control a change. Proxies and libraries add many more, which are not reported.
+const CONTROL_HEADERS: [&str; 2] = ["idempotency-key", "prefer"];
 
 /// Identity providers add parameters of their own to this route.
 const SIGN_IN_CALLBACK: &str = "/api/v1/oidc/callback";
@@ -92,16 +90,21 @@ impl RouteInputs {
         };
         let mut found = Vec::from_iter(self.check_query(inputs, request)?);
         found.extend(check_space_header(request)?);
-        for name in CONTROL_HEADERS {
-            if !request.method().is_safe()
-                && request.headers().contains_key(name)
+        let is_ignored = |name: &&str| {
+            !request.method().is_safe()
+                && request.headers().contains_key(*name)
                 && !inputs.headers.iter().any(|taken| taken == name)
-            {
-                found.push(format!(
-                    "the {name} header was ignored, because this route does not support it"
-                ));
-            }
+        };
+        if let Some(name) = PRECONDITIONS.into_iter().find(is_ignored) {
+            let method = request.method();
+            let path = request.uri().path();
+            return Err(Error::invalid(format!(
+                "{method} {path} cannot check the {name} header, expected no such header"
+            )));
         }
+        found.extend(CONTROL_HEADERS.into_iter().filter(is_ignored).map(|name| {
+            format!("the {name} header was ignored, because this route does not support it")
+        }));
         if !inputs.has_body && request.body().size_hint().lower() > PLACEHOLDER_BYTES_MAX {
             if is_own_change(request) {
                 let method = request.method();
@@ -139,7 +142,7 @@ impl RouteInputs {
                     "{method} {path} cannot be narrowed by the query parameter {name:?}, expected no such parameter"
                 )));
             }
-            if asks_for_dry_run(name, value) && is_destructive(request) {
+            if asks_for_dry_run(name, value) && !method.is_safe() {
                 let expected = if known.contains(&"dryRun") {
                     "dryRun=true"
                 } else {
@@ -190,13 +193,13 @@ fn check_space_header(request: &Request) -> Result<Option<String>, Error> {
     };
     // These routes act on the default space, or on all spaces, although their paths do not say so.
     let has_implicit_space = [
-        "/v1/functions/",
-        "/v1/subscriptions/",
+        "/v1/functions",
+        "/v1/subscriptions",
         "/v1/cluster/dead-letters/",
     ]
     .iter()
     .any(|prefix| path.starts_with(prefix));
-    if has_implicit_space && is_destructive(request) {
+    if has_implicit_space && !method.is_safe() {
         return Err(Error::invalid(format!(
             "the Space header is {named:?}, which {method} {path} would ignore, expected a path that starts with /v1/spaces/SPACE"
         )));
@@ -218,13 +221,4 @@ fn is_own_change(request: &Request) -> bool {
     !request.method().is_safe()
         && route.starts_with("/v1/")
         && !EVENT_GATEWAY_RECORDS.iter().any(|end| route.ends_with(end))
-}
-
-fn is_destructive(request: &Request) -> bool {
-    if request.method() == Method::POST {
-        let route = request.extensions().get::<MatchedPath>();
-        let action = route.and_then(|route| route.as_str().rsplit('/').next());
-        return action.is_some_and(|action| DESTRUCTIVE_ACTIONS.contains(&action));
-    }
-    !request.method().is_safe()
 }

@@ -17,5 +17,6 @@ mod confirmation;
 pub mod deletion;
 mod graceful;
 mod ignored_input;
+mod ineffective;
 pub mod join_tokens;
 pub mod users_api;

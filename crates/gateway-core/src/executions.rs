@@ -49,7 +49,7 @@ impl AsyncOptions {
     /// Reads the options of an asynchronous invocation; `None` for a synchronous one. Adds a warning for each ignored option.
     ///
     /// # Errors
-    /// When an option is invalid, or a synchronous call has a delay or an idempotency key.
+    /// When an option is invalid, or a synchronous call has one that needs the queue.
     pub(crate) fn read(
         fields: &HeaderMap,
         request: &api::InvokeRequest<'_>,
@@ -168,7 +168,7 @@ fn parse_option<T: DeserializeOwned>(
     })
 }
 
-/// Rejects a synchronous call that would run earlier or more often than its client asked for, and warns about its other options.
+/// Rejects a synchronous call with an option that needs the queue. A start time that is no number only gets a warning.
 fn check_synchronous(
     fields: &HeaderMap,
     request: &api::InvokeRequest<'_>,
@@ -198,25 +198,25 @@ fn check_synchronous(
         let now = Duration::from_millis(support::clock::now_ms());
         check_start("not_before_ms", time, (now.as_secs_f64() * 1e3).round())?;
     }
-    for (name, is_set) in [
+    let repeats = "runs every time it is sent";
+    for (name, is_set, consequence) in [
         (
             "the Idempotency-Key header",
             fields.contains_key(IDEMPOTENCY_KEY),
+            repeats,
         ),
-        ("idempotency_key", request.idempotency_key.is_some()),
+        (
+            "idempotency_key",
+            request.idempotency_key.is_some(),
+            repeats,
+        ),
+        ("callback", request.callback.is_some(), "notifies nobody"),
+        ("group", request.group.is_some(), "would overtake its group"),
     ] {
         if is_set {
             return Err(Error::invalid(format!(
-                r#"{name} is set, expected "async": true as well: a synchronous call runs every time it is sent"#
+                r#"{name} is set, expected "async": true as well: a synchronous call {consequence}"#
             )));
-        }
-    }
-    for (name, is_set) in [
-        ("callback", request.callback.is_some()),
-        ("group", request.group.is_some()),
-    ] {
-        if is_set {
-            warn(name);
         }
     }
     Ok(())

@@ -86,10 +86,6 @@ impl releases::Node for ReleaseNode {
             .await
             .map_err(|error| error.to_string())
     }
-
-    async fn group_backlog(&self, space: &Space, id: &FunctionId) -> Option<usize> {
-        self.emitter.group_backlog(space, id).await.ok()
-    }
 }
 
 #[boxed_async]
@@ -117,6 +113,10 @@ impl WorkCounter for ReleaseNode {
             ));
         }
         work
+    }
+
+    async fn group_backlog(&self, space: &Space, id: &FunctionId) -> Option<usize> {
+        self.emitter.group_backlog(space, id).await.ok()
     }
 }
 

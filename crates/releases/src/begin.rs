@@ -57,7 +57,7 @@ pub struct ReleaseRequest {
     pub source: ReleaseSource,
     /// Whether to apply the release or only plan it.
     pub mode: ReleaseMode,
-    /// Whether the release may discard or expose data.
+    /// Whether the release may discard or expose data, or reorder waiting work.
     pub is_confirmed: bool,
 }
 
@@ -91,7 +91,6 @@ struct PreparedRelease {
     rechecked: BTreeSet<FunctionId>,
     warnings: Vec<String>,
     notes: Vec<String>,
-    lifted_group_limits: Vec<FunctionId>,
 }
 
 impl Releases {
@@ -164,7 +163,6 @@ impl Releases {
             plan.changes.clone_from(&release.changes);
             plan.notes.extend(prepared.notes);
             plan.warnings.extend(prepared.warnings);
-            plan.lifted_group_limits = prepared.lifted_group_limits;
             if request.mode != ReleaseMode::Apply {
                 plan.invokes =
                     invoked_functions(&release, &application.functions, &prepared.rechecked);
@@ -585,7 +583,6 @@ impl Releases {
             rechecked,
             warnings,
             notes,
-            lifted_group_limits: lifted_group_limits(&live, release),
         })
     }
 
@@ -614,30 +611,18 @@ impl Releases {
             .await?;
         risks.extend(volumes.replacements);
         warnings.extend(volumes.warnings);
-        let weakening = protection::compare(catalog, staged, release)
-            .boxed()
-            .await?;
-        // A rollback cannot keep a guard that is not its release's, such as one that was added to a path by hand.
+        let weakened = protection::losses(catalog, staged, release).boxed().await?;
+        // The author of a deploy has written its guards, but nobody has reviewed those of a rollback's target.
         if release.restores.is_some() {
-            risks.extend(weakening.exposures);
+            risks.extend(weakened);
         } else {
-            warnings.extend(weakening.exposures);
+            warnings.extend(weakened);
         }
-        warnings.extend(weakening.warnings);
+        for function in release.functions.values() {
+            risks.extend(self.reordering(&function.record).boxed().await?);
+        }
         Ok(risks)
     }
-}
-
-/// The functions for which a release lifts the limit per group.
-fn lifted_group_limits(
-    live: &BTreeMap<FunctionId, ReleasedFunction>,
-    release: &Release,
-) -> Vec<FunctionId> {
-    let lifted = release.functions.iter().filter(|(id, function)| {
-        live.get(*id)
-            .is_some_and(|earlier| function.record.lifts_group_limit_of(&earlier.record))
-    });
-    lifted.map(|(id, _)| id.clone()).collect()
 }
 
 /// Warns that a rollback cannot restore the code of processes, because a release does not store their files.

@@ -3,7 +3,8 @@
 //! A release starts in [`Runner::start`], and goes through these steps:
 //!
 //! 1. `begin.rs` validates it on staged records (`plan.rs`) and claims the application under a lease (`lease.rs`). It
-//!    asks for a confirmation if data would be lost (`image_volumes.rs`, `unmounted.rs`) or exposed (`protection.rs`).
+//!    asks for a confirmation if data would be lost (`image_volumes.rs`, `unmounted.rs`) or exposed (`protection.rs`), or
+//!    work reordered (`waiting.rs`).
 //! 2. `verify.rs` orders its release commands and the checks of its new versions, and `node_verifier.rs` runs them.
 //! 3. `deploy.rs` switches all records in one transaction.
 //! 4. `cleanup.rs` prunes old releases and drops the claim, and `audit.rs` records the outcome.

@@ -26,9 +26,6 @@ pub trait Node: fmt::Debug + Send + Sync + 'static {
     /// Starts instances of a release's versions beside those in service. Returns notes for the user, or why a version is
     /// not ready.
     async fn start_replacements(&self, release: &Release) -> Result<Vec<String>, String>;
-
-    /// Counts the work that waits in a function's groups; `None` if that fails.
-    async fn group_backlog(&self, space: &Space, id: &FunctionId) -> Option<usize>;
 }
 
 /// A release's call of one of its own versions.

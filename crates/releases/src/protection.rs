@@ -9,23 +9,14 @@ use protocol::{Domain, DomainName, JwtRequirement, Record, Subscription};
 
 use crate::plan::Trigger;
 
-/// How a release weakens authentication.
-#[derive(Debug, Default)]
-pub(crate) struct Weakening {
-    pub(crate) warnings: Vec<String>,
-    /// The warnings about domains that are left without any guard.
-    pub(crate) exposures: Vec<String>,
-}
-
-/// Compares the stored records with those in `staged`, to which `release` has been applied.
-pub(crate) async fn compare(
+/// Describes what the stored records lose in `staged`, to which `release` has been applied.
+pub(crate) async fn losses(
     stored: &Catalog,
     staged: &Catalog,
     release: &Release,
-) -> Result<Weakening, Error> {
+) -> Result<Vec<String>, Error> {
     let space = release.space.as_str();
-    let mut warnings = Vec::new();
-    let mut exposures = Vec::new();
+    let mut found = Vec::new();
     let names = changed_names::<Domain>(&release.changes);
     if !names.is_empty() {
         let before = list_domains(stored, space).await?;
@@ -34,12 +25,7 @@ pub(crate) async fn compare(
             // Adding or deleting a path moves its requests between two domains of the host.
             if let (Some(before), Some(after)) = (serving(&before, &name), serving(&after, &name)) {
                 let losses = domain_losses(&name, before, after);
-                let list = if after.is_guarded() {
-                    &mut warnings
-                } else {
-                    &mut exposures
-                };
-                list.extend(describe::<Domain>(name.as_str(), losses));
+                found.extend(describe::<Domain>(name.as_str(), losses));
             }
         }
     }
@@ -57,13 +43,10 @@ pub(crate) async fn compare(
             if before.authorizer_id.is_some() && after.authorizer_id.is_none() {
                 losses.push("loses its authorizerId".to_owned());
             }
-            warnings.extend(describe::<Subscription>(&label, losses));
+            found.extend(describe::<Subscription>(&label, losses));
         }
     }
-    Ok(Weakening {
-        warnings,
-        exposures,
-    })
+    Ok(found)
 }
 
 fn changed_names<R: Trigger>(changes: &[RecordChange]) -> BTreeSet<&str> {

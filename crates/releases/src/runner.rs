@@ -8,7 +8,6 @@ use accounts::{Accounts, Caller};
 use catalog::Error;
 use futures_util::FutureExt;
 use protocol::application::{ReleaseId, ReleasePlan};
-use protocol::{FunctionId, Space};
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -19,9 +18,6 @@ use crate::node_verifier::NodeVerifier;
 use crate::{Deploy, Node, ReleaseRequest, Releases};
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3);
-
-/// How long a change waits for the size of a backlog, which only words a warning.
-const COUNT_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The number of sweeps between checks of retained functions. A deletion takes two checks, which are further apart than
 /// the default `session_timeout` of a shared queue.
@@ -52,7 +48,7 @@ impl Runner {
         request: ReleaseRequest,
     ) -> Result<ReleasePlan, Error> {
         let releases = self.releases.on_behalf_of(caller);
-        let (mut plan, deploy) = releases.begin(&request).boxed().await?;
+        let (plan, deploy) = releases.begin(&request).boxed().await?;
         if let Some((deploy, release)) = deploy.zip(plan.release.as_ref()) {
             let id = ReleaseId {
                 space: request.space.clone(),
@@ -62,24 +58,7 @@ impl Runner {
             let job = run(NodeVerifier::new(self.clone()), deploy, id);
             self.tasks.spawn(job.boxed());
         }
-        for id in &plan.lifted_group_limits {
-            let warning = self.lifted_limit_warning(&request.space, id).boxed();
-            plan.warnings.extend(warning.await);
-        }
         Ok(plan)
-    }
-
-    /// The warning for a change that lifts a function's limit per group, unless its groups have no backlog.
-    pub async fn lifted_limit_warning(&self, space: &Space, id: &FunctionId) -> Option<String> {
-        let counting = self.node.group_backlog(space, id);
-        let waiting = match tokio::time::timeout(COUNT_TIME_MAX, counting).await {
-            Ok(Some(0)) => return None,
-            Ok(Some(count)) => count.to_string(),
-            Ok(None) | Err(_) => "could not be counted".to_owned(),
-        };
-        Some(format!(
-            "this change lifts delivery.concurrentPerGroup of function {id}, so the work that waits in its groups ({waiting}) will run concurrently and out of order"
-        ))
     }
 
     /// Cleans up releases and deletions whose lease has expired, and deletes retained functions that are no longer

@@ -1,4 +1,4 @@
-//! Counts the work that waits for functions, which a deletion would fail.
+//! Counts the work that waits for functions, which a deletion would fail, and a higher limit per group would reorder.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use boxed_async::boxed_async;
 use catalog::Error;
-use protocol::{FunctionId, Space};
+use protocol::{Function, FunctionId, Space};
 
 use crate::Releases;
 use crate::releases::unconfirmed;
@@ -19,6 +19,9 @@ const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 pub trait WorkCounter: fmt::Debug + Send + Sync + 'static {
     /// Counts the unfinished jobs and events of these functions: delayed, in groups, queued or running.
     async fn count(&self, space: &Space, ids: &[FunctionId]) -> WaitingWork;
+
+    /// Counts the work that waits in a function's groups; `None` if that fails.
+    async fn group_backlog(&self, space: &Space, id: &FunctionId) -> Option<usize>;
 }
 
 /// The unfinished jobs and events of some functions.
@@ -87,5 +90,38 @@ impl Releases {
                 .to_owned(),
         );
         Err(unconfirmed(lines.join("; ")))
+    }
+
+    /// Checks that storing this record would keep the order of the work that waits in its groups.
+    ///
+    /// # Errors
+    /// Asks for a confirmation if it would not, or if that work cannot be counted.
+    pub async fn require_order_kept(&self, function: &Function) -> Result<(), Error> {
+        let risk = self.reordering(function).await?;
+        risk.map_or(Ok(()), |risk| Err(unconfirmed(risk)))
+    }
+
+    /// Describes how storing this record would reorder the work that waits in its groups, if it would.
+    pub(crate) async fn reordering(&self, function: &Function) -> Result<Option<String>, Error> {
+        let limit = |function: &Function| function.concurrent_per_group().unwrap_or(1);
+        let new_limit = limit(function);
+        let Some(counter) = self.counter.as_ref().filter(|_| new_limit > 1) else {
+            return Ok(None);
+        };
+        let (space, id) = (&function.space, &function.function_id);
+        // Groups follow the current record, even if a release runs an earlier version.
+        let stored = self.catalog.read::<Function>(space.as_str(), id.as_str());
+        if stored.await?.is_none_or(|stored| limit(&stored) > 1) {
+            return Ok(None);
+        }
+        let counted = tokio::time::timeout(COUNT_TIMEOUT, counter.group_backlog(space, id)).await;
+        let waiting = match counted {
+            Ok(Some(0)) => return Ok(None),
+            Ok(Some(count)) => count.to_string(),
+            Ok(None) | Err(_) => "could not be counted".to_owned(),
+        };
+        Ok(Some(format!(
+            "this change raises delivery.concurrentPerGroup of function {id} to {new_limit}, so the work that waits in its groups ({waiting}) will run concurrently and out of order"
+        )))
     }
 }

@@ -1,6 +1,6 @@
 import { DialogButton } from '../../components/DialogButton.js';
 import { Facts } from '../../components/Facts.js';
-import { request } from '../../lib/api.js';
+import { requestOrAsk } from '../../lib/api.js';
 import { changedSettings, describeSource } from '../../lib/functions.js';
 import { html } from '../../lib/html.js';
 import { ReleaseNotice } from './ReleaseNotice.js';
@@ -11,7 +11,7 @@ import { ReleaseNotice } from './ReleaseNotice.js';
  */
 export function RestoreVersion({ id, path, record, etag, reload, application, published }) {
   async function restore() {
-    const stored = await request(
+    const stored = await requestOrAsk(
       'PUT',
       path,
       { ...published.function, version: undefined },

@@ -21,7 +21,7 @@ export function SettingsTab({ space, id, path, record, etag, reload, application
     const unchanged = { 'if-match': etag };
     try {
       if (keep) await request('POST', `${path}/versions`, { description: 'Before an edit in the console' }, unchanged);
-      await request('PUT', path, changed, unchanged);
+      await requestOrAsk('PUT', path, changed, unchanged);
     } catch (cause) {
       if (!(cause instanceof ApiError && cause.status === 412)) throw cause;
       throw new Error('Someone else has changed this function. Cancel, and select “Settings” to load the changes.', {

@@ -16,7 +16,7 @@ use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::{Options, function_and_alias, pair};
 use crate::replaced::PreviousRecord;
-use crate::{placement, up};
+use crate::{confirmation, placement, up};
 
 mod update;
 
@@ -94,6 +94,10 @@ pub struct RegisterArgs {
     /// Change an existing function; settings that you omit keep their values, unless --file replaces the whole record
     #[arg(long)]
     pub(crate) update: bool,
+
+    /// Update without asking, even if work that waits in groups loses its order
+    #[arg(long, requires = "update")]
+    pub(super) yes: bool,
 
     /// How the node invokes your code [default: http]
     #[arg(long, value_enum, help_heading = CODE)]
@@ -314,12 +318,10 @@ pub(super) async fn run(
     let function = paths::function(space, &record.id);
     warn_of_ignored_options(options, args);
     let mut previous = None;
-    let call = if !args.update {
-        paths::functions(space).post().raw_json(record.body.clone())
-    } else if args.file.is_some() {
+    let mut revision = None;
+    if args.update && args.file.is_some() {
         previous = Some(PreviousRecord::read(options, &function).await?);
-        function.put().raw_json(record.body.clone())
-    } else {
+    } else if args.update {
         let stored = Api::config(options)?.request(function.get()).await;
         let stored = stored.map_err(|failure| {
             if failure.has_reason(Reason::RecordNotFound) {
@@ -329,13 +331,21 @@ pub(super) async fn run(
         })?;
         let current = previous.insert(PreviousRecord(stored.json()?));
         record.body = update::merge(current.0.clone(), &record.body)?;
-        let call = function.put().raw_json(record.body.clone());
-        match stored.headers.get(ETAG) {
+        revision = stored.headers.get(ETAG).cloned();
+    }
+    let call = || {
+        let call = if args.update {
+            function.put()
+        } else {
+            paths::functions(space).post()
+        };
+        let call = call.raw_json(record.body.clone());
+        match &revision {
             Some(tag) => call.header("if-match", tag),
             None => call,
         }
     };
-    let response = Api::config(options)?.call(call).await?;
+    let response = confirmation::call(&Api::config(options)?, call, args.yes, console).await?;
     if !response.status.is_success() {
         let failure = response.failure();
         return Err(match response.status {

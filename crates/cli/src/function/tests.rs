@@ -257,6 +257,30 @@ fn update_changes_only_what_it_names() {
 }
 
 #[test]
+fn update_that_needs_a_confirmation_is_sent_again_only_with_yes() {
+    let stored = ("200 OK", &[r#"etag: "7""#][..], CREATED);
+    let question = (
+        "409 Conflict",
+        &["x-hearth-reason: confirmation_required"][..],
+        r#"{"errors":[{"message":"out of order"}]}"#,
+    );
+    let update = "function register hello --update --min 1";
+    let outcome = Server::new(&[stored, question]).run(update);
+    assert_eq!(outcome.code, 1);
+    assert!(outcome.err.contains("add --yes"), "{outcome:?}");
+
+    let server = Server::new(&[stored, question, stored]);
+    let outcome = server.run(&format!("{update} --yes"));
+    assert_eq!(outcome.code, 0, "{outcome:?}");
+    let request = server.requests().pop().unwrap();
+    assert_eq!(
+        request.line,
+        "PUT /v1/spaces/default/functions/hello?confirm=true"
+    );
+    assert_eq!(request.header("if-match"), Some(r#""7""#));
+}
+
+#[test]
 fn register_and_update_hint_at_each_other() {
     let exists = r#"{"errors":[{"message":"Function \"hello\" already registered."}]}"#;
     let outcome = refused(exists).run("function register hello --image i");

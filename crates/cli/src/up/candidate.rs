@@ -130,7 +130,7 @@ impl Candidate<'_> {
 
     /// Registers the candidate, in place of one that an interrupted run has left.
     async fn register(&self, record: &[u8]) -> Result<HeaderValue, Failure> {
-        let register = || register(self.options, &self.id, None, record.to_vec(), false);
+        let register = || register(self.options, &self.id, None, record.to_vec(), false, false);
         match register().await {
             Err(failure) if failure.has_reason(Reason::RecordExists) => {}
             registered => return registered.map_err(|failure| self.renamed(failure)),

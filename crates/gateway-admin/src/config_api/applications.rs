@@ -21,6 +21,7 @@ use utoipa_axum::router::OpenApiRouter;
 
 use super::{JsonLine, no_content_response, read_body, read_json, record_warnings};
 use crate::confirmation::Confirmation;
+use crate::ineffective;
 
 /// The author of a release on a node without authentication.
 const ANONYMOUS: &str = "anonymous";
@@ -202,6 +203,7 @@ async fn deploy(
         .values()
         .filter_map(|function| Some(function.jwt.as_ref()?.key_source()))
         .collect();
+    Box::pin(ineffective::check_application(&shared, &spec, &place.0)).await?;
     let found = record_warnings::of_application(&spec, &place.0, &shared.limits);
     let plan = release(&shared, &caller, place, &query, ReleaseSource::Spec(spec)).await?;
     let generated = plan.changes.iter().filter(|change| change.kind == "secret");

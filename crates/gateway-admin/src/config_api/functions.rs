@@ -19,7 +19,9 @@ use utoipa::IntoParams;
 
 use super::filter::MetadataFilter;
 use super::{JsonLine, etag, no_content_response, read_body, record_warnings, refused};
+use crate::confirmation::Confirmation;
 use crate::graceful::{self, GracefulOption};
+use crate::ineffective;
 
 /// How long a deletion waits for the size of the backlog, which it only needs for a warning.
 const COUNT_TIME_MAX: Duration = Duration::from_secs(1);
@@ -54,6 +56,7 @@ pub(super) async fn create(
 ) -> Result<Response, Error> {
     let (_, body) = read_body(&shared, request).await?;
     let (function, unknown) = parse(&space, None, &body)?;
+    ineffective::check_function(&shared, &function).await?;
     let catalog = shared.catalog().on_behalf_of(&caller);
     let stored = catalog.create(function).await?;
     let created = (StatusCode::CREATED, etag::record(&stored)).into_response();
@@ -112,12 +115,12 @@ pub(super) async fn read(
     operation_id = "replace_function",
     path = "/v1/spaces/{space}/functions/{id}",
     tag = "config",
-    params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function's id"), ("if-match" = Option<String>, Header, description = "Only if the record has this `ETag`"), GracefulOption),
+    params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function's id"), ("if-match" = Option<String>, Header, description = "Only if the record has this `ETag`"), GracefulOption, Confirmation),
     request_body = Function,
     responses(
         (status = 200, description = "The record", body = Function, headers(("x-hearth-warning" = Option<String>, description = "Unknown fields that were ignored, if the type of the function allows them; or that the change does not reach the function's application"))),
         (status = 404, description = "There is no such function", body = Errors),
-        (status = 409, description = "A concurrent request changed the function", body = Errors),
+        (status = 409, description = "A concurrent request changed the function, or the change needs a confirmation", body = Errors),
         (status = 412, description = "`if-match` does not match the current revision", body = Errors),
         (status = 502, description = "With `graceful`: the new version failed to start, so nothing was changed", body = Errors),
     ),
@@ -125,6 +128,7 @@ pub(super) async fn read(
 pub(super) async fn replace(
     State(shared): State<Arc<GatewayState>>,
     PathParams((space, id)): PathParams<(String, String)>,
+    Query(Confirmation { confirm }): Query<Confirmation>,
     Extension(caller): Extension<Caller>,
     request: Request,
 ) -> Result<Response, Error> {
@@ -133,6 +137,10 @@ pub(super) async fn replace(
     let (function, unknown) = parse(&space, Some(&id), &body)?;
     let catalog = shared.catalog().on_behalf_of(&caller);
     let expected = etag::expected_revision::<Function>(&shared, &space, &id, &fields).await?;
+    ineffective::check_function(&shared, &function).await?;
+    if !confirm {
+        Box::pin(shared.releases().require_order_kept(&function)).await?;
+    }
     let before = shared.node.registry();
     let earlier = before.function(&function.space, &function.function_id);
     let mut notes = Vec::new();
@@ -143,17 +151,8 @@ pub(super) async fn replace(
         let replacement = Replacement::new(Arc::new(new), earlier.key);
         notes = graceful::start_requested(&shared, vec![replacement]).await?;
     }
-    let mut of_backlog = None;
-    // Count first, because the backlog starts to drain with the update.
-    if earlier.is_some_and(|earlier| function.lifts_group_limit_of(&earlier.function)) {
-        let warning = shared
-            .release_runner
-            .lifted_limit_warning(&function.space, &function.function_id);
-        of_backlog = Box::pin(warning).await;
-    }
     let stored = catalog.update(function, expected).await?;
     let mut found = record_warnings::of_function(&stored.record, &body, &unknown, &shared.limits);
-    found.extend(of_backlog);
     found.extend(notes);
     let registry = shared.node.registry();
     let function = &stored.record;

@@ -12,6 +12,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::path_warnings;
+use crate::ineffective;
 
 /// The JSON of a body that has already been accepted as a record.
 pub(super) fn sent_json(body: &[u8]) -> Value {
@@ -93,11 +94,6 @@ pub(super) fn of_subscription(subscription: &Subscription, sent: &Value) -> Vec<
             "type was ignored, because it applies only with eventType: use eventType instead of event",
         );
     }
-    if subscription.filter.is_some() && (subscription.is_http() || subscription.event.is_invoke()) {
-        warn(
-            "filter has no effect, because it applies only to queued events: the function gets every request",
-        );
-    }
     if !subscription.is_http() {
         if subscription
             .method
@@ -135,14 +131,11 @@ pub(super) fn of_application(
                 &Value::Object(fields.clone()),
             ));
         }
-        let is_guarded =
-            |route: &Subscription| route.authorizer_id.is_some() || route.jwt.is_some();
-        if (sent.authorizer_id.is_some() || sent.jwt.is_some())
-            && sent.domains.is_empty()
-            && !released.subscriptions.iter().any(is_guarded)
-        {
-            let warning = "authorizerId and jwt have no effect, because they guard only domains: set them on each subscription";
-            found.push(warning.to_owned());
+        if let Some((field, route)) = ineffective::unguarded_route(sent, &released) {
+            found.push(format!(
+                "{field} guards only the domains, so the route {} is open without it: set it on the subscription too",
+                route.path
+            ));
         }
         all.extend(
             found

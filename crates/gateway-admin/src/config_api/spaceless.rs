@@ -9,7 +9,7 @@ use accounts::Caller;
 use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use gateway_core::{Error, GatewayState, PathParams, routes, warnings};
+use gateway_core::{Error, GatewayState, PathParams, Query, routes, warnings};
 use http::{HeaderMap, Uri};
 use protocol::subscription::{self, escape_segment};
 use protocol::{Function, Subscription};
@@ -19,6 +19,8 @@ use utoipa_axum::router::OpenApiRouter;
 
 use super::filter::MetadataFilter;
 use super::{JsonLine, etag, no_content_response, read_body, record_warnings};
+use crate::confirmation::Confirmation;
+use crate::ineffective;
 
 const SPACE: &str = "default";
 
@@ -75,6 +77,7 @@ async fn create_function(
 ) -> Result<Response, Spaceless> {
     let (_, body) = read_body(&shared, request).await?;
     let (function, unknown) = parse_function(None, &body)?;
+    ineffective::check_function(&shared, &function).await?;
     let catalog = shared.catalog().on_behalf_of(&caller);
     let stored = catalog.create(function).await?;
     let created = etag::tagged(function_record(&stored.record), stored.revision);
@@ -133,18 +136,19 @@ async fn read_function(
     operation_id = "spaceless_replace_function",
     path = "/v1/functions/{id}",
     tag = "spaceless",
-    params(("id" = String, Path, description = "The function's id"), ("if-match" = Option<String>, Header, description = "Only if the record has this `ETag`")),
+    params(("id" = String, Path, description = "The function's id"), ("if-match" = Option<String>, Header, description = "Only if the record has this `ETag`"), Confirmation),
     request_body = serde_json::Value,
     responses(
         (status = 200, description = "The record", body = serde_json::Value, headers(("x-hearth-warning" = Option<String>, description = "Unknown fields that were ignored, if the type of the function allows them"))),
         (status = 404, description = "There is no such function", body = SpacelessError),
-        (status = 409, description = "A concurrent request changed the function", body = SpacelessError),
+        (status = 409, description = "A concurrent request changed the function, or the change needs a confirmation", body = SpacelessError),
         (status = 412, description = "`if-match` does not match the current revision", body = SpacelessError),
     ),
 )]
 async fn replace_function(
     State(shared): State<Arc<GatewayState>>,
     PathParams(id): PathParams<String>,
+    Query(Confirmation { confirm }): Query<Confirmation>,
     Extension(caller): Extension<Caller>,
     request: Request,
 ) -> Result<Response, Spaceless> {
@@ -155,6 +159,10 @@ async fn replace_function(
     let (function, unknown) = parse_function(Some(&id), &body)?;
     let catalog = shared.catalog().on_behalf_of(&caller);
     let expected = etag::expected_revision::<Function>(&shared, SPACE, &id, &fields).await?;
+    ineffective::check_function(&shared, &function).await?;
+    if !confirm {
+        Box::pin(shared.releases().require_order_kept(&function)).await?;
+    }
     let stored = catalog.update(function, expected).await?;
     let replaced = etag::tagged(function_record(&stored.record), stored.revision);
     let found = record_warnings::of_function(&stored.record, &body, &unknown, &shared.limits);
@@ -209,6 +217,7 @@ async fn create_subscription(
         why @ (subscription::Invalid::UnknownFunction(_)
         | subscription::Invalid::UnknownAuthorizer(_)) => Error::invalid_subscription(&why),
     })?;
+    ineffective::check_subscription(&subscription).map_err(Error::invalid)?;
     let catalog = shared.catalog().on_behalf_of(&caller);
     let id = spaceless_id(&subscription);
     match catalog.create(subscription).await {

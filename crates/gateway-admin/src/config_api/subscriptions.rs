@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::records::{ApiRecord, Names};
 use super::{etag, record_warnings, refused};
+use crate::ineffective;
 
 impl ApiRecord for Subscription {
     const NAMES: Names = Names {
@@ -28,6 +29,7 @@ impl ApiRecord for Subscription {
         let parsed = Self::parse(space, body);
         let mut subscription =
             parsed.map_err(|why| refused(Error::invalid_subscription(&why), body))?;
+        ineffective::check_subscription(&subscription).map_err(Error::invalid)?;
         if let Some(id) = id {
             subscription.subscription_id = SubscriptionId::from_url(id);
         }

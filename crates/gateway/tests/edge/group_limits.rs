@@ -1,4 +1,4 @@
-//! A change that lifts a function's limit per group, or deletes the function, warns if work is waiting.
+//! If work is waiting, raising a function's limit per group needs a confirmation, and deleting the function warns.
 
 use std::time::{Duration, SystemTime};
 
@@ -57,12 +57,12 @@ async fn deletion_warns_of_waiting_work() {
 }
 
 #[tokio::test]
-async fn update_warns_only_if_it_lifts_the_limit_over_a_backlog() {
-    for (has_backlog, limit, warnings) in [
-        (true, None, &[WARNING][..]),
-        (true, Some(2), &[WARNING]),
-        (true, Some(1), &[]),
-        (false, None, &[]),
+async fn update_asks_only_if_it_raises_the_limit_over_a_backlog() {
+    for (has_backlog, limit, asks) in [
+        (true, None, false),
+        (true, Some(2), true),
+        (true, Some(1), false),
+        (false, Some(2), false),
     ] {
         let sandbox = Sandbox::start();
         let mut record = function(Some(1));
@@ -74,14 +74,26 @@ async fn update_warns_only_if_it_lifts_the_limit_over_a_backlog() {
             fill_group(&sandbox, "f").await;
         }
 
-        let update = Call::new("PUT", &format!("{SPACE}/functions/f"));
-        let update = update.body(function(limit).to_string());
-        sandbox.admin(update).await.has_warnings(200, warnings);
+        let update = |path: &str| Call::new("PUT", path).body(function(limit).to_string());
+        let mut path = format!("{SPACE}/functions/f");
+        if asks {
+            for path in [path.as_str(), "/v1/functions/f"] {
+                let answer = sandbox.admin(update(path)).await;
+                assert_eq!(answer.status, 409, "{answer:?}");
+                assert_eq!(
+                    answer.header("x-hearth-reason"),
+                    Some("confirmation_required")
+                );
+                assert!(answer.text().contains(WARNING), "{answer:?}");
+            }
+            path.push_str("?confirm=true");
+        }
+        sandbox.admin(update(&path)).await.has_warnings(200, &[]);
     }
 }
 
 #[tokio::test]
-async fn release_plan_warns_if_it_lifts_the_limit_over_a_backlog() {
+async fn release_asks_if_it_raises_the_limit_over_a_backlog() {
     let sandbox = Sandbox::start();
     let deploy = async |query: &str, limit| {
         let spec = json!({"functions": {"web": {"function": function(limit)}}});
@@ -91,12 +103,15 @@ async fn release_plan_warns_if_it_lifts_the_limit_over_a_backlog() {
     let release = ended(&sandbox, deploy("", Some(1)).await).await;
     assert_eq!(release["status"], "live", "{release}");
     load(&sandbox, "web").await;
-    let plan = deploy("?dryRun=true", None).await;
+    let plan = deploy("?dryRun=true", Some(2)).await;
     assert_eq!(plan.status, 200, "{plan:?}");
     assert!(!plan.text().contains("concurrently"), "{}", plan.text());
 
     fill_group(&sandbox, "web").await;
-    let plan = deploy("?dryRun=true", None).await;
+    let plan = deploy("?dryRun=true", Some(2)).await;
     let warnings = plan.json()["warnings"].to_string();
     assert!(warnings.contains(WARNING), "{}", plan.text());
+    assert_eq!(deploy("", Some(2)).await.status, 409);
+    let release = ended(&sandbox, deploy("?confirm=true", Some(2)).await).await;
+    assert_eq!(release["status"], "live", "{release}");
 }

@@ -122,7 +122,6 @@ async fn synchronous_call_reports_what_it_ignores() {
         (json!({"delay_seconds": 0, "group": null}), &[][..]),
         (json!({"not_before_ms": 5}), &[]),
         (json!({"delay_seconds": "soon"}), &["delay_seconds was"]),
-        (json!({"callback": {}, "group": 7}), &["callback", "group"]),
         (json!({"request_id": 1}), &[r#"ignored: "request_id""#]),
         (json!({"é\r\n\"": 1}), &[r#""\u{e9}\r\n\"""#]),
     ] {
@@ -143,6 +142,20 @@ async fn synchronous_call_with_an_idempotency_key_is_rejected() {
         let answer = post(&sandbox, "/invoke", body, headers).await;
         assert_eq!(answer.status, 400);
         assert!(answer.text().contains("runs every time"), "{answer:?}");
+    }
+    assert_eq!(sandbox.node.calls(), 0);
+}
+
+#[tokio::test]
+async fn synchronous_call_with_a_group_or_a_callback_is_rejected() {
+    let sandbox = sandbox(&[]);
+    for (field, value) in [("group", "ada"), ("callback", "http://h/back")] {
+        let answer = post(&sandbox, "/invoke", json!({field: value}), &[]).await;
+        assert_eq!(answer.status, 400);
+        assert!(
+            answer.text().contains(&format!("{field} is set")),
+            "{answer:?}"
+        );
     }
     assert_eq!(sandbox.node.calls(), 0);
 }

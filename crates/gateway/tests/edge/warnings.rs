@@ -1,10 +1,10 @@
 //! Input that a route ignores causes a warning, or an error if data could be lost.
 
 use config::settings::AuthMode;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::events::{http, sandbox, send};
-use crate::support::{Call, Sandbox};
+use crate::support::{Answer, Call, Sandbox};
 
 const SPACE: &str = "/v1/spaces/default";
 
@@ -23,7 +23,6 @@ async fn ignored_parameters_headers_and_bodies_are_reported() {
         (pause().header("space", "default").body("{}"), &[]),
         (pause().header("space", "other"), &["Space header"]),
         (pause().header("idempotency-key", "k"), &["idempotency-key"]),
-        (pause().header("if-match", "\"1\""), &["if-match"]),
         (
             call("GET", "functions").body(r#"{"a":5}"#),
             &["body was ignored"],
@@ -53,10 +52,36 @@ async fn ignored_input_that_could_lose_data_is_rejected() {
     let sandbox = Sandbox::start();
     sandbox.register("f").await;
     let delete = || Call::new("DELETE", "/v1/functions/f");
+    let create = |path| {
+        Call::post(
+            path,
+            r#"{"functionId":"g","type":"http","provider":{"url":"http://a.example/"}}"#,
+        )
+    };
     let purge = Call::post("/v1/cluster/dead-letters/delete", r#"{"untilMs":1}"#);
     for (request, expected) in [
         (delete().header("space", "other"), "Space header"),
         (purge.header("space", "default"), "Space header"),
+        (
+            create("/v1/functions").header("space", "other"),
+            "Space header",
+        ),
+        (
+            Call::post("/v1/subscriptions", r#"{"event":"a","functionId":"f"}"#)
+                .header("space", "other"),
+            "Space header",
+        ),
+        (create("/v1/functions?dryRun=true"), "has no dry run"),
+        (
+            call("POST", "functions/f/pause").header("if-match", "\"1\""),
+            "if-match",
+        ),
+        (
+            call("PUT", "secrets/a")
+                .header("if-none-match", "*")
+                .body(r#"{"value":"a"}"#),
+            "if-none-match",
+        ),
         (call("DELETE", "functions/f?dryRun=true"), "has no dry run"),
         (call("POST", "applications/shop/rollback?dry_run"), "dryRun"),
         (
@@ -68,6 +93,10 @@ async fn ignored_input_that_could_lose_data_is_rejected() {
         assert_eq!(answer.status, 400);
         assert!(answer.text().contains(expected), "{}", answer.text());
     }
+    let created = sandbox
+        .admin(create("/v1/functions").header("space", "default"))
+        .await;
+    created.has_warnings(200, &[]);
     let deleted = sandbox.admin(delete().header("space", "default")).await;
     deleted.has_warnings(204, &[]);
     sandbox.register("f").await;
@@ -140,7 +169,6 @@ async fn subscription_fields_without_effect_are_reported() {
         ("comment", json!("a"), r#"ignored: "comment""#),
         ("cors", json!({"maxAge": 5}), r#"ignored: "cors.maxAge""#),
         ("space", json!("other"), r#"the URL selects "default""#),
-        ("filter", json!({"source": "a"}), "filter has no effect"),
         ("type", json!("async"), "type was ignored"),
         ("event", json!("a.b"), "method has no effect"),
     ] {
@@ -148,6 +176,122 @@ async fn subscription_fields_without_effect_are_reported() {
         record[field] = value;
         let create = call("POST", "subscriptions").body(record.to_string());
         sandbox.admin(create).await.has_warnings(201, &[warning]);
+    }
+}
+
+fn container() -> Value {
+    json!({"type": "container", "provider": {"image": "present"}})
+}
+
+/// Plans a release that has this function, and declares the secret `generated`.
+async fn plan(sandbox: &Sandbox, web: &Value) -> Answer {
+    let spec = json!({"functions": {"web": web}, "secrets": {"generated": {"generate": true}}});
+    let request = call("POST", "applications/shop/releases?dryRun=true");
+    sandbox.admin(request.body(spec.to_string())).await
+}
+
+fn assert_rejected(answer: &Answer, expected: &str) {
+    assert_eq!(answer.status, 400, "{answer:?}");
+    assert!(answer.text().contains(expected), "{answer:?}");
+}
+
+#[tokio::test]
+async fn filter_of_a_route_is_rejected() {
+    let sandbox = Sandbox::start();
+    sandbox.register("f").await;
+    for mut record in [
+        http("GET", "/a", "f"),
+        json!({"event": "invoke", "functionId": "f"}),
+    ] {
+        record["filter"] = json!({"source": "a"});
+        for path in ["/v1/spaces/default/subscriptions", "/v1/subscriptions"] {
+            let answer = sandbox.admin(Call::post(path, record.to_string())).await;
+            assert_rejected(&answer, "filter is set");
+        }
+        let web = json!({"function": container(), "subscriptions": [record]});
+        assert_rejected(&plan(&sandbox, &web).await, "filter is set");
+    }
+}
+
+#[tokio::test]
+async fn guard_that_leaves_routes_open_is_rejected_unless_it_guards_a_domain() {
+    let sandbox = Sandbox::start();
+    let open = json!({"event": "http", "method": "GET", "path": "/open"});
+    let jwt = json!({"issuer": "https://id.example.com", "audience": "shop"});
+    for (field, guard) in [("jwt", jwt), ("authorizerId", json!("web"))] {
+        let guarded = json!({"event": "http", "method": "GET", "path": "/a", field: guard});
+        let mut web = json!({"function": container(), field: guard});
+        assert_rejected(
+            &plan(&sandbox, &web).await,
+            "a domain or a route to protect",
+        );
+        web["subscriptions"] = json!([guarded, open]);
+        assert_rejected(&plan(&sandbox, &web).await, "/open would be open");
+    }
+    let guarded = json!({"event": "http", "method": "GET", "path": "/a", "authorizerId": "web"});
+    let mut web =
+        json!({"function": container(), "authorizerId": "web", "subscriptions": [guarded]});
+    plan(&sandbox, &web).await.has_warnings(200, &[]);
+    web["subscriptions"] = json!([open]);
+    web["domains"] = json!(["shop.localhost"]);
+    plan(&sandbox, &web)
+        .await
+        .has_warnings(200, &["/open is open"]);
+}
+
+#[tokio::test]
+async fn plain_string_that_names_a_secret_is_rejected() {
+    let sandbox = Sandbox::start();
+    sandbox.register("f").await;
+    let secret = call("PUT", "secrets/PW").body(r#"{"value":"a"}"#);
+    assert!(sandbox.admin(secret).await.status < 300);
+    let with = |env: Value| {
+        let mut function = container();
+        function["provider"]["env"] = env;
+        function
+    };
+    for env in [
+        json!({"URL": "db://${USER}:${PW|url}@db"}),
+        json!({"PW": "${PW}"}),
+    ] {
+        let mut function = with(env);
+        assert_rejected(
+            &plan(&sandbox, &json!({"function": function})).await,
+            "the secret PW",
+        );
+        function["functionId"] = json!("g");
+        for request in [
+            call("POST", "functions"),
+            call("PUT", "functions/f"),
+            Call::new("POST", "/v1/functions"),
+            Call::new("PUT", "/v1/functions/f"),
+        ] {
+            let answer = sandbox.admin(request.body(function.to_string())).await;
+            assert_rejected(&answer, "the secret PW");
+        }
+    }
+    for (web, field) in [
+        (
+            json!({"function": with(json!({"A": "${generated}"}))}),
+            "functions.web.function.provider.env.A ",
+        ),
+        (
+            json!({"function": container(), "release": ["init", "${PW}"]}),
+            "functions.web.release ",
+        ),
+    ] {
+        assert_rejected(&plan(&sandbox, &web).await, field);
+    }
+    for (env, warnings) in [
+        (json!({"A": "${HOME}"}), &["receives literally"][..]),
+        (
+            json!({"A": "${PW}", "PW": {"template": "${PW}"}}),
+            &["receives literally"],
+        ),
+        (json!({"A": {"template": "$${PW}"}}), &[]),
+    ] {
+        let answer = plan(&sandbox, &json!({"function": with(env)})).await;
+        answer.has_warnings(200, warnings);
     }
 }
 

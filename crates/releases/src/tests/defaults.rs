@@ -85,24 +85,3 @@ async fn only_a_new_server_without_a_minimum_gets_the_note_about_scaling() {
         assert!(apply(&shop, &web).await.notes.is_empty());
     }
 }
-
-#[tokio::test(start_paused = true)]
-async fn plan_names_the_functions_whose_groups_lose_their_order() {
-    let shop = Shop::start();
-    for (limit, is_lifted) in [
-        (Some(1), false),
-        (Some(2), true),
-        (Some(3), false),
-        (None, true),
-        (Some(1), false),
-    ] {
-        let mut function = record("one");
-        function["delivery"] = json!({"concurrentPerGroup": limit});
-        let plan = apply(&shop, &json!({"function": function})).await;
-        assert_eq!(
-            plan.lifted_group_limits.len(),
-            usize::from(is_lifted),
-            "{limit:?}"
-        );
-    }
-}

@@ -1,4 +1,4 @@
-//! Warnings about releases that weaken the authentication of a domain or route.
+//! Releases that weaken the authentication of a domain or route: a deploy warns, and a rollback asks.
 
 use super::*;
 
@@ -59,11 +59,21 @@ async fn only_a_weaker_domain_or_route_gets_a_warning() {
         shop.apply(weak.clone()).await;
         assert_eq!(warnings_of(&shop, strong.clone()).await, [""; 0]);
         shop.apply(strong).await;
-        assert_eq!(warnings_of(&shop, weak).await, [expected]);
-        // A rollback restores a weaker guard, but removes none.
+        assert_eq!(warnings_of(&shop, weak.clone()).await, [expected]);
+        // A rollback removes no guard, and restores a weaker one only with a confirmation.
         let rollback = request(ReleaseSource::Rollback(None));
         let restored = Vec::from_iter((!expected.contains("loses its")).then_some(expected));
-        assert_eq!(warnings_of(&shop, rollback).await, restored);
+        assert_eq!(warnings_of(&shop, rollback.clone()).await, restored);
+        if restored.is_empty() {
+            assert_eq!(shop.apply(weak).await.status, ReleaseStatus::Live);
+        } else {
+            let question = shop.question(rollback.clone()).await;
+            assert!(question.contains(expected), "{question}");
+            assert_eq!(
+                shop.apply(confirmed(rollback)).await.status,
+                ReleaseStatus::Live
+            );
+        }
     }
 }
 

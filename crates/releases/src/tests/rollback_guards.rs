@@ -78,7 +78,13 @@ async fn rollback_restores_the_guard_of_its_target_or_keeps_the_live_one() {
             json!({"web": site("two", live.clone())}),
         ])
         .await;
-        shop.apply(back()).await;
+        if (target, live) == (&by_password, &by_token) {
+            let question = shop.question(back()).await;
+            assert!(question.contains("loses its jwt"), "{question}");
+            shop.apply(confirmed(back())).await;
+        } else {
+            shop.apply(back()).await;
+        }
         assert_eq!(shop.live("web"), "one");
         assert_eq!(guards(&shop, "shop.localhost").await, *expected);
     }

@@ -1,4 +1,4 @@
-//! Work that waits for a function that is removed or deleted.
+//! Work that waits for a function that is removed or deleted, or whose limit per group changes.
 
 use std::collections::BTreeSet;
 
@@ -12,6 +12,12 @@ struct Queues(Mutex<WaitingWork>);
 impl WorkCounter for Queues {
     async fn count(&self, _: &Space, _: &[FunctionId]) -> WaitingWork {
         self.0.lock().clone()
+    }
+
+    async fn group_backlog(&self, _: &Space, id: &FunctionId) -> Option<usize> {
+        let work = self.0.lock();
+        let count = usize::from(work.may_exist_for(id));
+        work.uncounted.is_none().then_some(count)
     }
 }
 
@@ -96,5 +102,31 @@ async fn application_with_waiting_work_is_deleted_only_with_a_confirmation() {
         assert_eq!(shop.store.list("").await.unwrap(), before);
         delete(true).await.unwrap();
         assert_eq!(shop.ids::<Function>().await, [""; 0]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn backlog_of_groups_loses_its_order_only_with_a_confirmation() {
+    let limited = |limit: Option<u32>| {
+        let mut function = record("old");
+        function["delivery"] = json!({"concurrentPerGroup": limit});
+        deploy(json!({"old": {"function": function}}))
+    };
+    for (work, expected) in [(three_jobs(), "(1)"), (unknown(), "could not be counted")] {
+        let (shop, queues) = start(work).await;
+        for ordered in [Some(1), None] {
+            shop.apply(limited(ordered)).await;
+            let question = shop.question(limited(Some(2))).await;
+            assert!(question.contains(expected), "{question}");
+        }
+        shop.apply(confirmed(limited(Some(2)))).await;
+        shop.apply(limited(Some(3))).await;
+        shop.apply(limited(None)).await;
+
+        let back = request(ReleaseSource::Rollback(None));
+        let question = shop.question(back.clone()).await;
+        assert!(question.contains("function old to 3"), "{question}");
+        *queues.0.lock() = WaitingWork::default();
+        assert_eq!(shop.apply(back).await.status, ReleaseStatus::Live);
     }
 }

@@ -33,6 +33,25 @@ const PUT: &str = "PUT /v1/spaces/default/functions/greet?graceful=true";
 const PUT_AT_ONCE: &str = "PUT /v1/spaces/default/functions/greet";
 
 #[test]
+fn update_that_needs_a_confirmation_is_sent_again_only_with_yes() {
+    let question: Response = (
+        "409 Conflict",
+        &["x-hearth-reason: confirmation_required"],
+        r#"{"errors":[{"message":"out of order"}]}"#,
+    );
+    let responses = [EXISTING, REGISTERED, ANSWERED, DELETED, question, UPDATED];
+    let flags = "--process --payload [7]";
+    let outcome = Work::new(SHORT).run(&Server::new(&responses), "up", flags);
+    assert_eq!(outcome.code, 1);
+    assert!(outcome.err.contains("add --yes"), "{outcome:?}");
+
+    let server = Server::new(&responses);
+    let outcome = Work::new(SHORT).run(&server, "up", &format!("{flags} --yes"));
+    assert_eq!(outcome.code, 0, "{outcome:?}");
+    assert_eq!(lines(&server.requests())[5], format!("{PUT}&confirm=true"));
+}
+
+#[test]
 fn existing_function_is_replaced_after_the_new_version_answered() {
     let manifest = format!("{SHORT}[scaling]\nmin = 2\n[metadata]\nteam = \"shop\"\n");
     let work = Work::new(&manifest);

@@ -214,9 +214,6 @@ pub struct ReleasePlan {
     /// One sentence for each fact that the author should know, such as a default of a new function, or what a rollback keeps.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
-    /// The functions whose groups the release stops running in order, or stops limiting. The node turns these into warnings.
-    #[serde(skip)]
-    pub lifted_group_limits: Vec<FunctionId>,
     /// The new release; absent for a dry run, if nothing differs, and if a deploy was only cancelled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<ReleaseView>,

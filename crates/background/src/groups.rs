@@ -25,7 +25,6 @@ use store::{
 use support::clock::now_ms;
 
 use crate::damaged;
-use crate::executions::JobContext;
 use crate::node::Node;
 use crate::parked::{DELAYED_AREA, Parked, ParkedUsage, Reservation, Share, charge};
 use crate::quota_queue::QuotaQueue;
@@ -500,12 +499,6 @@ fn concurrency(node: &dyn Node, group: &GroupId) -> Option<u32> {
 
 fn concurrency_of(function: &Function) -> u32 {
     function.concurrent_per_group().unwrap_or(1)
-}
-
-/// Whether a function's jobs and workflows join the group that they name. They need no limit for that, unless the queue can
-/// lose them, which would block the group.
-pub(crate) fn orders_jobs(jobs: &JobContext, space: &Space, function_id: &FunctionId) -> bool {
-    jobs.queue().is_durable() || limit(jobs.node(), space, function_id).is_some()
 }
 
 /// The prefix of all groups of a function.

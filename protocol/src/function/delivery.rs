@@ -70,15 +70,6 @@ impl Function {
         self.delivery.as_ref()?.concurrent_per_group
     }
 
-    /// Whether this record removes the `delivery.concurrentPerGroup` of an earlier one, or raises it above 1.
-    pub fn lifts_group_limit_of(&self, earlier: &Self) -> bool {
-        match (earlier.concurrent_per_group(), self.concurrent_per_group()) {
-            (Some(_), None) => true,
-            (Some(1), Some(limit)) => limit > 1,
-            _ => false,
-        }
-    }
-
     /// Whether an interrupted invocation may be run again.
     pub fn is_idempotent(&self) -> bool {
         self.delivery

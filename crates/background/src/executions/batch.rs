@@ -12,7 +12,6 @@ use store::{OPERATIONS_MAX, Transaction, unless_conflict};
 
 use super::submit::{delivery, function, new_execution};
 use super::{Error, JobContext, NewExecution, Options, VersionedRecord, count};
-use crate::groups;
 
 /// How many jobs [`submit_together`] accepts at most. Each needs up to four of a commit's writes.
 pub const TOGETHER_MAX: usize = OPERATIONS_MAX / 4 - 1;
@@ -106,7 +105,7 @@ fn leading_members<'a>(
         let is_member = new.group.is_some()
             && (new.space, new.function_id, new.group)
                 == (first.space, first.function_id, first.group)
-            && groups::orders_jobs(jobs, new.space, new.function_id);
+            && jobs.orders_groups_of(new.space, new.function_id);
         let is_plain = !function.is_durable()
             && new.not_before.is_none()
             && options.key.as_ref().is_none_or(|key| keys.insert(key));

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use protocol::{Component, Effect, ErrorCode, Failure};
+use protocol::{Component, Effect, ErrorCode, Failure, FunctionId, Space};
 use queue::Queue;
 use workflows::Workflows;
 
 use super::{DelayTimers, Executions};
-use crate::groups::{GroupDispatcher, Groups};
+use crate::groups::{self, GroupDispatcher, Groups};
 use crate::node::Node;
 use crate::quota_queue::QuotaQueue;
 use crate::run_times::RunTimes;
@@ -51,6 +51,12 @@ impl JobContext {
 
     pub(crate) fn node(&self) -> &dyn Node {
         self.node.as_ref()
+    }
+
+    /// Whether a function's jobs and workflows join the group that they name. They need no limit for that, unless the queue can
+    /// lose them, which would block the group.
+    pub(crate) fn orders_groups_of(&self, space: &Space, function_id: &FunctionId) -> bool {
+        self.queue.is_durable() || groups::limit(self.node(), space, function_id).is_some()
     }
 
     pub(crate) fn queue(&self) -> &QuotaQueue {

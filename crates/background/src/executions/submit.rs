@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use super::accept::{Parking, Placement};
 use super::atomic_enqueue::AtomicEnqueue;
 use super::{Accepted, Error, IdempotencyKey, JobContext, NewExecution, delivery_id};
+use crate::loops;
 use crate::node::loaded;
-use crate::{groups, loops};
 
 /// A caller's options for an asynchronous invocation.
 #[derive(Debug, Default, PartialEq)]
@@ -148,7 +148,7 @@ pub async fn submit(
         age_max,
     )?;
     let not_before = new.not_before;
-    let is_grouped = new.group.is_some() && groups::orders_jobs(jobs, new.space, new.function_id);
+    let is_grouped = new.group.is_some() && jobs.orders_groups_of(new.space, new.function_id);
     let position = if is_grouped && not_before.is_none() {
         Some(Box::pin(jobs.groups().next_position()).await?)
     } else {

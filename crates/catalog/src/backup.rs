@@ -55,6 +55,8 @@ pub struct Imported {
     pub written: usize,
     /// Warnings and follow-up steps for the importing user.
     pub warnings: Vec<String>,
+    /// Whether some access keys were imported without their secret. A warning says why.
+    pub has_unusable_access_keys: bool,
 }
 
 /// Why a configuration cannot be exported or imported.
@@ -253,6 +255,7 @@ impl Backup {
         };
         let mut imported = Imported {
             written: 0,
+            has_unusable_access_keys: access_keys.warning.is_some(),
             warnings: access_keys.warning.into_iter().collect(),
         };
         let result = async {

@@ -22,9 +22,6 @@ const FORMAT: u32 = 1;
 
 const WORKFLOWS_WARNING: &str = "workflows are running or waiting, but exports do not include them: use `hearth cluster backup schedule`";
 
-/// Identifies the import's warning about access keys whose secrets could not be recovered.
-const ACCESS_KEYS_WARNING: &str = "access keys for AWS clients";
-
 /// The whole configuration of a cluster.
 #[derive(Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -148,16 +145,13 @@ pub(super) async fn import(
     let imported = imported.await.map_err(Failure::from)?;
     tracing::info!(records = imported.written, "configuration imported");
     let mut warnings = imported.warnings;
-    let has_unusable_access_keys = warnings
-        .iter()
-        .any(|warning| warning.contains(ACCESS_KEYS_WARNING));
     let missing = Box::pin(missing_images(&shared, &document.records)).await;
     warnings.extend(missing.values().cloned());
     Ok(JsonLine(Imported {
         imported: imported.written,
         warnings,
         missing_images: missing.into_keys().collect(),
-        has_unusable_access_keys,
+        has_unusable_access_keys: imported.has_unusable_access_keys,
     }))
 }
 

@@ -27,6 +27,9 @@ const FINISH_TIME_MAX: Duration = Duration::from_secs(240);
 /// The prefixes of the keys that must be gone once all work has finished.
 const WORK_PREFIXES: [&str; 2] = ["groups/", "parked/"];
 
+/// Failed jobs keep these keys until their retention period is over.
+const FAILED_JOBS_PREFIX: &str = "parked/failed/";
+
 pub(crate) struct Cluster {
     seed: u64,
     store: Arc<MemoryStore>,
@@ -222,7 +225,8 @@ impl Cluster {
         loop {
             sleep(Duration::from_secs(1)).await;
             let unfinished = self.history.model().unfinished();
-            let keys = self.keys(&WORK_PREFIXES).await;
+            let mut keys = self.keys(&WORK_PREFIXES).await;
+            keys.retain(|key| !key.starts_with(FAILED_JOBS_PREFIX));
             if unfinished.is_empty() && keys.is_empty() {
                 return Ok(());
             }

@@ -13,6 +13,7 @@ fn every_query_parameter_has_a_decision() {
         "version",
         "id",
         "force",
+        "confirm",
         "graceful",
         "from",
         "dryRun",

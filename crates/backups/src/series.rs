@@ -183,7 +183,7 @@ impl Series {
                     Box::pin(write_file(stream_of(secret), &location, SECRET, key)).await?;
                 }
                 Err(error) => {
-                    warnings.push(format!("the backup lacks the cluster secret: {error}"))
+                    warnings.push(format!("the backup lacks the cluster secret: {error}"));
                 }
             }
         }
@@ -311,7 +311,7 @@ impl Series {
                 }
                 Err(CopyError::Write(error)) => return Err(error),
                 Err(CopyError::Read(_)) if condition == Condition::Unverifiable => {
-                    stored.push(code)
+                    stored.push(code);
                 }
                 Err(CopyError::Read(error)) if warnings.len() < MISSING_NAMED_MAX => {
                     let path = code_path(&code, None);

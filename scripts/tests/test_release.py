@@ -359,7 +359,7 @@ class DebianPackage(Sandbox):
     def test_user_of_sudo_joins_the_group_once(self):
         added = self.root / "usermod.log"
         self.stand_in("getent", "exit 0")
-        self.stand_in("usermod", f'''echo "$*" >>'{added}' ''')
+        self.stand_in("usermod", f"""echo "$*" >>'{added}' """)
         self.install("server", self.release)
         self.assertFalse(added.exists())
         self.env["SUDO_USER"] = "ada"

@@ -15,7 +15,7 @@
 //! The Host is checked only without auth, and so is the local user who requests a change. Handlers check a space that the body names, the token of a download, and the JWT of
 //! a domain.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use accounts::{Accounts, Caller, Scope};
@@ -34,7 +34,6 @@ use protocol::Domain;
 use protocol::function_url::AuthType;
 
 use crate::listener::Listener;
-use crate::sender::Sender;
 
 mod endpoint;
 mod grant;
@@ -171,7 +170,7 @@ impl Guard {
     pub(crate) async fn admit(
         &self,
         entry_point: &EntryPoint<'_>,
-        sender: &Sender,
+        client: &SocketAddr,
         parts: &mut Parts,
         body: &mut Incoming,
         admission: &mut Admission,
@@ -179,12 +178,12 @@ impl Guard {
         // Boxed, to keep the future of the warm path small.
         match entry_point {
             EntryPoint::Invoke => {
-                self.admit_client(Listener::Functions, true, sender, parts, admission)
+                self.admit_client(Listener::Functions, true, client, parts, admission)
                     .await
             }
             EntryPoint::PlainUrl => Box::pin(self.admit_plain_url(parts, admission)).await,
             EntryPoint::Client(listener) => {
-                self.admit_client(*listener, false, sender, parts, admission)
+                self.admit_client(*listener, false, client, parts, admission)
                     .await
             }
             EntryPoint::Instance(callers, from, api) => {
@@ -194,7 +193,7 @@ impl Guard {
                 Box::pin(self.admit_endpoint((*callers, *from), parts, body, admission)).await
             }
             EntryPoint::Lambda | EntryPoint::Logs => {
-                Box::pin(self.admit_lambda(sender, parts, body, admission)).await
+                Box::pin(self.admit_lambda(client, parts, body, admission)).await
             }
             EntryPoint::Download => Ok(Destination::Router(None)),
             EntryPoint::FunctionUrl(lookup) => {
@@ -214,7 +213,7 @@ impl Guard {
         &self,
         listener: Listener,
         is_invoke: bool,
-        sender: &Sender,
+        client: &SocketAddr,
         parts: &mut Parts,
         admission: &mut Admission,
     ) -> Result<Destination<'_>, Error> {
@@ -249,7 +248,7 @@ impl Guard {
         }
         let caller = caller?;
         if !is_invoke && !is_event && self.is_local_change(listener, parts) {
-            Box::pin(self.admit_local_change(listener, sender, parts, None)).await?;
+            Box::pin(self.admit_local_change(listener, client, parts, None)).await?;
         }
         if is_event && caller.is_some() {
             parts.headers.remove(header::AUTHORIZATION);
@@ -355,7 +354,7 @@ impl Guard {
     /// The body is read before the caller is known, because the signature covers it.
     async fn admit_lambda(
         &self,
-        sender: &Sender,
+        client: &SocketAddr,
         parts: &mut Parts,
         body: &mut Incoming,
         admission: &mut Admission,
@@ -373,7 +372,7 @@ impl Guard {
         DurableOperation::check(&parts.method, parts.uri.path())?;
         let listener = Listener::Functions;
         if self.is_local_change(listener, parts) {
-            Box::pin(self.admit_local_change(listener, sender, parts, Some(&body))).await?;
+            Box::pin(self.admit_local_change(listener, client, parts, Some(&body))).await?;
         }
         admission.share = shared.enter_call(|| ShareOwner::of(&caller))?;
         admission.quota = self.count(&caller).await?;
@@ -470,12 +469,11 @@ impl Guard {
     async fn admit_local_change(
         &self,
         listener: Listener,
-        sender: &Sender,
+        client: &SocketAddr,
         parts: &Parts,
         signed_body: Option<&Bytes>,
     ) -> Result<(), Error> {
-        let client = sender.socket_address();
-        let Err(denied) = self.local_users.check(listener, client).await else {
+        let Err(denied) = self.local_users.check(listener, *client).await else {
             return Ok(());
         };
         let caller = match signed_body {

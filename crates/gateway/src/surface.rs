@@ -144,9 +144,10 @@ impl Surface {
             return self.complete(response, &id, None, false);
         }
         let mut admission = Admission::default();
+        let client = sender.socket_address();
         let admitted =
             self.guard
-                .admit(&entry_point, sender, &mut parts, &mut body, &mut admission);
+                .admit(&entry_point, &client, &mut parts, &mut body, &mut admission);
         let mut response = match admitted.await {
             Ok(Destination::Invoke(caller)) => {
                 invoke::answer(shared, &id, &parts, &mut body, caller).await

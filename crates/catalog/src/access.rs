@@ -289,8 +289,8 @@ impl Catalog {
         self.require_admin_for(gap.map(Privilege::Unisolated))
     }
 
-    /// Like [`Catalog::require_isolation`], but allows what is already deployed: the code of the previous record, and
-    /// that of a published version, which a rollback restores.
+    /// Like [`Catalog::require_isolation`], but allows what is already deployed: the code of the previous record or
+    /// of a published version, which a rollback restores.
     pub(crate) async fn require_isolation_if_new(
         &self,
         function: &Function,

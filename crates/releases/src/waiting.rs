@@ -108,7 +108,8 @@ impl Releases {
         let Some(counter) = self.counter.as_ref().filter(|_| new_limit > 1) else {
             return Ok(None);
         };
-        let (space, id) = (&function.space, &function.function_id);
+        let space = &function.space;
+        let id = &function.function_id;
         // Groups follow the current record, even if a release runs an earlier version.
         let stored = self.catalog.read::<Function>(space.as_str(), id.as_str());
         if stored.await?.is_none_or(|stored| limit(&stored) > 1) {

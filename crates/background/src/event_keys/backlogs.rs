@@ -61,7 +61,7 @@ impl OldBacklogs {
     }
 }
 
-/// Reports those of a node's backlogs that are older than half the window.
+/// Reports a node's backlogs that are older than half the window.
 pub(super) async fn report(
     store: &dyn Store,
     node_name: &str,

@@ -8,11 +8,11 @@ use super::Registry;
 /// The subscriptions that a lookup may find.
 #[derive(Debug, Clone, Copy)]
 pub enum SpaceScope<'a> {
-    /// Those of all spaces, as for system events.
+    /// The subscriptions of all spaces, as for system events.
     All,
-    /// Those of one space.
+    /// The subscriptions of one space.
     Named(&'a Space),
-    /// Those for a client's event that names no space. As in Event Gateway, it reaches all spaces. But it belongs to
+    /// A client's event names no space. As in Event Gateway, it reaches all spaces. However, it belongs to
     /// `default`, so it does not reach the applications of other spaces, such as staging and production.
     Unnamed(&'a Registry),
 }

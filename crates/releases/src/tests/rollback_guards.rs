@@ -140,7 +140,8 @@ async fn guard_follows_requests_to_another_domain() {
     let guard = json!({"jwt": jwt("shop")});
     let open = |name: &str| site("one", json!({"domains": [name]}));
     let guarded = |name: &str| site("two", json!({"domains": [name], "jwt": jwt("shop")}));
-    let (root, admin) = ("shop.localhost", "shop.localhost/admin");
+    let root = "shop.localhost";
+    let admin = "shop.localhost/admin";
     for (target, live, name) in [
         (
             json!({"web": open(root)}),

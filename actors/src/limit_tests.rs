@@ -1,4 +1,4 @@
-//! Workloads that exceed a timeout or a cap with default settings. docs/internals/timeouts.md lists the limits.
+//! Workloads that exceed a timeout or a cap with default settings. cluster-tests/timeouts.md lists the limits.
 
 use std::time::Duration;
 

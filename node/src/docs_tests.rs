@@ -89,8 +89,8 @@ fn every_relative_link_leads_somewhere() {
 #[test]
 fn every_promise_and_rule_names_tests_that_exist() {
     for (page, at_least) in [
-        ("docs/internals/tests.md", 400),
-        ("docs/internals/timeouts.md", 80),
+        ("cluster-tests/tests.md", 400),
+        ("cluster-tests/timeouts.md", 80),
         ("docs/internals/event-gateway.md", 80),
     ] {
         let text = read(&root().join(page));
@@ -111,11 +111,11 @@ fn every_promise_and_rule_names_tests_that_exist() {
     }
 }
 
-/// Each numbered guarantee needs a section with the same number in `docs/internals/tests.md`.
+/// Each numbered guarantee needs a section with the same number in `cluster-tests/tests.md`.
 #[test]
 fn every_guarantee_has_tests() {
     let guarantees = read(&root().join("docs/concepts/guarantees.md"));
-    let tests = read(&root().join("docs/internals/tests.md"));
+    let tests = read(&root().join("cluster-tests/tests.md"));
     let stated: Vec<u32> = guarantees.split("\n#").filter_map(section_number).collect();
     let tested: Vec<u32> = tests
         .split("\n#")
@@ -240,10 +240,11 @@ fn read(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// Lists the Markdown files in `docs/` and the repository root.
+/// Lists the Markdown files in `docs/` and the repository root, and the indexes of tests.
 fn pages() -> Vec<PathBuf> {
     let mut pages = files(&root().join("docs"), ".md");
-    pages.extend(entries(&root()).filter(|path| path.extension() == Some("md".as_ref())));
+    let others = entries(&root()).chain(entries(&root().join("cluster-tests")));
+    pages.extend(others.filter(|path| path.extension() == Some("md".as_ref())));
     pages
 }
 

@@ -9,7 +9,7 @@ use protocol::InstanceKey;
 use tokio::time::Instant;
 
 /// How long a failure is remembered. A function that scales to zero is only started again by its next call.
-const KEPT_FOR: Duration = Duration::from_secs(60 * 60);
+const KEPT_FOR: Duration = Duration::from_hours(1);
 /// Starts that fail within this time of each other were concurrent, not retries.
 const RETRY_GAP_MIN: Duration = Duration::from_secs(1);
 

@@ -11,7 +11,7 @@ use support::clock::retention_ms;
 
 use crate::calls::RegisteredFunctions;
 
-const INTERVAL: Duration = Duration::from_secs(60);
+const INTERVAL: Duration = Duration::from_mins(1);
 
 /// Compares a node's log store with the config store.
 #[derive(Debug, Clone)]
@@ -94,7 +94,7 @@ mod tests {
     #[tokio::test]
     async fn only_logs_of_deleted_functions_are_removed_and_none_after_a_wipe() {
         let dir = tempfile::tempdir().unwrap();
-        let age_max = Duration::from_secs(3600);
+        let age_max = Duration::from_hours(1);
         let disk = LogStore::start(log_store::Args {
             path: dir.path().join("logs.redb"),
             node: "n1".to_owned(),

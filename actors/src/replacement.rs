@@ -37,7 +37,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSES: Backoff = Backoff::capped(Duration::from_millis(20), Duration::from_millis(250));
 
 /// How long a change may wait for capacity and for other starts, in addition to its own start timeout.
-const WAIT_MAX: Duration = Duration::from_secs(10 * 60);
+const WAIT_MAX: Duration = Duration::from_mins(10);
 
 /// A record that is about to take over the calls of others.
 #[derive(Debug, Clone)]

@@ -13,7 +13,7 @@ use crate::function_key::FunctionKey;
 /// Results are summed over this time.
 pub const STEP: Duration = Duration::from_secs(5);
 /// Older results are dropped.
-const KEPT_FOR: Duration = Duration::from_secs(60 * 60);
+const KEPT_FOR: Duration = Duration::from_hours(1);
 /// Only steps with results are stored, so this covers 15 minutes of a busy function, and more of a quiet one.
 const STEPS_MAX: usize = 180;
 /// The maximum number of series. A series is one kind of work of one function.

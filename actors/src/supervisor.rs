@@ -31,7 +31,7 @@ const KILL_MARGIN: Duration = Duration::from_secs(5);
 const RESTARTS_MAX: usize = 3;
 
 /// The time within which restarts are counted.
-const RESTART_WINDOW: Duration = Duration::from_secs(60);
+const RESTART_WINDOW: Duration = Duration::from_mins(1);
 
 /// How long a request to an actor may take.
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);

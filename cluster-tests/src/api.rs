@@ -12,7 +12,7 @@ use crate::node::Node;
 use crate::wait::eventually;
 
 /// How long a node may take to list dead letters, including outages of its queue.
-const LISTED_WITHIN: Duration = Duration::from_secs(60);
+const LISTED_WITHIN: Duration = Duration::from_mins(1);
 
 /// The response to a call.
 #[derive(Debug, Clone)]

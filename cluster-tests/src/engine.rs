@@ -102,7 +102,7 @@ impl Engine {
             .stdin(Stdio::null())
             .kill_on_drop(true)
             .output();
-        let output = tokio::time::timeout(Duration::from_secs(60), command)
+        let output = tokio::time::timeout(Duration::from_mins(1), command)
             .await
             .map_err(|_| "no answer within 60 s".to_owned())?
             .map_err(|error| format!("{error}; the docker command comes with make deps"))?;
@@ -318,7 +318,7 @@ impl PrivateEngine {
     async fn wait_up(&self) {
         until(
             "the private engine answers",
-            Duration::from_secs(60),
+            Duration::from_mins(1),
             || async { self.engine.try_docker(&["version"]).await.is_ok() },
         )
         .await;

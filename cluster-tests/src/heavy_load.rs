@@ -52,7 +52,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(1);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long [`MODEL`] may take to become warm, including its start.
-const WARM_TIMEOUT: Duration = Duration::from_secs(60);
+const WARM_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// [`MODEL`] is warm when this many quick calls in a row were prompt. They enter through all nodes in turn.
 const WARM_CALLS: usize = 3;

@@ -12,7 +12,7 @@ use crate::process::disable_aws_metadata;
 use crate::{Node, Sandbox};
 
 /// How long a program may take on a busy machine.
-const ENDS: Duration = Duration::from_secs(180);
+const ENDS: Duration = Duration::from_mins(3);
 
 /// A program of `clients/`.
 pub fn path(name: &str) -> PathBuf {

@@ -70,7 +70,7 @@ pub async fn start_haproxy(
 /// # Panics
 /// When it ends, or does not listen within a minute.
 pub async fn wait_listening(process: &Process, address: SocketAddr) {
-    until("the proxy listens", Duration::from_secs(60), || async {
+    until("the proxy listens", Duration::from_mins(1), || async {
         let status = process.status();
         assert!(
             status.is_none(),

@@ -18,7 +18,7 @@ use crate::wait::{eventually, until};
 use crate::webhook::{Reaction, Webhook};
 
 /// How long events may take to reach their subscribers on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const PATIENCE: Duration = Duration::from_mins(1);
 
 /// Three nodes, and two functions subscribed to the event `tick`: one accepts it, and one permanently refuses it.
 #[derive(Debug)]

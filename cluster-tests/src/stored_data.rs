@@ -21,7 +21,7 @@ pub use release::Release;
 
 /// The time between the old node's stop and the current node's start, by the current node's clock. The real time would
 /// eventually expire the data, because a workflow cannot wait for more than 366 days.
-pub const DOWNTIME: Duration = Duration::from_secs(300);
+pub const DOWNTIME: Duration = Duration::from_mins(5);
 
 /// The destination of scheduled backups. The store contains this path, so each node has [`backups_dir`] mounted there.
 pub const BACKUP_DESTINATION: &str = "/var/backups";
@@ -34,7 +34,7 @@ pub const ORDERED: &str = "ordered";
 pub const WORKFLOW_LINK: &str = "workflow";
 
 /// How long a node may take to stop on a busy machine.
-const STOPPED: Duration = Duration::from_secs(60);
+const STOPPED: Duration = Duration::from_mins(1);
 
 /// The cluster secret, which seals the stored secrets.
 const CLUSTER_SECRET: &str = "the secret of the cluster whose data is stored";

@@ -14,7 +14,7 @@ use utoipa::ToSchema;
 pub const LINE_BYTES_MAX: usize = 128 * 1024;
 
 /// How long a command may run.
-pub const DURATION_MAX: Duration = Duration::from_secs(86_400);
+pub const DURATION_MAX: Duration = Duration::from_hours(24);
 
 /// What a call does instead of invoking its function.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

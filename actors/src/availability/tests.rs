@@ -92,7 +92,7 @@ async fn idle_server_is_reported_after_a_failed_retry_and_a_plain_function_never
         assert_eq!(report(&node), None);
         sleep(Duration::from_secs(5)).await;
         assert!(!call(&node, "web").await);
-        sleep(Duration::from_secs(600)).await;
+        sleep(Duration::from_mins(10)).await;
         assert_eq!(report(&node).is_some(), is_reported);
         assert!(call(&node, "web").await);
         assert_eq!(report(&node), None);
@@ -105,7 +105,7 @@ async fn timer_waits_for_a_stopping_replica_only_within_its_stop_timeout() {
     let mut shortfall = None;
     let waited = [0, 50, 100, 150].map(|seconds| {
         let now = begun + Duration::from_secs(seconds);
-        let next = Shortfall::advance(shortfall.as_ref(), Some(Duration::from_secs(60)), now);
+        let next = Shortfall::advance(shortfall.as_ref(), Some(Duration::from_mins(1)), now);
         shortfall = Some(next);
         (now - next.since).as_secs()
     });

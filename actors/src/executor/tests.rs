@@ -81,7 +81,7 @@ async fn single_worker_waits_for_a_copy_that_gossip_has_not_reported() {
     node.set_members([member("n2", &[])]).await;
     let fields = json!({"worker": true, "scaling": {"min": 1, "max": 1}});
     node.register("jobs", fields).await;
-    tokio::time::sleep(Duration::from_secs(60)).await;
+    tokio::time::sleep(Duration::from_mins(1)).await;
     assert_eq!(node.provider.counts().starts, 0);
 
     node.peers.set_copies(None);

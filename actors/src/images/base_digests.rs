@@ -9,11 +9,11 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 /// How long a digest is used without asking the registry.
-const FRESH_TTL: Duration = Duration::from_secs(10 * 60);
+const FRESH_TTL: Duration = Duration::from_mins(10);
 /// How long a cached digest is used while the registry fails.
-const STALE_TTL: Duration = Duration::from_secs(24 * 3600);
+const STALE_TTL: Duration = Duration::from_hours(24);
 /// How long to wait before querying a failing registry again.
-const FAILURE_PAUSE: Duration = Duration::from_secs(60);
+const FAILURE_PAUSE: Duration = Duration::from_mins(1);
 
 /// Digests by image reference. The map is bounded, because the settings list all base images.
 #[derive(Debug, Default)]

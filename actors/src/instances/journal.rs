@@ -34,7 +34,7 @@ const LOWERINGS_MAX: u32 = 16;
 const LOWERING_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Older calls must have finished, since `timeoutMs` is at most a day.
-const AGE_MAX: Duration = Duration::from_secs(86_400);
+const AGE_MAX: Duration = Duration::from_hours(24);
 
 /// The file and its free records; cheap to clone.
 #[derive(Debug, Clone)]

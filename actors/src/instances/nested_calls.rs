@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::calls::FunctionKey;
 
 /// Long enough for a weekly job. After that, the function's code has probably changed.
-const REMEMBERED_FOR: Duration = Duration::from_secs(8 * 86_400);
+const REMEMBERED_FOR: Duration = Duration::from_hours(8 * 24);
 
 /// The children of a function beyond this number are ignored.
 const CHILDREN_MAX: usize = 32;

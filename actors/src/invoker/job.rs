@@ -16,7 +16,7 @@ use super::{
 use crate::calls::Trigger;
 
 /// How long a job waits for an instance of its own after a crash. After that, the crash counts as its attempt.
-const ISOLATION_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+const ISOLATION_TIMEOUT: Duration = Duration::from_mins(15);
 
 const ISOLATION_PAUSE: Duration = Duration::from_millis(500);
 

@@ -19,7 +19,7 @@ use crate::instances::Checkout;
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long a download may keep a draining instance alive.
-const RESPONSE_GRACE: Duration = Duration::from_secs(900);
+const RESPONSE_GRACE: Duration = Duration::from_mins(15);
 
 /// Closes a stream `grace` after `is_retired` first returns true.
 pub fn close_when_retired(

@@ -21,7 +21,7 @@ use crate::instances::PoolKind;
 use crate::router::pick::{Choice, Local, PickRequest, pick};
 
 /// The longest remaining time accepted from a peer: a larger number could overflow the clock.
-const REMAINING_MAX: Duration = Duration::from_secs(2 * 86_400);
+const REMAINING_MAX: Duration = Duration::from_hours(2 * 24);
 
 impl Invoker {
     /// Runs or rejects an invocation that a peer forwarded. The reply includes this node's current free slots.

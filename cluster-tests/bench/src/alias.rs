@@ -26,7 +26,7 @@ const COUNT: usize = 1_000;
 
 const RUNS: usize = 5;
 const CHANGES: usize = 100;
-const KNOWN_WITHIN: Duration = Duration::from_secs(60);
+const KNOWN_WITHIN: Duration = Duration::from_mins(1);
 const METRIC: &str = "hearth_registry_swap_seconds";
 
 pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyhow::Result<()> {

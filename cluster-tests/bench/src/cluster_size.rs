@@ -35,7 +35,7 @@ const REAL_RUNS: usize = 3;
 const IDLE_TIME: Duration = Duration::from_secs(5);
 
 /// 500 nodes take half an hour on a core of 2 GHz.
-const SIMULATION_TIMEOUT: Duration = Duration::from_secs(60 * 60);
+const SIMULATION_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// The output of `actors/examples/simulation`.
 #[derive(Debug, Deserialize)]

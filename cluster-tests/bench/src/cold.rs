@@ -43,7 +43,7 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(30);
 const TRY_EVERY: Duration = Duration::from_millis(1);
 
 /// How long the node may take to remove its instance after the idle time of one second.
-const GONE_WITHIN: Duration = Duration::from_secs(60);
+const GONE_WITHIN: Duration = Duration::from_mins(1);
 
 /// A client of the engine's API with a persistent connection.
 #[derive(Debug)]

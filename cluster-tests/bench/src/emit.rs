@@ -44,7 +44,7 @@ const TEXT_LEN: usize = 100;
 const FANOUT: u64 = 10;
 
 /// How long deliveries may take after the last event was accepted.
-const DELIVERED_WITHIN: Duration = Duration::from_secs(60);
+const DELIVERED_WITHIN: Duration = Duration::from_mins(1);
 
 pub(super) async fn measure(
     selection: &Selection,

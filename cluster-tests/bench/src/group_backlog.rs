@@ -36,11 +36,11 @@ const BATCH_LEN: u32 = 50;
 const PRODUCERS: usize = 128;
 
 /// How long the node may keep rejecting the items of one batch, and the pause before each retry.
-const ACCEPTED_WITHIN: Duration = Duration::from_secs(120);
+const ACCEPTED_WITHIN: Duration = Duration::from_mins(2);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// The longest wait for the next job.
-const CALLED_WITHIN: Duration = Duration::from_secs(60);
+const CALLED_WITHIN: Duration = Duration::from_mins(1);
 
 pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyhow::Result<()> {
     let ours = Box::pin(jobs_per_second(selection, None)).await?;

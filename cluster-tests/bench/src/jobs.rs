@@ -108,7 +108,7 @@ const JOBS_PER_MILLISECOND: u32 = 10;
 const JOBS_PER_SLOW_JOB: u32 = 5;
 
 /// How long the jobs of a run may take.
-const FINISHED_WITHIN: Duration = Duration::from_secs(300);
+const FINISHED_WITHIN: Duration = Duration::from_mins(5);
 
 /// What all runs share.
 struct Workload {

@@ -23,7 +23,7 @@ use super::stream::{Stream, Tls};
 const WARM_UP: Duration = Duration::from_millis(150);
 
 /// The time limit of a call.
-const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+const CALL_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Connections of a paced load. The pace is kept as long as fewer calls are in flight.
 const PACED_CONNECTIONS: usize = 64;

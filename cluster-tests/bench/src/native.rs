@@ -33,7 +33,7 @@ pub(super) const NO_SANDBOXES: (&str, &str) = ("HEARTH_CONTAINERS__SPARE_SANDBOX
 const STARTS: u32 = 300;
 const CALLERS: usize = 8;
 
-const STOPS_WITHIN: Duration = Duration::from_secs(60);
+const STOPS_WITHIN: Duration = Duration::from_mins(1);
 
 pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyhow::Result<()> {
     if selection.wants_any(&[COLD, COLD_MS]) {

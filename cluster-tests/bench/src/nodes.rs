@@ -32,7 +32,7 @@ const RAW_PATH: &str = "/raw";
 pub(super) const SLOTS: u32 = 128;
 
 /// How long a node may take to start, also under valgrind or with many records.
-pub(super) const READY_WITHIN: Duration = Duration::from_secs(180);
+pub(super) const READY_WITHIN: Duration = Duration::from_mins(3);
 
 /// The first node runs the function. For [`CallPath::Forward`] there is a second one that may not, so it forwards every call.
 #[derive(Debug)]

@@ -30,7 +30,7 @@ const COUNT: usize = 10_000;
 
 const RUNS: usize = 5;
 const LOOKUPS: usize = 100_000;
-const READY_WITHIN: Duration = Duration::from_secs(60);
+const READY_WITHIN: Duration = Duration::from_mins(1);
 const METRIC: &str = "hearth_registry_rebuild_seconds";
 
 pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyhow::Result<()> {

@@ -32,7 +32,7 @@ const STRIPPED_IMAGE: &str = "hearth-bench-template-stripped:latest";
 const DELETE_BYTECODE: &str = "find / -xdev -name '*.pyc' -exec rm {} +";
 
 /// How long a command of `hearth` may take, with a build and an upload.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
+const COMMAND_TIMEOUT: Duration = Duration::from_mins(5);
 
 pub(super) async fn measure(report: &mut Report) -> anyhow::Result<()> {
     progress("cold starts of the Python template, with and without bytecode");

@@ -26,7 +26,7 @@ use crate::wait::{outage, until};
 pub(super) const SESSION: Duration = Duration::from_secs(2);
 
 /// How long a started node may take to be ready on a busy machine.
-const READY: Duration = Duration::from_secs(60);
+const READY: Duration = Duration::from_mins(1);
 
 /// How long a call that a node sent before its kill may take to reach the function.
 const ON_ITS_WAY: Duration = Duration::from_secs(1);

@@ -34,7 +34,7 @@ const NODES: u8 = 3;
 const AUDITED: Duration = Duration::from_secs(30);
 
 /// How long a node may take to list executions after an outage of the store.
-const LISTED: Duration = Duration::from_secs(60);
+const LISTED: Duration = Duration::from_mins(1);
 
 /// The size of the disks that are filled: enough for the queue's reserve, two of its files and the node's other data.
 const DISK_MEBIBYTES: u32 = 64;

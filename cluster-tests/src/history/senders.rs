@@ -23,7 +23,7 @@ const BURST_LEN: usize = 10;
 const ITEMS_PER_EVENT: usize = 10;
 
 /// How long one job may take to be accepted in spite of the faults.
-const ACCEPTED: Duration = Duration::from_secs(120);
+const ACCEPTED: Duration = Duration::from_mins(2);
 
 /// Sends at least this many jobs, with events between them. They keep pace with the writers, so that each fault meets some.
 ///

@@ -44,7 +44,7 @@ impl Size {
         writers: 12,
         pace: Duration::from_secs(3),
         rounds: 2,
-        settled: Duration::from_secs(60),
+        settled: Duration::from_mins(1),
         has_jobs: false,
         grouped_jobs: 0,
         has_calls: false,

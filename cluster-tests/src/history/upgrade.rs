@@ -52,7 +52,7 @@ const EVENT_INTERVAL: Duration = Duration::from_millis(50);
 const STAGE: Duration = Duration::from_secs(10);
 
 /// How long a node may take to get ready, the last events to be delivered, and due executions to end.
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_mins(1);
 
 /// Failures of each kind that are reported in detail.
 const DETAILS_MAX: usize = 5;

@@ -19,7 +19,7 @@ use crate::wait::until;
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long until all events must be accepted in spite of the faults, besides four times their pace.
-const WRITTEN: Duration = Duration::from_secs(240);
+const WRITTEN: Duration = Duration::from_mins(4);
 
 /// The pause of a writer after a result other than 202, or while it must wait.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);

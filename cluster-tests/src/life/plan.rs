@@ -225,7 +225,7 @@ mod tests {
 
     #[test]
     fn printed_plan_is_read_back_and_a_wrong_line_is_named() {
-        let plan = Plan::draw_with_databases(7, Duration::from_secs(600));
+        let plan = Plan::draw_with_databases(7, Duration::from_mins(10));
         assert_eq!(plan.to_string().parse(), Ok(plan));
         let error = "1 kill n1 2\n\n3 kill n4 2".parse::<Plan>().unwrap_err();
         assert!(error.starts_with("line 3 is \"3 kill n4 2\""), "{error}");

@@ -34,7 +34,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// How long a line may take to appear in the record, including a takeover.
-const RECORDED: Duration = Duration::from_secs(60);
+const RECORDED: Duration = Duration::from_mins(1);
 
 /// The clients of workflows with five steps, a wait, a callback and five more steps.
 #[derive(Debug)]

@@ -25,10 +25,10 @@ const NODES: u8 = 3;
 const PACE: Duration = Duration::from_millis(100);
 
 /// How long a workflow may take while faults go on.
-const ENDED: Duration = Duration::from_secs(600);
+const ENDED: Duration = Duration::from_mins(10);
 
 /// How long a node or etcd may take to recover on a busy machine.
-const RECOVERED: Duration = Duration::from_secs(60);
+const RECOVERED: Duration = Duration::from_mins(1);
 
 /// The timeout of sessions and leases. Each fault lasts longer, so that other nodes take over.
 const SESSION: Duration = Duration::from_secs(3);

@@ -7,7 +7,7 @@ use cluster_tests::{Node, Reaction, Sandbox, Webhook, until};
 use serde_json::Value;
 
 /// The documented limit on the delay of an alert.
-const POSTED: Duration = Duration::from_secs(120);
+const POSTED: Duration = Duration::from_mins(2);
 const SECRET: &str = "s3cret-path";
 
 /// Runs `hearth alert`, and returns its output.

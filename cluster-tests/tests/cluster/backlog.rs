@@ -58,7 +58,7 @@ const LONG: Size = Size {
     events: 100_000,
     payload_bytes: 2_000,
     recovered_within: Duration::from_secs(400),
-    drained_within: Duration::from_secs(600),
+    drained_within: Duration::from_mins(10),
 };
 
 /// The memory that a node may use for queued events.

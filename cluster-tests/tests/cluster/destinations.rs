@@ -16,7 +16,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 /// How long notifications may take to reach their destinations on a busy machine.
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_mins(1);
 
 /// Invokes a function asynchronously, retrying through these nodes until it is accepted, and returns the execution's id.
 async fn submit(nodes: &[Node], number: usize, body: &Value) -> String {

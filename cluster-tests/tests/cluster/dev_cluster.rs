@@ -14,7 +14,7 @@ use nix::unistd::Pid;
 use serde_json::json;
 use tempfile::TempDir;
 
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_mins(1);
 const READY: &str = "The cluster is ready.";
 
 /// A project directory, and a block of ports for its cluster.

@@ -131,7 +131,7 @@ async fn long_downgraded_node_denies_what_it_cannot_enforce() {
         std::fs::remove_file(&installed).unwrap();
         symlink(binary, &installed).unwrap();
         node.restart();
-        node.wait_ready(Duration::from_secs(60)).await;
+        node.wait_ready(Duration::from_mins(1)).await;
         for ((host, path), status) in targets.into_iter().zip(expected) {
             let request = client.post(node.events_url(path)).header("host", host);
             let answer = send(request.basic_auth("team", Some("hunter2")).json(&json!({}))).await;

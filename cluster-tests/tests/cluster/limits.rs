@@ -258,7 +258,7 @@ async fn timing_sequential_calls_pass_concurrency_limit_of_one() {
 #[tokio::test(flavor = "multi_thread")]
 async fn light_concurrency_permits_of_killed_node_are_released() {
     let sandbox = Sandbox::processes(3).await;
-    let busy = Busy::start(Duration::from_secs(60)).await;
+    let busy = Busy::start(Duration::from_mins(1)).await;
     sandbox
         .register(&webhook(&busy.url, "concurrent", json!(4)))
         .await;

@@ -11,7 +11,7 @@ use cluster_tests::{
 use reqwest::Method;
 use serde_json::{Value, json};
 
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_mins(1);
 
 fn builder() -> Builder {
     let builder = Sandbox::builder().embedded();

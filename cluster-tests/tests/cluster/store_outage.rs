@@ -46,7 +46,7 @@ async fn calls_succeed_while_store_is_down() {
         "it knows the function from its disk: {answer:?}"
     );
     outage(if full_length() {
-        Duration::from_secs(60)
+        Duration::from_mins(1)
     } else {
         Duration::from_secs(4)
     })
@@ -128,7 +128,7 @@ async fn events_are_delivered_while_store_is_down() {
         restarted.wait_ready(Duration::from_secs(20)).await;
         assert_events_flow(&restarted, &hook).await;
         outage(if full_length() {
-            Duration::from_secs(60)
+            Duration::from_mins(1)
         } else {
             Duration::from_secs(4)
         })

@@ -112,7 +112,7 @@ async fn trace_continues_through_the_attempts_of_jobs_and_events() {
     for trigger in ["execution", "event"] {
         let second_attempt = eventually(
             "the second attempt is exported",
-            Duration::from_secs(60),
+            Duration::from_mins(1),
             || async {
                 let all = spans.lock().clone();
                 let has = |span: &Span, name: &str, value: &str| {

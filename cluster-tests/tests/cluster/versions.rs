@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 const SPREAD: Duration = Duration::from_secs(10);
 
 /// How long a few dozen calls may take on a busy machine.
-const CALLS: Duration = Duration::from_secs(60);
+const CALLS: Duration = Duration::from_mins(1);
 
 fn path(function: &str, below: &str) -> String {
     format!("/v1/spaces/default/functions/{function}/{below}")

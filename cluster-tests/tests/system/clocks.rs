@@ -11,7 +11,7 @@ use cluster_tests::{Node, NodeOptions, Reaction, Record, Sandbox, Webhook, until
 use reqwest::Method;
 use serde_json::{Value, json};
 
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_mins(1);
 const DAY: i64 = 24 * 3600;
 
 async fn submit(node: &Node, mut body: Value) -> String {

@@ -14,7 +14,7 @@ use serde_json::json;
 use tempfile::TempDir;
 
 /// How long a step may take on a busy machine.
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_mins(1);
 
 /// The name of the compose project.
 const PROJECT: &str = "hearth-compose-test";

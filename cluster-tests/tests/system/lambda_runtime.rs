@@ -549,7 +549,7 @@ async fn long_all_lambda_runtimes_run_as_process_and_container() {
                 assert_eq!(cold.start.as_deref(), Some("cold"), "{cold:?}");
                 let nodes = Targets::Each(sandbox.nodes());
                 let load = Load::start(nodes, 8, &id, |n| json!({ "n": n }));
-                load.more_successes(500, Duration::from_secs(120)).await;
+                load.more_successes(500, Duration::from_mins(2)).await;
                 assert_all_ok(&load.stop().await);
                 sandbox.node(0).delete(&id).await;
             }

@@ -96,7 +96,7 @@ async fn long_three_commands_make_a_secure_cluster_within_a_minute() {
     println!(
         "three healthy voters after {healthy_after:.1?}, a container answered through each after {answered_after:.1?}"
     );
-    assert!(answered_after < Duration::from_secs(60));
+    assert!(answered_after < Duration::from_mins(1));
 
     for machine in all {
         let own = machine.file("data/cluster");

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::process::Command;
 
 /// How long the fuzzer may take.
-const FUZZED: Duration = Duration::from_secs(360);
+const FUZZED: Duration = Duration::from_mins(6);
 
 fn description() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/openapi.json")

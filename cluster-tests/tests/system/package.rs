@@ -167,7 +167,7 @@ fn node_reports_ready_and_stopping_to_systemd() {
     let path = dir.path().join("notify");
     let socket = UnixDatagram::bind(&path).expect("bind a socket");
     socket
-        .set_read_timeout(Some(Duration::from_secs(60)))
+        .set_read_timeout(Some(Duration::from_mins(1)))
         .expect("set a timeout");
     let receive = || {
         let mut state = [0; 64];

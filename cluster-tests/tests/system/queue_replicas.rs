@@ -13,7 +13,7 @@ use tokio::time::Instant;
 /// How soon after the death of the leader events are accepted again. NATS waits for 4 to 9 s until it elects another one.
 const ACCEPTS_AGAIN: Duration = Duration::from_secs(20);
 
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_mins(1);
 
 /// Three nodes, one function that gets the event `tick`, and the ids of the accepted events.
 struct Scene {

@@ -14,7 +14,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::process::Command;
 
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_mins(1);
 const TRACE_ID: &str = "0af7651916cd43dd8448eb211c80319c";
 
 /// A cluster with the functions of one language's program, in a space other than `default`.

@@ -23,7 +23,7 @@ use serde_json::Value;
 use records::{check_records, functions_run_as_before, stored_code_runs};
 
 /// The timeout of every wait, for a busy machine.
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_mins(1);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn data_folder_of_the_first_release_opens_whole() {

@@ -16,7 +16,7 @@ mod differential;
 mod other_platforms;
 
 /// How long a server may take to start on a busy machine.
-const STARTED: Duration = Duration::from_secs(60);
+const STARTED: Duration = Duration::from_mins(1);
 
 const METHODS: [&str; 6] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE"];
 

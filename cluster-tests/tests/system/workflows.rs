@@ -8,7 +8,7 @@ use cluster_tests::{Record, Sandbox};
 use tokio::process::Command;
 
 /// How long the suite may take on a busy machine.
-const SUITE_ENDS: Duration = Duration::from_secs(900);
+const SUITE_ENDS: Duration = Duration::from_mins(15);
 
 /// Runs the conformance suite with the handlers for an SDK and one of its transports, and returns its report.
 async fn run_suite(sdk: &str, transport: &str) -> String {

@@ -25,13 +25,13 @@ section! {
         pub passwords: bool = true,
         /// Lifetime of a token. Clients refresh it afterwards.
         #[serde(with = "super::duration_text")]
-        pub token_ttl: Duration = Duration::from_secs(15 * 60),
+        pub token_ttl: Duration = Duration::from_mins(15),
         /// Time after which a session expires unless it is refreshed.
         #[serde(with = "super::duration_text")]
-        pub refresh_ttl: Duration = Duration::from_secs(30 * 24 * 3600),
+        pub refresh_ttl: Duration = Duration::from_hours(30 * 24),
         /// Age at which the cluster rotates its token signing key.
         #[serde(with = "super::duration_text")]
-        pub signing_key_age: Duration = Duration::from_secs(30 * 24 * 3600),
+        pub signing_key_age: Duration = Duration::from_hours(30 * 24),
         /// Maximum number of verified tokens in this node's cache.
         pub tokens_cached_max: usize = 10_000,
         /// Maximum concurrent lookups in the config store for credentials that this node does not know yet. Further requests get 503.
@@ -51,23 +51,23 @@ section! {
         pub login_delay: Duration = Duration::from_secs(1),
         /// Maximum delay of a login.
         #[serde(with = "super::duration_text")]
-        pub login_delay_max: Duration = Duration::from_secs(60),
+        pub login_delay_max: Duration = Duration::from_mins(1),
         /// Time after the last failed login at which the failure count resets.
         #[serde(with = "super::duration_text")]
-        pub login_memory: Duration = Duration::from_secs(15 * 60),
+        pub login_memory: Duration = Duration::from_mins(15),
         /// Maximum number of accounts and addresses whose failed logins are tracked. Above this limit, only addresses
         /// are tracked, and the oldest entries are evicted first.
         pub login_subjects_max: usize = 20_000,
         /// Interval at which a node removes expired sessions, signing keys and failed logins.
         #[serde(with = "super::duration_text")]
-        pub sweep_interval: Duration = Duration::from_secs(60),
+        pub sweep_interval: Duration = Duration::from_mins(1),
         /// Interval at which a node cleans up after deleted users. It completes interrupted deletions, and removes
         /// records created by requests that were authorized before the deletion.
         #[serde(with = "super::duration_text")]
         pub deletion_interval: Duration = Duration::from_secs(5),
         /// Retention period of audit log entries.
         #[serde(with = "super::duration_text")]
-        pub audit_max_age: Duration = Duration::from_secs(90 * 24 * 3600),
+        pub audit_max_age: Duration = Duration::from_hours(90 * 24),
         /// Maximum number of audit log entries, at most 200,000. Above this limit, the oldest entries of the user with
         /// the most entries in one space are deleted.
         pub audit_entries_max: usize = 20_000,

@@ -37,7 +37,7 @@ section! {
         pub phi_threshold: f64 = 8.0,
         /// Time for which the state of a dead node is kept.
         #[serde(with = "super::duration_text")]
-        pub dead_node_grace: Duration = Duration::from_secs(600),
+        pub dead_node_grace: Duration = Duration::from_mins(10),
         /// Maximum number of instance keys for which a node gossips hints about warm instances.
         pub hints_max: usize = 300,
         /// Maximum number of images that a node gossips.

@@ -24,7 +24,7 @@ section! {
         pub calls_max: usize = 16,
         /// Time limit for pulling an image.
         #[serde(with = "super::duration_text")]
-        pub pull_timeout: Duration = Duration::from_secs(300),
+        pub pull_timeout: Duration = Duration::from_mins(5),
         /// Time limit for resolving a tag at a registry.
         #[serde(with = "super::duration_text")]
         pub resolve_timeout: Duration = Duration::from_secs(10),

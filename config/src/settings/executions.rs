@@ -29,7 +29,7 @@ section! {
         pub keep_bytes_max: ByteSize = ByteSize::mib(640),
         /// Retention period of finished executions.
         #[serde(with = "super::duration_text")]
-        pub keep_age_max: Duration = Duration::from_secs(7 * 24 * 3600),
+        pub keep_age_max: Duration = Duration::from_hours(7 * 24),
         /// Maximum number of failed jobs whose payloads the config store keeps. Each counts as at least this fraction of
         /// `payloads_bytes_max`.
         pub payloads_len_max: usize = 400_000,
@@ -40,10 +40,10 @@ section! {
         pub payloads_bytes_max: ByteSize = ByteSize::mib(384),
         /// Interval at which one of the nodes removes old executions.
         #[serde(with = "super::duration_text")]
-        pub sweep_interval: Duration = Duration::from_secs(60),
+        pub sweep_interval: Duration = Duration::from_mins(1),
         /// How long an `Idempotency-Key` deduplicates executions or events. It lasts longer while its work is unfinished.
         #[serde(with = "super::duration_text")]
-        pub key_window: Duration = Duration::from_secs(24 * 3600),
+        pub key_window: Duration = Duration::from_hours(24),
         /// Number of idempotency keys of jobs and events at which the space with the most gets 503 for new keys. Smaller
         /// spaces can add up to 25% more. The default shrinks as for `delayed_bytes_max`.
         pub keys_max: usize = 1_000_000,
@@ -52,7 +52,7 @@ section! {
         pub claim_after: Duration = Duration::from_secs(2),
         /// Maximum delay that a request may set.
         #[serde(with = "super::duration_text")]
-        pub delay_max: Duration = Duration::from_secs(30 * 24 * 3600),
+        pub delay_max: Duration = Duration::from_hours(30 * 24),
         /// Maximum total size of delayed executions in the config store. One space may use up to 80% of the capacity
         /// that other spaces are not using. An execution with a 200-byte payload counts as 1 to 1.5 KiB. With etcd, the
         /// default shrinks proportionally if `queue.storage_max` is below 8 GiB.
@@ -65,7 +65,7 @@ section! {
         pub grouped_bytes_max: ByteSize = ByteSize::mib(384),
         /// Time for which a node tries to store the result of an execution while the config store is unreachable. Afterwards, the attempt counts as interrupted.
         #[serde(with = "super::duration_text")]
-        pub record_timeout: Duration = Duration::from_secs(60),
+        pub record_timeout: Duration = Duration::from_mins(1),
     }
 }
 

@@ -53,7 +53,7 @@ section! {
         pub session_timeout: Duration = Duration::from_secs(10),
         /// Interval at which a node searches the queue for deliveries that no live node holds.
         #[serde(with = "super::duration_text")]
-        pub sweep_interval: Duration = Duration::from_secs(60),
+        pub sweep_interval: Duration = Duration::from_mins(1),
     }
 }
 

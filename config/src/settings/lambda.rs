@@ -21,7 +21,7 @@ section! {
         pub next_timeout: Duration = Duration::from_secs(10),
         /// Time limit for a runtime to send a complete request, except for streamed responses.
         #[serde(with = "super::duration_text")]
-        pub request_timeout: Duration = Duration::from_secs(60),
+        pub request_timeout: Duration = Duration::from_mins(1),
         /// Maximum connections of an instance to its Runtime API, in addition to two per slot.
         pub spare_connections: usize = 16,
         /// Maximum payload of a synchronous invocation. `limits.body_max` also applies.
@@ -35,13 +35,13 @@ section! {
         pub answer_max: ByteSize = ByteSize::b(6_291_556),
         /// Maximum difference between the time in a signed request and the node's clock.
         #[serde(with = "super::duration_text")]
-        pub clock_skew_max: Duration = Duration::from_secs(5 * 60),
+        pub clock_skew_max: Duration = Duration::from_mins(5),
         /// How long an invocation that returns its log output waits for another log line.
         #[serde(with = "super::duration_text")]
         pub log_wait: Duration = Duration::from_millis(100),
         /// Maximum `Timeout` that a client may set.
         #[serde(with = "super::duration_text")]
-        pub timeout_max: Duration = Duration::from_secs(900),
+        pub timeout_max: Duration = Duration::from_mins(15),
         /// Maximum `MemorySize` that a client may set.
         #[serde(with = "size")]
         pub memory_max: ByteSize = ByteSize::gib(10),

@@ -35,13 +35,13 @@ section! {
         pub stream_max: Option<ByteSize> = None,
         /// How long a function may send nothing during a streamed response.
         #[serde(with = "super::duration_text")]
-        pub stream_idle_timeout: Duration = Duration::from_secs(60),
+        pub stream_idle_timeout: Duration = Duration::from_mins(1),
         /// Maximum size of a request body that a domain streams to a web server. A function's `bodyBytes` can set a lower limit.
         #[serde(with = "size")]
         pub upload_max: ByteSize = ByteSize::gib(5),
         /// How long a streamed request body may stall, or fall behind a rate of 1 kB/s.
         #[serde(with = "super::duration_text")]
-        pub upload_idle_timeout: Duration = Duration::from_secs(60),
+        pub upload_idle_timeout: Duration = Duration::from_mins(1),
         /// Disk space for request and response bodies that wait for slow clients. A space can use half of it, a client a
         /// quarter, and a request an eighth. The node uses less if its disk is nearly full.
         #[serde(with = "size")]
@@ -52,7 +52,7 @@ section! {
         pub websockets_per_space_max: usize = 2048,
         /// Time without a byte in either direction after which a WebSocket is closed.
         #[serde(with = "super::duration_text")]
-        pub websocket_idle_timeout: Duration = Duration::from_secs(600),
+        pub websocket_idle_timeout: Duration = Duration::from_mins(10),
         /// Time for which a WebSocket, or an event stream of a domain, stays open after its node began to drain, or its instance or version was replaced.
         #[serde(with = "super::duration_text")]
         pub websocket_grace: Duration = Duration::from_secs(10),
@@ -74,13 +74,13 @@ section! {
         /// Time for which a client connection may be idle between two requests, at least `head_timeout`. It should be longer than the idle timeout of
         /// proxies and clients, so that they do not send a request on a connection that the node is closing.
         #[serde(with = "super::duration_text")]
-        pub idle_timeout: Duration = Duration::from_secs(120),
+        pub idle_timeout: Duration = Duration::from_mins(2),
         /// How long a request body may stall, or fall behind a rate of 1 kB/s.
         #[serde(with = "super::duration_text")]
         pub body_timeout: Duration = Duration::from_secs(30),
         /// Time without progress after which a connection is closed, if the client does not read the response.
         #[serde(with = "super::duration_text")]
-        pub write_timeout: Duration = Duration::from_secs(60),
+        pub write_timeout: Duration = Duration::from_mins(1),
         /// Time that a write to the config API waits until this node has applied it.
         #[serde(with = "super::duration_text")]
         pub apply_timeout: Duration = Duration::from_secs(2),

@@ -33,7 +33,7 @@ section! {
         pub space_rate: ByteSize = ByteSize::mib(128),
         /// Retention period of function output, call records and chart data on this node's disk.
         #[serde(with = "super::duration_text")]
-        pub disk_age_max: Duration = Duration::from_secs(7 * 24 * 3600),
+        pub disk_age_max: Duration = Duration::from_hours(7 * 24),
         /// Maximum disk space for function output, call records and chart data on this node. Above this limit, the
         /// oldest records are deleted from the function that uses the most, in the space that uses the most.
         #[serde(with = "size")]

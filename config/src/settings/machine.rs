@@ -25,13 +25,13 @@ section! {
         pub ca_file: Option<PathBuf> = None,
         /// Time for which the node's certificate is valid. The node renews it after half of that time.
         #[serde(with = "super::duration_text")]
-        pub certificate_lifetime: Duration = Duration::from_secs(90 * 24 * 60 * 60),
+        pub certificate_lifetime: Duration = Duration::from_hours(90 * 24),
         /// Interval at which a member of etcd saves a snapshot in `etcd-snapshots/` of the data directory. The last three are kept.
         #[serde(with = "super::duration_text")]
-        pub snapshot_interval: Duration = Duration::from_secs(6 * 60 * 60),
+        pub snapshot_interval: Duration = Duration::from_hours(6),
         /// Interval at which a member of etcd is defragmented, if more than half of its file is unused.
         #[serde(with = "super::duration_text")]
-        pub defragment_interval: Duration = Duration::from_secs(60 * 60),
+        pub defragment_interval: Duration = Duration::from_hours(1),
     }
 }
 

@@ -9,8 +9,8 @@ use super::error::{above_zero, require};
 use super::field::section;
 use super::{AuthSettings, Error, Secret, secret};
 
-const SESSION_TTL_MAX: Duration = Duration::from_secs(12 * 3600);
-const KEY_TTL_MAX: Duration = Duration::from_secs(10 * 366 * 24 * 3600);
+const SESSION_TTL_MAX: Duration = Duration::from_hours(12);
+const KEY_TTL_MAX: Duration = Duration::from_hours(10 * 366 * 24);
 
 section! {
     /// Single sign-on through an OpenID Connect identity provider.

@@ -41,17 +41,17 @@ section! {
         pub bucket_size_min: ByteSize = ByteSize::mib(10),
         /// Time limit for copying an archive from or to peers, and time for which the upload of a client may stall.
         #[serde(with = "super::duration_text")]
-        pub transfer_timeout: Duration = Duration::from_secs(300),
+        pub transfer_timeout: Duration = Duration::from_mins(5),
         /// Interval at which the node copies the archives that it lacks, and looks for unused ones.
         #[serde(with = "super::duration_text")]
         pub sweep_interval: Duration = Duration::from_secs(30),
         /// Time after which an archive that no function, version or layer uses is removed. It must be longer than a deployment or an import takes.
         #[serde(with = "super::duration_text")]
-        pub keep_unused: Duration = Duration::from_secs(3600),
+        pub keep_unused: Duration = Duration::from_hours(1),
         /// How long the node keeps all archives after it detects that the config store was restored, wiped or replaced,
         /// so that restoring another backup still finds its code. `0s` resumes cleanup immediately.
         #[serde(with = "super::duration_text")]
-        pub keep_after_restore: Duration = Duration::from_secs(7 * 24 * 3600),
+        pub keep_after_restore: Duration = Duration::from_hours(7 * 24),
     }
 }
 

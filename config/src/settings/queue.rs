@@ -12,7 +12,7 @@ use super::{Error, JetStreamSettings, StoreSettings};
 /// The shortest lease that etcd grants with its default settings.
 const SESSION_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 /// The default of `compact_after` for the queue in etcd.
-const COMPACT_AFTER: Duration = Duration::from_secs(60);
+const COMPACT_AFTER: Duration = Duration::from_mins(1);
 /// The allowed sizes of a journal file.
 const SEGMENT_BYTES: std::ops::RangeInclusive<u64> = (64 << 10)..=(1 << 30);
 
@@ -43,17 +43,17 @@ section! {
         pub retry_backoff: Duration = Duration::from_secs(1),
         /// Maximum delay between retries, unless a function requests a longer one with `Retry-After`.
         #[serde(with = "super::duration_text")]
-        pub retry_backoff_max: Duration = Duration::from_secs(300),
+        pub retry_backoff_max: Duration = Duration::from_mins(5),
         /// `memory`, and system events with any backend: how long rejected deliveries are retried after the event was
         /// accepted. They are safe to retry, because nothing ran.
         #[serde(with = "super::duration_text")]
-        pub retry_for: Duration = Duration::from_secs(60),
+        pub retry_for: Duration = Duration::from_mins(1),
         /// `embedded`, `etcd`, `jetstream`: maximum attempts before a delivery becomes a dead letter. Attempts that the
         /// cluster rejected for lack of capacity do not count.
         pub attempts_max: u32 = 10,
         /// `embedded`, `etcd`, `jetstream`: maximum age of an event. Afterwards, its delivery becomes a dead letter without further attempts.
         #[serde(with = "super::duration_text")]
-        pub max_age: Duration = Duration::from_secs(24 * 3600),
+        pub max_age: Duration = Duration::from_hours(24),
         /// `embedded`: maximum size of the queue on this node's disk. Further events get 503. Finishing the queued deliveries may need a few more files.
         #[serde(with = "size")]
         pub disk_max: ByteSize = ByteSize::gib(1),
@@ -72,7 +72,7 @@ section! {
         pub dead_bytes_max: ByteSize = ByteSize::mib(256),
         /// `embedded`, `etcd`, `jetstream`: retention period of dead letters.
         #[serde(with = "super::duration_text")]
-        pub dead_age_max: Duration = Duration::from_secs(7 * 24 * 3600),
+        pub dead_age_max: Duration = Duration::from_hours(7 * 24),
         /// `etcd`: time without contact between a node and etcd after which other nodes take over its deliveries. Whole seconds, at least 2.
         #[serde(with = "super::duration_text")]
         pub session_timeout: Duration = Duration::from_secs(10),
@@ -94,7 +94,7 @@ section! {
         /// The `hearth_queue_drift` metric reports the result. Slow audits run less often, so that they take at most a
         /// fifth of the time.
         #[serde(with = "super::duration_text")]
-        pub audit_interval: Duration = Duration::from_secs(60),
+        pub audit_interval: Duration = Duration::from_mins(1),
         /// Maximum number of queued deliveries of system events on this node. Further ones are dropped and counted.
         pub system_len_max: usize = 1_000,
         /// Maximum concurrent deliveries of system events on this node.

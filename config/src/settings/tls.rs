@@ -29,7 +29,7 @@ section! {
         /// Time for which browsers must use only TLS (`Strict-Transport-Security`). The node sends this header only if all three listeners have a
         /// certificate, because it applies to all ports of a host. 0 disables it.
         #[serde(with = "super::duration_text")]
-        pub hsts_max_age: Duration = Duration::from_secs(365 * 24 * 60 * 60),
+        pub hsts_max_age: Duration = Duration::from_hours(365 * 24),
     }
 }
 

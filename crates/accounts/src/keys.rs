@@ -23,7 +23,7 @@ const REVOKED_AT_ONCE: usize = 100;
 const SPACES_MAX: usize = 100;
 
 /// The longest lifetime of a key that expires: ten years.
-const EXPIRES_IN_MAX: Duration = Duration::from_secs(10 * 366 * 24 * 3600);
+const EXPIRES_IN_MAX: Duration = Duration::from_hours(10 * 366 * 24);
 
 impl Accounts {
     /// Creates an API key for the caller. The returned secret is shown once and not stored; for an access key, it is the secret

@@ -18,7 +18,7 @@ use crate::sweep::DELETE_BATCH_LEN;
 use crate::{Accounts, Error};
 
 /// Tokens expire so that a forgotten file does not become a permanent credential.
-const TOKEN_AGE_MAX: Duration = Duration::from_secs(10 * 60);
+const TOKEN_AGE_MAX: Duration = Duration::from_mins(10);
 
 /// Tokens must be long because guesses are not throttled.
 const TOKEN_BYTES_MIN: usize = 32;

@@ -20,7 +20,7 @@ use crate::{Accounts, Error, jwt};
 const ACTIVATION_DELAY: Duration = Duration::from_secs(10);
 
 /// How long a key is kept after its last token expires, to allow for clock skew.
-const RETIREMENT_GRACE: Duration = Duration::from_secs(60);
+const RETIREMENT_GRACE: Duration = Duration::from_mins(1);
 
 /// What happens to existing keys when a new one is created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

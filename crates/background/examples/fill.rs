@@ -171,7 +171,7 @@ fn new_queue() -> Arc<MemoryQueue> {
         bytes_max: 64 << 20,
         function_share: 1.0,
         space_share: 1.0,
-        lease_timeout: Duration::from_secs(60),
+        lease_timeout: Duration::from_mins(1),
     };
     Arc::new(MemoryQueue::new(limits, memory::Meters::none()))
 }
@@ -217,7 +217,7 @@ async fn add_to_file(path: &Path, writes: Vec<Write>) -> Result<()> {
 async fn connect(file: &Path) -> Result<EtcdStore> {
     let text = std::fs::read_to_string(file)?;
     let mut settings = Settings::parse(&text, Origin::File(file.to_owned()))?;
-    settings.store.etcd.operation_timeout = Duration::from_secs(60);
+    settings.store.etcd.operation_timeout = Duration::from_mins(1);
     Ok(EtcdStore::connect(&settings.store.etcd, &settings.cluster.id).await?)
 }
 

@@ -80,7 +80,7 @@ pub(crate) fn emitter(store: Arc<dyn Store>, functions: Arc<TestNode>) -> Arc<Em
         bytes_max: 64 << 20,
         function_share: 1.0,
         space_share: 1.0,
-        lease_timeout: Duration::from_secs(86_400),
+        lease_timeout: Duration::from_hours(24),
     };
     emitter_with(store, functions, settings, limits)
 }

@@ -19,7 +19,7 @@ use crate::manifest::Manifest;
 
 const WEEK_MS: u64 = 7 * 24 * 3_600_000;
 /// After a long gap every file is due, which must not make the backup time out.
-const DURATION_MAX: Duration = Duration::from_secs(3600);
+const DURATION_MAX: Duration = Duration::from_hours(1);
 
 /// Checks the code files of one backup.
 #[derive(Debug)]

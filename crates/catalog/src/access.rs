@@ -28,7 +28,7 @@ use crate::domains::DomainRules;
 use crate::{Catalog, Error, Rules};
 
 /// The longest start or stop timeout that members may set. An instance holds its memory that long without serving.
-const MEMBER_TIMEOUT_MAX: Duration = Duration::from_secs(300);
+const MEMBER_TIMEOUT_MAX: Duration = Duration::from_mins(5);
 
 /// The permissions that the node's settings give to members and spaces.
 #[derive(Debug)]

@@ -33,21 +33,18 @@ use crate::service::Inner;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The limit on concurrent orders in the cluster, as seen by each node.
 pub(crate) const ORDERS_MAX: usize = 4;
-const ORDER_TIMEOUT: Duration = Duration::from_secs(3 * 60);
+const ORDER_TIMEOUT: Duration = Duration::from_mins(3);
 /// How long a node tries to store the result of an order.
-const STORING_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+const STORING_TIMEOUT: Duration = Duration::from_mins(10);
 /// Stays within Let's Encrypt's limit of five failures per host per hour.
-const FAILURE_BACKOFF: Backoff = Backoff::capped(
-    Duration::from_secs(2 * 60),
-    Duration::from_secs(6 * 60 * 60),
-);
+const FAILURE_BACKOFF: Backoff = Backoff::capped(Duration::from_mins(2), Duration::from_hours(6));
 /// Once this many of a space's hosts have failed within [`FAILURE_WINDOW_MS`], first orders for its other hosts are
 /// paused. All spaces share one account, which Let's Encrypt limits to 300 orders in three hours.
 pub(crate) const FAILED_HOSTS_MAX: usize = 10;
 const FAILURE_WINDOW_MS: u64 = 60 * 60 * 1000;
 /// Bounds on a delay requested by the CA. Let's Encrypt's longest rate limit window is a week.
-const THROTTLE_PAUSE_MIN: Duration = Duration::from_secs(60);
-const THROTTLE_PAUSE_MAX: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+const THROTTLE_PAUSE_MIN: Duration = Duration::from_mins(1);
+const THROTTLE_PAUSE_MAX: Duration = Duration::from_hours(7 * 24);
 const ERROR_CHARS_MAX: usize = 1000;
 
 /// Orders certificates until the future is dropped.

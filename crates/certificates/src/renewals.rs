@@ -17,10 +17,10 @@ use crate::service::Inner;
 /// A node asks about at most one certificate in this time.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The polling interval per certificate, unless the CA specifies one. The bounds follow RFC 9773, section 4.3.2.
-const LOOKUP_PAUSE: Duration = Duration::from_secs(6 * 60 * 60);
-const LOOKUP_PAUSE_MIN: Duration = Duration::from_secs(60);
-const LOOKUP_PAUSE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
-const FAILURE_PAUSE: Duration = Duration::from_secs(60 * 60);
+const LOOKUP_PAUSE: Duration = Duration::from_hours(6);
+const LOOKUP_PAUSE_MIN: Duration = Duration::from_mins(1);
+const LOOKUP_PAUSE_MAX: Duration = Duration::from_hours(24);
+const FAILURE_PAUSE: Duration = Duration::from_hours(1);
 /// The minimum age for an early renewal. Prevents an order loop if a CA reports every certificate as due.
 pub(crate) const AGE_MIN_MS: u64 = 6 * 60 * 60 * 1000;
 

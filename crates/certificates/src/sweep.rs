@@ -13,7 +13,7 @@ use crate::service::Inner;
 
 const INTERVAL: Duration = Duration::from_secs(10);
 /// How long records stay, so that a domain that is created again needs no new order or upload.
-pub(crate) const UNUSED_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+pub(crate) const UNUSED_MAX: Duration = Duration::from_hours(24);
 
 /// Sweeps until the future is dropped.
 pub(crate) async fn run(inner: &Inner) {

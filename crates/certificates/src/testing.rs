@@ -146,7 +146,7 @@ impl Authority for Connection {
         let window_ms = self.0.window_ms.lock().clone();
         Ok(window_ms.map(|window_ms| RenewalAdvice {
             window_ms,
-            retry_after: Some(Duration::from_secs(60)),
+            retry_after: Some(Duration::from_mins(1)),
         }))
     }
 }

@@ -16,7 +16,7 @@ use crate::{Error, Service, records, replica, sweep};
 mod authority_rules;
 
 const HOST: &str = "shop.dev";
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = Duration::from_mins(1);
 const YEAR_MS: u64 = 365 * 24 * 60 * 60 * 1000;
 
 fn shop() -> Space {

@@ -48,7 +48,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The connect timeout when there is another node to try. Long enough to survive one lost packet.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The slowest request is a registration, where the node resolves an image for at most 10 s.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_mins(1);
 /// Responses are buffered in memory, so they are capped at a quarter of the largest configurable payload.
 const RESPONSE_BYTES_MAX: usize = 256 * 1024 * 1024;
 

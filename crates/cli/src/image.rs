@@ -22,7 +22,7 @@ use crate::options::Options;
 use crate::records::fetch_or_print;
 
 /// Longer than the node's usual `docker.pull_timeout`.
-const IMPORT_TIMEOUT: Duration = Duration::from_secs(3600);
+const IMPORT_TIMEOUT: Duration = Duration::from_hours(1);
 /// The largest archive accepted from a pipe, given enough disk space.
 const PIPE_BYTES_MAX: u64 = 32 << 30;
 

@@ -445,7 +445,7 @@ fn config_url(text: &str) -> Result<Url, String> {
 }
 
 /// Longer than any run. A much longer duration would overflow the clock.
-const DURATION_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+const DURATION_MAX: Duration = Duration::from_hours(365 * 24);
 
 /// Parses a duration above zero and of at most 365 days.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {

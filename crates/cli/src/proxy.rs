@@ -38,7 +38,7 @@ const PIECE_BYTES: usize = 64 * 1024;
 /// Further clients wait in the listener's queue.
 const CONNECTIONS_MAX: usize = 256;
 /// The node sends a line every 10 s.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const SILENCE_MAX: Duration = Duration::from_mins(1);
 /// After this much silence, an empty line keeps proxies from closing the connection.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// A node rejects a revoked credential at once.

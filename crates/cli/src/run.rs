@@ -47,7 +47,7 @@ Exit codes:
   1 rejected or failed, 64 invalid usage, 69 no response, 77 not authorised";
 
 /// The node sends a line every 10 s.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const SILENCE_MAX: Duration = Duration::from_mins(1);
 /// How often to poll the terminal size.
 const RESIZE_INTERVAL: Duration = Duration::from_millis(200);
 /// After this much silence an empty line keeps proxies from closing the connection.

@@ -25,7 +25,7 @@ mod foreign;
 mod tests;
 
 /// Before responding, the node starts a test instance of each function with `health` or a domain.
-const SET_TIMEOUT: Duration = Duration::from_secs(900);
+const SET_TIMEOUT: Duration = Duration::from_mins(15);
 
 /// A `.env` file must fit into one request.
 const ENV_FILE_BYTES_MAX: u64 = 1024 * 1024;

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use crate::doctor::Doctor;
 
 /// The pause after a probe that passed.
-const INTERVAL: Duration = Duration::from_secs(60);
+const INTERVAL: Duration = Duration::from_mins(1);
 /// The pause after one that failed. It is longer than the node takes to restore flushed firewall rules.
 const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 /// How long a check waits for the first result. It is within `doctor::TIME_MAX`.

@@ -29,7 +29,7 @@ use crate::results::{BacklogBaselines, Selection};
 use crate::rules::{self, CLUSTER_CHECKS, NODE_CHECKS, SCHEDULES, WORKLOADS};
 
 /// How often a node runs its checks for the metrics.
-pub(crate) const INTERVAL: Duration = Duration::from_secs(60);
+pub(crate) const INTERVAL: Duration = Duration::from_mins(1);
 /// The time limit of a probe.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time limit for gathering facts, which runs at most two probes in sequence.

@@ -19,7 +19,7 @@ use crate::facts::{NodeView, WorkloadFacts};
 use crate::rules;
 
 /// A node that has started more recently has not watched for long enough to time an outage.
-const UPTIME_MIN: Duration = Duration::from_secs(60);
+const UPTIME_MIN: Duration = Duration::from_mins(1);
 /// A node that has not heard from the store for longer may lack the current functions.
 const STALENESS_MAX: Duration = Duration::from_secs(15);
 

@@ -356,7 +356,7 @@ mod tests {
             .map(|seconds| enter(&files, Some((start + Duration::from_secs(seconds), true))))
             .collect();
         let (_busy, busy) = enter(&files, None);
-        tokio::time::advance(Duration::from_secs(60)).await;
+        tokio::time::advance(Duration::from_mins(1)).await;
         let (_new, new) = enter(&files, Some((Instant::now(), false)));
         assert_eq!(files.close_idle(), CLOSED_MIN);
         let closed: Vec<_> = idle.iter().map(|(_, close)| close.is_cancelled()).collect();

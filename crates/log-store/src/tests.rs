@@ -19,7 +19,7 @@ fn start_with_reserve(dir: &Path, reserve_bytes: u64) -> LogStore {
     let args = Args {
         path: dir.join("logs.redb"),
         node: "n1".to_owned(),
-        age_max: Duration::from_secs(7 * 24 * 3600),
+        age_max: Duration::from_hours(7 * 24),
         bytes_max: 1 << 30,
         disk_reserve_bytes: Some(reserve_bytes),
     };

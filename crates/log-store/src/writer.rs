@@ -26,8 +26,8 @@ const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before an early write, triggered by a failed call or a filling buffer. Limits the commit rate.
 const EARLY_WRITE_DELAY: Duration = Duration::from_millis(100);
 /// How often expired records are removed.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
-const COMPACTION_INTERVAL: Duration = Duration::from_secs(3600);
+const SWEEP_INTERVAL: Duration = Duration::from_mins(1);
+const COMPACTION_INTERVAL: Duration = Duration::from_hours(1);
 /// The file is compacted when it exceeds 1.5 times its limit by this much.
 const SLACK_BYTES: u64 = 16 << 20;
 
@@ -73,7 +73,7 @@ impl Writer {
             sweep_at: now + SWEEP_INTERVAL,
             compact_at: now,
             retry_at: now,
-            backoff: Backoff::capped(Duration::from_secs(1), Duration::from_secs(60)),
+            backoff: Backoff::capped(Duration::from_secs(1), Duration::from_mins(1)),
             failures: FailureLog::default(),
             last_fault: String::new(),
             stored_bytes: metrics::gauge!("hearth_log_store_bytes"),

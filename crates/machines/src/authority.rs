@@ -17,10 +17,10 @@ use crate::Error;
 #[cfg(test)]
 mod tests;
 
-const LIFETIME_MAX: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);
+const LIFETIME_MAX: Duration = Duration::from_hours(30 * 365 * 24);
 
 /// Node certificates are backdated by this much, so that a wrong clock does not lock a machine out of etcd.
-const BACKDATING: Duration = Duration::from_secs(90 * 24 * 60 * 60);
+const BACKDATING: Duration = Duration::from_hours(90 * 24);
 
 /// The number of rotations for which a client's old CA certificate keeps working. Verifiers limit the chain length;
 /// rustls allows six.

@@ -21,7 +21,7 @@ pub const STREAMS_MAX: usize = 256;
 const TICK: Duration = Duration::from_secs(2);
 const TICKS_PER_HISTORY: u32 = 3;
 /// A stream ends after this time, so that its reader has to present a valid credential again.
-const STREAM_LIFETIME: Duration = Duration::from_secs(60);
+const STREAM_LIFETIME: Duration = Duration::from_mins(1);
 
 /// The reports of the current tick.
 #[derive(Debug)]

@@ -17,7 +17,7 @@ const INTERVAL_MIN: Duration = Duration::from_secs(5);
 /// The interval between measurements for occasional readers, such as Prometheus.
 const INTERVAL_MAX: Duration = Duration::from_secs(15);
 /// Measuring stops this long after the last read. It must exceed any practical scrape interval.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
 
 type UsageByFunction = BTreeMap<FunctionKey, ResourceUsage>;
 

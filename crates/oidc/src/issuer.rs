@@ -16,9 +16,9 @@ use crate::keys::KeySet;
 use crate::{Error, stored_keys};
 
 /// How long keys are used without asking whether they were withdrawn.
-const KEYS_AGE_MAX: Duration = Duration::from_secs(5 * 60);
+const KEYS_AGE_MAX: Duration = Duration::from_mins(5);
 /// The shortest time between two fetches for unknown keys, and the pause after a failure.
-const FETCH_INTERVAL: Duration = Duration::from_secs(60);
+const FETCH_INTERVAL: Duration = Duration::from_mins(1);
 /// The shorter retry delay while no keys are known, since no request can be served until then.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a token that verifies with the cached keys waits for a refresh.

@@ -206,7 +206,7 @@ async fn new_key_works_at_once_and_withdrawn_key_ends() {
         join_all([check(&first, 1), check(&first, 1)]).await,
         [Ok(()), Ok(())]
     );
-    advance(Duration::from_secs(300)).await;
+    advance(Duration::from_mins(5)).await;
     assert_eq!(check(&second, 0).await, Err(Error::UNKNOWN_KEY));
 }
 
@@ -219,7 +219,7 @@ async fn keys_outlast_an_outage_on_all_nodes() {
     advance(Duration::from_secs(5)).await;
     check(&first, 0).await.unwrap();
     provider.is_down.store(true, Relaxed);
-    advance(Duration::from_secs(24 * 3600)).await;
+    advance(Duration::from_hours(24)).await;
     check(&first, 0).await.unwrap();
     check(&second, 0).await.unwrap();
 }
@@ -288,7 +288,7 @@ async fn empty_list_keeps_the_keys_and_unusable_list_withdraws_them() {
         (es512, Err(Error::UNKNOWN_KEY), "supported algorithm"),
     ] {
         *provider.listed.lock() = Some(listed);
-        advance(Duration::from_secs(300)).await;
+        advance(Duration::from_mins(5)).await;
         let why = verifier.probe(ISSUER).await.unwrap_err().to_string();
         assert!(why.contains(warning), "{why}");
         assert_eq!(check(&verifier, 0).await, verdict);

@@ -38,7 +38,7 @@ const LIMITS: Limits = Limits {
     bytes_max: 1 << 32,
     function_share: 1.0,
     space_share: 1.0,
-    lease_timeout: Duration::from_secs(60),
+    lease_timeout: Duration::from_mins(1),
 };
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
@@ -195,7 +195,7 @@ fn open_embedded(directory: &Path) -> Result<EmbeddedQueue> {
         cache_bytes: 8 << 20,
         dead_len_max: 10_000,
         dead_bytes_max: 64 << 20,
-        dead_age_max: Duration::from_secs(7 * 86_400),
+        dead_age_max: Duration::from_hours(7 * 24),
     };
     let path = directory.join("queue");
     Ok(EmbeddedQueue::open(
@@ -222,7 +222,7 @@ async fn open_etcd(url: String) -> Result<EtcdQueue> {
         compact_after: Duration::from_secs(30),
         dead_len_max: 10_000,
         dead_bytes_max: 64 << 20,
-        dead_age_max: Duration::from_secs(7 * 86_400),
+        dead_age_max: Duration::from_hours(7 * 24),
     };
     let opened = EtcdQueue::open(
         &settings,
@@ -247,7 +247,7 @@ async fn open_jetstream(url: String) -> Result<JetStreamQueue> {
         generation: Generation(1),
         dead_len_max: 10_000,
         dead_bytes_max: 64 << 20,
-        dead_age_max: Duration::from_secs(7 * 86_400),
+        dead_age_max: Duration::from_hours(7 * 24),
     };
     Ok(JetStreamQueue::open(options, Arc::new(NoPeers), jetstream::Meters::none()).await?)
 }

@@ -21,7 +21,7 @@ use crate::node::Invocation;
 use crate::{Candidate, Rejection, Runner, Verifier};
 
 /// How long to retry while the nodes lack capacity or the version reports that it is not ready.
-const WARM_UP: Duration = Duration::from_secs(60);
+const WARM_UP: Duration = Duration::from_mins(1);
 /// How long to retry a check after any other unexpected status.
 const WRONG_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSES: Backoff = Backoff::capped(Duration::from_millis(100), Duration::from_secs(1));

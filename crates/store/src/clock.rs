@@ -33,7 +33,7 @@ const FILE: &str = "clock.json";
 
 /// Interval between reads of the local clock.
 const TICK: Duration = Duration::from_millis(250);
-const SAVE_INTERVAL: Duration = Duration::from_secs(600);
+const SAVE_INTERVAL: Duration = Duration::from_mins(10);
 /// How long a starting node waits for the store.
 const LISTING_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a starting node waits for its peers' clocks. Running peers respond immediately.
@@ -41,7 +41,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Every node receives every record, so the publication interval grows with each group of this many peers.
 const PEERS_PER_INTERVAL: usize = 16;
 /// Age at which a node's clock record is deleted.
-const RECORD_AGE_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
+const RECORD_AGE_MAX: Duration = Duration::from_hours(7 * 24);
 
 /// The stored clock of a node. Times are milliseconds since 1970.
 #[derive(Debug, Serialize, Deserialize)]

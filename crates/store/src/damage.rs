@@ -9,7 +9,7 @@ use protocol::text::truncate_middle;
 use tokio::time::Instant;
 
 /// Within this interval, each key is logged once, and at most [`LOGGED_KEYS_MAX`] keys are logged.
-const LOG_INTERVAL: Duration = Duration::from_secs(600);
+const LOG_INTERVAL: Duration = Duration::from_mins(10);
 const LOGGED_KEYS_MAX: usize = 1_000;
 
 /// The cause is truncated, because a parser's message may quote a large value.

@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep};
 
 /// Like [`until_within`], with a timeout of one minute.
 pub async fn until(what: &str, holds: impl FnMut() -> bool) {
-    until_within(what, Duration::from_secs(60), holds).await;
+    until_within(what, Duration::from_mins(1), holds).await;
 }
 
 /// Checks a condition every millisecond until it holds.

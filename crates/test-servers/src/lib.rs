@@ -20,4 +20,4 @@ pub use nats::Nats;
 const LOOPBACK: &str = "127.0.0.1";
 
 /// How long a server may take to start on a busy machine.
-const START_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
+const START_TIMEOUT: std::time::Duration = std::time::Duration::from_mins(1);

@@ -24,7 +24,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const METERS_INTERVAL: Duration = Duration::from_secs(30);
 const PASSWORD_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// How often a node looks whether the backups of its volumes are still in the destination.
-const AUDIT_INTERVAL: Duration = Duration::from_secs(60);
+const AUDIT_INTERVAL: Duration = Duration::from_mins(1);
 
 impl Volumes {
     /// Registers unknown disks, takes due backups and updates the gauges until the future is dropped.

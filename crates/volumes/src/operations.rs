@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use crate::Error;
 
 /// The time limit of an operation. Each copy also fails when it stalls.
-pub(crate) const TIME_MAX: Duration = Duration::from_secs(24 * 3600);
+pub(crate) const TIME_MAX: Duration = Duration::from_hours(24);
 /// How many operations of a space may run or wait.
 const PENDING_MAX: usize = 4;
 /// How many finished operations of a space can still be queried.

@@ -11,7 +11,7 @@ use crate::repository::ROOT;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(15);
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
-const OUTAGE_MAX: Duration = Duration::from_secs(60);
+const OUTAGE_MAX: Duration = Duration::from_mins(1);
 
 /// Runs `work`, but fails with [`Error::Unreachable`] during an outage of the cluster's directory `series`.
 pub(crate) async fn while_reachable<T>(

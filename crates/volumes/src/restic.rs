@@ -24,11 +24,11 @@ use self::process::Process;
 use crate::Error;
 
 /// How long a copy may make no progress.
-pub(crate) const STALL_MAX: Duration = Duration::from_secs(600);
+pub(crate) const STALL_MAX: Duration = Duration::from_mins(10);
 /// The time limit of a command that reports no progress, such as a prune.
-const COMMAND_TIME_MAX: Duration = Duration::from_secs(3600);
+const COMMAND_TIME_MAX: Duration = Duration::from_hours(1);
 /// A check may have to read the entire repository.
-const CHECK_TIME_MAX: Duration = Duration::from_secs(12 * 3600);
+const CHECK_TIME_MAX: Duration = Duration::from_hours(12);
 const VERSION_TIME_MAX: Duration = Duration::from_secs(10);
 /// The only file of a snapshot.
 const FILE: &str = "/volume.tar";

@@ -20,7 +20,7 @@ use crate::switch::{Disposal, Purpose, Switch, with_new_disk};
 use crate::{Error, Volumes};
 
 /// How long the cluster may take to replace its credentials, before and after the removal of a machine.
-const ROTATION_TIMEOUT: Duration = Duration::from_secs(120);
+const ROTATION_TIMEOUT: Duration = Duration::from_mins(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 type Source = (Repository, Marker);

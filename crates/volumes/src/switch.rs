@@ -18,7 +18,7 @@ use crate::{Error, Volumes};
 /// Longer than an instance may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3700);
 /// How long a switch waits for an unavailable store, for example after a machine was removed.
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
+const COMMIT_TIMEOUT: Duration = Duration::from_mins(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// An atomic change that points volume records at new disks.

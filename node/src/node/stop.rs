@@ -10,7 +10,7 @@ use super::jobs::REPORT_INTERVAL;
 /// Time reserved at the end of a drain for stopping instances. Event delivery stops this long before the deadline.
 const EVENTS_MARGIN: Duration = Duration::from_secs(5);
 /// How long a shutdown waits for jobs, replacements, calls and stop timeouts together. With the drain that follows, a node exits within 16 minutes.
-pub(super) const WORK_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+pub(super) const WORK_TIMEOUT: Duration = Duration::from_mins(15);
 
 /// How long to wait for replacements if that time counts towards `node.drain_timeout`.
 const HANDOFF_MAX: Duration = Duration::from_secs(10);

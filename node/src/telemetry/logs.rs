@@ -34,7 +34,7 @@ const REQUEST_BYTES: usize = 1 << 20;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Backoff while the collector is down. A request is retried for up to [`RETRY_TIME_MAX`].
 const RETRY_BACKOFF: Backoff = Backoff::capped(Duration::from_millis(500), Duration::from_secs(5));
-const RETRY_TIME_MAX: Duration = Duration::from_secs(15 * 60);
+const RETRY_TIME_MAX: Duration = Duration::from_mins(15);
 
 /// Log lines waiting to be sent to the collector.
 #[derive(Debug)]

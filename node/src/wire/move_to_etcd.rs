@@ -33,7 +33,7 @@ const QUEUE: &str = "queue";
 const SNAPSHOTS: [&str; 2] = ["functions.snapshot", "accounts.snapshot"];
 
 /// How long to retry while etcd or NATS is unavailable. They may be starting at the same time as the node.
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_mins(1);
 /// How long systemd waits for a start that includes a move: 30 minutes.
 const START_MICROS_MAX: u32 = 30 * 60 * 1_000_000;
 

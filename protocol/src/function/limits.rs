@@ -13,7 +13,7 @@ use crate::quota::RateSpec;
 const AWS_LAMBDA_TIMEOUT_MS: u32 = 900_000;
 
 /// How long a server that listens may take to pass its first health check, unless its function has a start timeout.
-const HEALTH_WARM_UP: Duration = Duration::from_secs(60);
+const HEALTH_WARM_UP: Duration = Duration::from_mins(1);
 
 /// A function's resource and request limits. Absent fields use their defaults.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]

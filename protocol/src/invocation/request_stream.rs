@@ -40,7 +40,7 @@ pub enum StreamKind {
 
 impl RequestStream {
     /// A placeholder deadline for a call whose client is still sending. Idle timeouts bound such a call instead.
-    pub const DURATION_MAX: Duration = Duration::from_secs(365 * 86_400);
+    pub const DURATION_MAX: Duration = Duration::from_hours(365 * 24);
 
     /// Creates a stream that was not taken yet.
     pub fn new(kind: StreamKind, pieces: RequestChunks) -> Self {

@@ -9,7 +9,7 @@ use super::cron::CronTimes;
 use super::{DEFAULT_ZONE, Invalid};
 
 /// The longest interval; less frequent schedules need a cron expression.
-const EVERY_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
+const EVERY_MAX: Duration = Duration::from_hours(366 * 24);
 
 /// The longest cron expression.
 const CRON_BYTES_MAX: usize = 256;

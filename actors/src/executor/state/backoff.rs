@@ -10,7 +10,7 @@ use tokio::time::Instant;
 const START_BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// The backoff for lost instances resets after this long without a loss.
-const LOSSES_FORGOTTEN_AFTER: Duration = Duration::from_secs(120);
+const LOSSES_FORGOTTEN_AFTER: Duration = Duration::from_mins(2);
 
 #[derive(Debug, Default)]
 pub(super) struct StartBackoff {

@@ -23,7 +23,7 @@ use crate::instances::{Budget, Kind};
 const OWN_SHARE: u64 = 2;
 
 /// How long a pool that gave up an instance evicts nothing. Otherwise its backlog would take the memory back after one call.
-const YIELD_TIME: Duration = Duration::from_secs(60);
+const YIELD_TIME: Duration = Duration::from_mins(1);
 
 const EVICTED: &str =
     "the node is short of capacity, and this idle instance was the least valuable";

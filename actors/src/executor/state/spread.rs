@@ -21,7 +21,7 @@ const SHORTAGE_GAP_MAX: Duration = Duration::from_secs(2);
 /// How long each node has to start the instances missing from `scaling.min`, before the next node tries.
 const MIN_TURN: Duration = Duration::from_secs(5);
 /// How long instances that were started in place of another node's are exempt from rebalancing for `scaling.min`.
-const SUBSTITUTE_GRACE: Duration = Duration::from_secs(600);
+const SUBSTITUTE_GRACE: Duration = Duration::from_mins(10);
 /// How many functions a node takes on for its peers at once, so that it can observe the added load before taking more.
 pub(super) const HELPED_MAX: usize = 8;
 

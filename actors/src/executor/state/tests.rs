@@ -121,7 +121,7 @@ impl StateFixture {
         let pool = self.pool(record);
         for _ in 0..count {
             let pool = Arc::clone(&pool);
-            let until = self.now + Duration::from_secs(3600);
+            let until = self.now + Duration::from_hours(1);
             self.waits.push(
                 self.tracker
                     .spawn(async move { pool.checkout(until).await }),
@@ -380,7 +380,7 @@ async fn idle_instances_stop_after_idle_seconds() {
     );
     let actions = fixture
         .state
-        .on_sweep(idle_since + Duration::from_secs(60), &NOT_HOME);
+        .on_sweep(idle_since + Duration::from_mins(1), &NOT_HOME);
     assert_eq!(stopped(&actions), ["started-1"]);
     assert_eq!(
         fixture.budget.used().instances,

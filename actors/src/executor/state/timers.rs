@@ -12,7 +12,7 @@ const SWITCH_SPREAD: Duration = Duration::from_secs(10);
 const CALLS_GRACE: Duration = Duration::from_secs(5);
 
 /// How long an instance with volumes may be unhealthy before it is restarted. No replacement can be tried alongside it.
-const UNHEALTHY_FOR_MAX: Duration = Duration::from_secs(60);
+const UNHEALTHY_FOR_MAX: Duration = Duration::from_mins(1);
 
 /// Follows a pool from its release's check to its retirement.
 #[derive(Debug, Clone, Copy, Default)]

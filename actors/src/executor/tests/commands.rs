@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::freeze::{report, wait_for_states};
 use super::*;
 
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 
 fn exits(code: i64, output: &str) -> CommandScript {
     CommandScript {
@@ -119,12 +119,12 @@ async fn single_worker_is_ready_once_it_passes_and_restarts_when_it_hangs() {
     wait_for_states(&node, "echo", &["idle"]).await;
 
     node.provider.set_command(hangs());
-    sleep(Duration::from_secs(120)).await;
+    sleep(Duration::from_mins(2)).await;
     assert_eq!(states(&node), ["unhealthy"]);
     assert_eq!(node.provider.up(), first);
-    sleep(Duration::from_secs(60)).await;
+    sleep(Duration::from_mins(1)).await;
     node.provider.set_command(exits(0, ""));
-    sleep(Duration::from_secs(120)).await;
+    sleep(Duration::from_mins(2)).await;
     assert_eq!(states(&node), ["idle"]);
     assert_ne!(node.provider.up(), first);
 }
@@ -136,7 +136,7 @@ async fn outage_of_the_engine_makes_no_instance_unhealthy() {
     node.register("echo", fields).await;
     wait_for_states(&node, "echo", &["idle"]).await;
     node.provider.make_unavailable();
-    sleep(Duration::from_secs(60)).await;
+    sleep(Duration::from_mins(1)).await;
     assert_eq!(states(&node), ["idle"]);
 }
 
@@ -154,7 +154,7 @@ async fn command_thaws_its_instance_and_keeps_it_without_taking_a_slot() {
     assert!(call(&node).await);
     wait_for_states(&node, "echo", &["frozen"]).await;
     node.provider.set_command(CommandScript {
-        delay: Duration::from_secs(120),
+        delay: Duration::from_mins(2),
         ..exits(3, "")
     });
     let output = exec(&node).await.unwrap();

@@ -116,7 +116,7 @@ async fn freeze_and_history_survive_executor_restart() {
 
 #[tokio::test(start_paused = true)]
 async fn failed_or_hanging_thaw_replaces_instance_and_call_succeeds() {
-    for (fails_thaw, delay) in [(true, Duration::ZERO), (false, Duration::from_secs(3600))] {
+    for (fails_thaw, delay) in [(true, Duration::ZERO), (false, Duration::from_hours(1))] {
         let node = node_in("frozen", SLOW).await;
         node.provider.set_freezer(FreezerScript {
             delay,
@@ -154,7 +154,7 @@ async fn hanging_freeze_stops_instance() {
     let node = node_in(
         "freezing",
         FreezerScript {
-            delay: Duration::from_secs(3600),
+            delay: Duration::from_hours(1),
             ..SLOW
         },
     )

@@ -21,7 +21,7 @@ pub(crate) const THAW_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a freeze or a reclaim may take before the instance is stopped.
 const TRANSITION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after a failed freeze of an instance.
-const FREEZE_BACKOFF: Duration = Duration::from_secs(60);
+const FREEZE_BACKOFF: Duration = Duration::from_mins(1);
 
 const MIB: u64 = 1024 * 1024;
 

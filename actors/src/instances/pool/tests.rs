@@ -34,7 +34,7 @@ fn add(pool: &Arc<Pool>, id: &str, inherited: Option<(u32, Instant)>) {
 }
 
 fn far() -> Instant {
-    Instant::now() + Duration::from_secs(3600)
+    Instant::now() + Duration::from_hours(1)
 }
 
 #[derive(Debug, Clone)]

@@ -10,7 +10,7 @@ fn runs(max: u32, budget: &Budget) -> Arc<Runs> {
 }
 
 fn far() -> Instant {
-    Instant::now() + Duration::from_secs(3600)
+    Instant::now() + Duration::from_hours(1)
 }
 
 fn is_pending<F: Future>(future: std::pin::Pin<&mut F>) -> bool {

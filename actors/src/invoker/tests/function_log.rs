@@ -40,7 +40,7 @@ async fn failed_start_is_in_function_output() {
 #[tokio::test(start_paused = true)]
 async fn timeout_is_in_function_output_with_fate_of_instance() {
     let node = TestNode::start().await;
-    node.provider.delay_runs(Duration::from_secs(60));
+    node.provider.delay_runs(Duration::from_mins(1));
     let begin =
         "the function ran longer than its limit of 1000 ms (limits.timeoutMs) and was stopped";
     for (id, concurrency, end) in [

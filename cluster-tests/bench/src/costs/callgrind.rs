@@ -68,7 +68,7 @@ async fn take_counts(servers: &Servers, way: CallPath) -> anyhow::Result<Counts>
         let mut command = Command::new("vgdb");
         command.arg(format!("--vgdb-prefix={}", servers.file("vgdb").display()));
         command.args([&format!("--pid={id}"), "dump"]);
-        let output = program::output("vgdb", command, Duration::from_secs(60)).await;
+        let output = program::output("vgdb", command, Duration::from_mins(1)).await;
         ensure!(output.status.success(), "vgdb failed: {output:?}");
         let dumps = (1..).map(|number| servers.file(&format!("callgrind.{id}.{number}")));
         let last = dumps.take_while(|file| file.exists()).last();

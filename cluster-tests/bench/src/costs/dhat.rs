@@ -68,7 +68,7 @@ async fn run(
         for id in servers.process_ids(way) {
             // No server handles this signal, so it ends without a drain. After SIGKILL, DHAT could not report.
             kill(Pid::from_raw(id), Signal::SIGVTALRM)?;
-            let copied = eventually("DHAT reports", Duration::from_secs(60), || async {
+            let copied = eventually("DHAT reports", Duration::from_mins(1), || async {
                 let log =
                     std::fs::read_to_string(servers.file(&format!("{id}.log"))).unwrap_or_default();
                 parse_total(&log).ok_or(log)

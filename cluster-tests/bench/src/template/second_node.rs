@@ -25,7 +25,7 @@ const ROUNDS: usize = 5;
 const UNPACKED_WITHIN: Duration = Duration::from_secs(40);
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-const STOPS_WITHIN: Duration = Duration::from_secs(60);
+const STOPS_WITHIN: Duration = Duration::from_mins(1);
 
 pub(crate) async fn measure(report: &mut Report) -> anyhow::Result<()> {
     progress("first starts of the Python template on a second node");

@@ -17,7 +17,7 @@ use crate::function::Upstream;
 use crate::load::Subject;
 
 /// How long the server may take to accept a request after its start.
-const READY_WITHIN: Duration = Duration::from_secs(60);
+const READY_WITHIN: Duration = Duration::from_mins(1);
 
 /// The path of the workflow's handler.
 const HANDLER: &str = "/bench/run";

@@ -46,10 +46,10 @@ const FIGURES: [&str; 14] = [
 ];
 
 /// A node counts its workflows 30 s after its start, and compacts etcd after a minute. Other work is due once a minute.
-const IDLE_TIME: Duration = Duration::from_secs(60);
+const IDLE_TIME: Duration = Duration::from_mins(1);
 
 /// The limit of each long step, which a build without optimisation needs.
-const WAIT_MAX: Duration = Duration::from_secs(900);
+const WAIT_MAX: Duration = Duration::from_mins(15);
 
 const MIB: f64 = 1024.0 * 1024.0;
 

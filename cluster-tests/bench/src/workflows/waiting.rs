@@ -33,16 +33,16 @@ const DAY: u32 = 86_400;
 const CLIENTS: usize = 64;
 
 /// How long the last of them may take to reach its wait.
-const WAITING_WITHIN: Duration = Duration::from_secs(900);
+const WAITING_WITHIN: Duration = Duration::from_mins(15);
 
 /// The pause before each first reading.
 const SETTLE_TIME: Duration = Duration::from_secs(10);
 
 /// Long enough to include work that is due once a minute.
-const IDLE_TIME: Duration = Duration::from_secs(60);
+const IDLE_TIME: Duration = Duration::from_mins(1);
 
 /// By default, nodes compact etcd's history when it is 60 to 90 s old.
-const COMPACTED_AFTER: Duration = Duration::from_secs(120);
+const COMPACTED_AFTER: Duration = Duration::from_mins(2);
 
 /// The timers that are measured, and their longest wait in seconds. That is long enough to include work that is due once a minute.
 const TIMERS: usize = 300;

@@ -267,7 +267,7 @@ impl Run {
                 .add(&calls, subject.is_idempotent, &self.outages, &self.windows);
         }
         // Calls end within their deadline of one minute, so older outages and windows cannot affect later calls.
-        let Some(old) = Instant::now().checked_sub(Duration::from_secs(120)) else {
+        let Some(old) = Instant::now().checked_sub(Duration::from_mins(2)) else {
             return;
         };
         self.outages

@@ -9,7 +9,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 /// The timeout of every wait, for a busy machine.
-pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
+pub(crate) const WAIT_MAX: Duration = Duration::from_mins(1);
 
 /// The node that stores the records, and the responses expected from later versions.
 pub(crate) struct FixtureWriter {

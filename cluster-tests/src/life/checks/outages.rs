@@ -7,7 +7,7 @@ use protocol::time::duration_ms;
 
 use super::{Check, History};
 
-pub(crate) const NAMED_WITHIN: Duration = Duration::from_secs(60);
+pub(crate) const NAMED_WITHIN: Duration = Duration::from_mins(1);
 
 /// When a part was observed, and whether it worked.
 type Observation = (u64, bool);

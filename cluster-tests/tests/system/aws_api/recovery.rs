@@ -13,7 +13,7 @@ use tokio::process::Command;
 
 use super::boto3;
 
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_mins(1);
 
 /// The value of the secret in both backups.
 const SAVED: &str = "saved-value";

@@ -13,7 +13,7 @@ use tokio::process::Command;
 
 use super::boto3;
 
-const BOUND: Duration = Duration::from_secs(60);
+const BOUND: Duration = Duration::from_mins(1);
 
 /// Nodes whose SQS is at this port.
 fn with_sqs(port: u16) -> Builder {

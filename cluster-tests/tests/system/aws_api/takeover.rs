@@ -129,7 +129,7 @@ async fn long_opentofu_applies_and_destroys_the_example() {
     let port = ports.take().to_string();
     let sandbox = start_with_account(&port).await;
     let tofu = command("opentofu.py", &sandbox, &[&port, tools]);
-    let output = program::output("opentofu.py", tofu, Duration::from_secs(600)).await;
+    let output = program::output("opentofu.py", tofu, Duration::from_mins(10)).await;
     let [report, errors] =
         [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
     assert!(report.contains("ok: all"), "{report}{errors}");

@@ -12,7 +12,7 @@ use tokio::process::Command;
 
 use super::boto3;
 
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_mins(1);
 
 fn one_node() -> Builder {
     Sandbox::builder().nodes(1).embedded().containers()

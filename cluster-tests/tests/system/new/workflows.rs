@@ -13,7 +13,7 @@ async fn create_and_approve(language: &str, toolchain: &Toolchain) {
 
     let start = r#"invoke order --async --payload {"order":"A-17"}"#;
     let id = user.stdout("", start).await.trim_end().to_owned();
-    eventually("the workflow waits", Duration::from_secs(60), || async {
+    eventually("the workflow waits", Duration::from_mins(1), || async {
         let shown = user.stdout("", &format!("execution show {id}")).await;
         if shown.contains("status: waiting") {
             Ok(())

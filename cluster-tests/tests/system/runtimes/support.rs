@@ -10,7 +10,7 @@ use cluster_tests::{Builder, Node, NodeOptions, Sandbox, eventually};
 use reqwest::Method;
 use serde_json::{Value, json};
 
-pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
+pub(crate) const WAIT_MAX: Duration = Duration::from_mins(1);
 
 pub(crate) struct Host {
     pub(crate) sandbox: Sandbox,

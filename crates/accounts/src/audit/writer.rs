@@ -24,7 +24,7 @@ const BATCH_LEN: usize = 100;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often expired entries are deleted. Readers skip them in the meantime.
-const EXPIRY_INTERVAL: Duration = Duration::from_secs(3600);
+const EXPIRY_INTERVAL: Duration = Duration::from_hours(1);
 
 impl AuditLog {
     /// Stores entries until `stop` is cancelled, then flushes once more.

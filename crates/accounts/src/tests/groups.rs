@@ -186,7 +186,7 @@ async fn removal_through_an_older_node_is_completed_after_an_outage() {
     })
     .await;
     // The clock is paused, so this passes at once, and lets several attempts fail.
-    tokio::time::sleep(Duration::from_secs(120)).await;
+    tokio::time::sleep(Duration::from_mins(2)).await;
     assert_eq!(access(&node, &user.id).await, Access::Member);
     faulty.is_contended.store(false, Ordering::SeqCst);
     wait_until_revoked(&node, &tokens.token).await;

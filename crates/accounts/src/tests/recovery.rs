@@ -75,7 +75,7 @@ async fn locked_out_account_becomes_an_admin_who_can_log_in() {
     ] {
         let settings = AuthSettings {
             login_failures_max: 1,
-            login_delay: Duration::from_secs(60),
+            login_delay: Duration::from_mins(1),
             ..settings()
         };
         let node = node(&store(), settings).await;

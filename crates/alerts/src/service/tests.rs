@@ -24,7 +24,7 @@ mod groups;
 mod muting;
 
 const NOTHING: [&str; 0] = [];
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = Duration::from_mins(1);
 
 /// The nodes, their network and the receiving servers.
 #[derive(Debug, Default)]

@@ -26,7 +26,7 @@ use crate::fixtures::{TestNode, emitter_with};
 use crate::node::failed_before_call;
 use crate::{DeliveryInvoker, Node};
 
-const HOUR: Duration = Duration::from_secs(3_600);
+const HOUR: Duration = Duration::from_hours(1);
 
 #[derive(Debug, Default)]
 struct Functions {

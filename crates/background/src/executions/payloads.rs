@@ -39,7 +39,7 @@ const USAGE: &str = "parked/failed/";
 
 /// The first and the longest pause between attempts to move a payload from the queue to the store.
 const QUEUED_PAUSE_MIN: Duration = Duration::from_secs(5);
-const QUEUED_PAUSE_MAX: Duration = Duration::from_secs(300);
+const QUEUED_PAUSE_MAX: Duration = Duration::from_mins(5);
 
 const PART_BYTES: usize = 512 << 10;
 const USAGE_KEYS_PER_COMMIT: usize = 64;

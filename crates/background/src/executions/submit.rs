@@ -381,7 +381,7 @@ mod tests {
     fn start_is_bounded() {
         let now = SystemTime::now();
         let in_seconds = |seconds| now + Duration::from_secs(seconds);
-        let not_before = |start: StartTime| start.not_before(now, Duration::from_secs(60));
+        let not_before = |start: StartTime| start.not_before(now, Duration::from_mins(1));
         let after = |seconds| StartTime::After(Duration::from_secs(seconds));
         assert_eq!(not_before(StartTime::Now).unwrap(), None);
         assert_eq!(not_before(after(0)).unwrap(), None);

@@ -37,7 +37,7 @@ const REREAD_INTERVAL_MS: u64 = 3_600_000;
 const NOTIFICATIONS_MAX: usize = 1_000;
 
 /// How long a node may take to learn that an execution is cancelled.
-const CANCELLATION_AGE_MAX: Duration = Duration::from_secs(600);
+const CANCELLATION_AGE_MAX: Duration = Duration::from_mins(10);
 
 /// Records removed per transaction. etcd accepts 128 operations by default, and a record may need three.
 const DELETIONS_PER_TRANSACTION: usize = 40;

@@ -69,7 +69,7 @@ impl Cluster {
             qualifier: None,
             accepted_at,
             not_before: None,
-            expires_at: accepted_at + Duration::from_secs(60),
+            expires_at: accepted_at + Duration::from_mins(1),
             callback: None,
             retry_of: None,
             group: None,
@@ -216,7 +216,7 @@ async fn key_of_dead_node_is_claimed_with_new_claim() {
 #[tokio::test]
 async fn key_matches_only_within_window_and_with_same_payload() {
     let settings = ExecutionsSettings {
-        key_window: Duration::from_secs(60),
+        key_window: Duration::from_mins(1),
         ..ExecutionsSettings::default()
     };
     let cluster = Cluster::new(1, settings);
@@ -445,8 +445,8 @@ async fn list_continues_after_many_unreadable_records() {
 async fn sweep_removes_only_expired_records() {
     let settings = ExecutionsSettings {
         keep_len_max: 2,
-        keep_age_max: Duration::from_secs(3_600),
-        key_window: Duration::from_secs(7_200),
+        keep_age_max: Duration::from_hours(1),
+        key_window: Duration::from_hours(2),
         ..ExecutionsSettings::default()
     };
     let cluster = Cluster::new(1, settings);

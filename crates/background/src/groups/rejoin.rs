@@ -38,7 +38,7 @@ const RECEIPT_AGE_MS: u64 = 600_000;
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 
 /// How long after an adoption each of the function's members is checked before it runs.
-const RECENT_FOR: Duration = Duration::from_secs(60);
+const RECENT_FOR: Duration = Duration::from_mins(1);
 
 /// How long work stays in the queue before it tries again to join a full group.
 const FULL_PAUSE: Duration = Duration::from_secs(10);

@@ -23,7 +23,7 @@ mod acceptance;
 mod damage;
 mod rejoining;
 
-const DAY: Duration = Duration::from_secs(86_400);
+const DAY: Duration = Duration::from_hours(24);
 
 struct Cluster {
     store: Arc<FaultyStore>,
@@ -285,7 +285,7 @@ async fn dead_letter_lets_the_next_event_run_and_survives_a_crash() {
     emit(node, "a", '1').await;
     emit(node, "a", '2').await;
     let mut leased = release(node).await.remove(0);
-    leased.age = Duration::from_secs(60);
+    leased.age = Duration::from_mins(1);
     let code = ErrorCode::FunctionFailed;
     let function = Component::Function;
     let reason = Failure::new(code, function, Effect::Finished, "no stock");

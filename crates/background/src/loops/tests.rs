@@ -144,7 +144,7 @@ async fn execution_beyond_the_limit_fails_unless_it_is_delayed() {
             start: start_at,
             ..Options::default()
         };
-        let age_max = Duration::from_secs(60);
+        let age_max = Duration::from_mins(1);
         let submitted =
             executions::submit(queues.emitter.jobs(), request.into(), &options, age_max);
         let (id, _) = submitted.await.unwrap();

@@ -26,7 +26,7 @@ use crate::node::loaded;
 use crate::run_times::RunTimer;
 
 /// How long a run may wait before it counts as lost, in a queue that loses its deliveries at every restart.
-const VOLATILE_WAIT_MAX: Duration = Duration::from_secs(3600);
+const VOLATILE_WAIT_MAX: Duration = Duration::from_hours(1);
 
 /// Failed attempts replace the recorded failure at most this often, which limits the writes of quick retries.
 const RETRY_RECORD_INTERVAL_MS: u64 = 60_000;

@@ -26,7 +26,7 @@ const CONCURRENCY_MIN: usize = 2;
 const BACKOFF: Backoff = Backoff::capped(Duration::from_millis(250), Duration::from_secs(20));
 
 /// How often the queue's visibility timeout is read again.
-const REOPEN_INTERVAL: Duration = Duration::from_secs(60);
+const REOPEN_INTERVAL: Duration = Duration::from_mins(1);
 
 /// A mapping, and what its poller needs.
 pub(super) struct Source {

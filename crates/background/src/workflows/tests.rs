@@ -165,7 +165,7 @@ impl Shop {
             callback: Some("http://h/back".to_owned()),
             ..Options::default()
         };
-        let age_max = Duration::from_secs(60);
+        let age_max = Duration::from_mins(1);
         let submitted = Box::pin(submit(
             self.emitter.jobs(),
             request.into(),

@@ -22,7 +22,7 @@ use crate::store::{Connection, Outage};
 pub(crate) const START: Duration = Duration::from_secs(1_800_000_000);
 
 /// How long the work may take after the last operation. A group that needs the check for lost deliveries takes longer.
-const FINISH_TIME_MAX: Duration = Duration::from_secs(240);
+const FINISH_TIME_MAX: Duration = Duration::from_mins(4);
 
 /// The prefixes of the keys that must be gone once all work has finished.
 const WORK_PREFIXES: [&str; 2] = ["groups/", "parked/"];

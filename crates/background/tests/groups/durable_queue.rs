@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use crate::store::{Connection, Fault, unavailable};
 
-pub(crate) const LEASE_TIMEOUT: Duration = Duration::from_secs(600);
+pub(crate) const LEASE_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// A node's queue. It shares the faults of the node's store connection, like a queue in etcd.
 #[derive(Debug)]

@@ -31,7 +31,7 @@ use crate::store::{Connection, Fault, Outage};
 /// The pause after a failed attempt, before jitter.
 const BACKOFF: Duration = Duration::from_secs(6);
 
-const DAY: Duration = Duration::from_secs(86_400);
+const DAY: Duration = Duration::from_hours(24);
 
 /// The maximum age of work, which is longer than a test.
 pub(crate) const AGE_MAX: Duration = DAY;

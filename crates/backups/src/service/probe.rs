@@ -86,7 +86,7 @@ mod tests {
                 if number < 2 {
                     return Err(Error::Unavailable("not connected".to_owned()));
                 }
-                sleep(Duration::from_secs(600)).await;
+                sleep(Duration::from_mins(10)).await;
                 Ok(())
             }
         };

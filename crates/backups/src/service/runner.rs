@@ -24,11 +24,11 @@ const CLAIM_VALID: Duration = Duration::from_secs(24);
 /// How long other nodes wait for the preferred node, or for a claim to be renewed, before they take over.
 pub(super) const TAKEOVER_AFTER: Duration = Duration::from_secs(30);
 /// The time limit of a backup. The next attempt reuses the code that was already copied.
-const BACKUP_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+const BACKUP_TIMEOUT: Duration = Duration::from_hours(6);
 /// The retry delay after a backup that failed or is missing code, unless the schedule's interval is shorter.
 const RETRY_AFTER_MS: u64 = 5 * 60_000;
 /// The longest sleep until a backup is due, since the wall clock may jump.
-const SLEEP_MAX: Duration = Duration::from_secs(60);
+const SLEEP_MAX: Duration = Duration::from_mins(1);
 
 impl Backups {
     /// Takes backups until the future is dropped.

@@ -63,7 +63,7 @@ pub(super) struct CompiledTree {
 /// The queue limit. Trees that do not fit are compiled after a later cold start.
 const WAITING_MAX: usize = 32;
 /// The pause after a compilation that failed, or found nothing to add.
-const RETRY_PAUSE: Duration = Duration::from_secs(3600);
+const RETRY_PAUSE: Duration = Duration::from_hours(1);
 /// The size at which the map of attempts is cleared.
 const TRIED_LEN_MAX: usize = 4096;
 

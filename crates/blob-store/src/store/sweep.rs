@@ -21,7 +21,7 @@ use crate::unused::UnusedSince;
 use crate::{ArchiveRecord, Error};
 
 /// How often the log says that archives are kept after a restore.
-const KEPT_LOG_INTERVAL: Duration = Duration::from_secs(3600);
+const KEPT_LOG_INTERVAL: Duration = Duration::from_hours(1);
 
 /// How many times per `packages.keep_unused` the records are reread.
 pub(super) const READS_PER_KEEP: u32 = 6;

@@ -18,9 +18,9 @@ const LOOKUPS_TIMEOUT: Duration = Duration::from_secs(15);
 /// The maximum number of concurrent image lookups.
 const LOOKUPS_MAX: usize = 8;
 /// How long a successful lookup is cached. Lookups count against the rate limits of registries.
-const USABLE_TTL: Duration = Duration::from_secs(6 * 3600);
+const USABLE_TTL: Duration = Duration::from_hours(6);
 /// How long a denied lookup is cached. This is short because the owner may make the image public.
-const REFUSED_TTL: Duration = Duration::from_secs(300);
+const REFUSED_TTL: Duration = Duration::from_mins(5);
 
 /// The result of [`Catalog::audit`].
 #[derive(Debug, Default)]

@@ -8,7 +8,7 @@ use super::{RegisteredFunction, Table};
 use crate::Versioned;
 
 /// A database creates its files and accounts at its first start, and does not resume if that is interrupted.
-const FIRST_START_TIMEOUT: Duration = Duration::from_secs(300);
+const FIRST_START_TIMEOUT: Duration = Duration::from_mins(5);
 
 impl RegisteredFunction {
     /// Like [`Function::start_timeout`], but longer for the first start on a new volume.

@@ -146,7 +146,7 @@ async fn schedule_progress_resets_when_timing_changes_or_reenabled() {
 #[tokio::test]
 async fn schedule_more_frequent_than_interval_min_is_refused() {
     let (mut node, ..) = two_nodes().await;
-    node.catalog.schedules.interval_min = std::time::Duration::from_secs(60);
+    node.catalog.schedules.interval_min = std::time::Duration::from_mins(1);
     for (more, expected) in [
         (
             json!({}),

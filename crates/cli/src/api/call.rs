@@ -11,7 +11,7 @@ use serde_json::Value;
 use url::Url;
 
 /// Longer than a node waits for the instances of a change, with the longest start timeout.
-const GRACEFUL_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
+const GRACEFUL_TIMEOUT: Duration = Duration::from_hours(2);
 
 /// An API path whose successful responses parse as `T`. Commands get one from [`paths`](super::paths).
 pub(crate) struct ApiPath<T = Value> {

@@ -17,14 +17,14 @@ use crate::image::send::UNKNOWN_PATH;
 use crate::options::Options;
 
 /// The node resolves the image of each function before it responds.
-const BEGIN_TIMEOUT: Duration = Duration::from_secs(300);
+const BEGIN_TIMEOUT: Duration = Duration::from_mins(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// After this time, the next request goes to another node of the context.
 const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long polling tolerates consecutive failures. A node may be restarting, or not have seen the release yet.
-const FAILING_MAX: Duration = Duration::from_secs(60);
+const FAILING_MAX: Duration = Duration::from_mins(1);
 /// How long the command waits for a release.
-const WAIT_MAX: Duration = Duration::from_secs(2 * 60 * 60);
+const WAIT_MAX: Duration = Duration::from_hours(2);
 /// Maximum lines printed after a failed check. Checks are retried, so their tracebacks repeat.
 const CHECK_LINES_MAX: usize = 40;
 

@@ -21,7 +21,7 @@ use crate::failure::{Exit, Failure};
 use crate::image::send::{blob_path, upload_blob};
 
 /// Twice the default `packages.transfer_timeout`: one transfer to the node, and one from there to its peers.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(600);
+const TRANSFER_TIMEOUT: Duration = Duration::from_mins(10);
 /// Eight times the default of `packages.unpacked_max`, which limits an archive on the node.
 const ARCHIVE_BYTES_MAX: u64 = 2_000 << 20;
 

@@ -228,7 +228,7 @@ fn time(ms: u64) -> String {
 
 fn interval(text: &str) -> Result<Duration, String> {
     let every = duration(text)?;
-    if every < Duration::from_secs(60) {
+    if every < Duration::from_mins(1) {
         return Err("expected at least 1m".to_owned());
     }
     Ok(every)

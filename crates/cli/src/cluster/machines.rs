@@ -18,7 +18,7 @@ use crate::volume;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Allows time to rotate credentials (about ten seconds), and for a new etcd voter to catch up.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
+const SETTLE_TIMEOUT: Duration = Duration::from_mins(5);
 
 const NEW_AUTHORITY: &str = "All join tokens were revoked. Give clients the new ca.pem from any node; contexts update automatically. The \
  old CA certificate still works, but anyone with the old key can impersonate a node to clients that trust it. \

@@ -28,7 +28,7 @@ const WAIT_DEFAULT: &str = "10s";
 
 /// Rotating a younger secret requires `--again`: two operators, or a script that runs twice, usually intend one
 /// rotation.
-const AGE_MIN: Duration = Duration::from_secs(60 * 60);
+const AGE_MIN: Duration = Duration::from_hours(1);
 
 pub(super) const AFTER_HELP: &str = "For a cluster created by `hearth cluster init`, no options are needed: the nodes rotate both the secret and \
  the CA. The following applies to manually configured clusters.\n\nFILE contains the secrets from \

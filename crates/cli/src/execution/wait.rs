@@ -19,7 +19,7 @@ use crate::options::{self, Options};
 const WAIT_BACKOFF: Backoff = Backoff::capped(Duration::from_millis(50), Duration::from_secs(2));
 
 /// How long to tolerate consecutive failures. The first request is not retried, because the address may be wrong.
-const OUTAGE_MAX: Duration = Duration::from_secs(60);
+const OUTAGE_MAX: Duration = Duration::from_mins(1);
 
 #[derive(Debug, Clone, Args)]
 pub struct WaitArgs {

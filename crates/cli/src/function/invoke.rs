@@ -20,7 +20,7 @@ mod batch;
 const NEW_KEY_HINT: &str = "to run the invocation again, give it a new idempotency key";
 
 /// An invocation can run for at most 24 h, and the node stops it soon after, so no response can arrive later than this.
-pub(crate) const INVOKE_TIMEOUT: Duration = Duration::from_secs(25 * 60 * 60);
+pub(crate) const INVOKE_TIMEOUT: Duration = Duration::from_hours(25);
 
 /// After this time without a result, the user is told if the function is durable.
 const WORKFLOW_NOTICE_AFTER: Duration = Duration::from_secs(2);

@@ -12,7 +12,7 @@ use crate::failure::Failure;
 /// The time until the first line. It doubles with each line, so that a log stays short.
 const PAUSE_MIN: Duration = Duration::from_secs(10);
 /// Well below the ten minutes of silence after which some CI systems kill a job.
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+const PAUSE_MAX: Duration = Duration::from_mins(1);
 
 /// The progress of one step.
 #[derive(Debug)]

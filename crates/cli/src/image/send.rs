@@ -27,7 +27,7 @@ use crate::failure::{Exit, Failure};
 use crate::options::Options;
 
 /// The node's limit for one blob.
-pub(crate) const BLOB_TIMEOUT: Duration = Duration::from_secs(3600);
+pub(crate) const BLOB_TIMEOUT: Duration = Duration::from_hours(1);
 const PIECE_BYTES: usize = 64 << 10;
 /// The config API's response body for an unknown path. The other listeners respond with JSON.
 pub(crate) const UNKNOWN_PATH: &str = "404 page not found";

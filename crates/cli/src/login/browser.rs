@@ -26,7 +26,7 @@ use crate::open_console::open_browser;
 use crate::options::Options;
 
 /// Matches how long the node accepts the `state` parameter.
-const SIGN_IN_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+const SIGN_IN_TIMEOUT: Duration = Duration::from_mins(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const HEAD_BYTES_MAX: u64 = 64 * 1024;
 const CONNECTIONS_MAX: usize = 16;

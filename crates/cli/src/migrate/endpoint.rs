@@ -21,7 +21,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from
 const RETRIES_MAX: u32 = 4;
 const PAGES_MAX: usize = 1000;
 /// A write may upload an archive.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(300);
+const WRITE_TIMEOUT: Duration = Duration::from_mins(5);
 
 pub(super) struct Source(pub(super) Box<dyn LambdaAccount>);
 

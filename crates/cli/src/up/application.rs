@@ -28,7 +28,7 @@ const UNBUILT: &str = "unbuilt";
 /// Timeout for git, and for optional lookups.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long `--wait` waits for another release. A release on a killed node expires after about 20 s.
-const OTHER_RELEASE_WAIT_MAX: Duration = Duration::from_secs(60);
+const OTHER_RELEASE_WAIT_MAX: Duration = Duration::from_mins(1);
 const OTHER_RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What each function runs: the name of an image, or the hash of a directory.

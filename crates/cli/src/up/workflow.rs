@@ -23,7 +23,7 @@ const PAUSES: Backoff = Backoff::capped(Duration::from_millis(50), Duration::fro
 const RUNS_FOR: Duration = Duration::from_secs(10);
 
 /// How long to wait for any progress, allowing for a cold start on a busy node.
-const STARTS_WITHIN: Duration = Duration::from_secs(120);
+const STARTS_WITHIN: Duration = Duration::from_mins(2);
 
 /// How far the execution of a trial got.
 pub(super) enum Progress {

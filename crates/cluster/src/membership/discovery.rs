@@ -37,7 +37,7 @@ const ALONE_INTERVAL: Duration = Duration::from_secs(1);
 /// the store.
 const CHECK_INTERVAL_PER_PEER: Duration = Duration::from_secs(3);
 const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(30);
-const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(300);
+const CHECK_INTERVAL_MAX: Duration = Duration::from_mins(5);
 /// Backoff after a store error, without and with live peers.
 const ALONE_BACKOFF: Backoff =
     Backoff::capped(Duration::from_millis(50), Duration::from_millis(600));

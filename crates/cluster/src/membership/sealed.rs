@@ -40,7 +40,7 @@ use sessions::{Dropped, Incoming, Sessions};
 const HANDOVER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The shortest time between warnings about datagrams that are sealed with another secret.
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Opens the one sealed socket of a node over a socket that is already bound.
 pub(super) struct SealedTransport {

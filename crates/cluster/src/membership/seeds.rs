@@ -19,7 +19,7 @@ const LOOKUP_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a node is alone before its first warning: the nodes of a cluster do not start at the same moment.
 pub(super) const FIRST_WARNING_AFTER: Duration = Duration::from_secs(10);
 /// The time between two warnings.
-pub(super) const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+pub(super) const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 /// How long a lookup or a connection may take.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 

@@ -15,7 +15,7 @@ use super::RegistryOptions;
 use crate::Error;
 
 /// A download that pauses for this long has failed.
-const READ_TIMEOUT: Duration = Duration::from_secs(60);
+const READ_TIMEOUT: Duration = Duration::from_mins(1);
 
 pub(super) struct Client {
     pub(super) http: reqwest::Client,

@@ -13,7 +13,7 @@ use crate::blob::blocking;
 use crate::digest::Digest;
 
 /// How long the finished layers of a failed pull wait for another attempt.
-const FINISHED_TTL: Duration = Duration::from_secs(3600);
+const FINISHED_TTL: Duration = Duration::from_hours(1);
 
 impl Store {
     /// Evicts images, least recently used first, until the store is within its limit. Leased and tagged images are

@@ -54,11 +54,11 @@ fn shrinking_frees_the_requested_space_and_keeps_images_in_use() {
         add("old", &[]).await;
         let new = add("new", &[]).await.id.clone();
         store
-            .shrink(u64::MAX, Duration::from_secs(3600))
+            .shrink(u64::MAX, Duration::from_hours(1))
             .await
             .unwrap();
         assert_eq!(store.present().len(), 4, "all were used recently");
-        let recent_bytes = store.bytes_used_within(Duration::from_secs(3600));
+        let recent_bytes = store.bytes_used_within(Duration::from_hours(1));
         let kept_bytes = store.bytes_used_within(Duration::ZERO);
         assert!(0 < kept_bytes && kept_bytes < recent_bytes);
         store.shrink(1, Duration::ZERO).await.unwrap();

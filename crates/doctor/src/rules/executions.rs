@@ -21,7 +21,7 @@ const GROUPS_WARNING_PERCENT: u64 = 50;
 const FAILED_WARNING_PERCENT: u64 = 40;
 
 /// Work that has waited in a group for this long is reported, as by the alert `HearthQueueBehind`.
-const WAIT_MAX: Duration = Duration::from_secs(900);
+const WAIT_MAX: Duration = Duration::from_mins(15);
 
 /// The length to which a group name is truncated.
 const NAME_CHARS_MAX: usize = 128;

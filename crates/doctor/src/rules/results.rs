@@ -15,15 +15,15 @@ const CALL_FAILURES_MIN: u32 = 10;
 const BACKGROUND_FAILURES_MIN: u32 = 3;
 
 /// The share of failures is taken over at least this time, and over more if it has too few of them.
-const SAMPLE_MIN: Duration = Duration::from_secs(60);
+const SAMPLE_MIN: Duration = Duration::from_mins(1);
 /// Older calls do not count.
-const CALL_AGE_MAX: Duration = Duration::from_secs(15 * 60);
+const CALL_AGE_MAX: Duration = Duration::from_mins(15);
 /// Failures must persist for this long, so that a restart of a dependency is not an outage.
 const FAILING_MIN: Duration = Duration::from_secs(20);
 /// Work has recovered after this time without a failure, if at least `failuresMin` results were successes.
 const BUSY_RECOVERY: Duration = Duration::from_secs(15);
 /// The same after a single success.
-const QUIET_RECOVERY: Duration = Duration::from_secs(60);
+const QUIET_RECOVERY: Duration = Duration::from_mins(1);
 
 /// The kinds of background work, and what a finding calls them.
 const BACKGROUND_KINDS: [(WorkKind, &str); 5] = [

@@ -14,7 +14,7 @@ pub(crate) const LONG_RUN_MIN: Duration = Duration::from_secs(30);
 const OVERDUE_SLOTS: usize = 3;
 const USUAL_FACTOR: u32 = 5;
 /// The limit instead of the usual duration, if no node remembers a successful run.
-const FIRST_RUN_MAX: Duration = Duration::from_secs(15 * 60);
+const FIRST_RUN_MAX: Duration = Duration::from_mins(15);
 
 /// What is wrong with a schedule, and the remedy.
 type Diagnosis = (String, String);

@@ -13,7 +13,7 @@ use crate::facts::{Backup, BackupStatus, Etcd, Facts, manages_etcd};
 /// The quota of an etcd that the nodes run.
 const MANAGED_QUOTA: ByteSize = ByteSize::gib(8);
 /// A healthy learner catches up well within this time.
-const LEARNER_TIME_MAX: Duration = Duration::from_secs(5 * 60);
+const LEARNER_TIME_MAX: Duration = Duration::from_mins(5);
 const NO_SPACE_ALARM: &str = "NOSPACE";
 const SCHEDULE_BACKUP: &str = "run `hearth cluster backup schedule DESTINATION`";
 

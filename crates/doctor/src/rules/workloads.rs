@@ -13,17 +13,17 @@ const GRACE: Duration = Duration::from_secs(30);
 /// The same during a release, a first attempt to start, or an operation on a volume.
 const PLANNED_GRACE: Duration = Duration::from_secs(50);
 /// A function that has no instance for this long is an error, even if the outage was planned.
-const PLANNED_OUTAGE_MAX: Duration = Duration::from_secs(15 * 60);
+const PLANNED_OUTAGE_MAX: Duration = Duration::from_mins(15);
 /// This many crashes within [`CRASH_WINDOW`] are a crash loop.
 const LOOP_CRASHES: usize = 3;
 /// Crashes within this time count as one, because replicas often fail together.
 const CRASH_GAP_MIN: Duration = Duration::from_secs(5);
 /// A crash loop is over after this time without a crash, or after twice the time between its crashes if that is longer.
-const LOOP_QUIET_MIN: Duration = Duration::from_secs(60);
+const LOOP_QUIET_MIN: Duration = Duration::from_mins(1);
 /// The same as [`CRASH_GAP_MIN`] for lapses. Replicas notice a common cause only at their next health checks.
 const LAPSE_GAP_MIN: Duration = Duration::from_secs(12);
 /// Older lapses do not count, because restarts of a dependency cause some now and then.
-const LAPSE_WINDOW: Duration = Duration::from_secs(5 * 60);
+const LAPSE_WINDOW: Duration = Duration::from_mins(5);
 /// Limits text that functions control.
 const CAUSE_CHARS_MAX: usize = 800;
 

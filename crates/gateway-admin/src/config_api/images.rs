@@ -173,7 +173,7 @@ mod tests {
             }
             received
         };
-        let forwarding = forward(&mut body, sender, Duration::from_secs(3600));
+        let forwarding = forward(&mut body, sender, Duration::from_hours(1));
         let (forwarded, received) = tokio::join!(forwarding, receiving);
         assert!(forwarded.is_ok());
         assert_eq!(received.len(), 2);

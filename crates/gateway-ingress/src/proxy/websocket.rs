@@ -244,7 +244,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn bytes_of_the_client_delay_the_idle_timeout() {
         let begun = Instant::now();
-        let timeout = Duration::from_secs(60);
+        let timeout = Duration::from_mins(1);
         let traffic = Arc::new(Traffic::new());
         let silent = BodyStream::new(None, Deadline::at(begun.into_std()), stream::pending());
         let mut body = close_when_idle(silent, Arc::clone(&traffic), timeout);

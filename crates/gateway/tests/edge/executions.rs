@@ -200,7 +200,7 @@ async fn full_queue_refuses_invocation_and_releases_key() {
     register_functions(&sandbox);
     let later = json!({ "function_name": "f", "async": true, "delay_seconds": 600 });
     let first = sandbox.execute(later).await;
-    let delay = std::time::Duration::from_secs(600);
+    let delay = std::time::Duration::from_mins(10);
     sandbox.queues.release_delayed(delay).await;
     let key = [("idempotency-key", "k")];
     let refused = sandbox.submit_with(simple(), &key).await;

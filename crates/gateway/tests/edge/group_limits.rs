@@ -47,7 +47,7 @@ async fn deletion_warns_of_waiting_work() {
     fill_group(&sandbox, "f").await;
     let mut queued = [deliveries("f", 3), deliveries("other", 5)].concat();
     for delivery in &mut queued {
-        delivery.not_before = Some(SystemTime::now() + Duration::from_secs(3_600));
+        delivery.not_before = Some(SystemTime::now() + Duration::from_hours(1));
     }
     let queue = sandbox.queues.emitter.queue();
     queue.enqueue(queued).await.unwrap();

@@ -27,8 +27,8 @@ const PAUSES: [Duration; 7] = [
     Duration::from_secs(1),
     Duration::from_secs(5),
     Duration::from_secs(15),
-    Duration::from_secs(60),
-    Duration::from_secs(240),
+    Duration::from_mins(1),
+    Duration::from_mins(4),
 ];
 
 /// How long an answer without chunks may pause before its half-closed client counts as disconnected.

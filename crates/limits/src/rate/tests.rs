@@ -13,7 +13,7 @@ const TICK: Duration = Duration::from_millis(10);
 const ZEROS: [Duration; 3] = [
     Duration::ZERO,
     Duration::from_secs(7),
-    Duration::from_secs(3_600),
+    Duration::from_hours(1),
 ];
 
 fn rate(per_second: u32, burst: u32) -> Rate {

@@ -21,10 +21,10 @@ use crate::state::State;
 /// A learner that does not respond for this long is replaced, because etcd allows only one learner at a time.
 const LEARNER_SILENCE_MAX: Duration = Duration::from_secs(10);
 /// A learner that responds but is not promoted is replaced after this time, which is about enough to copy etcd's 8 GiB.
-const LEARNER_TIME_MAX: Duration = Duration::from_secs(10 * 60);
+const LEARNER_TIME_MAX: Duration = Duration::from_mins(10);
 /// How long a rotation step waits for a machine that responds but does not complete it, for example because its disk is
 /// full.
-const STEP_TIME_MAX: Duration = Duration::from_secs(60);
+const STEP_TIME_MAX: Duration = Duration::from_mins(1);
 
 /// The coordinator's timers. They restart when another machine becomes coordinator.
 #[derive(Debug, Default)]

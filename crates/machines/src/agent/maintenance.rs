@@ -19,11 +19,11 @@ use crate::state::State;
 use crate::{Error, layout};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-const RETRY_DELAY: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_mins(1);
 const SNAPSHOTS_KEPT: usize = 3;
 /// The least unused space that justifies a defragmentation, during which the member serves no requests.
 const RECLAIMED_BYTES_MIN: u64 = 16 << 20;
-const DEFRAGMENT_TIMEOUT: Duration = Duration::from_secs(300);
+const DEFRAGMENT_TIMEOUT: Duration = Duration::from_mins(5);
 
 pub(super) async fn run(agent: Arc<Agent>) {
     let mut failures = TaskLog::new("snapshot or defragmentation of etcd failed");

@@ -21,13 +21,13 @@ use crate::state::{Bootstrap, State};
 const RESTART_BACKOFF: Backoff =
     Backoff::capped(Duration::from_millis(200), Duration::from_secs(30));
 /// The restart backoff is reset after a member has run for this long.
-const STABLE_AFTER: Duration = Duration::from_secs(60);
+const STABLE_AFTER: Duration = Duration::from_mins(1);
 /// How often a voter lists the members while the roster stays the same.
 const LIST_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a removed machine keeps a member that no quorum lists.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a restart for a new CA waits for each preceding voter, whose member may be broken.
-const RESTART_WAIT_MAX: Duration = Duration::from_secs(60);
+const RESTART_WAIT_MAX: Duration = Duration::from_mins(1);
 /// How long a member must appear down before a restart ignores it. Restarting one member briefly makes others appear
 /// down.
 const DOWN_AFTER: Duration = Duration::from_secs(10);

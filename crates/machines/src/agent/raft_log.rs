@@ -21,7 +21,7 @@ const FILE_ENTRIES_MIN: u64 = KEPT_ENTRIES / 2;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Concurrent writes share a sync of the disk.
 const WRITES_MAX: usize = 32;
-const PADDING_TIMEOUT: Duration = Duration::from_secs(60);
+const PADDING_TIMEOUT: Duration = Duration::from_mins(1);
 
 pub(super) async fn run(agent: Arc<Agent>) {
     let mut reached = 0;

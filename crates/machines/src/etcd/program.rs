@@ -23,7 +23,7 @@ const UPGRADE_MINIMUMS: [((u32, u32), Version); 2] = [
     ((3, 7), (3, 6, 11)),
 ];
 const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
-const RESTORE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+const RESTORE_TIMEOUT: Duration = Duration::from_mins(30);
 
 /// Major, minor and patch.
 pub(crate) type Version = (u32, u32, u32);

@@ -18,7 +18,7 @@ use crate::state::State;
 use crate::{Error, layout, link};
 
 /// A learner can need longer for a large etcd. The node keeps trying after the command times out.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(180);
+const SETTLE_TIMEOUT: Duration = Duration::from_mins(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A machine on which no node runs.

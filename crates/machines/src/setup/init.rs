@@ -23,7 +23,7 @@ use crate::state::{Bootstrap, Membership, State};
 use crate::token::Token;
 use crate::{Error, layout, link};
 
-const FIRST_TOKEN_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
+const FIRST_TOKEN_LIFETIME: Duration = Duration::from_hours(24);
 
 /// Checks that a node with these settings can move its data to etcd.
 type MoveCheck = fn(Settings) -> BoxFuture<'static, Result<(), Error>>;

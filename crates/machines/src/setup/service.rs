@@ -25,7 +25,7 @@ const UNIT_FILE: &str = "/etc/systemd/system/hearth.service";
 const DROP_IN_FILE: &str = "/etc/systemd/system/hearth.service.d/cluster.conf";
 
 /// A stopping node waits for its running jobs, and the first start may migrate a large queue.
-const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+const SYSTEMCTL_TIMEOUT: Duration = Duration::from_mins(30);
 
 pub(super) fn check_available() -> Result<(), Error> {
     let with_dir = "or pass --dir DIR and run the node yourself";

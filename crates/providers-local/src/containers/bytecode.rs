@@ -27,7 +27,7 @@ const RUNS_MAX: usize = 24;
 /// A run compiles no further file after this time, well within the default of `limits.timeoutMs`.
 const WORK_SECONDS: u64 = 10;
 /// The limit of a run with its start.
-const RUN_TIMEOUT: Duration = Duration::from_secs(60);
+const RUN_TIMEOUT: Duration = Duration::from_mins(1);
 const OUTPUT_BYTES_MAX: usize = 3 << 20;
 const MEMORY_MB: u32 = 512;
 

@@ -33,7 +33,7 @@ pub(crate) trait DiskUser: Send + Sync {
 /// This is above the level at which `hearth doctor` warns.
 pub(crate) const IDLE_IMAGES_FACTOR: u64 = 3;
 /// The wait keeps a node from fetching the same image at every start if something else fills the disk.
-pub(crate) const IMAGE_IDLE_TIME: Duration = Duration::from_secs(3600);
+pub(crate) const IMAGE_IDLE_TIME: Duration = Duration::from_hours(1);
 
 /// How often the free space is read, which is one system call.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);

@@ -459,7 +459,7 @@ mod tests {
         });
         engine.state.send_replace(State::Up);
         let hangs = |_| std::future::pending::<Result<(), bollard::errors::Error>>();
-        let stop = engine.call_with(false, Duration::from_secs(300), "stopping", hangs);
+        let stop = engine.call_with(false, Duration::from_mins(5), "stopping", hangs);
         let start = engine.call("starting", |_| std::future::ready(Ok(())));
         let (stopped, started) = tokio::join!(biased; stop, start);
         assert!(stopped.is_err() && started.is_ok());

@@ -50,7 +50,7 @@ pub(super) struct Images {
 }
 
 /// How often the engine's images are listed even without an event.
-const LIST_INTERVAL: Duration = Duration::from_secs(60);
+const LIST_INTERVAL: Duration = Duration::from_mins(1);
 /// The minimum pause between two listings: one pull causes several events.
 const LIST_PAUSE: Duration = Duration::from_millis(200);
 

@@ -14,7 +14,7 @@ use crate::containers::firewall::ensure_prerouting;
 use crate::private_names::{HostEntry, NameRuntime};
 
 /// How often the rule is checked if that takes a container.
-const SCRIPT_INTERVAL: Duration = Duration::from_secs(60);
+const SCRIPT_INTERVAL: Duration = Duration::from_mins(1);
 /// How long a new connection waits for the engine. An unresponsive engine cannot start a container that reuses the
 /// address either.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -36,7 +36,7 @@ use crate::containers::{Setup, micros, stored};
 use providers::import_failure;
 
 /// How often the engine's images are listed and unused images are removed.
-const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(60);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_mins(1);
 /// Concurrent fetches and imports; each needs disk space beyond the store's limit.
 const TRANSFERS_MAX: usize = 4;
 /// While less than a multiple of the disk's reserve is free, images that have been unused for this long are evicted.

@@ -56,7 +56,7 @@ struct Kind {
 }
 
 /// How long after a start another one of its image is expected.
-const IN_USE: Duration = Duration::from_secs(60);
+const IN_USE: Duration = Duration::from_mins(1);
 /// How often stale spares are replaced, and failed preparations repeated.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Delays the refill so that it does not compete for CPU with the start that used a spare, or with its first call.

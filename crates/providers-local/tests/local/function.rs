@@ -8,7 +8,7 @@ fn main() {
     match std::env::args().nth(1).as_deref() {
         Some("http") => serve(),
         Some("stdio") => run_once(),
-        Some("silent") => std::thread::sleep(Duration::from_secs(600)),
+        Some("silent") => std::thread::sleep(Duration::from_mins(10)),
         Some("fail") => {
             eprintln!("this function does not come up");
             std::process::exit(3);
@@ -25,7 +25,10 @@ fn main() {
 }
 
 fn serve() {
-    let port = std::env::var("PORT").expect("PORT is set").parse::<u16>().expect("PORT is a number");
+    let port = std::env::var("PORT")
+        .expect("PORT is set")
+        .parse::<u16>()
+        .expect("PORT is a number");
     let listener = TcpListener::bind(("0.0.0.0", port)).expect("the port is free");
     println!("listening");
     for stream in listener.incoming().flatten() {
@@ -56,8 +59,15 @@ fn serve_connection(mut stream: TcpStream) {
             return;
         }
         let (status, answer) = answer(&head, &String::from_utf8_lossy(&body));
-        let head = format!("HTTP/1.1 {status}\r\ncontent-type: text/plain\r\ncontent-length: {}\r\n\r\n", answer.len());
-        if stream.write_all(head.as_bytes()).and_then(|()| stream.write_all(answer.as_bytes())).is_err() {
+        let head = format!(
+            "HTTP/1.1 {status}\r\ncontent-type: text/plain\r\ncontent-length: {}\r\n\r\n",
+            answer.len()
+        );
+        if stream
+            .write_all(head.as_bytes())
+            .and_then(|()| stream.write_all(answer.as_bytes()))
+            .is_err()
+        {
             return;
         }
     }
@@ -67,8 +77,16 @@ fn answer(head: &str, body: &str) -> (&'static str, String) {
     let (command, rest) = body.split_once(' ').unwrap_or((body, ""));
     match command {
         "headers" => ("200 OK", head.to_owned()),
-        "env" => ("200 OK", std::env::vars().map(|(name, value)| format!("{name}={value}\n")).collect()),
-        "read" => ("200 OK", std::fs::read_to_string(rest).expect("the file is text")),
+        "env" => (
+            "200 OK",
+            std::env::vars()
+                .map(|(name, value)| format!("{name}={value}\n"))
+                .collect(),
+        ),
+        "read" => (
+            "200 OK",
+            std::fs::read_to_string(rest).expect("the file is text"),
+        ),
         "pid" => ("200 OK", std::process::id().to_string()),
         "fail" => ("500 Internal Server Error", rest.to_owned()),
         "print" => {
@@ -86,9 +104,13 @@ fn answer(head: &str, body: &str) -> (&'static str, String) {
         "write" => {
             let (mebibytes, path) = rest.split_once(' ').expect("a size and a path");
             let mebibytes: usize = mebibytes.parse().expect("a number");
-            let written = std::fs::File::create(path)
-                .and_then(|mut file| (0..mebibytes).try_for_each(|_| file.write_all(&[1; 1 << 20])));
-            ("200 OK", written.map_or_else(|error| error.to_string(), |()| "written".to_owned()))
+            let written = std::fs::File::create(path).and_then(|mut file| {
+                (0..mebibytes).try_for_each(|_| file.write_all(&[1; 1 << 20]))
+            });
+            (
+                "200 OK",
+                written.map_or_else(|error| error.to_string(), |()| "written".to_owned()),
+            )
         }
         "sleep" => {
             std::thread::sleep(Duration::from_millis(rest.parse().expect("milliseconds")));
@@ -97,10 +119,19 @@ fn answer(head: &str, body: &str) -> (&'static str, String) {
         "exit" => std::process::exit(rest.parse().expect("a code")),
         "eat" => {
             let mebibytes: usize = rest.parse().expect("a number");
-            ("200 OK", std::hint::black_box(vec![1_u8; mebibytes << 20]).len().to_string())
+            (
+                "200 OK",
+                std::hint::black_box(vec![1_u8; mebibytes << 20])
+                    .len()
+                    .to_string(),
+            )
         }
         "connect" => {
-            let address = rest.to_socket_addrs().expect("an address").next().expect("an address");
+            let address = rest
+                .to_socket_addrs()
+                .expect("an address")
+                .next()
+                .expect("an address");
             match TcpStream::connect_timeout(&address, Duration::from_millis(500)) {
                 Ok(_) => ("200 OK", "connected".to_owned()),
                 Err(error) => ("200 OK", format!("refused: {error}")),
@@ -108,7 +139,11 @@ fn answer(head: &str, body: &str) -> (&'static str, String) {
         }
         "spawn" => {
             // A grandchild in a session of its own, which outlives this process unless the guard finds it.
-            let child = std::process::Command::new("setsid").arg("sleep").arg(rest).spawn().expect("setsid runs");
+            let child = std::process::Command::new("setsid")
+                .arg("sleep")
+                .arg(rest)
+                .spawn()
+                .expect("setsid runs");
             ("200 OK", child.id().to_string())
         }
         _ => ("200 OK", body.to_owned()),
@@ -117,7 +152,9 @@ fn answer(head: &str, body: &str) -> (&'static str, String) {
 
 fn run_once() {
     let mut input = String::new();
-    std::io::stdin().read_to_string(&mut input).expect("the payload is text");
+    std::io::stdin()
+        .read_to_string(&mut input)
+        .expect("the payload is text");
     let (command, rest) = input.split_once(' ').unwrap_or((&input, ""));
     match command {
         "exit" => {
@@ -134,7 +171,7 @@ fn run_once() {
             println!("three");
             match rest {
                 "and fail" => std::process::exit(7),
-                "and stay" => std::thread::sleep(Duration::from_secs(600)),
+                "and stay" => std::thread::sleep(Duration::from_mins(10)),
                 _ => {}
             }
         }

@@ -21,7 +21,7 @@ use crate::http::BuildError;
 use crate::http::client::{ApiRequest, Client};
 
 /// The time limit for an upload or download of an object.
-pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(300);
+pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Bytes of an error that are read, however short the expected response is.
 const ERROR_BYTES_MAX: usize = 64 * 1024;

@@ -74,7 +74,7 @@ fn claims(request: &str) -> Value {
 
 #[tokio::test]
 async fn a_token_is_requested_once_and_used_until_it_expires() {
-    let one = token("one", Duration::from_secs(3600));
+    let one = token("one", Duration::from_hours(1));
     let two = token("two", Duration::from_secs(30));
     let (tokens, mut token_requests) = server(vec![issued(&two), issued(&one)]).await;
     let (address, mut requests) = server(vec![answer("200 OK", "", "done")]).await;
@@ -109,7 +109,7 @@ async fn a_token_is_requested_once_and_used_until_it_expires() {
 
 #[tokio::test]
 async fn concurrent_calls_share_one_token_and_a_changed_record_gets_another() {
-    let hour = Duration::from_secs(3600);
+    let hour = Duration::from_hours(1);
     let one = token("one", hour);
     let two = token("two", hour);
     let (tokens, mut token_requests) = server(vec![issued(&one), issued(&two)]).await;
@@ -140,7 +140,7 @@ async fn concurrent_calls_share_one_token_and_a_changed_record_gets_another() {
 
 #[tokio::test]
 async fn a_refused_token_is_replaced_once() {
-    let hour = Duration::from_secs(3600);
+    let hour = Duration::from_hours(1);
     let names = ["one", "two", "three"];
     let tokens = names.map(|name| token(name, hour));
     let (issuer, _requests) = server(tokens.iter().map(|token| issued(token)).collect()).await;
@@ -171,7 +171,7 @@ async fn a_refused_token_is_replaced_once() {
 
 #[tokio::test]
 async fn token_and_function_errors_are_distinguished() {
-    let hour = Duration::from_secs(3600);
+    let hour = Duration::from_hours(1);
     let challenge = "www-authenticate: Bearer error=\"invalid_token\"\r\n";
     let check =
         async |tokens: String, function_says: String, private_key: &str, code, message: &str| {

@@ -25,10 +25,10 @@ use providers::headers::retry_after;
 
 /// How long an assertion is valid, the most that Google accepts:
 /// <https://developers.google.com/identity/protocols/oauth2/service-account>.
-const ASSERTION_AGE: Duration = Duration::from_secs(3600);
+const ASSERTION_AGE: Duration = Duration::from_hours(1);
 
 /// How long before its expiry a token is no longer used, to allow for the duration of a call and for clocks that differ.
-const EXPIRY_MARGIN: Duration = Duration::from_secs(60);
+const EXPIRY_MARGIN: Duration = Duration::from_mins(1);
 
 /// Bytes of an answer with a token.
 const ANSWER_BYTES_MAX: usize = 64 * 1024;

@@ -32,7 +32,7 @@ pub(crate) fn webhook_with(limits: AnswerLimits) -> Webhook {
     // A second test of the process finds it installed already.
     support::tls::install_provider();
     let settings = HttpSettings {
-        ejection: Duration::from_secs(60),
+        ejection: Duration::from_mins(1),
         ..HttpSettings::default()
     };
     Webhook::new(&settings, limits, None).unwrap()

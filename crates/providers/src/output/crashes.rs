@@ -7,7 +7,7 @@ use protocol::{FunctionId, Space, Version};
 use tokio::time::Instant;
 
 /// How long a crash is remembered.
-pub const CRASH_WINDOW: Duration = Duration::from_secs(10 * 60);
+pub const CRASH_WINDOW: Duration = Duration::from_mins(10);
 /// The maximum number of crashes to remember per function version.
 const CRASHES_MAX: usize = 32;
 /// How many of an instance's last lines are searched for an error message.

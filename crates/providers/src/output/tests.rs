@@ -281,7 +281,7 @@ async fn lines_from_before_a_restart_are_restored_once() {
         let disk = LogStore::start(log_store::Args {
             path: dir.path().join("logs.redb"),
             node: "n1".to_owned(),
-            age_max: Duration::from_secs(3600),
+            age_max: Duration::from_hours(1),
             bytes_max: 1 << 20,
             disk_reserve_bytes: Some(0),
         });

@@ -117,7 +117,7 @@ pub fn limits() -> Limits {
         bytes_max: 1_000_000,
         function_share: 0.5,
         space_share: 1.0,
-        lease_timeout: Duration::from_secs(600),
+        lease_timeout: Duration::from_mins(10),
     }
 }
 
@@ -257,7 +257,7 @@ pub async fn promoted_delivery_is_leased_once(queue: &dyn Queue) {
     let lease = next(queue).await[0].lease;
     assert!(!queue.promote(lease.id), "it is leased");
     let retry = Outcome::Retry {
-        after: Duration::from_secs(3_600),
+        after: Duration::from_hours(1),
         counts: true,
     };
     queue.settle(&lease, retry).await.unwrap();
@@ -536,7 +536,7 @@ pub async fn delayed_delivery_waits_for_its_time(queue: &dyn Queue) {
     let batch = vec![
         delayed("f", delay),
         cancelled.clone(),
-        delayed("late", Duration::from_secs(3_600)),
+        delayed("late", Duration::from_hours(1)),
         Delivery {
             not_before: Some(SystemTime::UNIX_EPOCH),
             ..delivery("past", 0, 100)

@@ -118,14 +118,14 @@ impl Options {
                 bytes_max: 1 << 30,
                 function_share: 1.0,
                 space_share: 1.0,
-                lease_timeout: Duration::from_secs(3_600),
+                lease_timeout: Duration::from_hours(1),
             },
             disk_bytes_max: 1 << 30,
             segment_bytes: 4_096,
             cache_bytes: 4_096,
             dead_len_max: 1_000,
             dead_bytes_max: 1 << 20,
-            dead_age_max: Duration::from_secs(3_600),
+            dead_age_max: Duration::from_hours(1),
         }
     }
 }

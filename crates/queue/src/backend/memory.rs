@@ -324,13 +324,13 @@ mod tests {
         let mut auditing = tokio::task::JoinSet::new();
         auditing.spawn(audit::run(audit::Args {
             queue: queue.clone(),
-            interval: Duration::from_secs(60),
+            interval: Duration::from_mins(1),
             node: "n1".into(),
             backend: "memory",
             meters,
         }));
         let next_audit = async |audits: u64| {
-            tokio::time::sleep(Duration::from_secs(60)).await;
+            tokio::time::sleep(Duration::from_mins(1)).await;
             assert_eq!(done.load(Relaxed), audits);
             [&drift, &pending].map(|gauge| f64::from_bits(gauge.load(Relaxed)))
         };

@@ -269,8 +269,8 @@ mod tests {
 
     const RETRY: Retry = Retry {
         backoff: Duration::from_secs(1),
-        backoff_max: Duration::from_secs(300),
-        until_age: Duration::from_secs(86_400),
+        backoff_max: Duration::from_mins(5),
+        until_age: Duration::from_hours(24),
         attempts_max: 10,
     };
 

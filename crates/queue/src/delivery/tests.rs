@@ -14,7 +14,7 @@ mod own;
 mod pause;
 
 /// The time limit of each wait.
-const PATIENCE: Duration = Duration::from_secs(600);
+const PATIENCE: Duration = Duration::from_mins(10);
 
 type Answer = Box<dyn Fn(u32) -> BoxFuture<'static, Result<(), Failure>> + Send + Sync>;
 
@@ -120,8 +120,8 @@ impl Sandbox {
             lease_timeout: limits.lease_timeout,
             retry: Retry {
                 backoff: Duration::from_secs(1),
-                backoff_max: Duration::from_secs(300),
-                until_age: Duration::from_secs(60),
+                backoff_max: Duration::from_mins(5),
+                until_age: Duration::from_mins(1),
                 attempts_max: 3,
             },
             meters: Meters::custom(),
@@ -206,7 +206,7 @@ async fn refused_delivery_is_retried_until_it_expires() {
     let never = functions.calls("never");
     let last = *never.last().unwrap() - began;
     assert!(never.len() >= 4, "{}", never.len());
-    assert!(last <= Duration::from_secs(60), "{last:?}");
+    assert!(last <= Duration::from_mins(1), "{last:?}");
 }
 
 /// An at-most-once queue retries neither attempts that may have run nor permanent failures.
@@ -287,7 +287,7 @@ async fn pause_keeps_running_attempts_and_returns_those_without_a_slot() {
     sandbox.running.pause();
     sandbox.emit("later", 1).await;
     // With a paused clock, this ends when all tasks are idle.
-    tokio::time::sleep(Duration::from_secs(60)).await;
+    tokio::time::sleep(Duration::from_mins(1)).await;
     let Stats {
         waiting, leased, ..
     } = sandbox.queue.stats();
@@ -388,7 +388,7 @@ impl DurableQueue {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(60), reached)
+        tokio::time::timeout(Duration::from_mins(1), reached)
             .await
             .expect("the dead letters appear in time");
         queue.list_dlq(0, count).await.unwrap()
@@ -400,8 +400,8 @@ impl DurableQueue {
 async fn a_drain_leaves_what_is_kept() {
     let retry = Retry {
         backoff: Duration::from_secs(1),
-        backoff_max: Duration::from_secs(300),
-        until_age: Duration::from_secs(60),
+        backoff_max: Duration::from_mins(5),
+        until_age: Duration::from_mins(1),
         attempts_max: 3,
     };
     let directory = DurableQueue::new();
@@ -450,7 +450,7 @@ async fn at_least_once_tries_again_what_may_pass() {
     let retry = Retry {
         backoff: Duration::from_millis(10),
         backoff_max: Duration::from_millis(20),
-        until_age: Duration::from_secs(60),
+        until_age: Duration::from_mins(1),
         attempts_max: 3,
     };
     let fails = |code, effect| failure(code, effect);
@@ -540,7 +540,7 @@ async fn capacity_refusal_costs_no_attempt() {
     let retry = Retry {
         backoff: Duration::from_millis(10),
         backoff_max: Duration::from_millis(20),
-        until_age: Duration::from_secs(60),
+        until_age: Duration::from_mins(1),
         attempts_max: 2,
     };
     let functions = Scripted::default().with("f", |call| async move {
@@ -568,7 +568,7 @@ async fn exhausted_delivery_is_not_started() {
     let retry = Retry {
         backoff: Duration::from_secs(1),
         backoff_max: Duration::from_secs(1),
-        until_age: Duration::from_secs(60),
+        until_age: Duration::from_mins(1),
         attempts_max: 2,
     };
     let functions = Arc::new(Scripted::default());

@@ -160,7 +160,7 @@ async fn open(order: &Order) -> Arc<dyn Queue> {
     let generation = Generation(order.generation);
     let dead_len_max = 1_000;
     let dead_bytes_max = 1 << 20;
-    let dead_age_max = Duration::from_secs(3_600);
+    let dead_age_max = Duration::from_hours(1);
     match &order.place {
         Place::Directory(directory) => Arc::new(on_disk(directory, limits)),
         Place::Etcd { url, cluster } => {
@@ -224,11 +224,11 @@ fn deliver(queue: &Arc<dyn Queue>, history: &Arc<History>) -> DeliveryLoop {
         queue: Arc::clone(queue),
         deliver: Arc::new(functions),
         permits: 8,
-        lease_timeout: Duration::from_secs(600),
+        lease_timeout: Duration::from_mins(10),
         retry: Retry {
             backoff: Duration::from_millis(5),
             backoff_max: Duration::from_millis(50),
-            until_age: Duration::from_secs(3_600),
+            until_age: Duration::from_hours(1),
             attempts_max: 20,
         },
         meters: Meters::custom(),
@@ -246,7 +246,7 @@ async fn call(queue: Arc<dyn Queue>, history: Arc<History>) {
         enqueue(&*queue, &history, batch).await;
         if round % 5 == 2 {
             let mut late = conformance::deliveries("late", 1);
-            late[0].not_before = Some(SystemTime::now() + Duration::from_secs(3_600));
+            late[0].not_before = Some(SystemTime::now() + Duration::from_hours(1));
             let id = late[0].id;
             history.record("late", id);
             enqueue(&*queue, &history, late).await;

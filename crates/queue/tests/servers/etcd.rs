@@ -79,7 +79,7 @@ fn options(node: &str) -> Options {
             bytes_max: 1 << 30,
             function_share: 1.0,
             space_share: 1.0,
-            lease_timeout: Duration::from_secs(3_600),
+            lease_timeout: Duration::from_hours(1),
         },
         node: node.parse().unwrap(),
         generation: Generation(1),
@@ -87,10 +87,10 @@ fn options(node: &str) -> Options {
         operation_timeout: PATIENCE,
         cluster_bytes_max: 1 << 30,
         storage_max: 2 << 30,
-        compact_after: Duration::from_secs(300),
+        compact_after: Duration::from_mins(5),
         dead_len_max: 1_000,
         dead_bytes_max: 1 << 20,
-        dead_age_max: Duration::from_secs(3_600),
+        dead_age_max: Duration::from_hours(1),
     }
 }
 

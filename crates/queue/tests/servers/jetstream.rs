@@ -49,7 +49,7 @@ fn options_of(node: &str, url: &str, cluster: &str) -> Options {
         generation: Generation(GENERATIONS.fetch_add(1, Ordering::Relaxed)),
         dead_len_max: 1_000,
         dead_bytes_max: 1 << 20,
-        dead_age_max: Duration::from_secs(3_600),
+        dead_age_max: Duration::from_hours(1),
     }
 }
 

@@ -18,7 +18,7 @@ const MANY: Permits = Permits {
     free: 10_000,
     total: 10_000,
 };
-const HOUR: Duration = Duration::from_secs(3_600);
+const HOUR: Duration = Duration::from_hours(1);
 /// More deliveries than fit in one etcd transaction.
 const FRESH_LEN: u32 = 130;
 

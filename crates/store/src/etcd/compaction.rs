@@ -13,7 +13,7 @@ use crate::Error;
 const LARGE_BYTES: u64 = 64 << 20;
 
 /// The compaction interval of a large etcd whose size has not changed by 5% for this long.
-const STEADY_INTERVAL: Duration = Duration::from_secs(600);
+const STEADY_INTERVAL: Duration = Duration::from_mins(10);
 
 /// Tracks the age of etcd's revisions, and decides when to compact.
 #[derive(Debug, Default)]
@@ -109,7 +109,7 @@ mod tests {
             let due = (0..=3_600).step_by(5).filter_map(|second| {
                 let now = start + Duration::from_secs(second);
                 schedule.record_size(now, mebibytes(second) << 20, is_full);
-                schedule.advance(now, 1, Duration::from_secs(60))
+                schedule.advance(now, 1, Duration::from_mins(1))
             });
             due.count()
         };
@@ -133,10 +133,10 @@ mod tests {
             (210, 60, Some(5)),
         ] {
             let now = start + Duration::from_secs(second);
-            let due = schedule.advance(now, revision, Duration::from_secs(60));
+            let due = schedule.advance(now, revision, Duration::from_mins(1));
             assert_eq!(due, expected, "at {second} s");
         }
-        let late = start + Duration::from_secs(900);
+        let late = start + Duration::from_mins(15);
         assert_eq!(schedule.advance(late, 70, Duration::ZERO), None);
     }
 }

@@ -14,7 +14,7 @@ use super::{Fault, FaultKind, Member, refused};
 use crate::Error;
 
 /// Enough for etcd's largest recommended quota, 8 GiB, at 5 MiB a second.
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_mins(30);
 /// Idle timeout of the snapshot stream.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 const CHECKSUM_BYTES: usize = 32;

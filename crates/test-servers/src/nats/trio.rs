@@ -15,7 +15,7 @@ const SERVERS: usize = 3;
 
 /// How long the servers may take to elect a leader and to replicate missed data on a busy machine. NATS 2.9 waits up to 9 s
 /// before it elects another leader.
-const AGREED: Duration = Duration::from_secs(60);
+const AGREED: Duration = Duration::from_mins(1);
 
 /// A NATS cluster of three servers.
 #[derive(Debug)]

@@ -220,7 +220,7 @@ impl Cluster {
     }
 
     pub(super) async fn wait_for(&self, mut operation: VolumeOperation) -> Result<(), String> {
-        let deadline = Instant::now() + Duration::from_secs(600);
+        let deadline = Instant::now() + Duration::from_mins(10);
         while !operation.has_ended {
             assert!(Instant::now() < deadline, "{operation:?}");
             if self.store.is_down() || self.destination.is_down.load(Ordering::SeqCst) {

@@ -208,7 +208,7 @@ async fn integrity(cluster: &Cluster, name: &str) -> Vec<(u64, BackupIntegrity)>
 
 /// Waits for a condition that depends on the fake restic.
 async fn until(holds: impl AsyncFn() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(600);
+    let deadline = Instant::now() + Duration::from_mins(10);
     while !holds().await {
         assert!(Instant::now() < deadline, "the condition never held");
         tick().await;

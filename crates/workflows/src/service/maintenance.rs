@@ -26,7 +26,7 @@ use crate::{Error, Head};
 const SCAN_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The least time between two counts of all executions.
-const COUNT_PAUSE: Duration = Duration::from_secs(3600);
+const COUNT_PAUSE: Duration = Duration::from_hours(1);
 
 /// How long a node that has started waits for gossip to name the nodes that cannot read summaries.
 const GOSSIP_WAIT: Duration = Duration::from_secs(30);

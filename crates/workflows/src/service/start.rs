@@ -28,7 +28,7 @@ use crate::update::EXECUTION_PAYLOAD_BYTES_MAX;
 use crate::{CompletionOptions, Error, Head, Outcome, State, Status, TransitionError};
 
 /// How long a synchronous caller waits, as on AWS.
-const WAIT_MAX: Duration = Duration::from_secs(900);
+const WAIT_MAX: Duration = Duration::from_mins(15);
 
 /// The pauses between reads of an execution whose end another node may store.
 const POLL_BACKOFF: Backoff = Backoff::capped(Duration::from_millis(50), Duration::from_secs(1));

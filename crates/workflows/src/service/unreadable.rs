@@ -8,7 +8,7 @@ use protocol::{ExecutionId, Space};
 use tokio::time::Instant;
 
 /// Longer than the pause before a workflow is tried again.
-const KEPT: Duration = Duration::from_secs(600);
+const KEPT: Duration = Duration::from_mins(10);
 const LEN_MAX: usize = 20;
 
 /// Workflows that this node recently failed to read.

@@ -16,7 +16,7 @@ use crate::update::{EXECUTION_PAYLOAD_BYTES_MAX, check_size};
 use crate::{ErrorObject, Outcome, Status};
 
 /// The first and the longest pause between failed invocations.
-const RETRY_PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(300));
+const RETRY_PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_mins(5));
 const RETRY_BACKOFF: Backoff = Backoff::new(RETRY_PAUSES.0, RETRY_PAUSES.1);
 
 /// The attempt limit before the first checkpoint, as on AWS. It is low because the caller may be waiting and no

@@ -209,7 +209,7 @@ async fn perform(
         Event::Drain => {
             admin.set_drained(0, true).await?;
             let is_empty = || cluster.instances.count_on(0) == 0;
-            support::testing::until_within("the node is empty", Duration::from_secs(300), is_empty)
+            support::testing::until_within("the node is empty", Duration::from_mins(5), is_empty)
                 .await;
         }
         Event::Join => cluster.start_node(2).await,

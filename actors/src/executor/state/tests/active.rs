@@ -90,7 +90,7 @@ async fn each_run_of_an_idle_function_activates_its_pool() {
         panic!("the function has no runs")
     };
     for _ in 0..2 {
-        let until = fixture.now + Duration::from_secs(60);
+        let until = fixture.now + Duration::from_mins(1);
         let permit = runs.permit(until).await.unwrap();
         let checks = fixture.state.dependencies.pool_checks.next();
         let keys = tokio::time::timeout_at(until, checks).await.unwrap();

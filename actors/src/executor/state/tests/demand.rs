@@ -41,7 +41,7 @@ async fn instance_of_function_that_was_called_once_stays_for_a_while() {
     let mut fixture = StateFixture::new(&[&record]);
     let start = fixture.now;
     assert!(!call(&mut fixture, &record).await);
-    let minute = start + Duration::from_secs(60);
+    let minute = start + Duration::from_mins(1);
     assert_eq!(sweep_until(&mut fixture, minute), (0, 0));
     let half_an_hour = start + Duration::from_secs(HOUR / 2);
     assert_eq!(sweep_until(&mut fixture, half_an_hour), (0, 1));
@@ -66,7 +66,7 @@ async fn adopted_instance_stays_for_a_while() {
     let mut fixture = StateFixture::new(&[&record]);
     let adopt = only(fixture.list(vec![found("warm", &record, Generation(4))]));
     assert!(fixture.adopt(adopt, true).is_empty());
-    let minute = fixture.now + Duration::from_secs(60);
+    let minute = fixture.now + Duration::from_mins(1);
     assert_eq!(sweep_until(&mut fixture, minute), (0, 0));
 }
 

@@ -8,7 +8,7 @@ async fn unhealthy_instance_gets_only_one_replacement() {
     let mut fixture = StateFixture::new(&[&record]);
     fixture.start_instance(&record).await.finish(true);
     let pool = fixture.pool(&record);
-    let later = fixture.now + Duration::from_secs(60);
+    let later = fixture.now + Duration::from_mins(1);
     for _ in 0..3 {
         pool.begin_health_checks(later).remove(0).finish(false);
     }

@@ -88,7 +88,7 @@ async fn new_record_gets_an_instance_where_the_old_one_had_some() {
     assert_eq!(stopped(&actions), ["started-1"]);
     assert_eq!(started_keys(&actions), [new.key]);
     finish_start(&mut fixture, actions, Err(failure()));
-    let later = fixture.now + Duration::from_secs(3600);
+    let later = fixture.now + Duration::from_hours(1);
     let actions = fixture.state.on_sweep(later, &NOT_HOME);
     assert_eq!(started_keys(&actions), [], "one that fails is not retried");
 }

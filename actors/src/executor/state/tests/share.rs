@@ -221,7 +221,7 @@ async fn slow_start_of_a_database_is_not_cancelled() {
     let mut fixture = StateFixture::with_budget(&[&db, &other], 512);
     let start = only(fixture.check_pool(&db, &HOME));
     fixture.wait(&other, 1).await;
-    fixture.now += Duration::from_secs(60);
+    fixture.now += Duration::from_mins(1);
     assert!(fixture.check_pool(&other, &HOME).is_empty());
     assert!(matches!(start, Action::Start { cancel, .. } if !cancel.is_cancelled()));
 }

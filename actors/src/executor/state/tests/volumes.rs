@@ -104,7 +104,7 @@ async fn unhealthy_instance_restarts_after_a_minute_without_overlap() {
     let record = with_volume("app", false);
     let mut fixture = running(&record).await;
     let pool = fixture.pool(&record);
-    let later = fixture.now + Duration::from_secs(60);
+    let later = fixture.now + Duration::from_mins(1);
     for _ in 0..3 {
         pool.begin_health_checks(later).remove(0).finish(false);
     }

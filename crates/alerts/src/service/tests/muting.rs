@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::*;
 
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 
 fn in_space(space: &str, finding: Finding) -> Finding {
     Finding {

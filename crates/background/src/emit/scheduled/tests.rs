@@ -154,7 +154,7 @@ async fn results_of_events_are_recorded_from_the_second_attempt_on() {
         );
         *node.failures.lock() = vec![failure; failures];
         queues.emitter.fire(slot).await.unwrap();
-        tokio::time::sleep(std::time::Duration::from_secs(60)).await;
+        tokio::time::sleep(std::time::Duration::from_mins(1)).await;
         assert_eq!(node.requests.lock().len(), failures + 1);
         let mut sum = ResultCounts::default();
         for series in node.results.series(|_| true) {

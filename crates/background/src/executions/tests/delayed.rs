@@ -15,7 +15,7 @@ use super::*;
 use crate::emit::Emitter;
 use crate::fixtures::{emitter_with, until};
 
-const WEEK: Duration = Duration::from_secs(7 * 24 * 3_600);
+const WEEK: Duration = Duration::from_hours(7 * 24);
 const PERMITS: Permits = Permits { free: 9, total: 9 };
 
 /// A node of a cluster that has all features.

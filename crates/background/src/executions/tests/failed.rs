@@ -9,7 +9,7 @@ use super::*;
 use crate::fixtures::{TestNode, until};
 use crate::testing::Queues;
 
-const AGE_MAX: Duration = Duration::from_secs(3_600);
+const AGE_MAX: Duration = Duration::from_hours(1);
 
 /// A node with the functions `f` and `g`. One of them can store two failed jobs, and queue two more.
 struct FullNode {
@@ -114,7 +114,7 @@ async fn payloads_beyond_the_share_stay_queued_until_storage_is_freed() {
         (43, Some("default"))
     );
 
-    tokio::time::advance(Duration::from_secs(60)).await;
+    tokio::time::advance(Duration::from_mins(1)).await;
     let jobs = node.queues.emitter.jobs();
     let early = Box::pin(retry(jobs, &node.space, failed[3], AGE_MAX)).await;
     assert!(

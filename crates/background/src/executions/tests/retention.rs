@@ -3,7 +3,7 @@
 use super::super::index::{CHECKS, ENDS, TimeScan};
 use super::*;
 
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = Duration::from_mins(1);
 const DAY_MS: u64 = 86_400_000;
 
 async fn queued_at(cluster: &Cluster, accepted_at: SystemTime) -> ExecutionId {

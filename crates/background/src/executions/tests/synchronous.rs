@@ -79,7 +79,7 @@ async fn sweep_ends_only_synchronous_runs_of_lost_nodes() {
     let cluster = three_nodes();
     let lost = cluster.waited(0).await.id();
     let queued = cluster.queued(0).await;
-    let patience = ExecutionsSettings::default().record_timeout + Duration::from_secs(60);
+    let patience = ExecutionsSettings::default().record_timeout + Duration::from_mins(1);
     let at = |after: Duration| now_ms() + u64::try_from(after.as_millis()).unwrap();
     let other = &cluster.nodes[1];
     let early = other

@@ -33,7 +33,7 @@ use crate::{DeliveryInvoker, Destinations, Emitter, Executions};
 
 mod doubles;
 
-const DAY: Duration = Duration::from_secs(86_400);
+const DAY: Duration = Duration::from_hours(24);
 const DAY_MS: u64 = 86_400_000;
 
 /// A queue in the store, and one outside it.

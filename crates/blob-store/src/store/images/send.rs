@@ -21,7 +21,7 @@ use crate::store::blobs::{BlobWriter, SizeLimit, blob_name};
 use crate::{Error, Packages};
 
 /// How long one blob may take to arrive.
-const UPLOAD_TIMEOUT: Duration = Duration::from_secs(3600);
+const UPLOAD_TIMEOUT: Duration = Duration::from_hours(1);
 /// The blob limit per space. Bounds the records that every node reads in a sweep.
 const BLOBS_MAX: usize = 10_000;
 /// The limit per space on images, and separately on image names.

@@ -18,7 +18,7 @@ use crate::unused::UnusedSince;
 use crate::{Error, ImageUse, Packages};
 
 /// How long a peer's confirmed copy is trusted, and the delay between attempts to export an image.
-const RECHECK_INTERVAL: Duration = Duration::from_secs(600);
+const RECHECK_INTERVAL: Duration = Duration::from_mins(10);
 
 /// What a node remembers between two sweeps.
 #[derive(Debug, Default)]

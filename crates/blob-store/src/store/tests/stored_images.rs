@@ -19,7 +19,7 @@ use crate::store::blobs::blob_name;
 use crate::store::images::ImageSweep;
 use crate::{Args, Error, ImageRuntime, ImageUse, Packages};
 
-const LIMIT: Duration = Duration::from_secs(60);
+const LIMIT: Duration = Duration::from_mins(1);
 
 fn digest(content: &str) -> Digest {
     crate::archive::digest(content.as_bytes()).unwrap()

@@ -79,7 +79,7 @@ fn a_secret_says_when_it_was_made_and_nobody_can_guess_it() {
     let other = fresh();
     assert_ne!(one, other);
     let age = SystemTime::now().duration_since(created_at(&one).unwrap());
-    assert!(age.unwrap() < Duration::from_secs(60), "{one}");
+    assert!(age.unwrap() < Duration::from_mins(1), "{one}");
     assert_eq!(created_at(OLD), None);
     assert_eq!(created_at("2026-01-31T12:00:00Z-abc"), None);
 }

@@ -15,7 +15,7 @@ use crate::membership::Members;
 pub(super) const PREFIX: &str = "peers/";
 
 /// How long a node must be absent from gossip before its record is removed. A partitioned node writes it again.
-pub(super) const GONE_AFTER: Duration = Duration::from_secs(60 * 60);
+pub(super) const GONE_AFTER: Duration = Duration::from_hours(1);
 
 /// The most records that one check removes.
 const REMOVALS_MAX: usize = 64;

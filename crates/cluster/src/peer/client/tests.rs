@@ -380,7 +380,7 @@ fn check_rejected(outcome: Result<(ReplyHead, Bytes), Error>, code: ErrorCode) {
 
 /// Returns a deadline that no test reaches.
 fn distant() -> Instant {
-    Instant::now() + Duration::from_secs(900)
+    Instant::now() + Duration::from_mins(15)
 }
 
 #[track_caller]

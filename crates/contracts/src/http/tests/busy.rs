@@ -25,7 +25,7 @@ async fn full_listen_queue_is_awaited_only_while_the_instance_serves_other_calls
     let function = function(60_000);
     let other = invocation("other");
     let mut waiting = invocation("waiting");
-    let until = Instant::now() + Duration::from_secs(60);
+    let until = Instant::now() + Duration::from_mins(1);
     waiting.deadline = Deadline::at(until.into_std());
     let running = &instance.shared.running;
     let other_run = running.enter_call(&other.id, &other.trace, until);

@@ -142,7 +142,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_client_that_stops_reading_is_stalled() {
         let pace = ReadProgress::default();
-        let timeout = Duration::from_secs(60);
+        let timeout = Duration::from_mins(1);
         let whole = AnswerBody::full(vec![7; 3 * PIECE_BYTES_MAX]);
         let mut body = READ_PROGRESS.sync_scope(pace.clone(), || PacedBody::new(whole));
         let begun = Instant::now();

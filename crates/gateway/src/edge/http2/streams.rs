@@ -205,7 +205,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn connection_is_idle_only_without_streams() {
         let first = Duration::from_secs(10);
-        let idle = Duration::from_secs(120);
+        let idle = Duration::from_mins(2);
         let streams = Arc::new(Streams::new(first, idle));
         let begun = Instant::now();
         streams.idle_too_long().await;
@@ -223,7 +223,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn connection_without_streams_is_kept_for_the_end_of_its_last_answer() {
         let leave = Duration::from_secs(2);
-        let write = Duration::from_secs(60);
+        let write = Duration::from_mins(1);
         let streams = Arc::new(Streams::new(write, write));
         let wait_until_empty = async || {
             let begun = Instant::now();

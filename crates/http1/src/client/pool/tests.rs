@@ -140,7 +140,7 @@ async fn send_until_probed(scene: &Scene, does_server_close: bool) {
 #[tokio::test]
 async fn webhook_connection_is_never_kept_after_a_large_payload() {
     let scene = Scene {
-        pool: Pool::new(1, Some(Duration::from_secs(60)), None),
+        pool: Pool::new(1, Some(Duration::from_mins(1)), None),
         ..Scene::new().await
     };
     send_until_probed(&scene, false).await;

@@ -34,7 +34,7 @@ pub trait ClusterEndpoints: fmt::Debug + Send + Sync {
 
 /// How long an endpoint stays blocked after it was last found. A lookup misses a server that is down or a name server that fails,
 /// and a name may resolve to only some of its addresses at a time.
-const RETENTION: Duration = Duration::from_secs(3600);
+const RETENTION: Duration = Duration::from_hours(1);
 const LINK_LOCAL: [&str; 1] = ["169.254.0.0/16"];
 /// The IPv6 metadata services of AWS, Google Cloud, Oracle Cloud, Akamai and Scaleway, which serve machine credentials.
 /// The last entry is the NAT64 form of the IPv4 link-local range. IPv6 link-local addresses are not routed, so they

@@ -15,7 +15,7 @@ use super::store::{DiskLock, DiskState, DiskStore, ScratchDir};
 use super::stream::{check_cancelled, ending_with, interrupted, written_by};
 
 /// A snapshot that would pause an instance for longer fails.
-pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(60);
+pub(crate) const PAUSE_MAX: Duration = Duration::from_mins(1);
 /// The first pass copies all. The second catches up with what changed meanwhile, and has the busy files cached for the pause.
 const LIVE_PASSES: usize = 2;
 

@@ -35,7 +35,7 @@ const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(10);
 /// How long spares stay after the node's last container, so that an idle node leaves its engine empty.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 /// A sandbox has the name servers that the machine had at its start.
-const AGE_MAX: Duration = Duration::from_secs(600);
+const AGE_MAX: Duration = Duration::from_mins(10);
 /// How often to look for expired spares, and for sandboxes whose removal failed.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(2);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);

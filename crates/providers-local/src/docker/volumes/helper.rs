@@ -29,8 +29,8 @@ pub(super) struct Helper {
 /// Where a helper has its disk, below the root.
 pub(super) const DISK_DIR: &str = "volume";
 /// How long the engine may send nothing of an archive, or take to flush.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
-const UPLOAD_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+const IDLE_TIMEOUT: Duration = Duration::from_mins(5);
+const UPLOAD_TIMEOUT: Duration = Duration::from_hours(24);
 
 impl Helper {
     pub(super) async fn of_disk(docker: &Docker, disk: &DiskId) -> io::Result<Self> {

@@ -24,7 +24,7 @@ pub(in crate::docker) struct Usage(Mutex<HashMap<DiskId, u64>>);
 /// The pause after a measurement is this multiple of its duration, within these bounds.
 const PAUSE_FACTOR: u32 = 20;
 const PAUSE_MIN: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+const PAUSE_MAX: Duration = Duration::from_mins(1);
 const ANSWER_BYTES_MAX: u64 = 64 << 20;
 
 impl Usage {

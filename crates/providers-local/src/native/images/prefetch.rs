@@ -106,7 +106,7 @@ mod tests {
         assert_eq!(minutes[..2], [0, 1]);
         assert!((16..60).contains(&minutes.len()), "{minutes:?}");
 
-        assert!(attempts.try_begin("other".into(), start + Duration::from_secs(48 * 3600)));
+        assert!(attempts.try_begin("other".into(), start + Duration::from_hours(2 * 24)));
         assert_eq!(attempts.0.len(), 1, "the old entry is forgotten");
     }
 }

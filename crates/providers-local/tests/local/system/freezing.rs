@@ -31,7 +31,7 @@ async fn check_freezing(proxy: Option<String>) {
         let mut setup = cluster.setup(generation);
         setup.settings.host = proxy.clone().or(setup.settings.host);
         setup.stop = setup.stop.child_token();
-        setup.stop_grace = Duration::from_secs(60);
+        setup.stop_grace = Duration::from_mins(1);
         setup
     };
     let first = setup(1);

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
 /// How long before their expiry credentials are renewed. EC2 has new ones five minutes before.
-const RENEW_MARGIN: Duration = Duration::from_secs(5 * 60);
+const RENEW_MARGIN: Duration = Duration::from_mins(5);
 
 /// How long before their expiry credentials are no longer used, since a request takes time to arrive.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(10);
@@ -176,7 +176,7 @@ mod tests {
 
     use super::*;
 
-    const MINUTE: Duration = Duration::from_secs(60);
+    const MINUTE: Duration = Duration::from_mins(1);
 
     /// Issues numbered keys that last an hour.
     #[derive(Debug, Default)]

@@ -19,7 +19,7 @@ pub(super) async fn fill_failing(queue: &dyn Queue, function: &str, count: u32) 
     queue.enqueue(deliveries(function, 1)).await.unwrap();
     let first = next(queue).await.remove(0);
     let ejected = Outcome::Wait {
-        at_least: Duration::from_secs(600),
+        at_least: Duration::from_mins(10),
         cause: WaitCause::Failing,
     };
     queue.settle(&first.lease, ejected).await.unwrap();

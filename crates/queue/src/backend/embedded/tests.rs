@@ -112,7 +112,7 @@ async fn a_restart_forgets_nothing() {
     let sent = conformance::deliveries("f", 6);
     queue.enqueue(sent.clone()).await.unwrap();
     let late = Delivery {
-        not_before: Some(SystemTime::now() + Duration::from_secs(600)),
+        not_before: Some(SystemTime::now() + Duration::from_mins(10)),
         ..conformance::deliveries("late", 1).remove(0)
     };
     queue.enqueue(vec![late.clone()]).await.unwrap();

@@ -36,7 +36,7 @@ const WORKFLOW_RESERVE_MIN: Size = Size {
 };
 
 /// How long a rejection is reported. This must exceed the interval between checks.
-const OVERFLOW_REPORTED: Duration = Duration::from_secs(120);
+const OVERFLOW_REPORTED: Duration = Duration::from_mins(2);
 
 const NO_ANSWER: &str = "timed out checking the free space in the NATS stream";
 

@@ -12,7 +12,7 @@ use super::{Shared, dead, unavailable};
 use crate::backend::{DlqEntry, Error};
 
 /// How long the cache is valid. A restored stream that has since grown cannot be told apart from the original.
-const KEPT_FOR: Duration = Duration::from_secs(3600);
+const KEPT_FOR: Duration = Duration::from_hours(1);
 
 /// The spaces of the letters that searches have read.
 #[derive(Debug, Default)]

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use crate::backend::FailureDetector;
 
 /// How long the end or the death of a session is remembered.
-const ENDED_KEPT: Duration = Duration::from_secs(3_600);
+const ENDED_KEPT: Duration = Duration::from_hours(1);
 
 /// What is known of the session that holds a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

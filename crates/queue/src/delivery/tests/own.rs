@@ -99,7 +99,7 @@ async fn function_retry_settings_replace_the_defaults() {
         retry: Retry {
             backoff: Duration::from_millis(10),
             backoff_max: Duration::from_millis(20),
-            until_age: Duration::from_secs(60),
+            until_age: Duration::from_mins(1),
             attempts_max: 3,
         },
         meters: Meters::custom(),

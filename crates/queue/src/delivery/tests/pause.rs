@@ -54,7 +54,7 @@ async fn check_held(state: FunctionState, pauses_before_start: bool) {
         lease_timeout: conformance::limits().lease_timeout,
         retry: Retry {
             backoff: Duration::from_secs(1),
-            backoff_max: Duration::from_secs(300),
+            backoff_max: Duration::from_mins(5),
             until_age: Duration::from_millis(1),
             attempts_max: 1,
         },

@@ -145,7 +145,7 @@ async fn a_node_that_ends_leaves_what_waits() {
     let options_of = |node| {
         let mut options = options_of(node, &nats.url(), "c");
         // A takeover after the session timeout would take longer than the test.
-        options.settings.session_timeout = Duration::from_secs(120);
+        options.settings.session_timeout = Duration::from_mins(2);
         options
     };
     let first = open(options_of("a")).await;

@@ -32,7 +32,7 @@ impl Fixture {
 
     /// Repeats a command until its output contains a text, and returns that output.
     async fn output_with(&self, line: &str, text: &str) -> String {
-        let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
+        let deadline = tokio::time::Instant::now() + Duration::from_mins(1);
         loop {
             let CommandOutput { out, err, .. } = self.run(&self.direct, line).await;
             if out.contains(text) {

@@ -152,7 +152,7 @@ async fn function_that_no_peer_can_run_stays_reachable_while_a_restart_waits_for
         Box::pin(cluster.restart(0)).await
     };
     let later_call = async {
-        sleep(Duration::from_secs(60)).await;
+        sleep(Duration::from_mins(1)).await;
         get(&client, function, "/sleep/1").await
     };
     let (long_call, restart, later_call) = tokio::join!(long_call, restart, later_call);
@@ -178,7 +178,7 @@ async fn node_exits_within_sixteen_minutes_although_a_call_runs_longer() {
 
     let call = client
         .visit(&host(function), "/sleep/3000000")
-        .timeout(Duration::from_secs(3600));
+        .timeout(Duration::from_hours(1));
     let restart = async {
         sleep(Duration::from_secs(1)).await;
         let began = Instant::now();

@@ -23,7 +23,7 @@ use crate::node::tests::runtime::Instances;
 /// The error of a WebSocket that the node has closed with a close frame.
 pub(super) const CLOSED: &str = "the WebSocket was closed";
 
-const CALL_TIMEOUT: Duration = Duration::from_secs(300);
+const CALL_TIMEOUT: Duration = Duration::from_mins(5);
 
 const BURST_CALLS: usize = 40;
 

@@ -158,7 +158,7 @@ async fn drain_waits_for_a_long_call_unless_its_caller_is_dead() {
     let _call = pair.in_flight(b"hang").await;
     tokio::time::pause();
     let mut drain = pin!(pair.server.drain(distant()));
-    assert!(timeout(Duration::from_secs(600), &mut drain).await.is_err());
+    assert!(timeout(Duration::from_mins(10), &mut drain).await.is_err());
     assert_eq!(pair.scenario.dropped.load(Ordering::SeqCst), 0);
     let dead = member(&peer(&pair.caller, any_port()), false);
     pair.server_sees.send(dead).unwrap();

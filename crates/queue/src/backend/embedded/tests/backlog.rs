@@ -45,7 +45,7 @@ async fn a_backlog_is_cheap_and_drained_fairly() {
         let leased = queue.lease(permits).await.unwrap();
         if leased.is_empty() {
             // The disk is behind: nothing is leased until it has caught up.
-            let caught_up = tokio::time::timeout(Duration::from_secs(60), queue.ready());
+            let caught_up = tokio::time::timeout(Duration::from_mins(1), queue.ready());
             caught_up.await.expect("the writer writes");
             continue;
         }

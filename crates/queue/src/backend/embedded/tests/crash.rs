@@ -85,7 +85,7 @@ impl Run {
             let mut delivery = conformance::deliveries(function, 1).remove(0);
             delivery.event = vec![b'x'; self.random.random_range(0..1_200)].into();
             if self.random.random_range(0..8) == 0 {
-                delivery.not_before = Some(SystemTime::now() + Duration::from_secs(3_600));
+                delivery.not_before = Some(SystemTime::now() + Duration::from_hours(1));
             }
             batch.push(delivery);
         }
@@ -123,7 +123,7 @@ impl Run {
             ),
             _ => (
                 Outcome::Retry {
-                    after: Duration::from_secs(3_600),
+                    after: Duration::from_hours(1),
                     counts: true,
                 },
                 Known::Open,

@@ -32,7 +32,7 @@ async fn segments_are_released_and_open_deliveries_kept() {
     let queue = open(&disk);
     let mut delayed = large("late", 3);
     for late in &mut delayed {
-        late.not_before = Some(SystemTime::now() + Duration::from_secs(600));
+        late.not_before = Some(SystemTime::now() + Duration::from_mins(10));
     }
     queue.enqueue(delayed.clone()).await.unwrap();
     let died = large("dies", 2);
@@ -42,7 +42,7 @@ async fn segments_are_released_and_open_deliveries_kept() {
     }
     let tried = large("tried", 1);
     queue.enqueue(tried.clone()).await.unwrap();
-    let after = Duration::from_secs(600);
+    let after = Duration::from_mins(10);
     for leased in queue.lease(MANY).await.unwrap() {
         let again = Outcome::Retry {
             after,
@@ -85,7 +85,7 @@ async fn one_of_many_deliveries_is_kept_whole() {
     for delivery in &mut batch {
         delivery.event = event.clone();
     }
-    batch[7].not_before = Some(SystemTime::now() + Duration::from_secs(600));
+    batch[7].not_before = Some(SystemTime::now() + Duration::from_mins(10));
     queue.enqueue(batch.clone()).await.unwrap();
     deliver_all(&queue).await;
     for _ in 0..50 {
@@ -138,7 +138,7 @@ async fn dead_letters_are_kept_until_they_expire() {
         },
         ..Options::for_tests()
     };
-    let hour = Duration::from_secs(3_600);
+    let hour = Duration::from_hours(1);
     for (options, kept) in [
         (few(3, 1 << 20, hour), 10),
         (few(100, 1, hour), 10),

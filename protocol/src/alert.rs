@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::api::{Finding, Severity};
-use crate::{AlertTargetName, Feature, Space};
+use crate::{AlertTargetName, Space};
 
 /// What the cluster sends to a URL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -68,16 +68,6 @@ impl AlertFilter {
         let is_severe =
             self.severity != Some(Severity::Error) || finding.severity == Severity::Error;
         is_severe && (self.spaces.is_empty() || self.spaces.iter().any(is_own))
-    }
-}
-
-/// The features that a target with this format and filter needs on all nodes.
-pub fn features(format: Option<AlertFormat>, filter: &AlertFilter) -> Vec<Feature> {
-    use AlertFormat::{Discord, GoogleChat, Ntfy, Teams};
-    if filter.is_empty() && !matches!(format, Some(Discord | GoogleChat | Teams | Ntfy)) {
-        vec![Feature::Alerts]
-    } else {
-        vec![Feature::Alerts, Feature::AlertOptions]
     }
 }
 

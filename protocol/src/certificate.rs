@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::domain::DomainName;
-use crate::feature::Feature;
 use crate::id::Space;
 use crate::record::Record;
 
@@ -77,10 +76,6 @@ impl Record for UploadedCertificate {
 
     fn id(&self) -> DomainName {
         self.host.clone()
-    }
-
-    fn features(&self) -> Vec<Feature> {
-        vec![Feature::Certificates]
     }
 }
 

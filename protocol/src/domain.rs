@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use utoipa::ToSchema;
 
-use crate::feature::Feature;
 use crate::id::{AliasName, FunctionId, SecretName, Space};
 use crate::jwt::JwtRequirement;
 use crate::record::Record;
@@ -105,21 +104,6 @@ impl Record for Domain {
 
     fn id(&self) -> DomainName {
         self.name.clone()
-    }
-
-    fn features(&self) -> Vec<Feature> {
-        let has_options = self.basic_auth.is_some()
-            || self.redirect_to.is_some()
-            || self.compress
-            || !self.public.is_empty();
-        let features = [
-            Some(Feature::Domains),
-            self.jwt.as_ref().map(JwtRequirement::feature),
-            has_options.then_some(Feature::DomainOptions),
-            (self.buffer.is_some() || self.timeout_scope.is_some())
-                .then_some(Feature::DomainBuffer),
-        ];
-        features.into_iter().flatten().collect()
     }
 }
 

@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::event::{SYSTEM_PREFIX, TYPED_SYSTEM_PREFIX};
-use crate::feature::Feature;
 use crate::id::{FunctionId, Space};
 use crate::json::{UnknownField, read_fields, read_object, reject_mistakes};
 use crate::record::Record;
@@ -41,10 +40,6 @@ impl Record for EventTypeRecord {
 
     fn id(&self) -> EventType {
         self.name.clone()
-    }
-
-    fn features(&self) -> Vec<Feature> {
-        self.name.feature().into_iter().collect()
     }
 }
 

@@ -5,8 +5,6 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::destination::Destination;
-use crate::feature::Feature;
 use crate::id::{FunctionId, InstanceKey, SecretName, Space, VolumeName};
 use crate::package::Package;
 use crate::record::Record;
@@ -292,67 +290,6 @@ impl Record for Function {
 
     fn id(&self) -> FunctionId {
         self.function_id.clone()
-    }
-
-    fn features(&self) -> Vec<Feature> {
-        let disk = self.limits().disk_mb.map(|_| Feature::DiskLimit);
-        let hops = self.has_own_hops_max().then_some(Feature::LoopLimit);
-        let delivery = self.delivery.as_ref();
-        let retry_on = delivery.and_then(|delivery| delivery.retry_on.as_ref());
-        let retry_on = retry_on.map(|_| Feature::RetryOn);
-        let mut destinations = delivery.into_iter().flat_map(DeliverySpec::destinations);
-        let separators = destinations.find_map(|(_, destination)| match destination {
-            Destination::Event(event_type) => event_type.feature(),
-            Destination::Function(..) | Destination::Url(_) | Destination::Arn(_) => None,
-        });
-        let has_headers = self
-            .webhook()
-            .is_some_and(|webhook| !webhook.headers.is_empty());
-        let headers = has_headers.then_some(Feature::WebhookHeaders);
-        let user = self.user().map(|_| Feature::SandboxUser);
-        let threads = self.threads().map(|_| Feature::ThreadLimit);
-        let alias = self.destination_aliases().next();
-        [disk, hops, retry_on, separators, headers, user, threads]
-            .into_iter()
-            .flatten()
-            .chain((!self.placement.is_empty()).then_some(Feature::Placement))
-            .chain(alias.map(|_| Feature::AliasTargets))
-            .chain(self.durable_features())
-            .chain(self.own_start_timeout().map(|_| Feature::StartTimeout))
-            .chain(self.stop_timeout().map(|_| Feature::StopTimeout))
-            .chain(self.health.as_ref().map(|_| Feature::Health))
-            .chain(self.affinity.map(|_| Feature::Affinity))
-            .chain(self.alerting.map(|_| Feature::Alerting))
-            .chain(self.worker.then_some(Feature::Workers))
-            .chain(
-                delivery
-                    .and_then(|spec| spec.backoff)
-                    .map(|_| Feature::Backoff),
-            )
-            .chain(self.concurrent_per_group().map(|_| Feature::Groups))
-            .chain(self.is_paused().then_some(Feature::Pause))
-            .chain(self.user_namespace().map(|_| Feature::UserNamespace))
-            .chain(self.has_volumes().then_some(Feature::Volumes))
-            .chain((!self.needs.is_empty()).then_some(Feature::PrivateNames))
-            .chain(self.attached_features())
-            .chain(self.has_templates().then_some(Feature::SecretTemplates))
-            .chain((!self.health_command.is_empty()).then_some(Feature::HealthCommand))
-            .chain(self.shm_mb().map(|_| Feature::ShmSize))
-            .chain((!self.has_init()).then_some(Feature::OwnInit))
-            .chain((!self.ports().is_empty()).then_some(Feature::Ports))
-            .chain(self.has_short_names().then_some(Feature::ShortNames))
-            .chain(self.has_shared_volumes().then_some(Feature::SharedVolumes))
-            .chain(
-                self.has_complex_volumes()
-                    .then_some(Feature::ComplexVolumes),
-            )
-            .chain(self.logs_output().then_some(Feature::LogOutput))
-            .chain(self.has_all_ports().then_some(Feature::AllPorts))
-            .chain((!self.aliases().is_empty()).then_some(Feature::Aliases))
-            .chain((!self.has_port_variable()).then_some(Feature::PortVariable))
-            .chain(self.has_secret_paths().then_some(Feature::SecretPaths))
-            .chain(self.has_seeds().then_some(Feature::VolumeSeeds))
-            .collect()
     }
 }
 

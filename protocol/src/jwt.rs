@@ -8,8 +8,6 @@ use serde_json::Value;
 use url::{Host, Url};
 use utoipa::ToSchema;
 
-use crate::feature::Feature;
-
 /// Maximum length of an issuer, audience, scope or group.
 const TEXT_BYTES_MAX: usize = 512;
 /// The maximum number of scopes, of claims and of origins.
@@ -106,15 +104,6 @@ impl JwtRequirement {
         ];
         let set = options.into_iter().filter(|(_, is_set)| *is_set);
         set.map(|(name, _)| name).collect()
-    }
-
-    /// The feature that a record with this requirement needs.
-    pub fn feature(&self) -> Feature {
-        if self.restrictions().is_empty() {
-            Feature::Oidc
-        } else {
-            Feature::JwtOptions
-        }
     }
 
     /// The keys that must have signed the token.
@@ -277,7 +266,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_are_checked_and_need_their_feature() {
+    fn options_are_checked() {
         #[rustfmt::skip]
         let cases = [
             ("claims", json!({"hd": "example.com", "email_verified": true, "/a/b": 2}), ""),
@@ -303,7 +292,7 @@ mod tests {
             let why = requirement.check().err().unwrap_or_default();
             assert_eq!(why.is_empty(), expected.is_empty(), "{sent}: {why}");
             assert!(why.contains(expected), "{sent}: {why}");
-            assert_eq!(requirement.feature(), Feature::JwtOptions, "{sent}");
+            assert_eq!(requirement.restrictions(), [format!("jwt.{field}")]);
             assert_eq!(json!(requirement), sent);
         }
     }

@@ -6,7 +6,6 @@ use std::fmt::{Debug, Display};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::feature::Feature;
 use crate::id::Space;
 
 /// A record of the cluster's configuration, stored as JSON.
@@ -29,11 +28,6 @@ pub trait Record: Clone + Debug + Serialize + DeserializeOwned + Send + Sync + '
     /// Whether the ID matches the other fields, for kinds of records that derive it from them.
     fn has_derived_id(&self) -> bool {
         true
-    }
-
-    /// The cluster features that the record requires.
-    fn features(&self) -> Vec<Feature> {
-        Vec::new()
     }
 
     /// The store key for this ID. The ID may come from a client, so it need not be valid.

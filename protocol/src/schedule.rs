@@ -8,7 +8,6 @@ use serde_json::value::RawValue;
 use sha2::{Digest, Sha256};
 use utoipa::ToSchema;
 
-use crate::feature::Feature;
 use crate::id::{AliasName, FunctionId, Space};
 use crate::record::Record;
 use crate::subscription::EventType;
@@ -90,13 +89,6 @@ impl Record for ScheduleRecord {
 
     fn id(&self) -> ScheduleId {
         self.schedule_id.clone()
-    }
-
-    fn features(&self) -> Vec<Feature> {
-        let separators = self.event_type.as_ref().and_then(EventType::feature);
-        let overlap = self.skips_overlap().then_some(Feature::ScheduleOverlap);
-        let alias = self.alias.as_ref().map(|_| Feature::AliasTargets);
-        [separators, overlap, alias].into_iter().flatten().collect()
     }
 }
 

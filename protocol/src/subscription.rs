@@ -11,7 +11,6 @@ use utoipa::ToSchema;
 
 use crate::domain::restriction::Restricted;
 use crate::event::{SYSTEM_PREFIX, TYPED_SYSTEM_PREFIX};
-use crate::feature::Feature;
 use crate::id::{AliasName, FunctionId, InvalidId, Space};
 use crate::jwt::JwtRequirement;
 use crate::record::Record;
@@ -183,18 +182,6 @@ impl Record for Subscription {
         self.subscription_id == derived
     }
 
-    /// `delivery.whenFull` needs no feature, because nodes fill it in by default and earlier nodes just keep rejecting
-    /// events.
-    fn features(&self) -> Vec<Feature> {
-        let delivery = self.delivery.as_ref();
-        let retry_on = delivery.and_then(|delivery| delivery.retry_on.as_ref());
-        let retry_on = retry_on.map(|_| Feature::RetryOn);
-        let alias = self.alias.as_ref().map(|_| Feature::AliasTargets);
-        let jwt = self.jwt.as_deref().map(JwtRequirement::feature);
-        let features = [retry_on, self.event.feature(), alias, jwt];
-        features.into_iter().flatten().collect()
-    }
-
     fn key_of(space: &str, id: &str) -> String {
         let id = SubscriptionId::from_url(id);
         format!("{}{space}/{}", Self::PREFIX, id.key())
@@ -334,12 +321,6 @@ impl EventType {
     /// Reverses [`EventType::escaped`]. This is unambiguous, because names cannot contain `%`.
     pub fn unescape(escaped: &str) -> String {
         escaped.replace(ESCAPED_SLASH, "/")
-    }
-
-    /// The feature that a record with this name uses: earlier nodes cannot read one with `:` or `/`.
-    pub(crate) fn feature(&self) -> Option<Feature> {
-        let has_separator = self.0.contains([':', '/']);
-        has_separator.then_some(Feature::EventTypeSeparators)
     }
 
     /// Whether this is the event type of plain HTTP requests.

@@ -144,7 +144,7 @@ impl TrustRule {
             .or_else(|| self.target_refusal(job))
     }
 
-    /// Whether the rule has conditions that need [`Feature::TrustTriggers`](crate::Feature::TrustTriggers).
+    /// Whether the rule limits the triggers or the workflow of CI jobs.
     pub fn is_restricted(&self) -> bool {
         self.triggers.is_some() || self.workflow.is_some()
     }

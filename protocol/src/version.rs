@@ -80,10 +80,6 @@ impl Record for PublishedVersion {
     fn has_derived_id(&self) -> bool {
         self.function.version == Some(self.version)
     }
-
-    fn features(&self) -> Vec<crate::Feature> {
-        self.function.features()
-    }
 }
 
 impl PublishedVersion {
@@ -127,10 +123,6 @@ impl Record for Alias {
 
     fn id(&self) -> String {
         Self::id_of(self.function_id.as_str(), self.name.as_str())
-    }
-
-    fn features(&self) -> Vec<crate::Feature> {
-        Vec::from_iter(self.target.is_none().then_some(crate::Feature::LatestAlias))
     }
 }
 

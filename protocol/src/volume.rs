@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::feature::Feature;
 use crate::id::{DiskId, FunctionId, NodeId, Space, VolumeName};
 use crate::record::Record;
 
@@ -99,12 +98,6 @@ impl Record for Volume {
 
     fn id(&self) -> VolumeName {
         self.name.clone()
-    }
-
-    fn features(&self) -> Vec<Feature> {
-        let mut features = vec![Feature::Volumes];
-        features.extend((!self.shared_with.is_empty()).then_some(Feature::SharedVolumes));
-        features
     }
 }
 

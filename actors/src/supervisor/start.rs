@@ -341,8 +341,7 @@ impl Startup {
         let functions = RegisteredFunctions(self.registry.reader());
         output.disk().set_functions(Box::new(functions));
         let catalog = self.catalog(&images);
-        let backup =
-            Backup::new(Arc::clone(&parts.store), parts.vault.clone()).with_nodes_of(&catalog);
+        let backup = Backup::new(Arc::clone(&parts.store), parts.vault.clone());
         let handoff = Handoff {
             site_reader: self.site_reader.clone(),
             start_timeout: settings.node.start_timeout,

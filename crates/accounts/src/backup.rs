@@ -19,15 +19,6 @@ type Records = BTreeMap<String, Value>;
 /// The JSON name of `key::Record::sealed_secret`.
 pub const SEALED_SECRET: &str = "sealedSecret";
 
-/// The JSON name of `user::Record::viewer_spaces`.
-pub const VIEWER_SPACES: &str = "viewerSpaces";
-
-/// The JSON name of `user::Record::identity`.
-pub const IDENTITY: &str = "identity";
-
-/// The JSON name of `space::SpaceSettings::restricted_trust_rules`.
-pub const RESTRICTED_TRUST_RULES: &str = "restrictedTrustRules";
-
 /// Why the users of a document cannot be imported.
 #[derive(Debug, thiserror::Error)]
 pub enum EmailConflict {

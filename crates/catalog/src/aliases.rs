@@ -58,7 +58,6 @@ impl Catalog {
                 (None, _) => self.check_alias_limit(space, id).await?,
                 _ => {}
             }
-            self.require_new_features(&alias, before.as_ref().map(|before| &*before.record))?;
             let mut next = match &before {
                 Some(before) => Alias::clone(&before.record),
                 None => Alias {

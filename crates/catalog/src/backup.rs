@@ -15,9 +15,7 @@ use serde_json::Value;
 use store::{self, Entry, Precondition, Store, Transaction, Write};
 use vault::Vault;
 
-use crate::features::require_features;
 use crate::kinds::BACKUP_KINDS;
-use crate::{Capabilities, Catalog, UnsupportedFeature};
 
 pub(crate) mod kinds;
 mod seal;
@@ -25,7 +23,7 @@ mod seal;
 mod tests;
 mod users;
 
-use kinds::{check, features_of, guards_of, is_of_user};
+use kinds::{check, guards_of, is_of_user};
 use seal::is_sealed;
 
 /// Records per batch. Must stay below [`store::ETCD_OPERATIONS_MAX`].
@@ -45,7 +43,6 @@ pub type Records = BTreeMap<String, Value>;
 pub struct Backup {
     store: Arc<dyn Store>,
     vault: Vault,
-    cluster: Option<Arc<dyn Capabilities>>,
 }
 
 /// The result of an import.
@@ -81,9 +78,6 @@ pub enum Error {
     /// Two accounts would share an email address.
     #[error(transparent)]
     Email(#[from] EmailConflict),
-    /// Some nodes lack a feature that the document uses.
-    #[error(transparent)]
-    Unsupported(#[from] UnsupportedFeature),
     /// The cluster contains records that are not in the document.
     #[error(
         "the cluster is not empty: it has {count} records that are missing from the document or differ from \
@@ -120,9 +114,7 @@ impl From<Error> for Failure {
                 Effect::Refused,
             ),
             Error::Secret { source, .. } => (source.code(), Component::Store, source.effect()),
-            Error::NotEmpty { .. }
-            | Error::Unsupported(_)
-            | Error::Email(EmailConflict::NotAdmin { .. }) => {
+            Error::NotEmpty { .. } | Error::Email(EmailConflict::NotAdmin { .. }) => {
                 (ErrorCode::Conflict, Component::Gateway, Effect::Refused)
             }
             Error::Interrupted { source, .. } => {
@@ -137,18 +129,7 @@ impl From<Error> for Failure {
 impl Backup {
     /// Creates the service for a store whose secrets are encrypted by `vault`.
     pub fn new(store: Arc<dyn Store>, vault: Vault) -> Self {
-        Self {
-            store,
-            vault,
-            cluster: None,
-        }
-    }
-
-    /// Rejects imports that use features which some node in the cluster does not support.
-    #[must_use]
-    pub fn with_nodes_of(self, catalog: &Catalog) -> Self {
-        let cluster = Some(Arc::clone(&catalog.cluster));
-        Self { cluster, ..self }
+        Self { store, vault }
     }
 
     /// Exports the configuration. Concurrent changes may or may not be included.
@@ -244,10 +225,6 @@ impl Backup {
             .reseal_access_keys(&mut records, backup_key.as_ref(), from, &existing)
             .await?;
         require_empty(&records, &existing, importer)?;
-        if let Some(cluster) = &self.cluster {
-            let features: BTreeSet<_> = records.iter().flat_map(features_of).collect();
-            require_features(&**cluster, features)?;
-        }
         let all = records.len();
         let replacement = match importer {
             Some(importer) => AccountReplacement::take(&mut records, &existing, importer)?,

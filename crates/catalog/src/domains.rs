@@ -10,8 +10,8 @@ use protocol::domain::{hosted, pattern};
 use protocol::json::read_exported;
 use protocol::stored::encode;
 use protocol::{
-    Alias, Domain, DomainName, ErrorCode, Feature, Function, FunctionId, Record, SecretName,
-    SecretRecord, Space,
+    Alias, Domain, DomainName, ErrorCode, Function, FunctionId, Record, SecretName, SecretRecord,
+    Space,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -125,15 +125,6 @@ impl Indexed for Domain {
     }
 }
 
-impl Catalog {
-    /// Gives a domain the buffering and the timeout of a new one, unless a node of the cluster does not know them yet.
-    pub fn default_streaming(&self, domain: &mut Domain) {
-        if self.require_features([Feature::DomainBuffer]).is_ok() {
-            domain.default_streaming();
-        }
-    }
-}
-
 impl Guarded for Domain {
     fn guards(&self) -> Vec<String> {
         vec![guards::serves(self.space.as_str())]
@@ -153,10 +144,10 @@ impl Rules for Domain {
         self.fill_debug_headers(previous.and_then(Previous::record));
     }
 
-    fn fill_unstaged_defaults(&mut self, previous: Option<&Self>, catalog: &Catalog) {
+    fn fill_unstaged_defaults(&mut self, previous: Option<&Self>) {
         match previous {
             Some(previous) => self.inherit_streaming(previous),
-            None => catalog.default_streaming(self),
+            None => self.default_streaming(),
         }
     }
 

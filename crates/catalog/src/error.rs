@@ -132,9 +132,6 @@ pub enum Error {
     /// Every attempt conflicted with a concurrent change.
     #[error(transparent)]
     Contended(#[from] ContentionError),
-    /// Some nodes lack a feature that the record uses.
-    #[error(transparent)]
-    Unsupported(#[from] crate::UnsupportedFeature),
     /// No node may run functions of type `process`.
     #[error("type process is off: no node of the cluster was started with --allow-process")]
     ProcessesOff,
@@ -205,7 +202,6 @@ impl Error {
             | Self::Changed { .. }
             | Self::InUse { .. }
             | Self::Path { .. }
-            | Self::Unsupported(_)
             | Self::Full { .. } => ErrorCode::Conflict,
             Self::NotFound { noun, .. } if *noun == Function::NOUN => ErrorCode::FunctionNotFound,
             Self::NotFound { .. } | Self::UnknownEventType(_) => ErrorCode::NotFound,

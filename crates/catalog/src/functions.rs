@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 use protocol::function::check_alias_clash;
 use protocol::function::{DeliverySpec, Provider};
 use protocol::workflow::{running_prefix, version_prefix};
-use protocol::{Destination, Feature, Function, FunctionUrl, Record, SecretRecord, Subscription};
+use protocol::{Destination, Function, FunctionUrl, Record, SecretRecord, Subscription};
 use tokio::time::Instant;
 
 use crate::access::{AccessRules, Privilege};
@@ -105,12 +105,10 @@ impl Rules for Function {
         }
     }
 
-    fn fill_unstaged_defaults(&mut self, previous: Option<&Self>, catalog: &Catalog) {
+    fn fill_unstaged_defaults(&mut self, previous: Option<&Self>) {
         self.fill_retry_in_workflows(previous);
-        let is_supported = catalog.require_features([Feature::UserNamespace]).is_ok();
-        self.fill_user_namespace(previous, is_supported);
-        let is_supported = catalog.require_features([Feature::ShortNames]).is_ok();
-        self.fill_short_names(previous, is_supported);
+        self.fill_user_namespace(previous);
+        self.fill_short_names(previous);
     }
 
     async fn check(

@@ -19,7 +19,8 @@
 //!
 //! # Adding a kind of record
 //!
-//! 1. Define the record in `protocol` and implement `Record`. Add a `Feature` if older nodes would ignore it.
+//! 1. Define the record in `protocol` and implement `Record`. If the previous version would ignore it, require a
+//!    `ClusterVersion` before it is stored.
 //! 2. Add it to both lists in `kinds.rs`, and implement [`registry::Indexed`], [`Guarded`] and [`Rules`].
 //! 3. Classify each field in `access/fields.rs`.
 //! 4. In `gateway-admin`, implement `ApiRecord` and add a line to `all_records`.
@@ -53,7 +54,6 @@ mod domains;
 mod error;
 mod event_sources;
 mod event_types;
-mod features;
 mod function_urls;
 mod functions;
 mod kinds;
@@ -87,7 +87,6 @@ pub use change::Change;
 pub use deleted_functions::DeletedFunction;
 pub use domains::DomainError;
 pub use error::Error;
-pub use features::UnsupportedFeature;
 pub use layers::Layers;
 pub use previous_secrets::PreviousSecrets;
 pub use quotas::Quotas;

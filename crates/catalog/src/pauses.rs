@@ -12,7 +12,7 @@ impl Catalog {
     /// and does not claim the application, so it also works during a release.
     ///
     /// # Errors
-    /// Fails if the function is missing or is a worker, or if an older node would ignore the pause.
+    /// Fails if the function is missing or is a worker.
     pub async fn set_paused(
         &self,
         space: &str,
@@ -29,7 +29,6 @@ impl Catalog {
                 return Err(Error::WorkerPause(id.to_owned()));
             } else {
                 function.set_paused(is_paused, now_ms());
-                self.require_new_features(&function, previous.record())?;
                 let mut change = Change::default();
                 change.replace(Some(&previous.entry), &function);
                 self.commit(change).await?

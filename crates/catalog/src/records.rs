@@ -19,10 +19,9 @@ impl Catalog {
     /// Fails without storing anything if the record exists or violates its [`Rules`].
     pub async fn create<R: Rules>(&self, mut record: R) -> Result<Versioned<R>, Error> {
         self.authorize(&record, None)?;
-        self.require_new_features(&record, None)?;
         record.fill_defaults(None);
         if !self.is_staged {
-            record.fill_unstaged_defaults(None, self);
+            record.fill_unstaged_defaults(None);
         }
         let key = record.key();
         let permit = if record.is_exclusive() {
@@ -131,10 +130,9 @@ impl Catalog {
         if let Some(previous) = previous.record() {
             record.inherit_state(previous);
         }
-        self.require_new_features(&record, previous.record())?;
         record.fill_defaults((!self.is_staged).then_some(previous));
         if !self.is_staged {
-            record.fill_unstaged_defaults(previous.record(), self);
+            record.fill_unstaged_defaults(previous.record());
         }
         let mut change = Change::default();
         change.require_unchanged(key.clone(), Some(&previous.entry));

@@ -96,7 +96,7 @@ pub trait Rules: Guarded {
     fn fill_defaults(&mut self, _previous: Option<&Previous<Self>>) {}
 
     /// Like [`Rules::fill_defaults`], for fields that a release fills in when it begins, and that its rollback must leave absent.
-    fn fill_unstaged_defaults(&mut self, _previous: Option<&Self>, _catalog: &Catalog) {}
+    fn fill_unstaged_defaults(&mut self, _previous: Option<&Self>) {}
 
     /// Checks a record that is created, or that replaces a previous one, and adds the preconditions of storing it.
     fn check(

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use protocol::{Feature, Record, SecretRecord};
+use protocol::{Record, SecretRecord};
 use store::{OPERATIONS_MAX, Precondition, Transaction, Write};
 
 use crate::change::unchanged;
@@ -75,11 +75,8 @@ impl Catalog {
         Ok(())
     }
 
-    /// An older node would not look at the merged guards before it deletes a secret.
     fn merges_guards(&self, transaction: &Transaction) -> bool {
-        !self.is_staged
-            && count(transaction) > OPERATIONS_MAX
-            && self.require_features([Feature::MergedSecretGuards]).is_ok()
+        !self.is_staged && count(transaction) > OPERATIONS_MAX
     }
 }
 

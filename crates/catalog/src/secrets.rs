@@ -278,10 +278,8 @@ impl Secrets<'_> {
     /// Rotates the key that encrypts secrets.
     ///
     /// # Errors
-    /// Fails if a node is too old, the cluster secret is being rotated, or the store is unavailable.
+    /// Fails if the cluster secret is being rotated, or the store is unavailable.
     pub async fn rotate_data_key(self) -> Result<(), Error> {
-        self.catalog
-            .require_features([protocol::Feature::KeyRotation])?;
         Ok(self.catalog.vault.rotate().await?)
     }
 

@@ -13,7 +13,7 @@ use protocol::image::{
 };
 use protocol::json::read_exported;
 use protocol::package::Digest;
-use protocol::{Component, Effect, ErrorCode, Failure, Feature, Space};
+use protocol::{Component, Effect, ErrorCode, Failure, Space};
 
 use crate::{Catalog, Error};
 
@@ -197,17 +197,12 @@ impl<'a> Images<'a> {
         }
     }
 
-    /// Publishes this node's imported images to the cluster. They stay local if any node is too old to store images.
+    /// Publishes this node's imported images to the cluster.
     pub(crate) async fn publish_imports(
         self,
         images: &BTreeMap<String, String>,
     ) -> Result<(), Failure> {
-        let is_supported = self
-            .catalog
-            .cluster
-            .nodes_without(Feature::StoredImages)
-            .is_empty();
-        let (Some(packages), true) = (self.catalog.packages(), is_supported) else {
+        let Some(packages) = self.catalog.packages() else {
             return Ok(());
         };
         let mut names = BTreeMap::<_, Vec<String>>::new();

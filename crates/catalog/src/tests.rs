@@ -19,6 +19,7 @@ mod alias_targets;
 mod cors;
 mod domains;
 mod event_types;
+mod groups;
 mod schedules;
 mod secrets;
 mod unknown_fields;

@@ -109,7 +109,6 @@ impl Catalog {
         let id = function.function_id.as_str();
         let current = self.previous::<Function>(&function.key(), id, None).await?;
         self.authorize(function, current.record())?;
-        self.require_new_features(function, current.record())?;
         let mut change = Change::default();
         change.require_unchanged(function.key(), Some(&current.entry));
         // Skip destinations: they may refer to aliases that the switch creates, and the switch validates them.

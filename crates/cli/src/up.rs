@@ -432,8 +432,8 @@ impl LiveFunction {
                 record.inherit_freeze(&existing);
                 record.fill_hops_max(Some(&existing));
                 record.fill_retry_in_workflows(Some(&existing));
-                record.fill_user_namespace(Some(&existing), true);
-                record.fill_short_names(Some(&existing), true);
+                record.fill_user_namespace(Some(&existing));
+                record.fill_short_names(Some(&existing));
                 existing == record
             })
     }

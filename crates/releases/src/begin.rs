@@ -357,7 +357,7 @@ impl Releases {
             let record = &mut function.record;
             let is_program =
                 RoutedWorkload::of(record, !function.domains.is_empty()).gets_server_defaults();
-            record.fill_unstaged_defaults(previous, &self.catalog);
+            record.fill_unstaged_defaults(previous);
             if !is_program {
                 continue;
             }

@@ -60,7 +60,7 @@ pub(crate) trait Trigger: Rules {
     fn inherit(&mut self, _stored: &Self) {}
 
     /// Fills in the defaults of a new record, or those of the fields that only the previous release set.
-    fn fill_new_defaults(&mut self, _catalog: &Catalog, _released: Option<&Self>) {}
+    fn fill_new_defaults(&mut self, _released: Option<&Self>) {}
 
     /// Keeps the authentication of `stored` that somebody added by hand, and that `released` therefore lacks.
     fn keep_manual_guards(&mut self, _stored: &Self, _released: &Self) {}
@@ -82,9 +82,9 @@ impl Trigger for Domain {
         self.inherit_streaming(stored);
     }
 
-    fn fill_new_defaults(&mut self, catalog: &Catalog, released: Option<&Self>) {
+    fn fill_new_defaults(&mut self, released: Option<&Self>) {
         let mut new = self.clone();
-        catalog.default_streaming(&mut new);
+        new.default_streaming();
         if released.is_none_or(|released| released.buffer.is_some()) {
             self.buffer = new.buffer;
         }
@@ -411,12 +411,12 @@ impl Planner {
         })?;
         let mut wanted = wanted.clone();
         let Some(stored) = stored else {
-            wanted.fill_new_defaults(&self.catalog, None);
+            wanted.fill_new_defaults(None);
             self.catalog.create(wanted).boxed().await?;
             return Ok(Some(record_change("create", R::KIND, &label, Vec::new())));
         };
         if released.is_some() {
-            wanted.fill_new_defaults(&self.catalog, released);
+            wanted.fill_new_defaults(released);
         }
         let mut before = stored.clone();
         before.inherit(&stored);

@@ -7,8 +7,7 @@ use sha2::{Digest, Sha256};
 
 use super::{ApplicationSpec, FunctionSpec, LIVE_ALIAS, ReleasedFunction, VersionCheck};
 use crate::domain::Domain;
-use crate::feature::Feature;
-use crate::function::{Function, Text};
+use crate::function::Function;
 use crate::id::{AliasName, FunctionId, Space};
 use crate::invocation::Call;
 use crate::json::UnknownField;
@@ -175,12 +174,6 @@ impl ReleasedFunction {
     /// Whether the function has a release command.
     pub fn has_command(&self) -> bool {
         self.uses_entrypoint || !self.command.is_empty()
-    }
-
-    /// The feature that nodes need in order to read and run the release command.
-    pub fn command_feature(&self) -> Option<Feature> {
-        let has_template = self.command.iter().any(Text::is_template);
-        (self.uses_entrypoint || has_template).then_some(Feature::ReleaseArguments)
     }
 
     fn check_command(&self) -> Result<(), String> {

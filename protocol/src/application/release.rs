@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 use super::{ApplicationView, RecordChange, ReleaseStatus, ReleaseView, VersionCheck};
 use crate::domain::Domain;
 use crate::domain::restriction::serialize_stored;
-use crate::feature::Feature;
 use crate::function::{Function, Text};
 use crate::id::{ApplicationName, FunctionId, Space};
 use crate::reason::FieldPath;
@@ -199,10 +198,6 @@ impl Record for Application {
     fn id(&self) -> ApplicationName {
         self.name.clone()
     }
-
-    fn features(&self) -> Vec<Feature> {
-        vec![Feature::Applications]
-    }
 }
 
 /// Release keys sort by application, and then by number.
@@ -217,10 +212,6 @@ impl Record for Release {
 
     fn id(&self) -> String {
         Self::id_of(self.application.as_str(), self.number)
-    }
-
-    fn features(&self) -> Vec<Feature> {
-        vec![Feature::Applications]
     }
 }
 

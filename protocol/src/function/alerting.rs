@@ -45,7 +45,7 @@ impl AlertingSpec {
 mod tests {
     use serde_json::{Value, json};
 
-    use crate::{Feature, Function, Record};
+    use crate::Function;
 
     fn parse(alerting: &Value) -> Result<Function, String> {
         let record =
@@ -55,12 +55,10 @@ mod tests {
     }
 
     #[test]
-    fn field_is_stored_and_needs_its_feature() {
+    fn field_is_stored() {
         let sent = json!({"enabled": false, "failedPercent": 100, "failuresMin": 1});
         let function = parse(&sent).unwrap();
         assert_eq!(json!(function)["alerting"], sent);
-        assert_eq!(function.features(), [Feature::Alerting]);
-        assert_eq!(parse(&Value::Null).unwrap().features(), []);
     }
 
     #[test]

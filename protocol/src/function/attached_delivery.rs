@@ -8,8 +8,7 @@ use std::borrow::Cow;
 use serde::{Deserialize, Serialize};
 
 use super::{DeliverySpec, Function, check_delivery};
-use crate::destination::{Destination, MessageArn};
-use crate::feature::Feature;
+use crate::destination::MessageArn;
 use crate::version::Qualifier;
 
 /// A metadata key prefix, followed by the qualifier.
@@ -94,17 +93,6 @@ impl Function {
         self.set_entry(ZERO_RESERVED, is_zero.then_some("true"));
     }
 
-    /// The features that these settings and the ARNs among the destinations use.
-    pub(super) fn attached_features(&self) -> impl Iterator<Item = Feature> {
-        let mut destinations = self.delivery.iter().flat_map(DeliverySpec::destinations);
-        let has_arn = self.dead_letter_target().is_some()
-            || destinations.any(|(_, destination)| matches!(destination, Destination::Arn(_)));
-        let is_qualified = self.delivery_qualifiers().next().is_some();
-        let arn = has_arn.then_some(Feature::ArnDestinations);
-        arn.into_iter()
-            .chain(is_qualified.then_some(Feature::QualifiedDelivery))
-    }
-
     fn entry(&self, name: &str) -> Option<&str> {
         self.metadata.as_ref()?.get(name).map(String::as_str)
     }
@@ -124,8 +112,6 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-
-    const QUEUE: &str = "arn:aws:sqs:eu-west-1:123456789012:q";
 
     fn function(delivery: &Value, metadata: &Value) -> Function {
         let record = json!({"type": "http", "provider": {"url": "http://a.example/"}, "delivery": delivery, "metadata": metadata});
@@ -147,23 +133,6 @@ mod tests {
             let attempts = function.delivery_of(Some(&live)).unwrap().attempts;
             assert_eq!(attempts, Some(expected), "{own}");
             assert_eq!(function.delivery_of(None).unwrap().attempts, Some(7));
-            assert_eq!(
-                function.attached_features().last(),
-                Some(Feature::QualifiedDelivery)
-            );
-        }
-    }
-
-    #[test]
-    fn queue_as_destination_or_for_dead_letters_needs_its_feature() {
-        for function in [
-            function(&json!({"onFailure": {"arn": QUEUE}}), &json!({})),
-            function(&json!({}), &json!({DEAD_LETTERS: QUEUE})),
-        ] {
-            assert_eq!(
-                crate::Record::features(&function),
-                [Feature::ArnDestinations]
-            );
         }
     }
 }

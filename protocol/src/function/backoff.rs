@@ -61,7 +61,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::{Feature, Function, Record};
+    use crate::Function;
 
     fn parse(backoff: &Value) -> Result<Function, Invalid> {
         let body = json!({"type": "process", "provider": {"command": ["a"]}, "delivery": {"backoff": backoff}});
@@ -79,7 +79,6 @@ mod tests {
             (json!({"initialSeconds": 30, "maxSeconds": 900}), 30, 900),
         ] {
             let function = parse(&sent).unwrap();
-            assert_eq!(function.features(), [Feature::Backoff]);
             let backoff = function.delivery.unwrap().backoff.unwrap();
             let pauses = backoff.pauses((seconds(5), seconds(300)));
             assert_eq!(pauses, (seconds(initial), seconds(max)), "{sent}");

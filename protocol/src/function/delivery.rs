@@ -83,17 +83,16 @@ impl Function {
 mod tests {
     use serde_json::json;
 
-    use crate::{Feature, Function, Record};
+    use crate::Function;
 
     #[test]
-    fn concurrency_of_groups_is_checked_and_needs_its_feature() {
+    fn concurrency_of_groups_is_checked() {
         let parse = |count: u32| {
             let body = json!({"type": "process", "provider": {"command": ["a"]}, "delivery": {"concurrentPerGroup": count}});
             Function::parse("default", Some("f"), body.to_string().as_bytes())
         };
         let function = parse(1).unwrap();
         assert_eq!(function.concurrent_per_group(), Some(1));
-        assert_eq!(function.features(), [Feature::Groups]);
         for count in [0, 1_001] {
             let expected = format!("delivery.concurrentPerGroup is {count}, expected 1 to 1000");
             assert_eq!(parse(count).unwrap_err().0, expected);

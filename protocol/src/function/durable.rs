@@ -7,8 +7,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
 
 use super::parse::check_range;
-use super::{Contract, DeliverySpec, Function, Invalid};
-use crate::feature::Feature;
+use super::{Contract, Function, Invalid};
 
 /// The longest execution, wait or retry delay, as on AWS: 366 days.
 pub const DURABLE_SECONDS_MAX: u32 = 31_622_400;
@@ -85,16 +84,6 @@ impl Function {
         }
         Ok(())
     }
-
-    /// The cluster features that a durable function requires.
-    pub(super) fn durable_features(&self) -> impl Iterator<Item = Feature> {
-        let mut destinations = self.delivery.iter().flat_map(DeliverySpec::destinations);
-        let notifies = self.is_durable() && destinations.next().is_some();
-        let durable = self.durable.map(|_| Feature::Workflows);
-        durable
-            .into_iter()
-            .chain(notifies.then_some(Feature::WorkflowDestinations))
-    }
 }
 
 /// Reads `durable` as a client sends it.
@@ -147,16 +136,6 @@ mod tests {
         assert_eq!(parse(&json!({"durable": null})), Ok(None));
         let spec = parse(&json!({"durable": {"retentionDays": 3}}));
         assert_eq!(spec.unwrap().map(DurableSpec::retention_days), Some(3));
-    }
-
-    #[test]
-    fn destination_of_a_durable_function_needs_its_feature() {
-        let body = br#"{"type":"process","provider":{"command":["x"],"contract":"lambda"},"durable":true,"delivery":{"onFailure":{"event":"e"}}}"#;
-        let function = Function::parse("default", Some("f"), body).unwrap();
-        assert_eq!(
-            crate::Record::features(&function),
-            [Feature::Workflows, Feature::WorkflowDestinations]
-        );
     }
 
     #[test]

@@ -133,7 +133,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::{Feature, Function, Record};
+    use crate::Function;
 
     fn parse(headers: &Value) -> Result<Function, Invalid> {
         let body = json!({"type": "http", "provider": {"url": "http://h/", "headers": headers}});
@@ -147,8 +147,6 @@ mod tests {
         assert_eq!(json!(function)["provider"]["headers"], headers);
         assert_eq!(Function::deserialize(json!(function)).unwrap(), function);
         assert!(function.has_secret("a") && !function.has_secret("b"));
-        assert_eq!(function.features(), [Feature::WebhookHeaders]);
-        assert!(parse(&json!({})).unwrap().features().is_empty());
     }
 
     #[test]

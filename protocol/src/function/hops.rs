@@ -16,12 +16,6 @@ impl Function {
         self.delivery.as_ref()?.hops_max.filter(|max| *max > 0)
     }
 
-    /// Whether `delivery.hopsMax` is a custom limit, rather than one of the defaults that nodes fill in.
-    pub(super) fn has_own_hops_max(&self) -> bool {
-        let is_own = |max| ![HOPS_MAX, LAMBDA_HOPS_MAX].contains(&max);
-        self.hops_max().is_some_and(is_own)
-    }
-
     /// Sets `delivery.hopsMax`; 0 allows loops.
     pub fn set_hops_max(&mut self, hops_max: u32) {
         self.delivery.get_or_insert_default().hops_max = Some(hops_max);

@@ -69,14 +69,14 @@ impl Function {
     }
 
     /// Defaults `sandbox.shortNames` to true. An existing container function is affected only if its previous record has
-    /// the field, and a new one only if the field `is_supported` by all nodes.
-    pub fn fill_short_names(&mut self, previous: Option<&Self>, is_supported: bool) {
+    /// the field.
+    pub fn fill_short_names(&mut self, previous: Option<&Self>) {
         let has_field = |previous: &Self| {
             let sandbox = previous.sandbox.as_ref();
             sandbox.is_some_and(|sandbox| sandbox.short_names.is_some())
         };
         let previous = previous.filter(|previous| previous.is_container());
-        if self.is_container() && previous.map_or(is_supported, has_field) {
+        if self.is_container() && previous.is_none_or(has_field) {
             let sandbox = self.sandbox.get_or_insert_default();
             sandbox.short_names.get_or_insert(true);
         }
@@ -240,17 +240,16 @@ mod tests {
         let container = |value: Option<bool>| {
             parse(json!({}), json!({"sandbox": {"shortNames": value}})).unwrap()
         };
-        for (sent, previous, is_supported, expected) in [
-            (None, None, true, true),
-            (None, None, false, false),
-            (Some(false), None, true, false),
-            (None, Some(None), true, false),
-            (Some(true), Some(None), true, true),
-            (None, Some(Some(true)), false, true),
-            (None, Some(Some(false)), true, true),
+        for (sent, previous, expected) in [
+            (None, None, true),
+            (Some(false), None, false),
+            (None, Some(None), false),
+            (Some(true), Some(None), true),
+            (None, Some(Some(true)), true),
+            (None, Some(Some(false)), true),
         ] {
             let mut function = container(sent);
-            function.fill_short_names(previous.map(container).as_ref(), is_supported);
+            function.fill_short_names(previous.map(container).as_ref());
             assert_eq!(
                 function.has_short_names(),
                 expected,

@@ -41,7 +41,6 @@ impl Function {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Feature, Record};
 
     fn function() -> Function {
         let body = br#"{"type":"process","provider":{"command":["a"]}}"#;
@@ -54,10 +53,8 @@ mod tests {
         assert_eq!(function.age_start_ms(9), None);
         function.set_paused(true, 5);
         assert_eq!(function.age_start_ms(9), Some(9));
-        assert_eq!(function.features(), [Feature::Pause]);
         function.set_paused(false, 7);
         assert_eq!(function.age_start_ms(9), Some(7));
-        assert!(function.features().is_empty());
     }
 
     #[test]

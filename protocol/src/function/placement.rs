@@ -32,7 +32,6 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::{Feature, Record};
 
     fn parse(type_name: &str, placement: &Value) -> Result<Function, Invalid> {
         let provider = match type_name {
@@ -61,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_set_placement_needs_new_instances_and_upgraded_nodes() {
+    fn only_a_set_placement_needs_new_instances() {
         let [absent, empty, ssd, hdd] = [
             Value::Null,
             json!({}),
@@ -71,9 +70,7 @@ mod tests {
         .map(|placement| parse("process", &placement).unwrap());
         let key = |function: &Function| function.instance_key(|_| None);
         assert_eq!(absent, empty);
-        assert!(empty.features().is_empty());
         assert_eq!(json!(empty).get("placement"), None);
-        assert_eq!(ssd.features(), [Feature::Placement]);
         assert_ne!(key(&ssd), key(&absent));
         assert_ne!(key(&ssd), key(&hdd));
     }

@@ -3,7 +3,6 @@
 use serde_json::{Value, json};
 
 use super::{Function, check_alias_clash};
-use crate::{Feature, Record};
 
 fn parse(id: &str, mut provider: Value) -> Result<Function, String> {
     provider["image"] = json!("app");
@@ -63,18 +62,11 @@ fn invalid_values_name_their_field() {
 }
 
 #[test]
-fn each_field_needs_its_feature() {
+fn each_field_takes_effect() {
     let provider = json!({"allPorts": true, "aliases": ["pg"], "portVariable": false, "secretFiles": {"/k": {"template": "${key}"}}});
     let function = parse("db", provider).unwrap();
-    let features = function.features();
-    for feature in [
-        Feature::AllPorts,
-        Feature::Aliases,
-        Feature::PortVariable,
-        Feature::SecretPaths,
-    ] {
-        assert!(features.contains(&feature), "{feature:?}");
-    }
+    assert_eq!(function.aliases(), ["pg"]);
+    assert!(!function.has_port_variable() && function.has_secret_paths());
     assert!(function.has_private_port(1) && function.has_secret("key"));
 }
 

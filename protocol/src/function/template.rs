@@ -136,11 +136,6 @@ impl Text {
 }
 
 impl Function {
-    /// Whether a variable or an argument is a template.
-    pub fn has_templates(&self) -> bool {
-        self.texts().any(|(_, text)| text.is_template())
-    }
-
     /// The secrets that templates refer to. A name can repeat.
     pub fn template_secret_names(&self) -> impl Iterator<Item = &str> {
         self.texts().flat_map(|(_, text)| text.secret_names())

@@ -39,7 +39,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::{Feature, Record};
 
     fn parse(user: Option<&str>, threads: Option<u32>) -> Result<Function, Invalid> {
         let body = json!({
@@ -50,15 +49,10 @@ mod tests {
     }
 
     #[test]
-    fn user_and_threads_need_new_instances_and_upgraded_nodes() {
+    fn user_and_threads_need_new_instances() {
         let key = parse(None, None).unwrap().instance_key(|_| None);
-        for (function, feature) in [
-            (parse(Some(LAMBDA_USER), None), Feature::SandboxUser),
-            (parse(None, Some(1024)), Feature::ThreadLimit),
-        ] {
-            let function = function.unwrap();
-            assert_ne!(function.instance_key(|_| None), key);
-            assert_eq!(function.features(), [feature]);
+        for function in [parse(Some(LAMBDA_USER), None), parse(None, Some(1024))] {
+            assert_ne!(function.unwrap().instance_key(|_| None), key);
         }
     }
 

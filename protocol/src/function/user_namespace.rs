@@ -50,11 +50,11 @@ impl Function {
     }
 
     /// Defaults `sandbox.userNamespace` to true. An existing container function is affected only if its previous record
-    /// has the field, and a new one only if the field `is_supported` by all nodes.
-    pub fn fill_user_namespace(&mut self, previous: Option<&Self>, is_supported: bool) {
+    /// has the field.
+    pub fn fill_user_namespace(&mut self, previous: Option<&Self>) {
         let previous = previous.filter(|previous| previous.is_container());
         if self.is_container()
-            && previous.map_or(is_supported, |previous| previous.user_namespace().is_some())
+            && previous.is_none_or(|previous| previous.user_namespace().is_some())
         {
             let sandbox = self.sandbox.get_or_insert_default();
             sandbox.user_namespace.get_or_insert(true);
@@ -82,18 +82,17 @@ mod tests {
         let webhook = parse(&json!({"type": "http", "provider": {"url": "https://example.com"}}));
         let on = Some(true);
         let off = Some(false);
-        for (sent, previous, is_supported, expected) in [
-            (None, None, true, on),
-            (None, None, false, None),
-            (off, None, true, off),
-            (None, Some(webhook), true, on),
-            (None, Some(container(None)), true, None),
-            (on, Some(container(None)), true, on),
-            (None, Some(container(on)), false, on),
-            (None, Some(container(off)), true, on),
+        for (sent, previous, expected) in [
+            (None, None, on),
+            (off, None, off),
+            (None, Some(webhook), on),
+            (None, Some(container(None)), None),
+            (on, Some(container(None)), on),
+            (None, Some(container(on)), on),
+            (None, Some(container(off)), on),
         ] {
             let mut function = container(sent);
-            function.fill_user_namespace(previous.as_ref(), is_supported);
+            function.fill_user_namespace(previous.as_ref());
             assert_eq!(function.user_namespace(), expected, "{sent:?} {previous:?}");
         }
     }

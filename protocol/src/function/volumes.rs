@@ -10,8 +10,6 @@ use super::{Contract, Function, Invalid};
 use crate::package::Digest;
 
 const VOLUMES_MAX: usize = 16;
-/// The limit of the versions of Hearth that do not support nested volumes either.
-const PLAIN_VOLUMES_MAX: usize = 4;
 /// The longest label of a DNS name.
 const HOSTNAME_BYTES_MAX: usize = 63;
 const PATH_BYTES_MAX: usize = 255;
@@ -58,18 +56,6 @@ impl Function {
     /// Whether other functions may mount one of the function's volumes.
     pub fn has_shared_volumes(&self) -> bool {
         self.volumes.values().any(|volume| volume.shared)
-    }
-
-    /// Whether one of the function's volumes starts with uploaded files.
-    pub fn has_seeds(&self) -> bool {
-        self.volumes.values().any(|volume| volume.seed.is_some())
-    }
-
-    /// Whether the function has more than four volumes, or one below another.
-    pub fn has_complex_volumes(&self) -> bool {
-        let paths = || self.volumes.values().map(|volume| Path::new(&volume.path));
-        self.volumes.len() > PLAIN_VOLUMES_MAX
-            || paths().any(|inner| paths().any(|outer| inner != outer && inner.starts_with(outer)))
     }
 
     /// The host name of a function with volumes, unless it keeps one from [`crate::Volume::hostnames`]. Programs store
@@ -186,15 +172,10 @@ mod tests {
     }
 
     #[test]
-    fn many_and_nested_volumes_are_valid_but_need_upgraded_nodes() {
+    fn many_and_nested_volumes_are_valid() {
         let nested = json!({"volumes": {"a": {"path": "/d/b", "sizeMb": 64}, "b": {"path": "/d", "sizeMb": 64}}});
-        for (fields, expected) in [(numbered(4), false), (numbered(16), true), (nested, true)] {
-            assert_eq!(
-                parse(&fields).unwrap().has_complex_volumes(),
-                expected,
-                "{fields}"
-            );
-        }
+        assert_eq!(parse(&numbered(16)).unwrap().volumes.len(), 16);
+        assert_eq!(parse(&nested).unwrap().volumes.len(), 2);
     }
 
     #[test]

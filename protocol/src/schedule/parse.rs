@@ -371,11 +371,9 @@ mod tests {
 
     #[test]
     fn only_a_schedule_of_a_function_skips_overlapping_slots() {
-        use crate::{Feature, Record};
-
         let body = br#"{"every":"1s","functionId":"f","overlap":"skip"}"#;
         let record = ScheduleRecord::parse("default", Some("a"), body).unwrap();
-        assert_eq!(record.features(), [Feature::ScheduleOverlap]);
+        assert!(record.skips_overlap());
         refuses(
             r#"{"scheduleId":"a","every":"1s","eventType":"e","overlap":"skip"}"#,
             r#"overlap is "skip", expected allow: only a schedule with functionId"#,

@@ -337,47 +337,25 @@ fn new_queued_subscriptions_get_dead_letters_and_stored_ones_keep_their_value() 
         let mut subscription = with(event, sent);
         subscription.fill_when_full(previous.as_ref());
         assert_eq!(subscription, with(event, expected), "{stored:?} {sent:?}");
-        assert!(subscription.features().is_empty());
     }
 }
 
 #[test]
-fn records_with_colon_or_slash_in_an_event_type_need_a_feature() {
+fn records_accept_colon_and_slash_in_an_event_type() {
     use crate::{EventTypeRecord, Function, ScheduleRecord};
 
-    let needed = [Feature::EventTypeSeparators];
-    for (name, expected) in [
-        ("a:b", &needed[..]),
-        ("a/b", &needed[..]),
-        ("a.b", &needed[..0]),
-    ] {
+    for name in ["a:b", "a/b"] {
         let delivery = json!({"onFailure": {"event": name}});
         let function =
             json!({"type": "http", "provider": {"url": "http://h/"}, "delivery": delivery});
         let schedule = json!({"every": "1s", "eventType": name});
         let [function, schedule] = [function, schedule].map(|body| body.to_string().into_bytes());
         let subscription = json!({"event": name, "functionId": "f"}).to_string();
-        for features in [
-            parse(&subscription).unwrap().features(),
-            EventTypeRecord::parse("default", Some(name), b"{}")
-                .unwrap()
-                .features(),
-            Function::parse("default", Some("f"), &function)
-                .unwrap()
-                .features(),
-            ScheduleRecord::parse("default", Some("s"), &schedule)
-                .unwrap()
-                .features(),
-        ] {
-            assert_eq!(features, expected, "{name}");
-        }
+        assert_eq!(parse(&subscription).unwrap().event.as_str(), name);
+        EventTypeRecord::parse("default", Some(name), b"{}").unwrap();
+        Function::parse("default", Some("f"), &function).unwrap();
+        ScheduleRecord::parse("default", Some("s"), &schedule).unwrap();
     }
-}
-
-#[test]
-fn retry_on_needs_its_feature() {
-    let subscription = parse(r#"{"event":"a","functionId":"f","delivery":{"retryOn":[404]}}"#);
-    assert_eq!(subscription.unwrap().features(), [Feature::RetryOn]);
 }
 
 #[test]

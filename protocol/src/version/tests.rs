@@ -211,7 +211,6 @@ fn alias_of_latest_is_stored_and_rolls_back_to_a_version() {
     assert_eq!(stored["version"], "$LATEST");
     assert_eq!(self::alias(&stored).unwrap().target, None);
     assert_eq!(serde_json::from_value::<Alias>(stored).unwrap(), alias);
-    assert_eq!(alias.features(), [crate::Feature::LatestAlias]);
     assert!(alias.roll_back());
     assert_eq!(alias.target, Some(Target::all_to(version(1))));
     assert!(self::alias(&json!({"version": "$LATEST", "weights": {"2": 0.5}})).is_err());

@@ -98,7 +98,7 @@ async fn viewer_is_stored_apart_from_members() {
     let stored = store.get(&id.record_key()).await.unwrap().unwrap();
     let stored: serde_json::Value = serde_json::from_slice(&stored.value).unwrap();
     assert_eq!(stored["spaces"], serde_json::json!([]));
-    assert_eq!(stored[crate::backup::VIEWER_SPACES][0], "team");
+    assert_eq!(stored["viewerSpaces"][0], "team");
     accounts.leave_space(&id, &team).await.unwrap();
     assert_eq!(rights().await, [false, false]);
     let own = accounts.join_space_as_viewer(&id, &id.own_space()).await;

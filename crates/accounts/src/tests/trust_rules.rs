@@ -26,10 +26,7 @@ async fn restricted_rule_is_listed_but_hidden_from_older_nodes() {
     let entry = store.get("spaces/shop").await.unwrap().unwrap();
     let stored: Value = entry.decode().unwrap();
     assert_eq!(stored["trustRules"].as_array().unwrap().len(), 1);
-    assert_eq!(
-        stored[crate::backup::RESTRICTED_TRUST_RULES][0]["name"],
-        "new"
-    );
+    assert_eq!(stored["restrictedTrustRules"][0]["name"], "new");
     assert_eq!(
         accounts
             .space(&shop)

@@ -1,9 +1,9 @@
 //! The kinds of exported record, with their validation and guards.
 
-use protocol::alert::{self, AlertTarget};
+use protocol::alert::AlertTarget;
 use protocol::certificate::AcmeSettings;
 use protocol::json::read_exported;
-use protocol::{Feature, Record, SecretRecord};
+use protocol::{Record, SecretRecord};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -23,8 +23,6 @@ pub(crate) struct Kind {
     check: Check,
     /// The guards to write along with a record.
     guards: fn(&Value) -> Vec<String>,
-    /// The features that a record uses.
-    features: fn(&Value) -> Vec<Feature>,
 }
 
 impl Kind {
@@ -34,7 +32,6 @@ impl Kind {
         is_account: false,
         check: |_, value| read_exported::<AcmeSettings>(value).map(drop),
         guards: |_| Vec::new(),
-        features: |_| vec![Feature::Certificates],
     };
 
     /// Alert targets, which belong to no space.
@@ -46,13 +43,6 @@ impl Kind {
             check_key(key, &AlertTarget::key_of(&target.name))
         },
         guards: |_| Vec::new(),
-        features: |value| {
-            let read = AlertTarget::deserialize(value);
-            read.map_or_else(
-                |_| Vec::new(),
-                |target| alert::features(Some(target.format), &target.filter),
-            )
-        },
     };
 
     pub(crate) const fn record<R: Guarded>() -> Self {
@@ -64,10 +54,6 @@ impl Kind {
                 let read = R::deserialize(value);
                 read.map_or_else(|_| Vec::new(), |record| record.guards())
             },
-            features: |value| {
-                let read = R::deserialize(value);
-                read.map_or_else(|_| Vec::new(), |record| record.features())
-            },
         }
     }
 
@@ -77,7 +63,6 @@ impl Kind {
             is_account: false,
             check,
             guards: |_| Vec::new(),
-            features: |_| Vec::new(),
         }
     }
 
@@ -87,18 +72,6 @@ impl Kind {
             is_account: true,
             check,
             guards: |_| Vec::new(),
-            features: |value| {
-                let secret = value.get(accounts::backup::SEALED_SECRET);
-                let viewed = value.get(accounts::backup::VIEWER_SPACES);
-                let features = secret.map(|_| Feature::ImportedAccessKey).into_iter();
-                let identity = value.get(accounts::backup::IDENTITY).map(|_| Feature::Oidc);
-                let rules = value.get(accounts::backup::RESTRICTED_TRUST_RULES);
-                features
-                    .chain(viewed.map(|_| Feature::Viewers))
-                    .chain(identity)
-                    .chain(rules.map(|_| Feature::TrustTriggers))
-                    .collect()
-            },
         }
     }
 }
@@ -141,13 +114,6 @@ pub(super) fn guards_of((key, value): (&String, &Value)) -> Vec<String> {
         .iter()
         .find(|kind| key.starts_with(kind.prefix));
     kind.map_or_else(Vec::new, |kind| (kind.guards)(value))
-}
-
-pub(super) fn features_of((key, value): (&String, &Value)) -> Vec<Feature> {
-    let kind = BACKUP_KINDS
-        .iter()
-        .find(|kind| key.starts_with(kind.prefix));
-    kind.map_or_else(Vec::new, |kind| (kind.features)(value))
 }
 
 fn check_record<R: Record>(key: &str, value: &mut Value) -> Result<(), String> {

@@ -1,6 +1,6 @@
 //! Subscriptions, schedules and destinations that name an alias.
 
-use protocol::{Alias, Feature, ScheduleRecord};
+use protocol::{Alias, ScheduleRecord};
 
 use super::*;
 
@@ -30,7 +30,6 @@ fn to_live() -> Subscription {
 async fn check_needs_alias<R: Rules>(record: R, id: &str, field: &str, user: &str) {
     let (node, other, _) = two_nodes().await;
     publish_f(&node).await;
-    assert!(record.features().contains(&Feature::AliasTargets));
     assert_eq!(
         message(node.catalog.create(record.clone()).await),
         format!(r#"{field} is "live", expected an alias that function "f" has"#)

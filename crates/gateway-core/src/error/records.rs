@@ -166,7 +166,6 @@ impl Error {
             | catalog::Error::ProcessesOff
             | catalog::Error::QueueNotDurable
             | catalog::Error::WorkerPause(_)
-            | catalog::Error::Unsupported(_)
             | catalog::Error::Privileged(_)
             | catalog::Error::Version(_) => {
                 return Failure::new(code, Component::Gateway, Effect::Refused, message).into();

@@ -554,14 +554,11 @@ fn lambda_function_is_pooled_and_reserves_variables() {
 
 #[test]
 fn retry_on_is_a_bounded_list_of_failed_statuses() {
-    use crate::{Feature, Record};
-
     let with = |statuses: &[u16]| {
         let body = serde_json::json!({"type": "http", "provider": {"url": "http://h/"}, "delivery": {"retryOn": statuses}});
         Function::parse("default", Some("f"), body.to_string().as_bytes())
     };
     let function = with(&[300, 404, 503]).unwrap();
-    assert_eq!(function.features(), [Feature::RetryOn]);
     assert_eq!(
         function.delivery.unwrap().retry_on.unwrap(),
         [300, 404, 503]

@@ -54,8 +54,6 @@ scripts/examples.sh
 # Without these only their own tests fail, and say why.
 [ "$profile" != all ] || scripts/opentofu.sh || true
 [ "$profile" != all ] || scripts/workflow-clients.sh || true
-# The test of a downgrade in cluster-tests/tests/cluster/domains.rs builds this commit.
-[ "$profile" != all ] || scripts/old-binary.sh ba30825d --fetch-only || true
 wait "$build"
 trap - EXIT
 

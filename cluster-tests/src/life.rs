@@ -25,9 +25,6 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use protocol::Feature;
-use protocol::api::Capabilities;
-use reqwest::Method;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -83,7 +80,7 @@ pub struct Outcome {
     plan: Plan,
     summary: String,
     broken: Vec<(Check, String)>,
-    /// The checks whose feature the nodes lack.
+    /// The checks that need containers, in a run without them.
     skipped: Vec<Check>,
     /// The directory with all logs, after a failure.
     kept: Option<PathBuf>,
@@ -169,12 +166,9 @@ pub async fn run(plan: Plan, instances: Instances, programs: &Path) -> Outcome {
             .map(|what| (Check::ActionEnds, what)),
     );
     let all = checks::PROMISES.into_iter().map(|(check, _)| check);
-    let mut skipped: Vec<_> = all
-        .filter(|check| !life.application.supports(check.feature()))
+    let skipped = all
+        .filter(|check| check.needs_containers() && instances == Instances::Processes)
         .collect();
-    if history.outages.diagnoses.is_empty() {
-        skipped.push(Check::DoctorNamesOutage);
-    }
     let mut outcome = Outcome {
         plan,
         summary,
@@ -219,23 +213,13 @@ impl Life {
         let [first, second, third] = &machines;
         let token = first.init(&[]).await;
         first.start().await;
-        let mut features = read_features(first).await;
-        let of_containers = [Feature::Volumes, Feature::SharedVolumes].map(Feature::name);
-        features.retain(|name| engines.is_some() || !of_containers.contains(&name.as_str()));
         tokio::join!(second.join(&token), third.join(&token));
         wait_healthy(&machines.each_ref()).await;
-        let application = Application::create(
-            site.dir(),
-            programs,
-            site.test_address(),
-            features,
-            &issuer.url,
-        )
-        .await;
+        let application =
+            Application::create(site.dir(), programs, site.test_address(), &issuer.url).await;
         let mut ledger = None;
-        if application.supports(Some(Feature::Volumes)) {
-            let has_shared_volume = application.supports(Some(Feature::SharedVolumes));
-            ledger = Some(Ledger::create(site.dir(), site.test_address(), has_shared_volume).await);
+        if instances == Instances::Containers {
+            ledger = Some(Ledger::create(site.dir(), site.test_address()).await);
         }
         let life = Self {
             machines,
@@ -257,16 +241,12 @@ impl Life {
     /// Lets the work end, and looks for what is left over.
     async fn finish(self: Arc<Self>) {
         wait_healthy(&self.machines.each_ref()).await;
-        // A schedule of backups from an older release needs this step of the upgrade.
-        let key = self.machines[0].cluster(&["backup", "key"]).await;
-        key.assert_ok();
         self.read_ends().await;
         self.wait_for_notifications().await;
         Box::pin(self.break_worker()).await;
         self.expect(Check::DoctorIsClean, SETTLED, || async {
             let mut findings = self.machines[0].doctor().await.findings;
-            // The disk and the memory depend on the machine of the test, and the provider is down on purpose. A trust
-            // rule from an older release has no list of triggers.
+            // The disk and the memory depend on the machine of the test, and the provider is down on purpose.
             findings.retain(|finding| {
                 !["disk", "memory", "identity_providers", "trust_rules"]
                     .contains(&finding.check.as_str())
@@ -346,7 +326,7 @@ impl fmt::Display for Outcome {
                 .collect();
             let verdict = match (violations.len(), KNOWN_FAILURES.contains(&check)) {
                 (0, _) if self.skipped.contains(&check) => {
-                    "skipped, since it needs containers or a later version of hearth".to_owned()
+                    "skipped, since it needs containers".to_owned()
                 }
                 (0, false) => "held".to_owned(),
                 (count, true) => format!("known failure, {count} violations"),
@@ -371,21 +351,6 @@ impl fmt::Display for Outcome {
         }
         Ok(())
     }
-}
-
-/// The names of the features of a node that has no peers yet.
-async fn read_features(machine: &Machine) -> Vec<String> {
-    let answer = machine
-        .node()
-        .config(Method::GET, "/v1/capabilities", None)
-        .await;
-    if answer.status == 404 {
-        return Vec::new();
-    }
-    assert!(answer.is_ok(), "the node names no capabilities: {answer:?}");
-    let capabilities: Capabilities =
-        serde_json::from_str(&answer.body).expect("capabilities are JSON");
-    capabilities.features
 }
 
 /// The true time, which the application writes too.

@@ -72,11 +72,6 @@ pub(super) async fn measure(cores: &Cores, report: &mut Report) -> anyhow::Resul
 /// The records of successful and failed calls that the node has dropped since its start.
 pub(super) async fn dropped_records(node: &Node) -> f64 {
     const METRIC: &str = "hearth_log_records_dropped_total";
-    let metrics = node.config(Method::GET, "/metrics", None).await;
-    // An old build has no list of calls.
-    if !metrics.body.contains(METRIC) {
-        return 0.0;
-    }
     node.metric(METRIC, "call").await + node.metric(METRIC, "failed_call").await
 }
 

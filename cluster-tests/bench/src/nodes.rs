@@ -144,7 +144,7 @@ impl Nodes {
     }
 }
 
-/// A sandbox that has an etcd only if the routes need two nodes. It leaves `node.processors` unset, which old builds would refuse.
+/// A sandbox that has an etcd only if the routes need two nodes.
 pub(super) fn builder(ways: &[CallPath]) -> Builder {
     let builder = Sandbox::builder().detect_processors();
     if ways.contains(&CallPath::Forward) {

@@ -69,8 +69,7 @@ impl Side {
                     None,
                 )
                 .await;
-            // An old build has no list of calls.
-            ensure!(matches!(answer.status, 200 | 404), "list calls: {answer:?}");
+            ensure!(answer.is_ok(), "list calls: {answer:?}");
         }
         Ok(())
     }

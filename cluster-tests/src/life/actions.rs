@@ -74,7 +74,7 @@ impl Life {
     }
 
     pub(super) async fn act(&self, step: Step) {
-        if !self.application.supports(step.action.feature()) {
+        if step.action.needs_containers() && self.ledger.is_none() {
             return;
         }
         let machine = &self.machines[step.machine];

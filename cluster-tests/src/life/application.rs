@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use protocol::Feature;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
@@ -35,8 +34,6 @@ pub(super) struct Application {
     releases: AtomicUsize,
     /// Receives the lines of the record, since a container cannot write to a file of the machine.
     listener: TcpListener,
-    /// The names of the features that the nodes have.
-    features: Vec<String>,
     issuer: String,
     /// The step of a workflow, as `ID/STEP`, whose line gets an error in response.
     failing_step: Mutex<Option<String>>,
@@ -50,7 +47,6 @@ impl Application {
         site: &Path,
         programs: &Path,
         address: Ipv4Addr,
-        features: Vec<String>,
         issuer: &str,
     ) -> Self {
         let dir = site.join("shop");
@@ -63,16 +59,10 @@ impl Application {
             listener: TcpListener::bind((address, 0))
                 .await
                 .expect("listen for the record"),
-            features,
             issuer: issuer.to_owned(),
             failing_step: Mutex::default(),
             is_consumer_broken: AtomicBool::new(false),
         }
-    }
-
-    /// Whether the nodes have the feature that something needs, if any. Those of an earlier commit may lack it.
-    pub(super) fn supports(&self, needed: Option<Feature>) -> bool {
-        needed.is_none_or(|feature| self.features.iter().any(|name| name == feature.name()))
     }
 
     pub(super) fn set_failing_step(&self, step: Option<String>) {
@@ -128,25 +118,7 @@ impl Application {
         let dir = self.dir.display();
         let programs = self.programs.display();
         let record = self.record_address();
-        let jwt = format!(
-            r#"jwt = {{ issuer = "{}", audience = "{AUDIENCE}" }}"#,
-            self.issuer
-        );
-        let [jwt, in_order, on_failure] = [
-            (Feature::Oidc, jwt.as_str()),
-            (Feature::Groups, "delivery.concurrentPerGroup = 1"),
-            (
-                Feature::WorkflowDestinations,
-                r#"delivery.onFailure = { function = "worker" }"#,
-            ),
-        ]
-        .map(|(feature, field)| {
-            if self.supports(Some(feature)) {
-                field
-            } else {
-                ""
-            }
-        });
+        let issuer = &self.issuer;
         let serve = command_fields(&format!(r#""{programs}/shop""#));
         let consume = command_fields(&format!(r#""{programs}/shop", "consume""#));
         let checkout = command_fields(&format!(r#""{programs}/workflow""#));
@@ -169,13 +141,13 @@ impl Application {
 
 {web}
 domains = ["{DOMAIN}"]
-{jwt}
+jwt = {{ issuer = "{issuer}", audience = "{AUDIENCE}" }}
 health = "/healthz"
 scaling.min = 1
 secrets = [{{ name = "password", env = "PASSWORD" }}]
 
 {worker}
-{in_order}
+delivery.concurrentPerGroup = 1
 schedules = [{{ scheduleId = "tick", every = "2s" }}]
 
 [functions.consumer]
@@ -188,7 +160,7 @@ env = {{ RELEASE = "{release}", LIFE_RECORD = "{record}", OWNER = "{dir}/consume
 [functions.checkout]
 durable = true
 {checkout}
-{on_failure}
+delivery.onFailure = {{ function = "worker" }}
 limits.concurrency = 8
 env = {{ RELEASE = "{release}", OWNER = "{dir}/checkout/" }}
 

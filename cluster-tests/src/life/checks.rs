@@ -6,7 +6,6 @@ pub(super) mod outages;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use protocol::Feature;
 use protocol::time::unix_ms;
 
 use crate::heavy_load;
@@ -229,19 +228,15 @@ pub(super) struct Work {
 }
 
 impl Check {
-    /// What it needs that an earlier version lacks.
-    pub(super) fn feature(self) -> Option<Feature> {
-        match self {
-            Self::GroupKeepsOrder => Some(Feature::Groups),
-            Self::TokenIsRequired => Some(Feature::Oidc),
-            Self::SharedOnOneNode => Some(Feature::SharedVolumes),
-            Self::RowsStay | Self::OneWriter | Self::WriteSucceeds | Self::DatabaseKeepsRunning => {
-                Some(Feature::Volumes)
-            }
-            Self::PauseHolds => Some(Feature::Pause),
-            Self::WorkflowResumes | Self::FailureIsNotified => Some(Feature::WorkflowResume),
-            _ => None,
-        }
+    pub(super) fn needs_containers(self) -> bool {
+        matches!(
+            self,
+            Self::RowsStay
+                | Self::OneWriter
+                | Self::SharedOnOneNode
+                | Self::WriteSucceeds
+                | Self::DatabaseKeepsRunning
+        )
     }
 }
 

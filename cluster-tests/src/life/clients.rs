@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use protocol::Feature;
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -81,8 +80,7 @@ impl Life {
                 submit("workflow", WORKFLOW_INTERVAL)
             );
         });
-        let groups = (0..GROUPS).filter(|_| life.application.supports(Some(Feature::Groups)));
-        let senders = groups.map(|group| life.send_group(group, stop));
+        let senders = (0..GROUPS).map(|group| life.send_group(group, stop));
         tokio::join!(
             join_all(clients),
             join_all(senders),

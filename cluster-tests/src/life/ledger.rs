@@ -20,27 +20,21 @@ pub(super) struct Ledger {
     pub(super) dir: PathBuf,
     /// The names of the web servers, and of the volumes with their rows.
     pub(super) databases: Vec<&'static str>,
-    /// For `db` and `sqlite`, and then for the functions that share a volume, if the nodes support that.
+    /// For `db` and `sqlite`, and then for the functions that share a volume.
     pub(super) detectors: Vec<WriterDetector>,
 }
 
 impl Ledger {
-    pub(super) async fn create(site: &Path, address: Ipv4Addr, has_shared_volume: bool) -> Self {
+    pub(super) async fn create(site: &Path, address: Ipv4Addr) -> Self {
         let dir = site.join("ledger");
         fs::create_dir(&dir).expect("make the directory of the application");
-        let mut databases = vec!["postgres", "sqlite"];
-        let mut functions = vec!["db", "sqlite"];
-        if has_shared_volume {
-            databases.push("uploads");
-            functions.extend(["uploads", "indexer"]);
-        }
         let mut detectors = Vec::new();
-        for function in functions {
+        for function in ["db", "sqlite", "uploads", "indexer"] {
             detectors.push(WriterDetector::start(function, &dir, address).await);
         }
         Self {
             dir,
-            databases,
+            databases: vec!["postgres", "sqlite", "uploads"],
             detectors,
         }
     }

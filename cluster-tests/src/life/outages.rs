@@ -36,10 +36,6 @@ impl Life {
     /// Keeps the worker down until `hearth doctor` names it. The faults of a plan are usually too short for that.
     pub(super) async fn break_worker(&self) {
         let machine = &self.machines[0];
-        if self.history.lock().outages.diagnoses.is_empty() {
-            // The nodes run an earlier version, which the report mentions.
-            return;
-        }
         self.application.set_consumer_broken(true);
         for id in self.application.consumers() {
             // It may have exited since it was listed.
@@ -62,7 +58,7 @@ impl Life {
     }
 }
 
-/// Returns `None` if the machine does not respond, or its version does not check workloads.
+/// Returns `None` if the machine does not respond, or cannot check the workloads.
 async fn diagnose(machine: &Machine) -> Option<Diagnosis> {
     let node = machine.node();
     let begun_ms = now_ms();

@@ -4,8 +4,6 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use protocol::Feature;
-
 use crate::chaos::Rng;
 
 /// What a user, an operator or a fault does.
@@ -154,14 +152,8 @@ impl Plan {
 }
 
 impl Action {
-    /// What it needs that an earlier version lacks.
-    pub(super) fn feature(self) -> Option<Feature> {
-        match self {
-            Self::VolumeBackup | Self::VolumeMove => Some(Feature::Volumes),
-            Self::PauseFunctions => Some(Feature::Pause),
-            Self::Resume | Self::ResumeLatest => Some(Feature::WorkflowResume),
-            _ => None,
-        }
+    pub(super) fn needs_containers(self) -> bool {
+        matches!(self, Self::VolumeBackup | Self::VolumeMove)
     }
 
     fn replaces_authority(self) -> bool {

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use protocol::Feature;
 use reqwest::Method;
 use serde_json::json;
 use tokio::time::sleep;
@@ -22,9 +21,6 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 impl Life {
     pub(super) async fn set_up_tokens(&self) {
-        if !self.application.supports(Some(Feature::Oidc)) {
-            return;
-        }
         let rule = json!({"name": "ci", "issuer": self.issuer.url, "audience": AUDIENCE, "subject": "job"});
         let node = self.machines[0].node();
         let added = node
@@ -39,9 +35,8 @@ impl Life {
     }
 
     pub(super) async fn use_tokens(&self, stop: &CancellationToken) {
-        let is_running =
-            |_: &_| self.application.supports(Some(Feature::Oidc)) && !stop.is_cancelled();
-        for machine in self.machines.iter().cycle().take_while(is_running) {
+        let machines = self.machines.iter().cycle();
+        for machine in machines.take_while(|_| !stop.is_cancelled()) {
             let node = machine.node();
             let begun_ms = now_ms();
             if let Err(why) = self.run_job(&node).await {

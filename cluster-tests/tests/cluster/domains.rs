@@ -1,20 +1,11 @@
-//! Domains on a real node: who may take a host, and what its clients reach, also after a downgrade.
-
-use std::os::unix::fs::symlink;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::time::Duration;
+//! Domains on a real node: who may take a host, and what its clients reach.
 
 use cluster_tests::account::Person;
-use cluster_tests::node::{NodeOptions, hearth};
 use cluster_tests::{Answer, Record, Sandbox, api};
 use reqwest::Method;
 use serde_json::json;
 
 const DOMAINS: &str = "/v1/spaces/team/domains";
-
-/// The last release that ignores the `requires` of a record.
-const RELEASE_WITHOUT_REQUIRES: &str = "ba30825d";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn member_serves_an_allowed_host_that_no_other_space_can_take() {
@@ -56,104 +47,6 @@ async fn member_serves_an_allowed_host_that_no_other_space_can_take() {
     assert_eq!(served.status, 200, "{served:?}");
     assert_eq!(served.json()["hello"], "Ada");
     assert_eq!(visit("other.example.com").await.status, 401);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn long_downgraded_node_denies_what_it_cannot_enforce() {
-    let old = old_binary();
-    let new = PathBuf::from(hearth().get_program());
-    let dir = tempfile::tempdir().unwrap();
-    let installed = dir.path().join("hearth");
-    symlink(&new, &installed).unwrap();
-    let options = NodeOptions {
-        binary: Some(installed.clone()),
-        ..NodeOptions::default()
-    };
-    let builder = Sandbox::builder().embedded().detect_processors();
-    let sandbox = builder.node(options).start().await;
-    let node = sandbox.node(0);
-    sandbox
-        .register(&Record::process("web", "hello").event_format("raw"))
-        .await;
-    let secret = json!({"value": "hunter2"});
-    let set = node
-        .config(
-            Method::PUT,
-            "/v1/spaces/default/secrets/password",
-            Some(&secret),
-        )
-        .await;
-    assert_eq!(set.status, 201, "{set:?}");
-    let password = json!({"user": "team", "secret": "password"});
-    let jwt = json!({"issuer": "http://127.0.0.1:1", "audience": "shop", "claims": {"hd": "example.com"}});
-    for (kind, mut record) in [
-        ("domains", json!({"name": "shop.example", "compress": true})),
-        (
-            "domains",
-            json!({"name": "shop.example/staging", "basicAuth": password}),
-        ),
-        ("domains", json!({"name": "shop.example/api", "jwt": jwt})),
-        (
-            "domains",
-            json!({"name": "www.shop.example", "redirectTo": "shop.example"}),
-        ),
-        (
-            "subscriptions",
-            json!({"event": "http", "method": "POST", "path": "/open"}),
-        ),
-        (
-            "subscriptions",
-            json!({"event": "http", "method": "POST", "path": "/orders", "jwt": jwt}),
-        ),
-    ] {
-        record["functionId"] = "web".into();
-        let path = format!("/v1/spaces/default/{kind}");
-        let created = node.config(Method::POST, &path, Some(&record)).await;
-        assert_eq!(created.status, 201, "{created:?}");
-    }
-
-    let client = reqwest::Client::builder()
-        .no_proxy()
-        .redirect(reqwest::redirect::Policy::none());
-    let client = client.build().unwrap();
-    let targets = [
-        ("shop.example", "/"),
-        ("shop.example", "/staging"),
-        ("shop.example", "/api"),
-        ("www.shop.example", "/"),
-        ("localhost", "/open"),
-        ("localhost", "/orders"),
-    ];
-    for (binary, expected) in [
-        (&old, [200, 401, 401, 401, 200, 401]),
-        (&new, [200, 200, 401, 308, 200, 401]),
-    ] {
-        std::fs::remove_file(&installed).unwrap();
-        symlink(binary, &installed).unwrap();
-        node.restart();
-        node.wait_ready(Duration::from_mins(1)).await;
-        for ((host, path), status) in targets.into_iter().zip(expected) {
-            let request = client.post(node.events_url(path)).header("host", host);
-            let answer = send(request.basic_auth("team", Some("hunter2")).json(&json!({}))).await;
-            assert_eq!(answer.status, status, "{binary:?} {host}{path}: {answer:?}");
-        }
-    }
-}
-
-/// The binary in `OLD_BINARY`, or else a new build of [`RELEASE_WITHOUT_REQUIRES`].
-fn old_binary() -> PathBuf {
-    if let Some(path) = std::env::var_os("OLD_BINARY") {
-        return path.into();
-    }
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/old-binary.sh");
-    let mut build = Command::new(script);
-    let built = build
-        .arg(RELEASE_WITHOUT_REQUIRES)
-        .stderr(Stdio::inherit())
-        .output();
-    let built = built.expect("the script starts");
-    assert!(built.status.success(), "{built:?}");
-    String::from_utf8_lossy(&built.stdout).trim().into()
 }
 
 async fn send(request: reqwest::RequestBuilder) -> Answer {

@@ -65,7 +65,7 @@ fn invalid_values_name_their_field() {
 fn each_field_takes_effect() {
     let provider = json!({"allPorts": true, "aliases": ["pg"], "portVariable": false, "secretFiles": {"/k": {"template": "${key}"}}});
     let function = parse("db", provider).unwrap();
-    assert_eq!(function.aliases(), ["pg"]);
+    assert_eq!(function.aliases()[0].as_str(), "pg");
     assert!(!function.has_port_variable() && function.has_secret_paths());
     assert!(function.has_private_port(1) && function.has_secret("key"));
 }

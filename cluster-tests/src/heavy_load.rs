@@ -138,7 +138,7 @@ impl HeavyLoad {
                 eventually("the function is warm", WARM_TIMEOUT, || async {
                     let call = clients.call(kind, std::slice::from_ref(&node)).await;
                     let is_warm = call.result == CallResult::Served { is_cold: false };
-                    is_warm.then_some(()).ok_or(call)
+                    is_warm.ok_or(call)
                 })
                 .await;
             }

@@ -133,7 +133,7 @@ impl FromStr for QueueArn {
                     && is_name(region)
                     && account.len() == 12
                     && account.bytes().all(|byte| byte.is_ascii_digit())
-                    && is_name(name.strip_suffix(".fifo").unwrap_or(name)) =>
+                    && is_name(name.trim_suffix(".fifo")) =>
             {
                 Ok(Self(text.to_owned()))
             }

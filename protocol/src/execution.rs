@@ -237,7 +237,7 @@ impl From<&Failure> for Trouble {
             message: failure.message.clone(),
             reason: failure.reason,
             status: answered.map(|answered| answered.status),
-            answer: answered.map_or_else(String::new, |answered| answered.said.clone()),
+            answer: answered.map_or_default(|answered| answered.said.clone()),
         }
     }
 }

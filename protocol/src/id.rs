@@ -248,9 +248,7 @@ text_id!(
     DiskId,
     |value| {
         let is_valid = value.len() == 32 && value.bytes().all(|byte| byte.is_ascii_hexdigit());
-        is_valid
-            .then_some(())
-            .ok_or(("diskid", "a disk id is 32 hexadecimal digits"))
+        is_valid.ok_or(("diskid", "a disk id is 32 hexadecimal digits"))
     }
 );
 

@@ -164,7 +164,7 @@ impl<'a> Segment<'a> {
 
 /// The segments of a path. The root path `/` has none.
 fn segments(path: &str) -> impl Iterator<Item = &str> {
-    let rest = path.strip_prefix('/').unwrap_or(path);
+    let rest = path.trim_prefix('/');
     (path != "/").then(|| rest.split('/')).into_iter().flatten()
 }
 

@@ -267,7 +267,7 @@ impl Life {
         eventually("the machine is removed", WAIT_MAX, || async {
             let outcome = other.cluster(&["remove", machine.name()]).await;
             let is_gone = outcome.is_ok() || outcome.to_string().contains("has no machine");
-            is_gone.then_some(()).ok_or(outcome)
+            is_gone.ok_or(outcome)
         })
         .await;
         machine.node().exited(WAIT_MAX).await;

@@ -81,7 +81,7 @@ impl Site {
         eventually("the release ends", WAIT_MAX, || async {
             let answer = self.node.config(Method::GET, APPLICATION, None).await;
             let has_ended = answer.is_ok() && answer.json()["deploying"].is_null();
-            has_ended.then_some(()).ok_or(answer.body)
+            has_ended.ok_or(answer.body)
         })
         .await;
         self.node.config(Method::GET, path, None).await.json()
@@ -101,7 +101,7 @@ impl Site {
             eventually(&what, WAIT_MAX, || async {
                 let answer = visit(&node, "/").await;
                 let is_served = answer.is_ok() && answer.json()["release"] == release;
-                is_served.then_some(()).ok_or(answer.body)
+                is_served.ok_or(answer.body)
             })
             .await;
         }

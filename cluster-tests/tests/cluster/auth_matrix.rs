@@ -273,7 +273,7 @@ async fn every_operation_refuses_invalid_credentials() {
     ];
     eventually("the token has expired", WAIT_MAX, || async {
         let (status, _) = person.me(&expired).await;
-        (status == 401).then_some(()).ok_or(status)
+        (status == 401).ok_or(status)
     })
     .await;
 

@@ -81,7 +81,7 @@ impl Project {
         let marker = format!("DEV_CLUSTER_TEST={}", self.dir.path().display());
         eventually("no process is left", WAIT_MAX, || async {
             let left = with_environment(&marker).join("\n");
-            left.is_empty().then_some(()).ok_or(left)
+            left.is_empty().ok_or(left)
         })
         .await;
     }
@@ -90,7 +90,7 @@ impl Project {
 async fn expect_output(dev: &Process, text: &str) {
     eventually(&format!("it prints {text:?}"), WAIT_MAX, || async {
         let log = dev.log();
-        log.contains(text).then_some(()).ok_or(log)
+        log.contains(text).ok_or(log)
     })
     .await;
 }

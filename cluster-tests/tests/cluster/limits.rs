@@ -286,9 +286,7 @@ async fn light_concurrency_permits_of_killed_node_are_released() {
     assert_eq!(updated.status, 200, "{updated:?}");
     eventually("the others have all permits", WAIT_MAX, || async {
         let answer = last.invoke("limited", json!({})).await;
-        (answer.status == 200)
-            .then_some(())
-            .ok_or_else(|| answer.summary())
+        (answer.status == 200).ok_or_else(|| answer.summary())
     })
     .await;
 }

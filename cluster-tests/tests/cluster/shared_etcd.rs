@@ -28,7 +28,7 @@ fn start_node(dir: &TempDir, name: &str, flags: &[&str]) -> Process {
 async fn expect_log(node: &Process, text: &str) {
     eventually(&format!("it logs {text:?}"), WAIT_MAX, || async {
         let log = node.log();
-        log.contains(text).then_some(()).ok_or(log)
+        log.contains(text).ok_or(log)
     })
     .await;
 }

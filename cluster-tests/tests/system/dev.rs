@@ -63,7 +63,7 @@ impl Dev {
     async fn logs(&self, text: &str) {
         let is_logged = || async {
             let log = self.process.log();
-            log.contains(text).then_some(()).ok_or(log)
+            log.contains(text).ok_or(log)
         };
         eventually(&format!("it prints {text:?}"), WAIT_MAX, is_logged).await;
     }

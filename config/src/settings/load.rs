@@ -402,7 +402,7 @@ impl Layers {
                 .path
                 .iter()
                 .try_fold(&tree, |value, name| under(value, name));
-            let shown = value.map_or_else(String::new, show);
+            let shown = value.map_or_default(show);
             let expected = format!("a value in range: {}", error.kind);
             Error::new(error.path.join("."), shown, expected)
                 .given_by(value.map(|value| self.origin(value)).unwrap_or_default())

@@ -207,6 +207,6 @@ fn parse_name<T>(key: &str, prefix: &str) -> Result<T, String>
 where
     T: std::str::FromStr<Err: std::fmt::Display>,
 {
-    let name = key.strip_prefix(prefix).unwrap_or(key);
+    let name = key.trim_prefix(prefix);
     name.parse().map_err(|error: T::Err| error.to_string())
 }

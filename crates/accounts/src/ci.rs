@@ -211,9 +211,7 @@ impl Accounts {
             .space(&job.space)
             .await
             .map_err(|_| CredentialError::Unavailable)?;
-        job.has_rule(&settings)
-            .then_some(())
-            .ok_or(CredentialError::Ended)
+        job.has_rule(&settings).ok_or(CredentialError::Ended)
     }
 }
 

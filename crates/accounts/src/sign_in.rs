@@ -249,11 +249,7 @@ impl Accounts {
     }
 
     pub(crate) fn require_passwords(&self) -> Result<(), Error> {
-        self.inner
-            .settings
-            .passwords
-            .then_some(())
-            .ok_or(Error::PasswordsOff)
+        self.inner.settings.passwords.ok_or(Error::PasswordsOff)
     }
 
     pub(crate) async fn require_local(&self, id: &UserId) -> Result<(), Error> {

@@ -387,7 +387,7 @@ async fn remove_backup(backup: &Location) -> Result<(), Error> {
     backup.join(MANIFEST).remove().await?;
     for (name, size) in backup.list().await? {
         let own = final_name(&name);
-        let plain = own.strip_suffix(ENCRYPTED_SUFFIX).unwrap_or(own);
+        let plain = own.trim_suffix(ENCRYPTED_SUFFIX);
         let is_own = [MANIFEST, KEY_FILE].contains(&own)
             || [SNAPSHOT, NODE_SNAPSHOT, STATE, SECRET].contains(&plain);
         if size.is_some() && is_own {

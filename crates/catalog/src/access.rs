@@ -178,7 +178,7 @@ impl AccessRules {
     /// Whether members may grant a capability.
     pub fn is_member_capability(&self, name: &str) -> bool {
         fn short(name: &str) -> &str {
-            name.strip_prefix("CAP_").unwrap_or(name)
+            name.trim_prefix("CAP_")
         }
         let mut allowed = self.member_capabilities.iter();
         allowed.any(|allowed| allowed == "ALL" || short(allowed) == short(name))

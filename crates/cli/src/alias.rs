@@ -243,7 +243,7 @@ fn describe_target(alias: &Value) -> String {
     let canary = &alias["canary"];
     if let Some(header) = canary["header"].as_str() {
         let value = canary["value"].as_str();
-        let value = value.map_or_else(String::new, |value| format!(": {value}"));
+        let value = value.map_or_default(|value| format!(": {value}"));
         text.push_str(&format!(", {header}{value} to {}", canary["version"]));
     }
     text

@@ -386,7 +386,7 @@ fn application_status(application: &ApplicationView, findings: Option<&[Finding]
 }
 
 fn application_row(application: &ApplicationView, findings: Option<&[Finding]>) -> [String; 6] {
-    let number = |number: Option<u64>| number.map_or_else(String::new, |number| number.to_string());
+    let number = |number: Option<u64>| number.map_or_default(|number| number.to_string());
     let functions: Vec<_> = application
         .functions
         .keys()

@@ -292,7 +292,7 @@ fn temporary_file_failure(error: io::Error) -> Failure {
 /// The first 12 digits of an image's ID, as engines show it. The tag changes only with the content.
 fn content_tag(id: &str) -> Result<&str, Failure> {
     let id = id.trim();
-    let digits = id.strip_prefix("sha256:").unwrap_or(id);
+    let digits = id.trim_prefix("sha256:");
     let is_digest = digits.len() == 64 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
     digits.get(..12).filter(|_| is_digest).ok_or_else(|| {
         Failure::new(

@@ -433,7 +433,7 @@ async fn all(api: &Api, options: &Options, args: &ListArgs) -> Result<Vec<Execut
             Some(_) => PAGE_LEN,
             None => (args.limit - found.len()).min(PAGE_LEN),
         };
-        let from = after.map_or_else(String::new, |id| format!("&after={id}"));
+        let from = after.map_or_default(|id| format!("&after={id}"));
         let query = format!("limit={limit}{wanted}{from}");
         let page = api.fetch(path.get().query(&query)).await?;
         let only_waiting = args.status.is_some_and(|filter| filter.is_waiting);

@@ -51,7 +51,7 @@ pub(crate) fn hash(dir: &Path, except: &Path) -> Result<String, String> {
     for path in &paths {
         let content =
             hash_file(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-        let name = path.strip_prefix(dir).unwrap_or(path);
+        let name = path.trim_prefix(dir);
         all.update(name.as_os_str().as_encoded_bytes());
         all.update(b"\0");
         all.update(content.finalize());

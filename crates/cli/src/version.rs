@@ -152,7 +152,7 @@ fn row(version: &Value) -> [String; 4] {
     let published = version["publishedAtMs"].as_u64();
     [
         version["version"].to_string(),
-        published.map_or_else(String::new, protocol::event::rfc3339),
+        published.map_or_default(protocol::event::rfc3339),
         text(&version["digest"]).chars().take(19).collect(),
         text(&version["description"]),
     ]

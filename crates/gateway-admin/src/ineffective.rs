@@ -126,7 +126,7 @@ fn references(function: &Function) -> Vec<Reference> {
         }
         let starts = text.as_str().split("${").skip(1);
         for (inner, _) in starts.filter_map(|rest| rest.split_once('}')) {
-            let name = inner.strip_suffix("|url").unwrap_or(inner);
+            let name = inner.trim_suffix("|url");
             if !has_variable(function, name) {
                 found.push(Reference {
                     field: field.to_string(),

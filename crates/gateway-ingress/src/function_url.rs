@@ -109,7 +109,7 @@ fn url_id(shared: &GatewayState, parts: &Parts) -> Option<String> {
         .strip_prefix(b".")?
         .split(|byte| *byte == b':')
         .next()?;
-    let domain = domain.strip_suffix(b".").unwrap_or(domain);
+    let domain = domain.trim_suffix(b".");
     let is_url = domain.eq_ignore_ascii_case(shared.lambda.url_domain.as_bytes());
     is_url.then(|| String::from_utf8_lossy(id).to_ascii_lowercase())
 }

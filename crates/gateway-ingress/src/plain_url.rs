@@ -75,7 +75,7 @@ pub fn reject_pages(fields: &HeaderMap) -> Result<(), Error> {
     let is_allowed = is_one_of("sec-fetch-site", ["none", "same-origin"])
         && is_one_of("sec-fetch-dest", ["empty", "document"])
         && !fields.contains_key("service-worker");
-    is_allowed.then_some(()).ok_or_else(Error::browser_request)
+    is_allowed.ok_or_else(Error::browser_request)
 }
 
 /// Handles a request to a plain URL, whose credential has been checked and removed.

@@ -44,7 +44,7 @@ impl Target {
             Some(authority) => authority.as_str().to_owned(),
             None => fields
                 .get(header::HOST)
-                .map_or_else(String::new, |value| headers::lossy(value).into_owned()),
+                .map_or_default(|value| headers::lossy(value).into_owned()),
         };
         let sent_path = path_of(uri);
         Ok(Self {

@@ -391,7 +391,7 @@ fn image_fields(container: &ContainerProvider) -> Map<String, Value> {
 
 fn hash(container: &ContainerProvider) -> Option<&str> {
     let digest = container.digest.as_deref()?;
-    Some(digest.strip_prefix("sha256:").unwrap_or(digest))
+    Some(digest.trim_prefix("sha256:"))
 }
 
 /// The hash of a function's archive or image, if it has one.

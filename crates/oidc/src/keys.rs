@@ -61,6 +61,6 @@ impl KeySet {
             jsonwebtoken::crypto::verify(signature, message.as_bytes(), public, header.alg)
                 .unwrap_or(false)
         });
-        is_signed.then_some(()).ok_or(Error::UNKNOWN_KEY)
+        is_signed.ok_or(Error::UNKNOWN_KEY)
     }
 }

@@ -30,7 +30,7 @@ impl signature::Verifier<Vec<u8>> for RingVerifier {
             DecodingKeyKind::RsaModulusExponent { n, e } => {
                 // Some providers encode the modulus with a sign byte, which AWS-LC rejects.
                 let key = RsaPublicKeyComponents {
-                    n: n.strip_prefix(&[0]).unwrap_or(n),
+                    n: n.trim_prefix(&[0]),
                     e: e.as_slice(),
                 };
                 key.verify(parameters, message, signature).is_ok()
@@ -57,6 +57,6 @@ impl signature::Verifier<Vec<u8>> for RingVerifier {
             Algorithm::EdDSA => curve(&algorithms::ED25519),
             _ => false,
         };
-        is_valid.then_some(()).ok_or_else(signature::Error::new)
+        is_valid.ok_or_else(signature::Error::new)
     }
 }

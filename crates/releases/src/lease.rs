@@ -78,7 +78,7 @@ impl Lease {
     /// Publishes the current step, which clients display as progress.
     pub(crate) async fn set_step(&self, step: &str) -> Result<(), Error> {
         *self.step.lock() = Some(step.to_owned());
-        self.renew().await.then_some(()).ok_or_else(lost_lease)
+        self.renew().await.ok_or_else(lost_lease)
     }
 
     /// Changes a record of the application.

@@ -257,7 +257,7 @@ pub fn table() -> String {
 /// Parses an argument as an Event Gateway flag with an optional `=value`.
 fn recognize(word: &OsStr) -> Option<(&'static Flag, Option<String>)> {
     let word = word.to_str()?.strip_prefix('-')?;
-    let word = word.strip_prefix('-').unwrap_or(word);
+    let word = word.trim_prefix('-');
     let (name, value) = match word.split_once('=') {
         Some((name, value)) => (name, Some(value.to_owned())),
         None => (word, None),
@@ -309,7 +309,7 @@ impl Translated {
                 self.values.insert(name, (flag.translation, value));
             }
             Translation::Refused => {
-                let why = flag.note.strip_prefix("refused: ").unwrap_or(flag.note);
+                let why = flag.note.trim_prefix("refused: ");
                 return Err(flag.error(None, why));
             }
         }

@@ -106,7 +106,7 @@ impl Deployments {
             // deployment.
             let built = Files::read(dir, &files).await;
             for path in files.accept_outputs(&built) {
-                let path = path.strip_prefix(dir).unwrap_or(&path).display();
+                let path = path.trim_prefix(dir).display();
                 print_line(&format!(
                     "ignoring {path}, which changes during each deployment"
                 ));
@@ -114,7 +114,7 @@ impl Deployments {
             tokio::select! {
                 (changed, path) = files.changed(dir) => {
                     files = changed;
-                    let path = path.strip_prefix(dir).unwrap_or(&path);
+                    let path = path.trim_prefix(dir);
                     print_line(&format!("{} has changed, deploying", path.display()));
                 }
                 () = client.secrets_changed(secrets), if outcome.is_err() => print_line("a secret has changed, deploying"),

@@ -127,7 +127,7 @@ async fn trace(work: impl Future<Output = ()>) -> String {
     let strace = Process::spawn("strace", command, &dir.path().join("log"));
     eventually("strace attaches", WITHIN, || async {
         let log = strace.log();
-        log.contains(" attached").then_some(()).ok_or(log)
+        log.contains(" attached").ok_or(log)
     })
     .await;
     without_timers(work).await;

@@ -133,7 +133,7 @@ impl Nodes {
                 let answer = request.bearer_auth(TOKEN).json(&body).send().await.unwrap();
                 let is_stored = answer.status().is_success();
                 let text = answer.text().await.unwrap();
-                is_stored.then_some(()).ok_or(text)
+                is_stored.ok_or(text)
             })
             .await;
         }

@@ -53,8 +53,8 @@ impl FromStr for DomainName {
 
     fn from_str(value: &str) -> Result<Self, InvalidId> {
         let (host, prefix) = value.split_at(value.find('/').unwrap_or(value.len()));
-        let host = host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase();
-        let prefix = prefix.strip_suffix('/').unwrap_or(prefix);
+        let host = host.trim_suffix('.').to_ascii_lowercase();
+        let prefix = prefix.trim_suffix('/');
         match check_host(&host).and_then(|()| check_prefix(prefix)) {
             Ok(()) => Ok(Self(format!("{host}{prefix}").into())),
             Err(expected) => Err(InvalidId {

@@ -80,7 +80,7 @@ impl FromStr for PublicPath {
     type Err = String;
 
     fn from_str(value: &str) -> Result<Self, String> {
-        let prefix = value.strip_suffix('/').unwrap_or(value);
+        let prefix = value.trim_suffix('/');
         if prefix.starts_with('/') && is_prefix(prefix) {
             return Ok(Self(prefix.to_owned()));
         }

@@ -130,9 +130,8 @@ pub(super) fn check_credentials(
         (None, Some(_)) => (id, secret),
     };
     let hint = unknown.iter().find(|field| field.nearest == Some(missing));
-    let hint = hint.map_or_else(String::new, |field| {
-        format!("; there is an unknown field \"{}\"", field.path)
-    });
+    let hint =
+        hint.map_or_default(|field| format!("; there is an unknown field \"{}\"", field.path));
     Err(Invalid(format!(
         "provider.{missing} is missing, but is required together with provider.{given}{hint}"
     )))

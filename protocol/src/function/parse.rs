@@ -122,7 +122,7 @@ impl Function {
         let is_strict = !ORIGINAL_TYPES.contains(&type_name);
         let is_rejected = |field: &&UnknownField| {
             // Event Gateway's records have no other sections than the provider.
-            let name = field.path.strip_prefix("provider.").unwrap_or(&field.path);
+            let name = field.path.trim_prefix("provider.");
             is_strict || field.is_mistake() || name.contains('.')
         };
         if let Some(field) = unknown.iter().find(is_rejected) {

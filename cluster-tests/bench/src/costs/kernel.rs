@@ -62,7 +62,7 @@ async fn system_calls(servers: &Servers, way: CallPath) -> anyhow::Result<f64> {
     eventually("strace attaches", STRACE_WITHIN, || async {
         let log = strace.log();
         let is_attached = ids.iter().all(|id| log.contains(&format!("{id} attached")));
-        is_attached.then_some(()).ok_or(log)
+        is_attached.ok_or(log)
     })
     .await;
     servers.call(way, CALLS).await?;

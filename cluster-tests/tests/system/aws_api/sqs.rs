@@ -86,7 +86,7 @@ async fn mappings_deliver_batches_within_their_space() {
             let counted = node
                 .metric("hearth_event_source_messages_total", outcome)
                 .await;
-            (counted == count).then_some(()).ok_or(counted)
+            (counted == count).ok_or(counted)
         })
         .await;
     }

@@ -54,7 +54,7 @@ async fn long_commands_deploy_django_with_its_databases_and_staging() {
         let attempt = || async {
             let printed = run(&cluster, &block.text).await;
             let is_expected = has_text(&printed, expected) && !printed.contains("has VOLUME");
-            is_expected.then_some(()).ok_or(printed)
+            is_expected.ok_or(printed)
         };
         if block.text.starts_with("curl") {
             // Celery works in the background.
@@ -106,7 +106,7 @@ hearth cluster backup now"#;
 async fn wait_for_text(cluster: &Cluster, command: &str, text: &str) {
     eventually(&format!("{command} prints {text}"), WAIT_MAX, || async {
         let printed = run(cluster, &format!("{command} || true")).await;
-        printed.contains(text).then_some(()).ok_or(printed)
+        printed.contains(text).ok_or(printed)
     })
     .await;
 }

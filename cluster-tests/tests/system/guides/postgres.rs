@@ -119,7 +119,6 @@ impl Scene {
                 outcome
                     .output()
                     .contains(expected.text.trim())
-                    .then_some(())
                     .ok_or_else(|| outcome.summary())
             })
             .await;
@@ -150,7 +149,7 @@ impl Scene {
         };
         let before = count().await;
         eventually("writes succeed", 2 * WAIT_MAX, || async {
-            (count().await >= before + 5).then_some(()).ok_or("too few")
+            (count().await >= before + 5).ok_or("too few")
         })
         .await;
     }
@@ -202,9 +201,7 @@ async fn long_standby_loses_no_write_when_each_machine_dies_in_turn() {
         primary.power_on();
         eventually("the old primary does not start", 2 * WAIT_MAX, || async {
             let logs = scene.hearth(&format!("logs {name}")).await;
-            logs.contains("must not start as a primary")
-                .then_some(())
-                .ok_or(logs)
+            logs.contains("must not start as a primary").ok_or(logs)
         })
         .await;
         scene.follow("Rebuild the standby", 0..2, is_swapped).await;
@@ -219,7 +216,6 @@ async fn long_standby_loses_no_write_when_each_machine_dies_in_turn() {
             .await
             .iter()
             .any(|write| !write.is_acknowledged)
-            .then_some(())
             .ok_or("none has failed")
     })
     .await;
@@ -259,19 +255,14 @@ async fn long_database_of_two_gib_is_moved_under_writes_before_its_machine_reboo
         3 * WAIT_MAX,
         || async {
             let sent = serde_json::to_string(&alerts.envelopes()).expect("they are JSON");
-            sent.contains("is drained and down")
-                .then_some(())
-                .ok_or(sent)
+            sent.contains("is drained and down").ok_or(sent)
         },
     )
     .await;
     machine.power_on();
     eventually("the node is back", WAIT_MAX, || async {
         let outcome = scene.0.hearth(0, &["cluster", "undrain", "n1"]).await;
-        outcome
-            .is_ok()
-            .then_some(())
-            .ok_or_else(|| outcome.summary())
+        outcome.is_ok().ok_or_else(|| outcome.summary())
     })
     .await;
     wait_healthy(&scene.0.machines.each_ref()).await;

@@ -113,7 +113,7 @@ impl Reader {
         let output = program::output(script, command, WAIT_MAX).await;
         let printed = String::from_utf8_lossy(&output.stdout).into_owned();
         let is_expected = output.status.success() && has_text(&printed, expected);
-        is_expected.then_some(()).ok_or(printed)
+        is_expected.ok_or(printed)
     }
 }
 
@@ -173,7 +173,7 @@ async fn wait_for_log(process: &Process, expected: &str) {
     eventually(expected, WAIT_MAX, || async {
         let log = process.log();
         let is_logged = expected.lines().all(|line| log.contains(line));
-        is_logged.then_some(()).ok_or(log)
+        is_logged.ok_or(log)
     })
     .await;
 }

@@ -146,7 +146,7 @@ async fn check(runtime: &str) {
     host.node.cont();
     eventually("the rules are back", WAIT_MAX, || async {
         let rules = rules();
-        (rules == complete).then_some(()).ok_or(rules)
+        (rules == complete).ok_or(rules)
     })
     .await;
     check_ports("second", &closed).await;

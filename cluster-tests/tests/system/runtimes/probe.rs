@@ -121,9 +121,7 @@ async fn expect_subjects(host: &Host, expected: &[&str]) {
             .filter_map(|finding| finding.subject.as_deref())
             .collect();
         let has_run = report.checks.iter().any(|check| check == "containers");
-        (has_run && subjects == expected)
-            .then_some(())
-            .ok_or(answer.body)
+        (has_run && subjects == expected).ok_or(answer.body)
     })
     .await;
 }

@@ -209,7 +209,7 @@ impl Scene {
     async fn wait_for_failure(&self, expected: &str) {
         eventually(expected, WAIT_MAX, || async {
             let body = self.host.node.invoke("web", json!({})).await.body;
-            body.contains(expected).then_some(()).ok_or(body)
+            body.contains(expected).ok_or(body)
         })
         .await;
     }

@@ -19,7 +19,7 @@ pub(super) async fn release_is_rolled_back(node: &Node) {
     for host in ["site.test", "old.site.test"] {
         eventually("the first release is served", WAIT_MAX, || async {
             let answer = visit(node, host).await;
-            (answer.body == "one").then_some(()).ok_or(answer.body)
+            (answer.body == "one").ok_or(answer.body)
         })
         .await;
     }

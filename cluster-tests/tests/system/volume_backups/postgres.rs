@@ -98,9 +98,7 @@ async fn long_backup_of_2_gib_pauses_writes_briefly() {
     .await;
     for count in 1..=3 {
         eventually("the backup ends", WAIT_MAX * 4, || async {
-            (backups(n1).await.len() >= count)
-                .then_some(())
-                .ok_or("not yet")
+            (backups(n1).await.len() >= count).ok_or("not yet")
         })
         .await;
         if count < 3 {

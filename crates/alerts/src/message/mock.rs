@@ -77,5 +77,5 @@ pub(crate) fn text(value: &Value, len_max: usize) -> Result<String, String> {
 }
 
 fn require(holds: bool, reason: &str) -> Result<(), String> {
-    holds.then_some(()).ok_or_else(|| reason.to_owned())
+    holds.ok_or_else(|| reason.to_owned())
 }

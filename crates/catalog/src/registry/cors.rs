@@ -103,6 +103,6 @@ impl Index<CorsRecord> for CorsIndex {
 
     fn in_space(&self, space: &str) -> Vec<Versioned<CorsRecord>> {
         let found = self.spaces.get(space);
-        found.map_or_else(Vec::new, |of_space| of_space.all.clone())
+        found.map_or_default(|of_space| of_space.all.clone())
     }
 }

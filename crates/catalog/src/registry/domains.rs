@@ -54,7 +54,7 @@ impl DomainIndex {
     /// Looks up a `Host` header, ignoring case, the port and a trailing dot. Does not allocate.
     pub fn host(&self, sent: &str) -> Option<&Arc<HostDomains>> {
         let host = sent.split_once(':').map_or(sent, |(host, _)| host);
-        let host = host.strip_suffix('.').unwrap_or(host);
+        let host = host.trim_suffix('.');
         if !host.bytes().any(|byte| byte.is_ascii_uppercase()) {
             return self.0.get(host);
         }
@@ -70,7 +70,7 @@ impl DomainIndex {
         for (space, name) in changed.iter().filter_map(|key| split(Domain::PREFIX, key)) {
             let host = name.split_once('/').map_or(name, |(host, _)| host);
             let before = self.0.remove(host);
-            let mut all = before.map_or_else(Vec::new, |before| before.0.clone());
+            let mut all = before.map_or_default(|before| before.0.clone());
             all.retain(|domain| domain.space != space || domain.name.as_str() != name);
             let stored = table.get(space.as_str(), name);
             all.extend(stored.map(|stored| Arc::clone(&stored.record)));

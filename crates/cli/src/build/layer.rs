@@ -107,7 +107,7 @@ impl Layer {
             (&self.ignored, "by .dockerignore"),
         ] {
             let listed = paths.iter().take(LISTED_MAX);
-            let listed = listed.map(|path| path.strip_prefix(&here).unwrap_or(path));
+            let listed = listed.map(|path| path.trim_prefix(&here));
             let mut names = Vec::from_iter(listed.map(|path| path.display().to_string()));
             if paths.len() > LISTED_MAX {
                 names.push(format!("and {} more", paths.len() - LISTED_MAX));

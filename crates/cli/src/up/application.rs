@@ -359,7 +359,7 @@ impl Deploy<'_> {
 fn is_stored(images: &[Value], image: &str) -> bool {
     let names = images.iter().filter_map(|image| image["names"].as_array());
     let mut names = names.flatten().filter_map(Value::as_str);
-    names.any(|name| name.strip_prefix("docker.io/").unwrap_or(name) == image)
+    names.any(|name| name.trim_prefix("docker.io/") == image)
 }
 
 fn certificate_note(certificate: &Value) -> Option<String> {

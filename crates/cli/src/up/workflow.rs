@@ -80,7 +80,7 @@ pub(super) fn print(
     let id = execution.id;
     let space = space_option(options);
     let function = execution.function_id.as_str();
-    let function = function.strip_suffix(candidate::SUFFIX).unwrap_or(function);
+    let function = function.trim_suffix(candidate::SUFFIX);
     let status = execution::shown_status(&execution);
     let state = match progress {
         Progress::StillRunning => {

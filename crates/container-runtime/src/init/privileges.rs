@@ -22,7 +22,7 @@ pub(crate) fn parse_capabilities(names: &[String]) -> Result<CapabilitySet, Erro
     let own = thread::capabilities(None).context("reading the node's capabilities")?;
     let parse = |name: &String| {
         let invalid = |why| Error::Invalid(format!("sandbox.capabilities has {name:?}, {why}"));
-        match CapabilitySet::from_name(name.strip_prefix("CAP_").unwrap_or(name)) {
+        match CapabilitySet::from_name(name.trim_prefix("CAP_")) {
             Some(capability) if own.permitted.contains(capability) => Ok(capability),
             Some(_) => Err(invalid("which the node itself does not have")),
             None if name == "ALL" => Ok(own.permitted),

@@ -115,7 +115,5 @@ pub(super) fn idempotency_keys(facts: &Facts<'_>) -> Outcome {
 
 fn largest_space(usage: &Usage) -> String {
     let space = usage.largest_space.as_ref();
-    space.map_or_else(String::new, |space| {
-        format!(", and space {space} has the most")
-    })
+    space.map_or_default(|space| format!(", and space {space} has the most"))
 }

@@ -114,7 +114,7 @@ mod tests {
             usual_duration: None,
         };
         change(&mut facts);
-        find(&facts).map_or_else(String::new, |problem| {
+        find(&facts).map_or_default(|problem| {
             assert_eq!(problem.subject.as_deref(), Some("schedule/digest"));
             format!("{}; {}", problem.text, problem.remedy)
         })

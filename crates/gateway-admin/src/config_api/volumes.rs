@@ -314,8 +314,5 @@ fn authorize_source(
 }
 
 fn require_admin(caller: &Caller) -> Result<(), Error> {
-    caller
-        .is_admin()
-        .then_some(())
-        .ok_or_else(Error::admin_required)
+    caller.is_admin().ok_or_else(Error::admin_required)
 }

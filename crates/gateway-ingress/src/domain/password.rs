@@ -69,8 +69,8 @@ fn credentials(value: &HeaderValue) -> Option<Vec<u8>> {
 /// Compares digests, so that the time reveals neither the password's content nor its length.
 fn is_match(sent: &[u8], user: &str, secret: &[u8]) -> bool {
     // A secret that was read from a file often ends with a line break, which nobody can type into a prompt.
-    let password = secret.strip_suffix(b"\n").unwrap_or(secret);
-    let password = password.strip_suffix(b"\r").unwrap_or(password);
+    let password = secret.trim_suffix(b"\n");
+    let password = password.trim_suffix(b"\r");
     let expected = Sha256::new()
         .chain_update(user)
         .chain_update(":")

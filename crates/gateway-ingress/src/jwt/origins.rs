@@ -109,7 +109,7 @@ fn is_own_origin(origin: &HeaderValue, client: &Client) -> bool {
         _ => return false,
     };
     client.host.as_deref().is_some_and(|host| {
-        let host = host.strip_suffix(default_port).unwrap_or(host);
+        let host = host.trim_suffix(default_port);
         host.eq_ignore_ascii_case(authority)
     })
 }

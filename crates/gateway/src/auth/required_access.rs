@@ -43,7 +43,7 @@ impl RequiredAccess {
     pub(super) fn of(listener: Listener, method: &Method, path: &str) -> Self {
         let path = match path.len() {
             0 | 1 => path,
-            _ => path.strip_suffix('/').unwrap_or(path),
+            _ => path.trim_suffix('/'),
         };
         match listener {
             Listener::Functions => functions_api_access(method, path),

@@ -322,7 +322,7 @@ fn admin_token(draft: &SettingsDraft) -> Result<String, Error> {
 }
 
 fn check_tls_name(name: &str) -> Result<(), Error> {
-    match rustls::pki_types::ServerName::try_from(name.strip_prefix("*.").unwrap_or(name)) {
+    match rustls::pki_types::ServerName::try_from(name.trim_prefix("*.")) {
         Ok(_) => Ok(()),
         Err(_) => Err(Error::invalid(
             format!("--tls-name is {name:?}, expected a host name or an IP address"),

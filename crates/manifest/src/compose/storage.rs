@@ -57,7 +57,7 @@ pub(super) struct Mounts {
 impl Mounts {
     /// `target` is an absolute path, or relative to the directory of secrets.
     fn add_secret_file(&mut self, target: &str, secret: String) {
-        let file = target.strip_prefix(SECRETS_DIR).unwrap_or(target);
+        let file = target.trim_prefix(SECRETS_DIR);
         self.secret_files.insert(file.to_owned(), secret);
     }
 }
@@ -423,7 +423,7 @@ impl Storage<'_> {
             {
                 let secret = self.add_file_secret(&name, &file);
                 self.report.note(at, format!("{shown} seems to contain a password or key, so it becomes the secret {secret}, at the same path"));
-                let below = file.strip_prefix(source).unwrap_or(&file);
+                let below = file.trim_prefix(source);
                 let path: PathBuf = Path::new(target).join(below).components().collect();
                 mounts.add_secret_file(&path.to_string_lossy(), secret);
                 mounts

@@ -82,7 +82,7 @@ impl Manifest {
 /// Returns what was expected of a path in the image, or `None` if it is valid.
 fn target_problem(target: &str) -> Option<&'static str> {
     let is_absolute = target.strip_prefix('/').is_some_and(|below| {
-        let mut parts = below.strip_suffix('/').unwrap_or(below).split('/');
+        let mut parts = below.trim_suffix('/').split('/');
         parts.all(|part| !matches!(part, "" | "." | ".."))
     });
     // A Dockerfile gives these characters a meaning even within quotes.

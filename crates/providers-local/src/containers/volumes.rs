@@ -270,11 +270,7 @@ impl<S: Storage> Disks for NodeDisks<S> {
         let content = Content::Archive(stream::until_cancelled(archive, cancel.clone()));
         let added = self.add(volume, content, cancel).await;
         added
-            .and_then(|is_new| {
-                is_new
-                    .then_some(())
-                    .ok_or_else(|| io::Error::other("the disk already exists"))
-            })
+            .and_then(|is_new| is_new.ok_or_else(|| io::Error::other("the disk already exists")))
             .map_err(failed(volume, "imported"))
     }
 

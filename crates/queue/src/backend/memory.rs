@@ -148,7 +148,7 @@ impl Queue for MemoryQueue {
 
     async fn extend(&self, lease: &Lease) -> Result<(), Error> {
         let is_held = self.state.lock().table.extend(lease, self.clock.now());
-        is_held.then_some(()).ok_or(Error::LeaseLost(*lease))
+        is_held.ok_or(Error::LeaseLost(*lease))
     }
 
     async fn settle(&self, lease: &Lease, outcome: Outcome) -> Result<(), Error> {

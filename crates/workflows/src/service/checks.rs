@@ -87,6 +87,6 @@ impl Workflows {
         };
         let head = self.head(space, id).await;
         let is_check = head.is_ok_and(|head| head.depth == 0 && self.is_of_check(&head));
-        is_check.then_some(()).ok_or(full)
+        is_check.ok_or(full)
     }
 }

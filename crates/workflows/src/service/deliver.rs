@@ -538,7 +538,6 @@ impl StartGate for Gate<'_> {
         }
         self.has_begun.store(has_begun, Ordering::Release);
         has_begun
-            .then_some(())
             .ok_or_else(|| refuse("the execution changed while it waited for a slot".to_owned()))
     }
 

@@ -132,9 +132,7 @@ impl Machine {
 
     fn token(&self) -> String {
         let invocation = self.state.head.invocation.as_ref();
-        invocation.map_or_else(String::new, |invocation| {
-            invocation.token(invocation.checkpoints)
-        })
+        invocation.map_or_default(|invocation| invocation.token(invocation.checkpoints))
     }
 
     fn send(

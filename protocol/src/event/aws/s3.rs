@@ -22,7 +22,7 @@ pub(in crate::event) fn encode(event: &Event, account: &AwsAccount) -> Result<By
     }
     let bucket = required_text(&data, "bucket")?;
     let name = text(&data, "eventName")?.unwrap_or("ObjectCreated:Put");
-    let name = name.strip_prefix("s3:").unwrap_or(name);
+    let name = name.trim_prefix("s3:");
     let payload = json!({"Records": [{
         "eventVersion": "2.1",
         "eventSource": "aws:s3",

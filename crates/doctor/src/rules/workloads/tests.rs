@@ -53,7 +53,7 @@ fn find_with(
         drained_nodes: &BTreeSet::from(["n8".to_owned()]),
     };
     change(&mut facts);
-    find(&facts).map_or_else(String::new, |problem| {
+    find(&facts).map_or_default(|problem| {
         assert_eq!(problem.subject.as_deref(), Some("function/db"));
         assert_eq!(problem.space.as_deref(), Some("shop"));
         assert_eq!(problem.node, None);

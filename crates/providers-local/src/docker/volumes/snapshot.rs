@@ -256,7 +256,7 @@ mod tests {
             let attempts = Cell::new(0);
             let attempt = || async {
                 attempts.set(attempts.get() + 1);
-                (attempts.get() > failures).then_some(()).ok_or_else(error)
+                (attempts.get() > failures).ok_or_else(error)
             };
             (repeat_on_change(attempt).await.is_ok(), attempts.get())
         };

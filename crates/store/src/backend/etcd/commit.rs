@@ -192,7 +192,7 @@ fn refused_key(transaction: &Transaction, found: &[TxnOpResponse]) -> String {
                 Precondition::FewerThan(_) => false,
             }
         });
-    refused.map_or_else(String::new, |((key, _), _)| key.clone())
+    refused.map_or_default(|((key, _), _)| key.clone())
 }
 
 /// Whether a transaction removes records, and writes little else.
@@ -215,7 +215,7 @@ fn too_large(transaction: &Transaction, why: String) -> Error {
     };
     let largest = transaction.writes.iter().max_by_key(|write| size(write));
     Error::TooLarge {
-        key: largest.map_or_else(String::new, |write| write.key().to_owned()),
+        key: largest.map_or_default(|write| write.key().to_owned()),
         bytes: transaction.writes.iter().map(size).sum(),
         why,
     }

@@ -198,6 +198,8 @@ pub fn decode<T: DeserializeOwned>(mut message: Bytes) -> Result<(T, Bytes), Fra
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -464,9 +466,9 @@ mod tests {
                 bytes: HEAD_BYTES_MAX + 1,
             },
         );
-        assert!(matches!(
+        assert_matches!(
             decode::<ReplyHead>(Bytes::from_static(b"\x00\x00\x00\x01\xc1")),
             Err(FrameError::Head(_))
-        ));
+        );
     }
 }

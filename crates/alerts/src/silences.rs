@@ -123,6 +123,8 @@ pub(crate) fn validate(new: &NewSilence, known: &KnownNames) -> Result<(), Error
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use serde_json::{Value, from_value, json};
     use store::MemoryStore;
 
@@ -167,7 +169,7 @@ mod tests {
                 .await
                 .unwrap();
         }
-        assert!(matches!(add(999).await, Err(Error::TooManySilences)));
+        assert_matches!(add(999).await, Err(Error::TooManySilences));
         let added = add(1000).await.unwrap();
         assert_eq!(silences.list().await.unwrap(), [added]);
     }

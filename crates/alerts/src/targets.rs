@@ -167,6 +167,8 @@ fn default_name(format: AlertFormat, existing: &[AlertTarget]) -> AlertTargetNam
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use config::Keyring;
     use protocol::alert::AlertFilter;
     use store::MemoryStore;
@@ -272,6 +274,6 @@ mod tests {
         assert_eq!(url.path(), "/s3cret");
         targets.remove(&target.name).await.unwrap();
         let again = targets.remove(&target.name).await;
-        assert!(matches!(again, Err(Error::NotFound(_))), "{again:?}");
+        assert_matches!(again, Err(Error::NotFound(_)));
     }
 }

@@ -244,6 +244,7 @@ impl Store for Staging {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::sync::atomic::Ordering;
 
     use protocol::{ErrorCode, Function, Subscription};
@@ -297,6 +298,6 @@ mod tests {
 
         catalog.create(route("/:old/a")).await.unwrap();
         let refused = store.commit(staging.transaction()).await.unwrap_err();
-        assert!(matches!(refused, Error::Precondition { .. }), "{refused}");
+        assert_matches!(refused, Error::Precondition { .. }, "{refused}");
     }
 }

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -113,7 +114,7 @@ async fn concurrent_creates_of_conflicting_paths_store_one() {
         let outcomes = [first.is_ok(), second.is_ok()];
         let refused = first.and(second);
         assert!(outcomes[0] != outcomes[1], "round {round}: {outcomes:?}");
-        assert!(matches!(refused, Err(Error::Path { .. })), "{refused:?}");
+        assert_matches!(refused, Err(Error::Path { .. }));
     }
     assert_eq!(ids(&one).await.len(), 40);
 }
@@ -176,7 +177,7 @@ async fn path_freed_on_one_node_is_free_on_others() {
         let stored = one.catalog.create(http("/:a", "f")).await.unwrap();
         let id = &stored.record.subscription_id;
         let refused = other.catalog.create(http("/b", "f")).await;
-        assert!(matches!(refused, Err(Error::Path { .. })), "{refused:?}");
+        assert_matches!(refused, Err(Error::Path { .. }));
         one.catalog
             .delete::<Subscription>("default", id.as_str(), None)
             .await
@@ -398,7 +399,7 @@ async fn node_started_without_store_loads_subscriptions_from_snapshot() {
         .catalog
         .delete::<Subscription>("default", id.as_str(), None)
         .await;
-    assert!(matches!(refused, Err(Error::Store(_))), "{refused:?}");
+    assert_matches!(refused, Err(Error::Store(_)));
 }
 
 /// The authorizer is named by a new subscription, or by an update of one. In the end, no guard may be left.

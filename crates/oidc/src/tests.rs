@@ -1,5 +1,6 @@
 //! The verifier, with a provider in memory.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize};
@@ -214,7 +215,7 @@ async fn new_key_works_at_once_and_withdrawn_key_ends() {
 async fn keys_outlast_an_outage_on_all_nodes() {
     let (provider, [first, second]) = cluster();
     provider.is_down.store(true, Relaxed);
-    assert!(matches!(check(&first, 0).await, Err(Error::Unavailable(_))));
+    assert_matches!(check(&first, 0).await, Err(Error::Unavailable(_)));
     provider.is_down.store(false, Relaxed);
     advance(Duration::from_secs(5)).await;
     check(&first, 0).await.unwrap();

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::path::Path;
 use std::time::Duration;
 
@@ -304,10 +305,7 @@ async fn call_without_permit_in_time_is_refused() {
     };
     let ((one, two), ()) = tokio::join!(refused, passes);
     for (outcome, _) in [one, two] {
-        assert!(
-            matches!(outcome, Err(PluginRejection::Busy { .. })),
-            "{outcome:?}"
-        );
+        assert_matches!(outcome, Err(PluginRejection::Busy { .. }));
     }
     drop(permit);
     assert_eq!(call_received(&busy).await.0, Ok(()));

@@ -59,6 +59,8 @@ impl Watchers {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -71,6 +73,6 @@ mod tests {
         let queued = std::iter::from_fn(|| events.try_recv().ok()).count();
         assert_eq!(queued, EVENTS_MAX);
         watchers.retry_notification();
-        assert!(matches!(events.try_recv(), Ok(ProviderEvent::Restored)));
+        assert_matches!(events.try_recv(), Ok(ProviderEvent::Restored));
     }
 }

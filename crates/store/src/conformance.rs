@@ -5,6 +5,7 @@
     reason = "this is test code, although it is built for the tests of other crates too"
 )]
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -305,8 +306,9 @@ pub async fn lists_by_prefix_at_one_revision(store: &dyn Store) {
     // A watch from a listing's revision gets the later changes only.
     let mut watch = store.watch("many/", listing.revision);
     let revision = store.put("many/0007", "new".into(), None).await.unwrap();
-    assert!(
-        matches!(next(&mut watch).await, WatchEvent::Changes { revision: found, .. } if found == revision)
+    assert_matches!(
+        next(&mut watch).await,
+        WatchEvent::Changes { revision: found, .. } if found == revision
     );
 }
 

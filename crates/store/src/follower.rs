@@ -104,6 +104,8 @@ impl Source {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use tokio::time::timeout;
 
     use super::*;
@@ -140,6 +142,6 @@ mod tests {
         );
         store.delete("a/1", None).await.unwrap();
         let events = source.receive(&mut watch).await;
-        assert!(matches!(events[..], [WatchEvent::Changes { .. }]));
+        assert_matches!(events[..], [WatchEvent::Changes { .. }]);
     }
 }

@@ -180,6 +180,8 @@ impl<T> Spellings<T> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use serde_json::json;
     use utoipa::PartialSchema;
 
@@ -203,7 +205,7 @@ mod tests {
         let parsed: InvokeBody<'_> = serde_json::from_str(&text).unwrap();
         assert!(parsed.unknown.is_empty(), "{parsed:?}");
         assert!(parsed.request.group.is_none());
-        assert!(matches!(parsed.request.function_name, Cow::Borrowed("f")));
+        assert_matches!(parsed.request.function_name, Cow::Borrowed("f"));
     }
 
     #[test]

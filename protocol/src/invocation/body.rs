@@ -153,6 +153,7 @@ impl<F: FnOnce(Result<(), &mut Failure>)> Stream for OnEnd<F> {
 #[cfg(test)]
 #[expect(clippy::disallowed_types, reason = "nothing waits for the deadline")]
 mod tests {
+    use std::assert_matches;
     use std::sync::Arc;
 
     use futures_util::{FutureExt, StreamExt, stream};
@@ -197,7 +198,7 @@ mod tests {
         assert_eq!(*reported.lock(), [None]);
 
         let (mut body, reported) = stream_of(vec![chunk(), Err(failure()), chunk()]);
-        assert!(matches!(body.next().now_or_never(), Some(Some(Ok(_)))));
+        assert_matches!(body.next().now_or_never(), Some(Some(Ok(_))));
         let last = body.next().now_or_never().unwrap().unwrap().unwrap_err();
         assert_eq!(
             last.node.as_deref(),

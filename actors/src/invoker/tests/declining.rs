@@ -1,5 +1,7 @@
 //! In a large cluster, an overloaded node declines forwarded calls.
 
+use std::assert_matches;
+
 use protocol::peer::{InvokeHead, ReplyOutcome};
 use tokio_util::task::TaskTracker;
 
@@ -74,10 +76,7 @@ async fn node_declines_a_start_beyond_its_processors() {
     .await;
 
     let declined = serve(true).await.unwrap();
-    assert!(
-        matches!(&declined, ReplyOutcome::Failed(failure) if is_declined(failure)),
-        "{declined:?}"
-    );
+    assert_matches!(&declined, ReplyOutcome::Failed(failure) if is_declined(failure));
     assert_eq!(node.provider.counts().starts, 1);
 
     let last = serve(false);
@@ -87,6 +86,6 @@ async fn node_declines_a_start_beyond_its_processors() {
     .await;
     node.provider.release_runs();
     for call in [first, last] {
-        assert!(matches!(call.await.unwrap(), ReplyOutcome::Replied { .. }));
+        assert_matches!(call.await.unwrap(), ReplyOutcome::Replied { .. });
     }
 }

@@ -1,5 +1,7 @@
 //! Uploads and WebSockets.
 
+use std::assert_matches;
+
 use futures_util::{StreamExt, stream};
 use protocol::Feature;
 use protocol::invocation::{BodyStream, Call, StreamKind};
@@ -120,7 +122,7 @@ async fn websocket_ends_a_grace_period_after_a_replacement_or_a_drain() {
             node.register("echo", larger).await;
         }
         let next = tokio::time::timeout(GRACE * 2, body.next()).await;
-        assert!(matches!(next, Ok(None)), "{next:?}");
+        assert_matches!(next, Ok(None));
         assert!(begun.elapsed() >= GRACE);
         assert_eq!(node.running.control.invoker.parts.in_flight.count(), 0);
     }
@@ -133,5 +135,5 @@ async fn websocket_can_be_closed_without_its_grace_period() {
     let (mut body, _pieces) = open_websocket(&node).await;
     node.running.control.invoker.close_streams();
     let next = tokio::time::timeout(GRACE / 10, body.next()).await;
-    assert!(matches!(next, Ok(None)), "{next:?}");
+    assert_matches!(next, Ok(None));
 }

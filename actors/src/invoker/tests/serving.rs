@@ -1,5 +1,7 @@
 //! Calls that a peer forwarded.
 
+use std::assert_matches;
+
 use protocol::peer::{InvokeHead, ReplyHead, ReplyOutcome};
 
 use super::*;
@@ -47,13 +49,13 @@ async fn forwarded_call_reply_reports_free_slots() {
     let (reply, body) = invoker
         .serve(head(&node, key, true), Bytes::from_static(b"payload"))
         .await;
-    assert!(matches!(
+    assert_matches!(
         reply.outcome,
         ReplyOutcome::Replied {
             start: StartKind::Cold,
             ..
         }
-    ));
+    );
     assert_eq!(
         (&body.expect_whole()[..], reply.free_slots, reply.instances),
         (&b"payload"[..], 1, 1)
@@ -126,7 +128,7 @@ async fn forwarded_call_not_received_by_instance_gets_another() {
     invoker.invoke(node.request("echo", "")).await.unwrap();
     gone();
     let (reply, _) = invoker.serve(head(&node, key, true), Bytes::new()).await;
-    assert!(matches!(reply.outcome, ReplyOutcome::Replied { .. }));
+    assert_matches!(reply.outcome, ReplyOutcome::Replied { .. });
     gone();
     let (reply, _) = invoker.serve(head(&node, key, false), Bytes::new()).await;
     assert_eq!(
@@ -161,5 +163,5 @@ async fn forwarded_call_without_version_is_served_although_an_equal_version_is_l
     })
     .await;
     let (reply, _) = invoker.serve(head(&node, key, true), Bytes::new()).await;
-    assert!(matches!(reply.outcome, ReplyOutcome::Replied { .. }));
+    assert_matches!(reply.outcome, ReplyOutcome::Replied { .. });
 }

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use cluster::membership::scripted::{member, members};
 
 use super::*;
@@ -181,10 +183,7 @@ async fn nodes_without_a_feature_are_named_while_gossip_remembers_them() {
     };
     let mixed = table([member("n2", &[]), earlier("n3", true), earlier("n4", false)]);
     let names = mixed.nodes_without(Feature::DiskLimit);
-    assert!(
-        matches!(&names[..], [n3, n4] if n3 == "n3" && n4.starts_with("n4 (down")),
-        "{names:?}"
-    );
+    assert_matches!(&names[..], [n3, n4] if n3 == "n3" && n4.starts_with("n4 (down"), "{names:?}");
     let upgraded = next(&mixed, [member("n2", &[]), member("n3", &[])]);
     assert!(upgraded.nodes_without(Feature::DiskLimit).is_empty());
 }

@@ -1,5 +1,6 @@
 //! Removing groups from a space.
 
+use std::assert_matches;
 use std::sync::atomic::Ordering;
 
 use config::settings::OidcSettings;
@@ -207,7 +208,7 @@ async fn sign_in_during_a_removal_gets_no_access() {
         set_groups(&other, "ops", "")
     );
     removed.unwrap();
-    assert!(matches!(signed_in, Err(Error::NoGroup { .. })));
+    assert_matches!(signed_in, Err(Error::NoGroup { .. }));
     let users = other.accounts.users(None, 10).await.unwrap();
     assert_eq!(access(&other, &users[0].id).await, Access::None);
 }
@@ -238,7 +239,7 @@ async fn only_emails_match_in_any_ascii_case() {
         ("\u{212a}im@example.com", "email"),
     ] {
         let rejected = sign_in_with(&node, "1", name, claim).await;
-        assert!(matches!(rejected, Err(Error::NoGroup { .. })), "{name}");
+        assert_matches!(rejected, Err(Error::NoGroup { .. }), "{name}");
     }
     let (user, _) = sign_in_with(&node, "1", "kim@EXAMPLE.com", "email")
         .await

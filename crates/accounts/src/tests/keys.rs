@@ -1,5 +1,6 @@
 //! API keys: permissions, lifetime and limits.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use config::settings::AuthSettings;
@@ -28,16 +29,13 @@ async fn key_works_within_its_scopes_until_revoked() {
     let own = user.id.own_space();
     assert!(caller.can_access(&own, Scope::Invoke));
     assert!(!caller.can_access(&own, Scope::Write));
-    assert!(matches!(
+    assert_matches!(
         one.accounts
             .create_key(&caller, new_key(&[Scope::Read]))
             .await,
         Err(Error::NoSession)
-    ));
-    assert!(matches!(
-        one.accounts.logout(&caller).await,
-        Err(Error::NoSession)
-    ));
+    );
+    assert_matches!(one.accounts.logout(&caller).await, Err(Error::NoSession));
     assert_eq!(
         other.accounts.keys(&user.id).await.unwrap(),
         std::slice::from_ref(&key)
@@ -47,7 +45,7 @@ async fn key_works_within_its_scopes_until_revoked() {
     refused(&other.accounts, &secret).await;
     for id in [key.id.as_str(), "nothing", "../../users"] {
         let again = one.accounts.revoke_key(&user.id, id).await;
-        assert!(matches!(again, Err(Error::NoKey { .. })), "{id}");
+        assert_matches!(again, Err(Error::NoKey { .. }), "{id}");
     }
     for (wrong, field) in [
         (
@@ -81,7 +79,7 @@ async fn key_works_within_its_scopes_until_revoked() {
         .accounts
         .create_key(&owner, new_key(&[Scope::Admin]))
         .await;
-    assert!(matches!(admins, Err(Error::NotAdmin { .. })));
+    assert_matches!(admins, Err(Error::NotAdmin { .. }));
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 //! Users, their logins, and the end of sessions.
 
+use std::assert_matches;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
@@ -35,7 +36,7 @@ async fn token_works_on_all_nodes_until_logout() {
         CredentialError::Ended
     );
     let refreshed = other.accounts.refresh(&tokens.refresh_token).await;
-    assert!(matches!(refreshed, Err(Error::SessionEnded)));
+    assert_matches!(refreshed, Err(Error::SessionEnded));
 }
 
 #[tokio::test]
@@ -52,13 +53,13 @@ async fn reused_refresh_token_ends_the_session() {
         "until it expires"
     );
     let stolen = accounts.refresh(&first.refresh_token).await;
-    assert!(matches!(stolen, Err(Error::SessionEnded)));
+    assert_matches!(stolen, Err(Error::SessionEnded));
     assert_eq!(
         refused(accounts, &second.token).await,
         CredentialError::Ended
     );
     let next = accounts.refresh(&second.refresh_token).await;
-    assert!(matches!(next, Err(Error::SessionEnded)));
+    assert_matches!(next, Err(Error::SessionEnded));
 }
 
 #[tokio::test]
@@ -73,7 +74,7 @@ async fn a_new_password_ends_every_session() {
     let old = Secret::new(PASSWORD);
     let new = Secret::new("another-password");
     let wrong = accounts.change_password(&caller, &new, &new, HERE).await;
-    assert!(matches!(wrong, Err(Error::WrongCredentials)));
+    assert_matches!(wrong, Err(Error::WrongCredentials));
     accounts
         .change_password(&caller, &old, &new, HERE)
         .await
@@ -85,7 +86,7 @@ async fn a_new_password_ends_every_session() {
         );
     }
     let before = accounts.login(EMAIL, &old, HERE).await;
-    assert!(matches!(before, Err(Error::WrongCredentials)));
+    assert_matches!(before, Err(Error::WrongCredentials));
     assert!(accounts.login(EMAIL, &new, HERE).await.is_ok());
 }
 
@@ -111,7 +112,7 @@ async fn deleted_user_is_refused_and_email_is_freed() {
             .accounts
             .login(EMAIL, &Secret::new(PASSWORD), HERE)
             .await;
-        assert!(matches!(again, Err(Error::WrongCredentials)));
+        assert_matches!(again, Err(Error::WrongCredentials));
     }
     assert_eq!(
         one.accounts.users_being_deleted(),
@@ -121,13 +122,13 @@ async fn deleted_user_is_refused_and_email_is_freed() {
         .accounts
         .sign_up(None, EMAIL, &Secret::new(PASSWORD))
         .await;
-    assert!(matches!(taken, Err(Error::Taken { .. })));
+    assert_matches!(taken, Err(Error::Taken { .. }));
     one.accounts.finish_delete(&user.id).await.unwrap();
     one.accounts.finish_delete(&user.id).await.unwrap();
-    assert!(matches!(
+    assert_matches!(
         other.accounts.user(&user.id).await,
         Err(Error::NoUser { .. })
-    ));
+    );
     assert_ne!(sign_up(&other.accounts, EMAIL).await.id, user.id);
 }
 
@@ -165,7 +166,7 @@ async fn failed_logins_throttle_the_next_ones() {
     let address = |last| IpAddr::V4(Ipv4Addr::new(192, 0, 2, last));
     for last in 0..5 {
         let failed = one.accounts.login(EMAIL, &wrong, address(last)).await;
-        assert!(matches!(failed, Err(Error::WrongCredentials)));
+        assert_matches!(failed, Err(Error::WrongCredentials));
     }
     let before = store.list("logins/").await.unwrap().revision;
     for node in [&one, &other] {
@@ -190,20 +191,20 @@ async fn failed_logins_throttle_the_next_ones() {
     }
     for _ in 0..1_000 {
         let slowed = one.accounts.login(EMAIL, &wrong, address(8)).await;
-        assert!(matches!(slowed, Err(Error::Throttled { .. })));
+        assert_matches!(slowed, Err(Error::Throttled { .. }));
     }
     assert_eq!(store.list("logins/").await.unwrap().revision, before);
     // An address is throttled for any account, whether it exists or not.
     for number in 0..5 {
         let email = format!("nobody{number}@example.com");
         let failed = one.accounts.login(&email, &wrong, address(7)).await;
-        assert!(matches!(failed, Err(Error::WrongCredentials)), "{failed:?}");
+        assert_matches!(failed, Err(Error::WrongCredentials));
     }
     let slowed = one
         .accounts
         .login("nobody9@example.com", &wrong, address(7))
         .await;
-    assert!(matches!(slowed, Err(Error::Throttled { .. })));
+    assert_matches!(slowed, Err(Error::Throttled { .. }));
 }
 
 #[tokio::test]

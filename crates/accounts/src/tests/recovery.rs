@@ -1,5 +1,6 @@
 //! Getting an admin back with a token in a node's data directory.
 
+use std::assert_matches;
 use std::fs::File;
 use std::time::SystemTime;
 
@@ -96,7 +97,7 @@ async fn locked_out_account_becomes_an_admin_who_can_log_in() {
         let new = Secret::new(NEW);
         accounts.login(EMAIL, &new, HERE).await.unwrap_err();
         let throttled = accounts.login(EMAIL, &new, HERE).await;
-        assert!(matches!(throttled, Err(Error::Throttled { .. })));
+        assert_matches!(throttled, Err(Error::Throttled { .. }));
 
         offer(&node, TOKEN, Duration::ZERO);
         let token = Secret::new(TOKEN);

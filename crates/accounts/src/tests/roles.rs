@@ -1,5 +1,6 @@
 //! Admins, members of spaces, and the settings of spaces.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -102,7 +103,7 @@ async fn viewer_is_stored_apart_from_members() {
     accounts.leave_space(&id, &team).await.unwrap();
     assert_eq!(rights().await, [false, false]);
     let own = accounts.join_space_as_viewer(&id, &id.own_space()).await;
-    assert!(matches!(own, Err(Error::Field { field: "space", .. })));
+    assert_matches!(own, Err(Error::Field { field: "space", .. }));
 }
 
 /// Waits until there is a one-time token.
@@ -157,9 +158,9 @@ async fn only_the_one_time_token_creates_first_admin() {
     let password = Secret::new(PASSWORD);
     let wrong = Secret::new("guessed");
     let closed = accounts.sign_up(None, EMAIL, &password).await;
-    assert!(matches!(closed, Err(Error::SignUpClosed)));
+    assert_matches!(closed, Err(Error::SignUpClosed));
     let guessed = accounts.init_admin(&wrong, EMAIL, &password).await;
-    assert!(matches!(guessed, Err(Error::OneTimeToken)));
+    assert_matches!(guessed, Err(Error::OneTimeToken));
     assert!(
         accounts
             .sign_up(Some(&Caller::operator()), EMAIL, &password)

@@ -1,5 +1,7 @@
 //! Accounts of an identity provider.
 
+use std::assert_matches;
+
 use config::settings::OidcSettings;
 use oidc::AuthenticatedUser;
 use protocol::api::RECOVERY_TOKEN_FILE;
@@ -71,14 +73,14 @@ async fn each_sign_in_sets_the_access_of_all_sessions_and_keys() {
             .unwrap()
             .is_viewer(&shop)
     );
-    assert!(matches!(
+    assert_matches!(
         node.accounts.set_role(&user.id, Role::Admin).await,
         Err(Error::ManagedByProvider)
-    ));
-    assert!(matches!(
+    );
+    assert_matches!(
         sign_in(&node, "1", "sales").await,
         Err(Error::NoGroup { .. })
-    ));
+    );
     for credential in [&tokens.token, &key] {
         assert_eq!(
             refused(&node.accounts, credential).await,
@@ -116,10 +118,10 @@ async fn neither_refresh_nor_key_outlasts_twelve_hours() {
         expires_in_seconds: Some(13 * 3600),
         ..new_key(&[Scope::Read])
     };
-    assert!(matches!(
+    assert_matches!(
         node.accounts.create_key(&caller, long).await,
         Err(Error::Field { .. })
-    ));
+    );
 }
 
 #[tokio::test]
@@ -136,18 +138,18 @@ async fn without_passwords_only_a_recovered_admin_logs_in() {
     )
     .await;
     let accounts = &node.accounts;
-    assert!(matches!(
+    assert_matches!(
         accounts.login(EMAIL, &password, HERE).await,
         Err(Error::PasswordsOff)
-    ));
-    assert!(matches!(
+    );
+    assert_matches!(
         accounts.sign_up(None, "b@example.com", &password).await,
         Err(Error::PasswordsOff)
-    ));
-    assert!(matches!(
+    );
+    assert_matches!(
         accounts.refresh(&before.refresh_token).await,
         Err(Error::SessionEnded)
-    ));
+    );
     let token = Secret::new("t".repeat(32));
     std::fs::write(
         node.data_dir.path().join(RECOVERY_TOKEN_FILE),
@@ -170,8 +172,8 @@ async fn without_passwords_only_a_recovered_admin_logs_in() {
         })
         .await
         .unwrap();
-    assert!(matches!(
+    assert_matches!(
         accounts.login(EMAIL, &password, HERE).await,
         Err(Error::PasswordsOff)
-    ));
+    );
 }

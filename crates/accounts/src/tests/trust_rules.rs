@@ -1,5 +1,7 @@
 //! The storage of trust rules.
 
+use std::assert_matches;
+
 use protocol::{Space, TrustRule};
 use serde_json::Value;
 
@@ -20,7 +22,7 @@ async fn restricted_rule_is_listed_but_hidden_from_older_nodes() {
     accounts.add_trust_rule(&shop, restricted).await.unwrap();
     assert!(accounts.member_spaces().contains(&shop));
     let twice = accounts.add_trust_rule(&shop, named("new")).await;
-    assert!(matches!(twice, Err(Error::RuleExists(_))));
+    assert_matches!(twice, Err(Error::RuleExists(_)));
     accounts.add_trust_rule(&shop, named("old")).await.unwrap();
 
     let entry = store.get("spaces/shop").await.unwrap().unwrap();

@@ -1,5 +1,6 @@
 //! Clusters of alert services in one process, with a paused clock.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
@@ -450,7 +451,7 @@ async fn drill_sends_nothing() {
     cluster.add("beat", AlertFormat::Heartbeat).await;
     cluster.set_problems(&["b"]);
     let test = cluster.node("n1").test(&"ops".parse().unwrap()).await;
-    assert!(matches!(test, Err(Error::Drill)), "{test:?}");
+    assert_matches!(test, Err(Error::Drill));
     sleep(10 * MINUTE).await;
     assert_eq!(cluster.world.lock().received, BTreeMap::new());
 }

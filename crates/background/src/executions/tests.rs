@@ -1,5 +1,6 @@
 //! Several nodes on one store, without a queue.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::SystemTime;
 
@@ -205,7 +206,7 @@ async fn key_of_dead_node_is_claimed_with_new_claim() {
     // The first node had queued it after all, and continues.
     assert!(cluster.begin(0, id, lost.fencing_token).await.is_none());
     let refused = cluster.nodes[0].mark_queued(lost).await;
-    assert!(matches!(refused, Err(Error::GivenUp(_))), "{refused:?}");
+    assert_matches!(refused, Err(Error::GivenUp(_)));
     let number = claim.fencing_token;
     cluster.nodes[1].mark_queued(claim).await.unwrap();
     let run = cluster.begin(1, id, number).await.unwrap();
@@ -228,10 +229,7 @@ async fn key_matches_only_within_window_and_with_same_payload() {
     let id = first.id;
     node.mark_queued(first).await.unwrap();
     let unfinished = node.accept(&cluster.new_at(at(61), key)).await.unwrap();
-    assert!(
-        matches!(unfinished, Accepted::Known(known, _) if known == id),
-        "{unfinished:?}"
-    );
+    assert_matches!(unfinished, Accepted::Known(known, _) if known == id);
     node.cancel(&cluster.space, id).await.unwrap();
     for (seconds, key, expected) in [
         (59, ("k", "payload"), Some(id)),
@@ -252,14 +250,14 @@ async fn key_matches_only_within_window_and_with_same_payload() {
     let other = node
         .accept(&cluster.new_at(at(62), Some(("k", "another"))))
         .await;
-    assert!(matches!(other, Err(Error::KeyReused(_))), "{other:?}");
+    assert_matches!(other, Err(Error::KeyReused(_)));
     let space = "other".parse().unwrap();
     let elsewhere = NewExecution {
         space: &space,
         ..cluster.new_at(at(62), Some(("k", "another")))
     };
     let elsewhere = node.accept(&elsewhere).await.unwrap();
-    assert!(matches!(elsewhere, Accepted::New(_)), "{elsewhere:?}");
+    assert_matches!(elsewhere, Accepted::New(_));
 }
 
 #[tokio::test]
@@ -292,10 +290,7 @@ async fn execution_ends_once_and_ignores_node_without_claim() {
     let failed = cluster.nodes[2].give_up(&cluster.space, id, 1, &failed, false);
     failed.await.unwrap();
     let cancelled = cluster.nodes[2].cancel(&cluster.space, id).await;
-    assert!(
-        matches!(cancelled, Err(Error::Ended { .. })),
-        "{cancelled:?}"
-    );
+    assert_matches!(cancelled, Err(Error::Ended { .. }));
     assert!(cluster.begin(2, id, 1).await.is_none());
     let (execution, value) = cluster.get(id).await;
     assert_eq!(execution.status, Status::Succeeded);
@@ -335,10 +330,7 @@ async fn cancelled_execution_never_begins_and_running_one_is_cancelled() {
     assert!(cluster.succeed(0, &other).await, "the other one runs");
     let unknown = ExecutionId::at(SystemTime::now());
     let unknown = cluster.nodes[1].cancel(&cluster.space, unknown).await;
-    assert!(
-        matches!(unknown, Err(Error::NotFound { .. })),
-        "{unknown:?}"
-    );
+    assert_matches!(unknown, Err(Error::NotFound { .. }));
 }
 
 #[tokio::test]

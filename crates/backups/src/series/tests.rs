@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -216,7 +217,7 @@ async fn interrupted_backup_is_ignored_and_removed_by_the_next() {
     let destination = cluster.destination();
     assert_eq!(cluster.snapshot_at(&destination).await, "complete");
     let named = cluster.fetch(&interrupted.to_string()).await;
-    assert!(matches!(named, Err(Error::NoBackup(_))), "{named:?}");
+    assert_matches!(named, Err(Error::NoBackup(_)));
 
     cluster.take("next", &["a"]).await;
     assert!(!path(&interrupted).exists() && !unfinished.exists());
@@ -270,7 +271,7 @@ async fn backup_of_a_later_format_is_refused_and_keeps_its_code() {
     let draft = cluster.draft("2", &[]).await;
     draft.manifest.write(&draft.location).await.unwrap();
     let pruned = cluster.series.prune(Retention::new(1, 0, 0)).await;
-    assert!(matches!(pruned, Err(Error::NewerFormat { .. })));
+    assert_matches!(pruned, Err(Error::NewerFormat { .. }));
     assert!(later.join(SNAPSHOT).exists() && cluster.code_file("a").exists());
 }
 
@@ -305,7 +306,7 @@ async fn encrypted_backup_reveals_nothing_without_its_key() {
     let into = dir.path().join("copy");
     for keys in [&[][..], &["wrong"]] {
         let fetched = Box::pin(fetch(&cluster.destination(), &no_s3(), keys, &into, &into)).await;
-        assert!(matches!(fetched, Err(Error::Encrypted(_))), "{fetched:?}");
+        assert_matches!(fetched, Err(Error::Encrypted(_)));
         assert!(!into.exists());
     }
 

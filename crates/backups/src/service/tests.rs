@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::Value;
@@ -188,7 +189,7 @@ async fn status_record_has_the_last_error_and_ends_with_the_schedule() {
     node.backups.unschedule().await.unwrap();
     assert_eq!(store.get("backups/status").await.unwrap(), None);
     let refused = node.backups.request().await;
-    assert!(matches!(refused, Err(Error::NotScheduled)));
+    assert_matches!(refused, Err(Error::NotScheduled));
     node.backups.schedule(&schedule).await.unwrap();
     let status = node.until(|status| status.node.is_some()).await;
     assert!(status.location.unwrap().contains("/backup-000002-"));
@@ -294,7 +295,7 @@ async fn copy_is_found_by_destination_cluster_directory_or_backup() {
     }
     let empty = dir.path().join("empty").display().to_string();
     let found = node.backups.directories_in(&empty).await;
-    assert!(matches!(found, Err(Error::NoBackup(_))), "{found:?}");
+    assert_matches!(found, Err(Error::NoBackup(_)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -392,7 +393,7 @@ async fn first_schedule_needs_the_recovery_key() {
     let dir = TempDir::new().unwrap();
     let node = Node::start_without_key("n1", &Arc::new(MemoryStore::new()));
     let rejected = node.backups.schedule(&schedule(&dir)).await;
-    assert!(matches!(rejected, Err(Error::KeyNotTaken)), "{rejected:?}");
+    assert_matches!(rejected, Err(Error::KeyNotTaken));
     assert_eq!(node.backups.status().await.unwrap(), None);
 
     node.backups.set_recovery_key(RECOVERY_KEY).await.unwrap();

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::fs;
 use std::time::Duration;
@@ -285,7 +286,7 @@ async fn interrupted_removal_refuses_uploads_until_a_sweep_finishes_it() {
         .put(&tombstone.key(), tombstone.encode(), None)
         .await
         .unwrap();
-    assert!(matches!(node.upload("1").await, Err(Error::Unavailable(_))));
+    assert_matches!(node.upload("1").await, Err(Error::Unavailable(_)));
     node.sweep(2).await;
     node.upload("1").await.unwrap();
 }
@@ -297,10 +298,7 @@ async fn full_space_refuses_only_new_archives() {
         ..PackagesSettings::default()
     });
     node.upload("1").await.unwrap();
-    assert!(matches!(
-        node.upload("2").await,
-        Err(Error::SpaceFull { .. })
-    ));
+    assert_matches!(node.upload("2").await, Err(Error::SpaceFull { .. }));
     node.upload("1").await.unwrap();
     assert_eq!(node.counts(), [1, 0]);
 }

@@ -1,5 +1,7 @@
 //! Event types, and the subscriptions that need them: conflicts between two nodes.
 
+use std::assert_matches;
+
 use super::*;
 
 fn event_type(body: &Value) -> EventTypeRecord {
@@ -29,7 +31,7 @@ async fn concurrent_creates_of_event_type_store_one() {
         );
         assert!(first.is_ok() != second.is_ok(), "round {round}");
         let refused = first.and(second);
-        assert!(matches!(refused, Err(Error::Exists { .. })), "{refused:?}");
+        assert_matches!(refused, Err(Error::Exists { .. }));
     }
     let all = other
         .catalog
@@ -142,7 +144,7 @@ async fn concurrent_creates_of_conflicting_sync_subscriptions_store_one() {
             "round {round}: {first:?} {second:?}"
         );
         let refused = first.and(second);
-        assert!(matches!(refused, Err(Error::Path { .. })), "{refused:?}");
+        assert_matches!(refused, Err(Error::Path { .. }));
     }
     assert_eq!(ids(&one).await.len(), 40);
 }

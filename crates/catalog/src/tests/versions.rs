@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use config::settings::VersionsSettings;
 use protocol::version::Target;
 use protocol::{Alias, PublishedVersion, Record, Version};
@@ -63,7 +65,7 @@ async fn left(node: &TestCatalog) -> usize {
 async fn unchanged_function_publishes_once_and_version_numbers_are_unique() {
     let (node, other, _) = two_nodes().await;
     let missing = node.catalog.publish("default", "f", None, None).await;
-    assert!(matches!(missing, Err(Error::NotFound { .. })));
+    assert_matches!(missing, Err(Error::NotFound { .. }));
     with_versions(&node, 2).await;
     let again = other
         .catalog
@@ -109,7 +111,7 @@ async fn unchanged_function_publishes_once_and_version_numbers_are_unique() {
     let stale = node
         .catalog
         .publish("default", "f", None, Some(Revision(at.0 - 1)));
-    assert!(matches!(stale.await, Err(Error::Changed { .. })));
+    assert_matches!(stale.await, Err(Error::Changed { .. }));
 }
 
 #[tokio::test]
@@ -134,15 +136,15 @@ async fn alias_needs_existing_versions_and_blocks_their_deletion() {
         alias("prod", &json!({"version": 2})),
         AliasPrecondition::Absent,
     );
-    assert!(matches!(
+    assert_matches!(
         refused(twice.await.unwrap_err()),
         VersionError::AliasExists { .. }
-    ));
+    );
     let nothing = node.catalog.roll_back("default", "f", "prod", None).await;
-    assert!(matches!(
+    assert_matches!(
         refused(nothing.unwrap_err()),
         VersionError::NoPreviousVersion { .. }
-    ));
+    );
 
     let canary = alias("prod", &json!({"version": 1, "weights": {"2": 0.5}}));
     let set = node
@@ -155,10 +157,10 @@ async fn alias_needs_existing_versions_and_blocks_their_deletion() {
         alias("prod", &json!({"version": 1})),
         AliasPrecondition::At(made.stored.revision),
     );
-    assert!(matches!(
+    assert_matches!(
         refused(stale.await.unwrap_err()),
         VersionError::AliasChanged { .. }
-    ));
+    );
     let held = node
         .catalog
         .delete_version("default", "f", version(2))
@@ -204,10 +206,7 @@ async fn alias_needs_existing_versions_and_blocks_their_deletion() {
         .roll_back("default", "f", "prod", None)
         .await
         .unwrap_err();
-    assert!(matches!(
-        refused(gone),
-        VersionError::PreviousVersionDeleted { .. }
-    ));
+    assert_matches!(refused(gone), VersionError::PreviousVersionDeleted { .. });
     node.catalog
         .delete_alias("default", "f", "prod", None)
         .await
@@ -217,10 +216,7 @@ async fn alias_needs_existing_versions_and_blocks_their_deletion() {
         .alias("default", "f", "prod")
         .await
         .unwrap_err();
-    assert!(matches!(
-        refused(missing),
-        VersionError::AliasNotFound { .. }
-    ));
+    assert_matches!(refused(missing), VersionError::AliasNotFound { .. });
     node.catalog
         .delete_version("default", "f", version(1))
         .await

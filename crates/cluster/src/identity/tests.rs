@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use super::*;
 
 #[test]
@@ -39,7 +41,7 @@ fn two_nodes_can_not_share_a_data_directory() {
     let directory = tempfile::tempdir().unwrap();
     let first = Identity::load(directory.path()).unwrap();
     let error = Identity::load(directory.path()).unwrap_err();
-    assert!(matches!(error, Error::InUse { .. }), "{error}");
+    assert_matches!(error, Error::InUse { .. }, "{error}");
     assert!(
         error
             .to_string()
@@ -76,6 +78,6 @@ fn empty_id_file_is_not_replaced_by_a_new_id() {
     let path = directory.path().join("node-id");
     fs::write(&path, "").unwrap();
     let error = Identity::load(directory.path()).unwrap_err();
-    assert!(matches!(error, Error::EmptyId { .. }), "{error}");
+    assert_matches!(error, Error::EmptyId { .. }, "{error}");
     assert_eq!(fs::read_to_string(&path).unwrap(), "");
 }

@@ -127,6 +127,7 @@ pub(super) async fn diagnose(found: io::Result<Vec<SocketAddr>>) -> Option<Unrea
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::net::TcpListener;
 
     use super::*;
@@ -149,18 +150,12 @@ mod tests {
         let seed = listener.local_addr().unwrap().to_string();
         let own = "127.0.0.1:7400";
         let open = reason(own, &seed).await;
-        assert!(matches!(open, Some(Unreachable::NoGossip(_))), "{open:?}");
+        assert_matches!(open, Some(Unreachable::NoGossip(_)));
         drop(listener);
         let closed = reason(own, &seed).await;
-        assert!(
-            matches!(closed, Some(Unreachable::Refused(_))),
-            "{closed:?}"
-        );
+        assert_matches!(closed, Some(Unreachable::Refused(_)));
         let no_name = reason(own, "no port").await;
-        assert!(
-            matches!(no_name, Some(Unreachable::Lookup(_))),
-            "{no_name:?}"
-        );
+        assert_matches!(no_name, Some(Unreachable::Lookup(_)));
     }
 
     #[tokio::test]

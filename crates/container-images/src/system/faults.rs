@@ -1,5 +1,6 @@
 //! Pulls from a registry that is busy, breaks connections and lets tokens expire.
 
+use std::assert_matches;
 use std::collections::{HashMap, VecDeque};
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
@@ -162,7 +163,7 @@ fn busy_token_service_is_no_refusal_and_finished_layers_stay() {
         let script = serve(&[&a, &b], &faults).await;
         let store = open(dir);
         let failed = pull(&store, dir).await;
-        assert!(matches!(failed, Err(Error::Unavailable(_))), "{failed:?}");
+        assert_matches!(failed, Err(Error::Unavailable(_)));
         store.collect().await.unwrap();
         pull(&store, dir).await.unwrap();
         assert_eq!(offsets(&script, &a), [0]);

@@ -1,5 +1,6 @@
 //! Pulls from `docker-registry`. Each test has its own network namespace, so the ports are free and nothing else is reachable.
 
+use std::assert_matches;
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -158,7 +159,7 @@ fn failed_pull_names_its_cause() {
         let layer = Tar::new().file("a", "a").bytes();
         let config = config(&architecture(), &[&layer]);
         let manifest = push_image("1", &config, &[&layer]).await;
-        assert!(matches!(pull("2").await, Err(Error::NotFound(_))));
+        assert_matches!(pull("2").await, Err(Error::NotFound(_)));
         fs::write(stored_blob(dir, &layer), gzip(&layer)).unwrap();
         check_error(
             pull("1").await,
@@ -166,10 +167,10 @@ fn failed_pull_names_its_cause() {
         );
         for document in [config, manifest] {
             fs::write(stored_blob(dir, &document), [&document[..], b" "].concat()).unwrap();
-            assert!(matches!(pull("1").await, Err(Error::Invalid(_))));
+            assert_matches!(pull("1").await, Err(Error::Invalid(_)));
         }
         registry.kill().await.unwrap();
-        assert!(matches!(pull("1").await, Err(Error::Unavailable(_))));
+        assert_matches!(pull("1").await, Err(Error::Unavailable(_)));
         check_empty(&store, dir).await;
     });
 }

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use ::http::StatusCode;
@@ -228,7 +229,7 @@ async fn closed_port_refuses_the_call() {
         .invoke(&function(5_000), &invocation("x"))
         .await
         .unwrap_err();
-    assert!(matches!(error, Error::Unreachable { .. }), "{error:?}");
+    assert_matches!(error, Error::Unreachable { .. });
     assert_eq!(error.effect(), Effect::Refused);
 }
 

@@ -1,5 +1,6 @@
 //! Tests with a runtime that is played by the test, so that it can do what AWS's never would.
 
+use std::assert_matches;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
@@ -290,11 +291,11 @@ async fn answered_invocation_lasts_until_the_runtime_asks_for_the_next() {
     ended(first).await.unwrap();
     assert_eq!(scene.instance.unfinished_calls(Duration::ZERO), 1);
     let error = ended(scene.invoke("two", None)).await.unwrap_err();
-    assert!(matches!(error, Error::StillWorking), "{error}");
+    assert_matches!(error, Error::StillWorking, "{error}");
     assert_eq!(scene.instance.unfinished_calls(FINISH_GRACE), 1);
     let deadline = Deadline::at((Instant::now() + PATIENCE).into_std());
     let free = scene.instance.wait_until_free(deadline).await;
-    assert!(matches!(free, Err(Error::StillWorking)), "{free:?}");
+    assert_matches!(free, Err(Error::StillWorking));
     let freed = Arc::new(tokio::sync::Notify::new());
     let notice = Arc::clone(&freed);
     (scene.instance).on_slot_freed(Box::new(move || notice.notify_one()));

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -120,10 +122,7 @@ fn bytes_after_an_answer_stay_buffered() {
 fn invalid_http_is_malformed() {
     let malformed = |bytes: &str| {
         let outcome = both(bytes);
-        assert!(
-            matches!(outcome, Err(Error::Malformed(_))),
-            "{bytes:?}: {outcome:?}"
-        );
+        assert_matches!(outcome, Err(Error::Malformed(_)), "{bytes:?}: {outcome:?}");
     };
     malformed("SSH-2.0-OpenSSH_9\r\n");
     malformed("HTTP/2 200\r\n\r\n");

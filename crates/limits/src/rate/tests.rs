@@ -1,6 +1,7 @@
 //! Three nodes on one store, with clocks of their own, in simulated time: what they give together, on whichever node calls
 //! arrive.
 
+use std::assert_matches;
 use std::num::NonZeroU32;
 
 use store::{FaultyStore, MemoryStore};
@@ -153,7 +154,7 @@ async fn unacknowledged_return_is_not_spent_again() {
     assert_eq!(ask_all(&limit), 25);
     limit.settle(&*store.records, || INTERVAL, 1).await.unwrap();
     let lost = limit.settle(&store, || INTERVAL, 1).await;
-    assert!(matches!(lost, Err(Error::Store(_))), "{lost:?}");
+    assert_matches!(lost, Err(Error::Store(_)));
     assert_eq!(ask_all(&limit), 0, "it is in the bucket");
     limit.settle(&*store.records, || INTERVAL, 1).await.unwrap();
     assert_eq!(ask_all(&limit), 75, "and there it is found again");

@@ -157,6 +157,7 @@ pub(crate) fn count_pull(is_ok: bool) {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::future::Ready;
     use std::net::{Ipv4Addr, TcpListener};
 
@@ -173,10 +174,7 @@ mod tests {
         let options = registry_options(&DockerSettings::default(), &ContainersSettings::default());
         let began = Instant::now();
         let resolved = Box::pin(resolve_public(&options, &image, None::<Ready<_>>)).await;
-        assert!(
-            matches!(resolved, Err(Error::ImageUnavailable { .. })),
-            "{resolved:?}"
-        );
+        assert_matches!(resolved, Err(Error::ImageUnavailable { .. }));
         assert_eq!(began.elapsed().as_secs(), 10);
     }
 }

@@ -1,5 +1,6 @@
 //! Engines that are remote or restart, and registries that refuse: the provider against a mock engine.
 
+use std::assert_matches;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -100,8 +101,9 @@ async fn an_engine_elsewhere_is_refused_before_anyone_is_connected_to() {
     for contract in ["http", "lambda"] {
         let function = container(contract, IMAGE, port);
         let refused = node.docker.start(spec(&function)).await.unwrap_err();
-        assert!(
-            matches!(&refused, Error::EngineUnavailable { why } if why.contains("docker.host")),
+        assert_matches!(
+            &refused,
+            Error::EngineUnavailable { why } if why.contains("docker.host"),
             "{contract}: {refused}"
         );
     }
@@ -251,7 +253,7 @@ async fn slow_pull_outlives_its_start_and_delays_no_other_image() {
         biased;
         started = node.docker.start(spec(&slow)) => panic!("the start ended: {started:?}"),
         started = node.docker.start(spec(&other)) => {
-            assert!(matches!(started, Err(Error::ImageNotFound { .. })), "{started:?}");
+            assert_matches!(started, Err(Error::ImageNotFound { .. }));
         }
     }
     assert_eq!(engine.endless_pulls(), 1);

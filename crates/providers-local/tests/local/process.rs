@@ -1,5 +1,6 @@
 //! The process provider with real commands under a real guard.
 
+use std::assert_matches;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::Stdio;
@@ -152,7 +153,7 @@ async fn kill_ends_a_slow_stop() {
         tokio::join!(biased; process_provider.stop(&id), process_provider.kill_stopping(&id))
     };
     let ended = tokio::time::timeout(Duration::from_secs(20), both).await;
-    assert!(matches!(ended, Ok((Ok(()), Ok(())))), "{ended:?}");
+    assert_matches!(ended, Ok((Ok(()), Ok(()))));
 }
 
 /// The value of a variable in the answer to `env`.
@@ -355,14 +356,11 @@ async fn a_stdio_function_runs_once_an_invocation() {
         run("exit 9").await.1.unwrap_err().to_string(),
         "the function failed: exit code 9: boom"
     );
-    assert!(matches!(
+    assert_matches!(
         run("sleep 60000").await.1,
         Err(Error::TimedOut { timeout_ms: 2000 })
-    ));
-    assert!(matches!(
-        run("flood").await.1,
-        Err(Error::AnswerTooLarge { .. })
-    ));
+    );
+    assert_matches!(run("flood").await.1, Err(Error::AnswerTooLarge { .. }));
     let stored = outputs.read(&function.space, &function.function_id, false);
     let lines: Vec<Line> = stored
         .map(|line| serde_json::from_slice(&line.unwrap()).unwrap())

@@ -10,6 +10,7 @@ mod prefetch;
 mod sandboxes;
 mod starts;
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -169,7 +170,7 @@ async fn dead_instance_is_reported_and_removed() {
         .invoke(&function, &invocation(&function, "exit 7"))
         .await
         .unwrap_err();
-    assert!(matches!(lost, Error::Died { .. }), "{lost:?}");
+    assert_matches!(lost, Error::Died { .. });
     assert!(lost.to_string().contains("exit code 7"), "{lost}");
     assert_eq!(
         next_event(&mut events).await,
@@ -313,10 +314,10 @@ async fn a_stdio_function_runs_once_an_invocation() {
         run("sleep 60000").await.1.unwrap_err().to_string(),
         "the function ran longer than its limit of 2000 ms (limits.timeoutMs) and was stopped"
     );
-    assert!(matches!(
+    assert_matches!(
         run("flood").await.1,
         Err(Error::AnswerTooLarge { bytes_max: 1048576 })
-    ));
+    );
     eventually("nothing is left", || async {
         cluster.containers().await.is_empty().then_some(())
     })
@@ -451,27 +452,21 @@ async fn an_image_that_no_registry_has_is_not_found() {
     let image = format!("{registry}/nothing:1");
     assert_eq!(docker.resolve_present(&image).await.unwrap(), None);
     let missing = docker.resolve_remote(&image).await.unwrap_err();
-    assert!(
-        matches!(missing, Error::ImageNotFound { .. }),
-        "{missing:?}"
-    );
+    assert_matches!(missing, Error::ImageNotFound { .. });
     let mut record = serde_json::to_value(&*http(json!({}))).unwrap();
     record["provider"]["image"] = image.into();
     let function = function(record);
     let missing = docker.start(spec(&function)).await.unwrap_err();
-    assert!(
-        matches!(missing, Error::ImageNotFound { .. }),
-        "{missing:?}"
-    );
+    assert_matches!(missing, Error::ImageNotFound { .. });
     // A registry that is down may come back, with the image.
     drop(serving);
     let down = docker
         .resolve_remote(&format!("{registry}/nothing:1"))
         .await
         .unwrap_err();
-    assert!(matches!(down, Error::ImageUnavailable { .. }), "{down:?}");
+    assert_matches!(down, Error::ImageUnavailable { .. });
     let down = docker.start(spec(&function)).await.unwrap_err();
-    assert!(matches!(down, Error::EngineUnavailable { .. }), "{down:?}");
+    assert_matches!(down, Error::EngineUnavailable { .. });
     cluster.finish().await;
 }
 
@@ -537,10 +532,7 @@ async fn without_an_engine_calls_fail_at_once_and_a_later_one_is_found() {
     ));
     let mut events = docker.watch();
     let failed = docker.list().await.unwrap_err();
-    assert!(
-        matches!(failed, Error::EngineUnavailable { .. }),
-        "{failed:?}"
-    );
+    assert_matches!(failed, Error::EngineUnavailable { .. });
     assert!(!docker.is_available());
     let real = std::env::var("HEARTH_TEST_DOCKER").unwrap();
     std::os::unix::fs::symlink(real.trim_start_matches("unix://"), &path).unwrap();
@@ -567,10 +559,7 @@ async fn an_engine_that_hangs_counts_as_missing() {
     let docker = providers_local::docker::Docker::connect(setup);
     let function = http(json!({}));
     let failed = docker.start(spec(&function)).await.unwrap_err();
-    assert!(
-        matches!(failed, Error::EngineUnavailable { .. }),
-        "{failed:?}"
-    );
+    assert_matches!(failed, Error::EngineUnavailable { .. });
     eventually("the check of the engine times out", || async {
         (!docker.is_available()).then_some(())
     })

@@ -75,6 +75,8 @@ fn publish_form(topic: &MessageArn, message: &Message) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use config::settings::{AwsSettings, Secret};
 
     use super::*;
@@ -103,7 +105,7 @@ mod tests {
             let arn = format!("arn:aws:{service}:eu-west-1:123456789012:ended");
             let arn: MessageArn = arn.parse().unwrap();
             let refused = client.send_message(&other, &arn, &message, timeout).await;
-            assert!(matches!(refused, Err(RequestError::SpaceNotAllowed { .. })));
+            assert_matches!(refused, Err(RequestError::SpaceNotAllowed { .. }));
             assert!(requests.try_recv().is_err());
             client
                 .send_message(&allowed, &arn, &message, timeout)

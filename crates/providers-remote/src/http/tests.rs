@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
@@ -185,10 +186,7 @@ async fn an_endless_redirect_and_a_large_answer_are_bounded() {
         assert!(requests.try_recv().is_err(), "that was the last one");
         let function = &both_ways(large, "{}")[way];
         let failed = webhook().invoke(function, &invocation()).await.unwrap_err();
-        assert!(
-            matches!(failed, Error::AnswerTooLarge { bytes_max: 1_000 }),
-            "{failed:?}"
-        );
+        assert_matches!(failed, Error::AnswerTooLarge { bytes_max: 1_000 });
     }
 }
 
@@ -231,42 +229,33 @@ async fn connection_failures_in_a_row_eject_one_function_and_not_its_host() {
     let ejected = function("f", address, "{}");
     for _ in 0..5 {
         let failed = webhook.invoke(&ejected, &invocation()).await.unwrap_err();
-        assert!(
-            matches!(
-                failed,
-                Error::Unreachable {
-                    retry_after_ms: None,
-                    ..
-                }
-            ),
-            "{failed:?}"
+        assert_matches!(
+            failed,
+            Error::Unreachable {
+                retry_after_ms: None,
+                ..
+            }
         );
         assert_eq!(failed.effect(), Effect::Refused);
     }
     let refused = webhook.invoke(&ejected, &invocation()).await.unwrap_err();
-    assert!(
-        matches!(
-            refused,
-            Error::Unreachable {
-                retry_after_ms: Some(50_000..=60_000),
-                ..
-            }
-        ),
-        "{refused:?}"
+    assert_matches!(
+        refused,
+        Error::Unreachable {
+            retry_after_ms: Some(50_000..=60_000),
+            ..
+        }
     );
     let other = webhook
         .invoke(&function("g", address, "{}"), &invocation())
         .await
         .unwrap_err();
-    assert!(
-        matches!(
-            other,
-            Error::Unreachable {
-                retry_after_ms: None,
-                ..
-            }
-        ),
-        "{other:?}"
+    assert_matches!(
+        other,
+        Error::Unreachable {
+            retry_after_ms: None,
+            ..
+        }
     );
 }
 
@@ -277,7 +266,7 @@ async fn failures_of_the_function_itself_never_eject() {
     let function = function("f", address, "{}");
     for _ in 0..10 {
         let failed = webhook.invoke(&function, &invocation()).await.unwrap_err();
-        assert!(matches!(failed, Error::Failed { .. }), "{failed:?}");
+        assert_matches!(failed, Error::Failed { .. });
     }
 }
 
@@ -292,12 +281,9 @@ async fn a_slow_call_times_out_and_calls_over_the_concurrency_are_busy() {
             webhook.invoke(&function, &one),
             webhook.invoke(&function, &two)
         );
-        assert!(
-            matches!(first, Err(Error::TimedOut { timeout_ms: 200 })),
-            "{first:?}"
-        );
+        assert_matches!(first, Err(Error::TimedOut { timeout_ms: 200 }));
         let busy = second.unwrap_err();
-        assert!(matches!(busy, Error::Busy { calls_max: 1 }), "{busy:?}");
+        assert_matches!(busy, Error::Busy { calls_max: 1 });
         assert_eq!(
             (busy.code(), busy.effect()),
             (protocol::ErrorCode::FunctionBusy, Effect::Refused)

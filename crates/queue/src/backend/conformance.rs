@@ -5,6 +5,7 @@
     reason = "this is test code, although it is built for the tests of other crates too"
 )]
 
+use std::assert_matches;
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -206,10 +207,7 @@ fn named(leased: &[LeasedDelivery]) -> Vec<(String, u32)> {
 
 async fn assert_lease_lost(queue: &dyn Queue, lease: &Lease, outcome: Outcome) {
     let settled = queue.settle(lease, outcome).await;
-    assert!(
-        matches!(settled, Err(Error::LeaseLost(lost)) if lost == *lease),
-        "{settled:?}"
-    );
+    assert_matches!(settled, Err(Error::LeaseLost(lost)) if lost == *lease);
 }
 
 /// Waits for deliveries and leases them, as the loop does.

@@ -1,5 +1,6 @@
 //! The content of an embedded queue moves to etcd and to NATS.
 
+use std::assert_matches;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -165,8 +166,5 @@ async fn delivery_too_large_for_etcd_is_named_before_anything_is_written() {
     let export = embedded::export(dir.path(), options).unwrap();
     // A write would fail with another error.
     let result = import_to_etcd(&Etcd::unstarted(), &export).await;
-    assert!(
-        matches!(result, Err(Error::TooLarge { id, .. }) if id == large_id),
-        "{result:?}"
-    );
+    assert_matches!(result, Err(Error::TooLarge { id, .. }) if id == large_id);
 }

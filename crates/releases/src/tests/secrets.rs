@@ -1,5 +1,7 @@
 //! Generated secrets, and the secrets in templates.
 
+use std::assert_matches;
+
 use protocol::SecretRecord;
 
 use super::*;
@@ -95,7 +97,7 @@ async fn rejected_deploy_generates_nothing() {
     let request = generating(&["pw", "other"], "one");
     let releases = Releases::new(catalog);
     let error = Box::pin(releases.begin(&request)).await.unwrap_err();
-    assert!(matches!(error, Error::Full { max: 2, .. }), "{error}");
+    assert_matches!(error, Error::Full { max: 2, .. }, "{error}");
     assert_eq!(shop.ids::<SecretRecord>().await, ["first"]);
 }
 

@@ -392,6 +392,8 @@ async fn follow(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use bytes::Bytes;
 
     use super::*;
@@ -435,16 +437,16 @@ mod tests {
         }
         assert_eq!(records.recent.len(), RECENT_COMMITS_MAX);
         let (events, seen) = records.events_since("k", Revision(9));
-        assert!(matches!(&events[..], [WatchEvent::Reset(listing)] if listing.entries.len() == 7));
+        assert_matches!(&events[..], [WatchEvent::Reset(listing)] if listing.entries.len() == 7);
         assert_eq!(seen, records.revision);
         let (events, seen) = records.events_since("k", Revision(10));
-        assert!(matches!(
+        assert_matches!(
             events[0],
             WatchEvent::Changes {
                 revision: Revision(11),
                 ..
             }
-        ));
+        );
         assert_eq!(
             (events.len(), seen),
             (REPLAY_MAX, Revision(10 + REPLAY_MAX as u64))
@@ -454,14 +456,14 @@ mod tests {
     #[test]
     fn watch_from_another_history_is_reset() {
         let records = Records::new([], Revision(5));
-        assert!(matches!(
+        assert_matches!(
             &records.events_since("", Revision(6)).0[..],
             [WatchEvent::Reset(_)]
-        ));
-        assert!(matches!(
+        );
+        assert_matches!(
             &records.events_since("", Revision(4)).0[..],
             [WatchEvent::Reset(_)]
-        ));
+        );
         assert!(records.events_since("", Revision(5)).0.is_empty());
     }
 
@@ -510,8 +512,9 @@ mod tests {
         }
         for index in 0..WATCH_BUFFER as u64 * 3 {
             let event = watch.recv().await;
-            assert!(
-                matches!(event, Some(WatchEvent::Changes { revision, .. }) if revision == Revision(index + 1))
+            assert_matches!(
+                event,
+                Some(WatchEvent::Changes { revision, .. }) if revision == Revision(index + 1)
             );
         }
     }

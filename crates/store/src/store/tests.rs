@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use super::*;
 use crate::MemoryStore;
 
@@ -10,7 +12,7 @@ fn decoding_error_names_the_record() {
     };
     assert_eq!(entry.decode::<u32>().unwrap(), 7);
     let error = entry.decode::<bool>().unwrap_err();
-    assert!(matches!(error, Error::Damaged { why } if why.starts_with("record a/1: ")));
+    assert_matches!(error, Error::Damaged { why } if why.starts_with("record a/1: "));
 }
 
 #[tokio::test]

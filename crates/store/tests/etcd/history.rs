@@ -1,5 +1,6 @@
 //! An etcd that is restored or wiped, with the same id and a higher revision than the node has seen.
 
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -57,7 +58,7 @@ async fn restore_resets_every_watch() {
     advance(&etcd).await;
     link.heal();
     watched.until(&mut watch, &["old"]).await;
-    assert!(matches!(next(&mut quiet).await, WatchEvent::Reset(_)));
+    assert_matches!(next(&mut quiet).await, WatchEvent::Reset(_));
     assert!(store.history().epoch().began_at_ms.is_some());
     store.put("next", "1".into(), None).await.unwrap();
     watched.until(&mut watch, &["next", "old"]).await;

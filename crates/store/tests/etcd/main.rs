@@ -5,6 +5,7 @@
     reason = "test code, of which the lint exempts only the test functions themselves"
 )]
 
+use std::assert_matches;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
@@ -137,8 +138,9 @@ async fn compacted_history_resets_the_watch() {
 
     // The same holds for a watch that begins at an old revision.
     let mut late = store.watch("", first);
-    assert!(
-        matches!(next(&mut late).await, WatchEvent::Reset(listing) if listing.entries.len() == 3)
+    assert_matches!(
+        next(&mut late).await,
+        WatchEvent::Reset(listing) if listing.entries.len() == 3
     );
 }
 
@@ -375,10 +377,7 @@ async fn write_with_lost_answer_is_applied_once() {
         .put("k", "x".into(), Some(Precondition::Absent))
         .await
         .unwrap_err();
-    assert!(
-        matches!(&error, Error::Precondition { key } if key == "k"),
-        "{error}"
-    );
+    assert_matches!(&error, Error::Precondition { key } if key == "k", "{error}");
     // A deletion also survives a lost response.
     let link = Link::to(etcd.address()).await;
     let store = connect(&settings([link.url(), etcd.url()])).await;

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::time::Duration;
 
 use store::MemoryStore;
@@ -192,7 +193,7 @@ async fn new_key_opens_old_values_and_the_old_key_no_new_ones() {
     let (both, _both) = vault(&store, &[NEW, OLD]);
     both.rewrap().await.unwrap();
     for node in [&one, &both] {
-        assert!(matches!(node.rotate().await, Err(Error::SeveralSecrets)));
+        assert_matches!(node.rotate().await, Err(Error::SeveralSecrets));
     }
     for sealed in [&before, &after] {
         assert!(opens(&store, &[NEW], sealed).await);

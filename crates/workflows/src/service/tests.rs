@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use actors::invoker::{CompletedInvocation, Request, StartGate};
 use boxed_async::boxed_async;
 use catalog::testing::TestCatalog;
@@ -172,10 +174,7 @@ impl FunctionCaller for Node {
                 .workflows
                 .checkpoint(key, Some(&"plain".parse().unwrap()), &checkpoint)
                 .await;
-            assert!(matches!(
-                foreign,
-                Err(Error::Refused(TransitionError::StaleToken))
-            ));
+            assert_matches!(foreign, Err(Error::Refused(TransitionError::StaleToken)));
             self.workflows
                 .checkpoint(key, Some(&request.function_id), &checkpoint)
                 .await?;
@@ -202,7 +201,7 @@ async fn call_of_a_plain_function_ends_and_retention_leaves_no_key() {
     );
     assert_eq!(node.begin(Some("order-1"), &call).await.unwrap().id, id);
     let other = node.begin(Some("order-1"), &Value::Null).await;
-    assert!(matches!(other, Err(Error::NameTaken { .. })), "{other:?}");
+    assert_matches!(other, Err(Error::NameTaken { .. }));
     let page = node
         .workflows
         .list(&node.space, &Filter::default(), None, 9)

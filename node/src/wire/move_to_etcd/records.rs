@@ -128,6 +128,8 @@ fn batches(writes: Vec<Write>) -> Vec<Vec<Write>> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use store::MemoryStore;
 
     use super::*;
@@ -149,7 +151,7 @@ mod tests {
     async fn check_refused(store: &MemoryStore, node: &str) {
         let before = store.list("").await.unwrap();
         let result = copy(store, node, &["new"]).await;
-        assert!(matches!(result, Err(Error::Occupied { .. })), "{result:?}");
+        assert_matches!(result, Err(Error::Occupied { .. }));
         assert_eq!(store.list("").await.unwrap(), before);
     }
 

@@ -1,5 +1,7 @@
 //! The limit on attempts, and the payloads of executions that have failed.
 
+use std::assert_matches;
+
 use store::FaultyStore;
 
 use super::super::submit::QueuedInvocation;
@@ -56,7 +58,7 @@ async fn only_one_node_starts_the_only_attempt() {
     assert!(!cluster.nodes[0].start(&paused, 1).await.unwrap());
     for node in 0..3 {
         let outcome = prepare(&cluster, node, id).await;
-        assert!(matches!(outcome, BeginOutcome::Exhausted(1)), "{outcome:?}");
+        assert_matches!(outcome, BeginOutcome::Exhausted(1));
     }
 }
 

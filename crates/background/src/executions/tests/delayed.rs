@@ -1,5 +1,7 @@
 //! Delayed executions: nodes with their own queues, from which nothing is delivered.
 
+use std::assert_matches;
+
 use actors::invoker::{CompletedInvocation, FailedInvocation, Request};
 use catalog::{Quotas, Registry};
 use config::Settings;
@@ -159,7 +161,7 @@ async fn delayed_execution_takes_no_room_in_a_queue_until_it_is_due() {
             .executions()
             .begin(&space, id, submitted.fencing_token)
             .await;
-        assert!(matches!(begun, Ok(BeginOutcome::Run(_))), "{begun:?}");
+        assert_matches!(begun, Ok(BeginOutcome::Run(_)));
     }
 }
 

@@ -1,5 +1,7 @@
 //! Notifications of ended executions: pending until they are sent.
 
+use std::assert_matches;
+
 use super::*;
 
 /// Records the notifications it gets, and reports whether it sent them.
@@ -46,7 +48,7 @@ async fn ended_execution_needs_notification_until_marked_notified() {
     assert!(notification.is_some(), "it has a callback");
     // If that node dies, the next one that gets the delivery sends the notification without calling the function.
     let begun = second.begin(space, id, 1).await.unwrap();
-    assert!(matches!(begun, BeginOutcome::Ended(_)), "{begun:?}");
+    assert_matches!(begun, BeginOutcome::Ended(_));
     // Otherwise a sweep does, and keeps the record until then.
     let at = |seconds: u64| now_ms() + seconds * 1_000;
     let fails = RecordingNotifier {
@@ -69,7 +71,7 @@ async fn ended_execution_needs_notification_until_marked_notified() {
     second.mark_notified(space, id, sent.clone()).await.unwrap();
     assert_eq!(cluster.get(id).await.0.told, sent);
     let begun = second.begin(space, id, 1).await.unwrap();
-    assert!(matches!(begun, BeginOutcome::Obsolete), "{begun:?}");
+    assert_matches!(begun, BeginOutcome::Obsolete);
     let swept = second.sweep(at(ages), &fails).await.unwrap();
     assert_eq!((swept.told, swept.removed), (0, 1));
 }

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Cursor, Write};
@@ -141,7 +142,7 @@ async fn start_fetches_missing_and_damaged_layers_from_a_peer() {
     let [first, late] = nodes(&PackagesSettings::default());
     let image = first.import("1").await.unwrap();
     let lost = late.first_layer(image.sha256).await.unwrap_err();
-    assert!(matches!(lost, Error::Unavailable(_)), "{lost}");
+    assert_matches!(lost, Error::Unavailable(_), "{lost}");
 
     connect_all(&[&first, &late]);
     assert_eq!(late.first_layer(image.sha256).await.unwrap(), "layer");
@@ -372,7 +373,7 @@ async fn blobs_and_archives_share_the_quota_until_they_expire() {
     let refused = node.send_blob(&second, second.clone().into()).await;
     assert!(refused.unwrap_err().to_string().contains("space_max"));
     let refused = node.upload("1").await;
-    assert!(matches!(refused, Err(Error::SpaceFull { .. })));
+    assert_matches!(refused, Err(Error::SpaceFull { .. }));
     node.sweep_images(4).await;
     assert_eq!(node.blob_count(), 0);
     node.upload("1").await.unwrap();

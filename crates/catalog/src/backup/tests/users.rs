@@ -1,5 +1,6 @@
 //! Imports between clusters whose accounts are in use.
 
+use std::assert_matches;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
@@ -156,10 +157,7 @@ async fn member_with_the_email_of_the_importer_is_refused() {
     let (importer, _) = into.add_user(ADA, "of the admin", Role::Admin).await;
     let before = into.export().await;
     let refused = into.import(&from.export().await, Some(&importer)).await;
-    assert!(matches!(
-        refused,
-        Err(Error::Email(EmailConflict::NotAdmin { .. }))
-    ));
+    assert_matches!(refused, Err(Error::Email(EmailConflict::NotAdmin { .. })));
     assert_eq!(into.export().await, before);
 }
 

@@ -1,5 +1,6 @@
 //! Clusters that are large enough for the limits of `pace`, on the paused clock.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use chitchat::{ChitchatHandle, spawn_chitchat};
@@ -91,7 +92,7 @@ fn live_peers(members: &Members) -> usize {
 async fn wait_until(node: &Membership, test: impl Fn(&Members) -> bool) {
     let mut members = node.members();
     let seen = timeout(BOUND, members.wait_for(|members| test(members))).await;
-    assert!(matches!(seen, Ok(Ok(_))), "not seen within {BOUND:?}");
+    assert_matches!(seen, Ok(Ok(_)), "not seen within {BOUND:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -363,7 +364,7 @@ async fn until(what: &str, mut test: impl FnMut() -> bool) {
 #[track_caller]
 fn check_refused(outcome: Result<(ReplyHead, Bytes), Error>, why: &str) {
     let error = outcome.unwrap_err();
-    assert!(matches!(error, Error::Refused { .. }), "{error:?}");
+    assert_matches!(error, Error::Refused { .. });
     assert_eq!(error.effect(), Effect::Refused);
     assert!(error.to_string().contains(why), "{error}");
 }
@@ -386,7 +387,7 @@ fn distant() -> Instant {
 #[track_caller]
 fn check_interrupted(outcome: Result<(ReplyHead, Bytes), Error>) {
     let error = outcome.unwrap_err();
-    assert!(matches!(error, Error::Interrupted { .. }), "{error:?}");
+    assert_matches!(error, Error::Interrupted { .. });
     assert_eq!(error.code(), ErrorCode::Interrupted);
 }
 
@@ -456,7 +457,7 @@ async fn the_deadline_ends_a_call_at_both_ends() {
         .invoke_within(b"hang", Duration::from_millis(300))
         .await
         .unwrap_err();
-    assert!(matches!(error, Error::Deadline { .. }), "{error:?}");
+    assert_matches!(error, Error::Deadline { .. });
     assert!(from.elapsed() >= Duration::from_millis(300));
     until("the handler is dropped", || {
         pair.scenario.dropped.load(Ordering::SeqCst) == 1

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use http_body_util::Full;
 use proptest::prelude::*;
 
@@ -59,10 +61,10 @@ fn every_refusal_is_a_refusal_to_the_caller() {
         assert_eq!(effect, protocol::Effect::Refused, "{refusal:?}");
     }
     // After a status that no peer sends, the function may have run.
-    assert!(matches!(
+    assert_matches!(
         refusal_error(&peer, StatusCode::BAD_GATEWAY, b""),
         Error::Protocol { .. }
-    ));
+    );
 }
 
 /// Reads a body that is ready at once.

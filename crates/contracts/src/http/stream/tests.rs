@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::net::SocketAddr;
 
 use futures_util::{FutureExt, StreamExt};
@@ -317,10 +318,7 @@ async fn stream_limits_are_enforced() {
     let start = "HTTP/1.1 200 OK\r\ncontent-length: 200001\r\n\r\n";
     let server = Server::start(limits()).await;
     let (outcome, _function) = server.call(start, 5_000).await;
-    assert!(matches!(
-        outcome,
-        Err(Error::AnswerTooLarge { bytes_max: 200_000 })
-    ));
+    assert_matches!(outcome, Err(Error::AnswerTooLarge { bytes_max: 200_000 }));
 }
 
 #[tokio::test]
@@ -345,7 +343,7 @@ async fn a_silent_function_and_one_that_is_over_its_time_are_cut() {
         assert!(failure.message.contains(expected), "{failure}");
         // Its connection is closed by then.
         let closed = timeout(BOUND, function.read(&mut [0])).await.unwrap();
-        assert!(matches!(closed, Ok(0) | Err(_)));
+        assert_matches!(closed, Ok(0) | Err(_));
     }
 }
 
@@ -356,7 +354,7 @@ async fn dropped_stream_closes_its_connection() {
     let body = body(outcome);
     drop(body);
     let closed = timeout(BOUND, function.read(&mut [0])).await.unwrap();
-    assert!(matches!(closed, Ok(0) | Err(_)));
+    assert_matches!(closed, Ok(0) | Err(_));
     assert_eq!(server.idle(), 0);
 }
 

@@ -1,5 +1,7 @@
 //! Instances that cannot be connected to in a burst.
 
+use std::assert_matches;
+
 use nix::errno::Errno;
 use tokio::net::TcpSocket;
 use tokio::time::{pause, timeout};
@@ -35,7 +37,7 @@ async fn full_listen_queue_is_awaited_only_while_the_instance_serves_other_calls
     assert!(early.is_err(), "{early:?}");
     drop(other_run);
     let error = call.await.unwrap_err();
-    assert!(matches!(error, Error::Unreachable { .. }), "{error:?}");
+    assert_matches!(error, Error::Unreachable { .. });
 }
 
 #[tokio::test]

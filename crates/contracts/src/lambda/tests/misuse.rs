@@ -1,5 +1,7 @@
 //! Runtimes that break the protocol, and requests from other addresses.
 
+use std::assert_matches;
+
 use super::*;
 
 #[tokio::test]
@@ -104,8 +106,9 @@ async fn too_large_answer_is_refused() {
     let answer = runtime.response("one", &"x".repeat(64 * 1024 + 1)).await;
     answer.is_error(413, "RequestEntityTooLarge");
     let error = ended(call).await.unwrap_err();
-    assert!(
-        matches!(error, Error::AnswerTooLarge { bytes_max: 65_536 }),
+    assert_matches!(
+        error,
+        Error::AnswerTooLarge { bytes_max: 65_536 },
         "{error}"
     );
 }

@@ -1,5 +1,6 @@
 //! Servers that close their connections without notice.
 
+use std::assert_matches;
 use std::net::SocketAddr;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -181,7 +182,7 @@ async fn one_broken_connection_ends_the_reuse_after_large_payloads() {
         bounds,
     );
     let (sent, ()) = tokio::join!(sent, async move { answer(&mut kept, "").await });
-    assert!(matches!(sent, Err(Error::Broken(_))), "{sent:?}");
+    assert_matches!(sent, Err(Error::Broken(_)));
     send_large(&scene, 70_000).await;
     assert_eq!(scene.pool.idle_count(), 0);
 }
@@ -223,7 +224,7 @@ async fn repeated_request_that_fails_again_may_have_run() {
             }
         };
         let (sent, ()) = tokio::join!(send(&pool, address, GET, NOW), server);
-        assert!(matches!(sent, Err(Error::Broken(_))), "{sent:?}");
+        assert_matches!(sent, Err(Error::Broken(_)));
     }
 }
 

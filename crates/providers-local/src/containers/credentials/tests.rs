@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::os::unix::fs::PermissionsExt;
 
 use config::settings::{RegistrySettings, Secret};
@@ -120,8 +121,9 @@ async fn unreadable_credentials_are_not_a_missing_image() {
         let failed = credentials(&settings, &Reference::parse("ghcr.io/app"))
             .await
             .unwrap_err();
-        assert!(
-            matches!(&failed, Error::EngineUnavailable { why } if why.contains("docker.credentials_file")),
+        assert_matches!(
+            &failed,
+            Error::EngineUnavailable { why } if why.contains("docker.credentials_file"),
             "{text:?}: {failed}"
         );
     }

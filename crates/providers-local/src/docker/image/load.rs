@@ -158,6 +158,8 @@ fn piece(bytes: Bytes) -> Pieces {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -168,7 +170,7 @@ mod tests {
         std::fs::write(&path, json).unwrap();
         let config = File::open(path).unwrap();
         let refused = check_architecture("sha256:1", &config, Some("amd64"));
-        assert!(matches!(refused, Err(Error::ImageNotFound { .. })));
+        assert_matches!(refused, Err(Error::ImageNotFound { .. }));
         check_architecture("sha256:1", &config, Some("arm64")).unwrap();
         assert_eq!(io::read_to_string(config).unwrap(), json);
     }

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::time::UNIX_EPOCH;
 
 use aws_credential_types::Credentials;
@@ -81,10 +82,10 @@ async fn get_checks_space_and_size_and_retries_only_transient_errors() {
     let s3 = s3(format!("http://{address}"));
     let space = Space::default_space();
     let get = |named_by| s3.get(named_by, "bucket", "key", Some("7"), 4);
-    assert!(matches!(
+    assert_matches!(
         get(Some(&space)).await,
         Err(RequestError::SpaceNotAllowed { .. })
-    ));
+    );
     assert_eq!(get(None).await.unwrap(), "four");
     assert!(
         requests
@@ -93,8 +94,9 @@ async fn get_checks_space_and_size_and_retries_only_transient_errors() {
             .unwrap()
             .starts_with("GET /bucket/key?versionId=7 ")
     );
-    assert!(
-        matches!(get(None).await, Err(RequestError::Service { code, .. }) if code == "NoSuchKey")
+    assert_matches!(
+        get(None).await,
+        Err(RequestError::Service { code, .. }) if code == "NoSuchKey"
     );
     assert_eq!(
         get(None).await,

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -73,10 +74,7 @@ async fn pieces_arrive_before_the_end_and_the_call_is_in_flight_until_then() {
         stream.write_all(b"3\r\none\r\n").await.unwrap();
         assert_eq!(next(&mut body).await.unwrap().unwrap(), "one");
         let busy = webhook.invoke(&function, &streaming()).await;
-        assert!(
-            matches!(busy, Err(Error::Busy { calls_max: 1 })),
-            "{busy:?}"
-        );
+        assert_matches!(busy, Err(Error::Busy { calls_max: 1 }));
         stream.write_all(b"0\r\n\r\n").await.unwrap();
         assert!(next(&mut body).await.is_none());
         let endpoint = webhook.endpoint(&function).unwrap();

@@ -1,5 +1,7 @@
 //! Webhooks that answer with redirects.
 
+use std::assert_matches;
+
 use protocol::Failure;
 
 use super::*;
@@ -139,7 +141,7 @@ async fn a_redirect_to_an_unreachable_server_is_a_failure() {
         let failed = webhook().invoke(function, &invocation()).await.unwrap_err();
         let why = "the function failed: it redirects to a URL that cannot be reached: ";
         assert!(failed.to_string().starts_with(why), "{failed}");
-        assert!(matches!(failed, Error::Failed { .. }), "{failed:?}");
+        assert_matches!(failed, Error::Failed { .. });
         requests.try_recv().unwrap();
         assert!(requests.try_recv().is_err(), "it was called once");
     }

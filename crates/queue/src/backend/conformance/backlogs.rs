@@ -1,5 +1,6 @@
 //! Functions that are busy or failing, and the deliveries that wait for them.
 
+use std::assert_matches;
 use std::time::{Duration, SystemTime};
 
 use protocol::ExecutionId;
@@ -137,7 +138,7 @@ pub(super) async fn failing_subscriber_overflows_for_a_healthy_one(queue: &dyn Q
     // A function that is merely slow causes the event to be rejected.
     queue.enqueue(deliveries("slow", 499)).await.unwrap();
     let refused = queue.enqueue(event(&["slow", "slow", "up"], true)).await;
-    assert!(matches!(refused, Err(Error::Full(_))), "{refused:?}");
+    assert_matches!(refused, Err(Error::Full(_)));
 }
 
 /// Failing functions together take three quarters of the queue at most.

@@ -1,5 +1,7 @@
 //! One space cannot take what the others need.
 
+use std::assert_matches;
+
 use super::*;
 
 fn in_space(space: &str, mut deliveries: Vec<Delivery>) -> Vec<Delivery> {
@@ -95,10 +97,7 @@ pub(super) async fn overflow_needs_capacity_for_its_dead_letter(queue: &dyn Queu
         vec![overflowing, delivery("up", 1, bytes)]
     };
     let error = wait_for_rejection(queue, || event(100_000)).await;
-    assert!(
-        matches!(error, Error::Full(Bound::DeadLetters(..))),
-        "{error}"
-    );
+    assert_matches!(error, Error::Full(Bound::DeadLetters(..)), "{error}");
     assert_eq!(queue.stats().waiting, 500);
     queue.enqueue(event(100)).await.unwrap();
     assert_eq!(queue.purge(letter).await, Ok(true));

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::SystemTime;
@@ -92,7 +93,7 @@ async fn second_process_is_refused() {
     let path = directory.path().join("queue");
     let first = on_files(&path, Options::for_tests().limits);
     let second = EmbeddedQueue::open(&path, Options::for_tests(), Meters::none());
-    assert!(matches!(second, Err(OpenError::InUse(found)) if found == path));
+    assert_matches!(second, Err(OpenError::InUse(found)) if found == path);
     first
         .enqueue(conformance::deliveries("f", 1))
         .await

@@ -1,5 +1,6 @@
 //! The limits of the queue, and an etcd that is too full.
 
+use std::assert_matches;
 use std::time::SystemTime;
 
 use bytes::Bytes;
@@ -20,10 +21,7 @@ async fn batch_too_large_for_etcd_is_refused() {
     let etcd = Etcd::temporary().await;
     let queue = Cluster::on(&etcd).node("n1").await;
     let refused = queue.enqueue(large(1 << 20)).await;
-    assert!(
-        matches!(refused, Err(Error::TooLarge { .. })),
-        "{refused:?}"
-    );
+    assert_matches!(refused, Err(Error::TooLarge { .. }));
     // Several batches of the largest size are accepted at once.
     let largest = || queue.enqueue(large((1 << 20) - 1_000));
     let (a, b, c) = tokio::join!(largest(), largest(), largest());

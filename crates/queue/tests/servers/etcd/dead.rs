@@ -1,5 +1,7 @@
 //! Dead letters of a cluster.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use protocol::{Component, Effect, ErrorCode, Failure};
 use queue::{Error, Outcome};
@@ -192,12 +194,9 @@ async fn dead_letters_of_other_nodes_fill_the_backlog_until_they_are_purged() {
     };
     until("all are counted", async || counted() == 20).await;
     let rejected = other.enqueue(conformance::deliveries("f", 1)).await;
-    assert!(
-        matches!(
-            rejected,
-            Err(Error::Full(queue::backend::Bound::DeadLetters(..)))
-        ),
-        "{rejected:?}"
+    assert_matches!(
+        rejected,
+        Err(Error::Full(queue::backend::Bound::DeadLetters(..)))
     );
     assert_eq!(one.purge(*ids.first().unwrap()).await, Ok(true));
     until("the purge is counted", async || counted() == 19).await;

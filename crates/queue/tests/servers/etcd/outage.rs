@@ -1,5 +1,7 @@
 //! An etcd that is killed, hangs, or is down.
 
+use std::assert_matches;
+
 use protocol::Effect;
 use queue::{Error, Outcome};
 
@@ -74,7 +76,7 @@ async fn an_etcd_that_hangs_is_told_within_the_timeout() {
     let started = Instant::now();
     let answer = queue.enqueue(batch).await.unwrap_err();
     assert!(started.elapsed() < 3 * timeout, "{:?}", started.elapsed());
-    assert!(matches!(answer, Error::MayBeAccepted(_)), "{answer}");
+    assert_matches!(answer, Error::MayBeAccepted(_), "{answer}");
     assert_eq!(answer.effect(), Effect::Interrupted);
     let started = Instant::now();
     let answer = queue.enqueue(one()).await.unwrap_err();
@@ -135,7 +137,7 @@ async fn unconfirmed_event_that_is_repeated_after_its_end_is_not_delivered_again
     queue.lease(MANY).await.unwrap();
     etcd.stop();
     let answer = queue.enqueue(batch.clone()).await.unwrap_err();
-    assert!(matches!(answer, Error::MayBeAccepted(_)), "{answer}");
+    assert_matches!(answer, Error::MayBeAccepted(_), "{answer}");
     etcd.cont();
     let leased = lease_all(&queue, &[batch[0].id].into()).await;
     let settled = queue.settle(&leased[0].lease, Outcome::Delivered).await;
@@ -159,7 +161,7 @@ async fn a_lost_answer_and_refused_connections_do_not_end_the_session() {
     let running = lease_all(&queue, &ids).await;
     link.lose_responses();
     let answer = queue.enqueue(one()).await.unwrap_err();
-    assert!(matches!(answer, Error::MayBeAccepted(_)), "{answer}");
+    assert_matches!(answer, Error::MayBeAccepted(_), "{answer}");
     let address = link.address();
     drop(link);
     until("connections are refused", async || {
@@ -215,7 +217,7 @@ async fn a_queue_is_opened_while_etcd_is_down() {
     let cluster = Cluster::on(&etcd);
     let queue = cluster.node_with(without_session(options("n1"))).await;
     let refused = queue.enqueue(one()).await.unwrap_err();
-    assert!(matches!(refused, Error::Unavailable(_)), "{refused}");
+    assert_matches!(refused, Error::Unavailable(_), "{refused}");
     etcd.restart().await;
     until("events are accepted", async || {
         queue.enqueue(one()).await.is_ok()

@@ -1,5 +1,7 @@
 //! Takeover of the deliveries of nodes that are gone, or were silent for too long.
 
+use std::assert_matches;
+
 use queue::{Error, Outcome};
 
 use super::*;
@@ -241,7 +243,7 @@ async fn a_node_that_ends_in_order_leaves_what_waits() {
     ids.extend(enqueue(&leaves, 1).await);
     leaves.close(Instant::now() + PATIENCE).await;
     let refused = leaves.enqueue(conformance::deliveries("f", 1)).await;
-    assert!(matches!(refused, Err(Error::Unavailable(_))), "{refused:?}");
+    assert_matches!(refused, Err(Error::Unavailable(_)));
     let all = finish(&[&stays], &ids).await;
     assert_eq!(all.len(), 3);
     for leased in all {

@@ -1,5 +1,6 @@
 //! The limits of dead letters: only their age deletes them.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -81,10 +82,7 @@ async fn node_with_lower_limits_keeps_and_counts_the_dead_letters_of_others() {
     })
     .await;
     let rejected = other.enqueue(conformance::deliveries("f", 1)).await;
-    assert!(
-        matches!(rejected, Err(Error::Full(Bound::DeadLetters(..)))),
-        "{rejected:?}"
-    );
+    assert_matches!(rejected, Err(Error::Full(Bound::DeadLetters(..))));
     assert_eq!(listed(&other).await, ids);
 }
 

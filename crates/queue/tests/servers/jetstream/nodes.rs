@@ -1,5 +1,6 @@
 //! Several nodes on one NATS: what one has, what the others take over, and what they see of each other.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::SystemTime;
 
@@ -115,7 +116,7 @@ async fn unanswered_write_does_not_bring_back_a_delivered_record() {
     let other = open(with_short_session(options_of("other", &nats.url(), "c"))).await;
     link.lose_responses_from(&["unanswered"]);
     let sent = cut.enqueue(conformance::deliveries("unanswered", 1)).await;
-    assert!(matches!(sent, Err(Error::MayBeAccepted(_))), "{sent:?}");
+    assert_matches!(sent, Err(Error::MayBeAccepted(_)));
     let taken = next(&other).await.remove(0);
     other
         .settle(&taken.lease, Outcome::Delivered)
@@ -155,7 +156,7 @@ async fn a_node_that_ends_leaves_what_waits() {
     first.close(Instant::now() + PATIENCE).await;
     assert!(first.lease(MANY).await.unwrap().is_empty());
     let refused = first.enqueue(conformance::deliveries("f", 1)).await;
-    assert!(matches!(refused, Err(Error::Unavailable(_))), "{refused:?}");
+    assert_matches!(refused, Err(Error::Unavailable(_)));
     let taken = tokio::time::timeout(PATIENCE, next(&second)).await.unwrap();
     let ids: Vec<_> = taken.iter().map(|leased| leased.lease.id).collect();
     assert_eq!(ids, sent.iter().map(|sent| sent.id).collect::<Vec<_>>());
@@ -208,7 +209,7 @@ pub(crate) async fn full_stream_empties_after_a_restart(options: impl Fn() -> Op
         after.start(&leased.lease, true).await.unwrap();
     }
     let refused = after.enqueue(one()).await;
-    assert!(matches!(refused, Err(Error::Full(_))), "{refused:?}");
+    assert_matches!(refused, Err(Error::Full(_)));
     assert_eq!(after.problem(), None);
     for leased in &leased {
         after
@@ -258,7 +259,7 @@ pub(crate) async fn workflows_pass_a_full_stream(options: impl Fn() -> Options) 
             Err(refusal) => break refusal.to_string(),
         }
         let refused = before.enqueue(event()).await;
-        assert!(matches!(refused, Err(Error::Full(_))), "{refused:?}");
+        assert_matches!(refused, Err(Error::Full(_)));
     };
     assert!(workflows >= 4, "{workflows} beside {events}: {refusal}");
     assert!(refusal.contains("used their reserve"), "{refusal}");

@@ -1,5 +1,6 @@
 //! A NATS that is killed, down or full.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
@@ -189,12 +190,9 @@ async fn events_beyond_the_stream_limit_are_refused() {
     let mut large = batch().remove(0);
     large.event = vec![0; 1 << 20].into();
     let refused = queue.enqueue(vec![Delivery { ..large }]).await;
-    assert!(
-        matches!(
-            refused,
-            Err(Error::TooLarge { .. } | Error::Full(Bound::Bytes(_)))
-        ),
-        "{refused:?}"
+    assert_matches!(
+        refused,
+        Err(Error::TooLarge { .. } | Error::Full(Bound::Bytes(_)))
     );
 }
 

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
@@ -49,11 +50,13 @@ async fn records_and_revisions_survive_a_restart() {
     let mut behind = store.watch("", second);
     let next = store.put("c", "3".into(), None).await.unwrap();
     assert!(next > last);
-    assert!(
-        matches!(current.recv().await, Some(WatchEvent::Changes { revision, .. }) if revision == next)
+    assert_matches!(
+        current.recv().await,
+        Some(WatchEvent::Changes { revision, .. }) if revision == next
     );
-    assert!(
-        matches!(behind.recv().await, Some(WatchEvent::Reset(listing)) if listing.revision >= last)
+    assert_matches!(
+        behind.recv().await,
+        Some(WatchEvent::Reset(listing)) if listing.revision >= last
     );
 }
 
@@ -63,14 +66,12 @@ async fn a_file_that_is_open_elsewhere_is_refused() {
     let path = dir.path().join("store.redb");
     let _store = EmbeddedStore::open(&path).unwrap();
     let error = EmbeddedStore::open(&path).unwrap_err();
-    assert!(
-        matches!(
-            &error,
-            Error::Unavailable {
-                effect: Effect::Refused,
-                ..
-            }
-        ),
+    assert_matches!(
+        &error,
+        Error::Unavailable {
+            effect: Effect::Refused,
+            ..
+        },
         "{error}"
     );
     assert!(
@@ -96,7 +97,7 @@ async fn a_damaged_file_is_refused() {
         let path = dir.path().join(name);
         std::fs::write(&path, bytes).unwrap();
         let error = EmbeddedStore::open(&path).expect_err(name);
-        assert!(matches!(&error, Error::Damaged { .. }), "{name}: {error}");
+        assert_matches!(&error, Error::Damaged { .. }, "{name}: {error}");
         assert!(error.to_string().contains(name), "{error}");
     };
     check(

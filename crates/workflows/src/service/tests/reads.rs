@@ -1,5 +1,6 @@
 //! The reads that a node leaves out after its own commits.
 
+use std::assert_matches;
 use std::sync::atomic::Ordering;
 
 use futures_util::FutureExt;
@@ -45,7 +46,7 @@ async fn execution_that_a_peer_has_just_stopped_is_not_invoked() {
         .unwrap();
     let deliver = || node.workflows.work_on(&leased[0].delivery, None, id, &node);
     assert_eq!(deliver().await.unwrap_err().effect, Effect::Refused);
-    assert!(matches!(deliver().await, Ok(queue::Completion::Void)));
+    assert_matches!(deliver().await, Ok(queue::Completion::Void));
     let head = node.workflows.head(&node.space, id).await.unwrap();
     assert_eq!((head.status, head.invocations), (Status::Stopped, 0));
 }

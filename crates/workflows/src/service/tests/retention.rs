@@ -1,5 +1,6 @@
 //! What is kept when a space nears its share, and the indexes that this needs.
 
+use std::assert_matches;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use catalog::Capabilities;
@@ -117,7 +118,7 @@ async fn pressure_keeps_names_small_results_and_failed_workflows_until_they_expi
         small
     );
     let other = node.begin(Some("small"), &echo("8")).await;
-    assert!(matches!(other, Err(Error::NameTaken { .. })), "{other:?}");
+    assert_matches!(other, Err(Error::NameTaken { .. }));
     let (head, outcome) = workflows.wait(space, small).await.unwrap();
     assert_eq!(outcome.result.as_deref(), Some("7"));
     assert!(head.to_execution().workflow.unwrap().details_removed);
@@ -141,7 +142,7 @@ async fn pressure_keeps_names_small_results_and_failed_workflows_until_they_expi
     let result = &history["Events"][1]["ExecutionSucceededDetails"]["Result"];
     assert_eq!(*result, json!({"Truncated": true}));
     let waited = workflows.wait(space, large).await;
-    assert!(matches!(waited, Err(Error::ResultRemoved(_))), "{waited:?}");
+    assert_matches!(waited, Err(Error::ResultRemoved(_)));
 
     workflows
         .queue_timers(now_ms() + 13 * DAY_MS)
@@ -295,14 +296,8 @@ async fn damaged_heads_stop_neither_lists_nor_the_removal_of_the_others() {
     }
 
     let deleted = workflows.delete_space(space).await;
-    assert!(matches!(
-        deleted,
-        Err(Error::Store(StoreError::Damaged { .. }))
-    ));
-    assert!(matches!(
-        workflows.head(space, id).await,
-        Err(Error::NotFound(_))
-    ));
+    assert_matches!(deleted, Err(Error::Store(StoreError::Damaged { .. })));
+    assert_matches!(workflows.head(space, id).await, Err(Error::NotFound(_)));
     assert_eq!(
         store.count(&keys::heads(space)).await.unwrap(),
         list::PAGE_LEN

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -267,10 +269,7 @@ fn too_many_senders_do_not_allow_replays() {
         }
     }
     let replayed = node.incoming(address(1), &first_of_all.unwrap());
-    assert!(
-        matches!(replayed, Incoming::Dropped(Dropped::Stale, _)),
-        "{replayed:?}"
-    );
+    assert_matches!(replayed, Incoming::Dropped(Dropped::Stale, _));
     assert!(node.senders.len() <= SENDERS_MAX);
 }
 

@@ -1,5 +1,7 @@
 //! Peers that are dead, unresponsive or unknown, and invalid messages.
 
+use std::assert_matches;
+
 use super::*;
 
 #[tokio::test]
@@ -22,7 +24,7 @@ async fn unreachable_peer_is_a_refusal() {
         .probe(&peer(&pair.callee, vacant), BOUND)
         .await
         .unwrap_err();
-    assert!(matches!(error, Error::Refused { .. }), "{error:?}");
+    assert_matches!(error, Error::Refused { .. });
 }
 
 #[tokio::test]
@@ -258,7 +260,7 @@ async fn a_silent_peer_fails_a_probe_within_its_time() {
         .probe(&far, Duration::from_millis(100))
         .await
         .unwrap_err();
-    assert!(matches!(error, Error::Deadline { .. }), "{error:?}");
+    assert_matches!(error, Error::Deadline { .. });
     assert!(from.elapsed() < Duration::from_secs(2));
     // Connecting to a peer that does not complete the handshake ends at the deadline, and nothing ran.
     check_refused(
@@ -287,7 +289,7 @@ async fn a_payload_over_the_limit_is_refused() {
 async fn an_answer_over_the_limit_is_no_answer() {
     let pair = Pair::new();
     let error = pair.invoke(b"flood").await.unwrap_err();
-    assert!(matches!(error, Error::Protocol { .. }), "{error:?}");
+    assert_matches!(error, Error::Protocol { .. });
     assert_eq!(error.effect(), Effect::Interrupted);
 }
 
@@ -300,8 +302,9 @@ async fn other_versions_paths_and_heads_are_refused() {
         let request = frame::raw_request(line, Bytes::from_static(body));
         let answer = connection.exchange(request, SMALL_BYTES_MAX).await.unwrap();
         assert_eq!(answer.status.as_u16(), status, "{line}");
-        assert!(
-            matches!(answer.into_message(&pair.peer), Err(Error::Refused { .. })),
+        assert_matches!(
+            answer.into_message(&pair.peer),
+            Err(Error::Refused { .. }),
             "{line}"
         );
     };
@@ -387,10 +390,7 @@ async fn query_with_too_large_an_answer_fails_and_the_next_succeeds() {
     let deadline = Deadline::at(distant().into_std());
     let query = |text: &'static str| pair.client.query(&pair.peer, text.into(), deadline);
     let outcome = query("flood").await.map(|answer| answer.len());
-    assert!(
-        matches!(outcome, Err(Error::Protocol { .. })),
-        "{outcome:?}"
-    );
+    assert_matches!(outcome, Err(Error::Protocol { .. }));
     assert_eq!(query("known").await.unwrap(), "answer");
 }
 
@@ -410,7 +410,7 @@ async fn output_that_never_begins_times_out() {
     let space = Space::default_space();
     let id = "hello".parse().unwrap();
     let output = pair.client.logs(&far, &space, &id, true).await;
-    assert!(matches!(output, Err(Error::Deadline { .. })));
+    assert_matches!(output, Err(Error::Deadline { .. }));
 }
 
 #[tokio::test(start_paused = true)]
@@ -421,8 +421,5 @@ async fn relay_to_a_silent_peer_times_out() {
     let request = relay_request();
     let relay = timeout(BOUND, pair.client.relay(&silent, &request));
     let rejection = relay.await.unwrap().unwrap_err();
-    assert!(
-        matches!(rejection, relay::RelayRejection::Unreachable(_)),
-        "{rejection:?}"
-    );
+    assert_matches!(rejection, relay::RelayRejection::Unreachable(_));
 }

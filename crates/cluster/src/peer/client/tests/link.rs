@@ -1,5 +1,6 @@
 //! Small calls that share one connection.
 
+use std::assert_matches;
 use std::future::poll_fn;
 
 use futures_util::future::join_all;
@@ -141,7 +142,7 @@ async fn cancellation_deadline_and_panic_end_only_their_own_call() {
     let late = pair
         .invoke_within(b"hang", Duration::from_millis(300))
         .await;
-    assert!(matches!(late, Err(Error::Deadline { .. })), "{late:?}");
+    assert_matches!(late, Err(Error::Deadline { .. }));
     until_dropped(&pair, 3).await;
     pair.scenario.release.cancel();
     assert_eq!(other.await.unwrap().1, "released");
@@ -295,10 +296,7 @@ async fn invalid_frame_ends_the_link() {
     far.read_u8().await.unwrap();
     far.write_all(&[0xff; 13]).await.unwrap();
     let answer = call.answer(distant()).await;
-    assert!(
-        matches!(&answer, Some(Answer::Lost(why)) if why.contains("unknown kind")),
-        "{answer:?}"
-    );
+    assert_matches!(&answer, Some(Answer::Lost(why)) if why.contains("unknown kind"));
 }
 
 #[tokio::test(start_paused = true)]

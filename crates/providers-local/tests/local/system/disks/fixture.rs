@@ -1,5 +1,6 @@
 //! A runtime with disks, and an image with a shell.
 
+use std::assert_matches;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -203,8 +204,9 @@ pub(super) fn in_archive(archive: &[u8], script: &str) -> String {
 
 #[track_caller]
 pub(super) fn assert_refused<T: std::fmt::Debug>(outcome: Result<T, Error>, text: &str) {
-    assert!(
-        matches!(&outcome, Err(Error::Volume { why }) if why.contains(text)),
+    assert_matches!(
+        &outcome,
+        Err(Error::Volume { why }) if why.contains(text),
         "{text}: {outcome:?}"
     );
 }

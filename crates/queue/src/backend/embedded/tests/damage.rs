@@ -1,5 +1,7 @@
 //! What the queue does with a damaged journal.
 
+use std::assert_matches;
+
 use super::*;
 use crate::backend::embedded::segment;
 
@@ -180,10 +182,7 @@ async fn a_later_format_is_named() {
     bytes[20..24].copy_from_slice(&crc.to_le_bytes());
     disk.replace(&name, bytes);
     let refused = try_open(&disk).unwrap_err();
-    assert!(
-        matches!(refused, OpenError::Format { format: 2, .. }),
-        "{refused}"
-    );
+    assert_matches!(refused, OpenError::Format { format: 2, .. }, "{refused}");
     assert!(
         refused
             .to_string()

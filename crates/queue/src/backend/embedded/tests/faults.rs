@@ -1,5 +1,7 @@
 //! Disks that fail for a while.
 
+use std::assert_matches;
+
 use super::*;
 
 fn unavailable(result: &Result<(), Error>) -> bool {
@@ -184,7 +186,7 @@ async fn oversized_batch_is_refused() {
     let mut sent = conformance::deliveries("f", 1);
     sent[0].event = Bytes::from(vec![0; BATCH_BYTES_MAX]);
     let refused = queue.enqueue(sent).await.unwrap_err();
-    assert!(matches!(refused, Error::TooLarge { max, .. } if max == BATCH_BYTES_MAX));
+    assert_matches!(refused, Error::TooLarge { max, .. } if max == BATCH_BYTES_MAX);
     assert_eq!(refused.code(), ErrorCode::PayloadTooLarge);
     assert_eq!(queue.stats(), Stats::default());
 }

@@ -1,5 +1,6 @@
 //! Recovery from temporary disk failures.
 
+use std::assert_matches;
 use std::io;
 use std::ops::Range;
 
@@ -128,8 +129,9 @@ async fn full_disk_refuses_changes_until_space_returns() {
     with_faults(&store, |faults| faults.fail(0, 0));
     let written = store.put("after", "3".into(), None).await.unwrap();
     assert!(store.get("during").await.unwrap().is_none());
-    assert!(
-        matches!(watch.recv().await, Some(WatchEvent::Changes { revision, .. }) if revision == written)
+    assert_matches!(
+        watch.recv().await,
+        Some(WatchEvent::Changes { revision, .. }) if revision == written
     );
     let in_memory = store.list("").await.unwrap();
     drop((watch, store));

@@ -118,6 +118,14 @@ impl ScheduleRecord {
         self.overlap == Some(Overlap::Skip)
     }
 
+    /// The cron expression, if it was written for Quartz. [`ScheduleRecord::parse`] rejects these, but a stored schedule
+    /// can have one.
+    pub fn quartz_expression(&self) -> Option<&str> {
+        self.cron
+            .as_deref()
+            .filter(|text| cron::is_for_quartz(text))
+    }
+
     /// The effective event type.
     pub fn event_type(&self) -> &str {
         self.event_type

@@ -120,7 +120,10 @@ impl RunDurations {
                 .running_for
                 .max(on_nodes)
                 .filter(|duration| *duration >= LONG_RUN_MIN);
-            facts.running_for.is_some() || facts.failed.is_some() || facts.missed_slot_ms.is_some()
+            facts.running_for.is_some()
+                || facts.failed.is_some()
+                || facts.missed_slot_ms.is_some()
+                || facts.schedule.quartz_expression().is_some()
         });
         schedules
     }

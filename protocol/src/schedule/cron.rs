@@ -109,8 +109,8 @@ impl CronTimes {
     }
 }
 
-/// Whether a day field has a question mark, as expressions for Quartz do. They number the days of the week differently, so new
-/// schedules cannot use them.
+/// Whether a day field has a question mark, as expressions for Quartz do. They number the days of the week
+/// differently.
 pub(super) fn is_for_quartz(expression: &str) -> bool {
     let words: Vec<&str> = expression.split_whitespace().collect();
     Fields::of(&words)

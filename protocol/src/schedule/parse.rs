@@ -67,7 +67,6 @@ impl ScheduleRecord {
     /// [`Invalid`], with the first field that is wrong.
     pub fn parse(space: &str, id: Option<&str>, body: &[u8]) -> Result<Self, Invalid> {
         let (sent, data) = read(body)?;
-        let is_new = id.is_none();
         let space = space
             .parse()
             .map_err(|error: crate::id::InvalidId| Invalid::new("space", &space, error.expected))?;
@@ -101,12 +100,7 @@ impl ScheduleRecord {
             enabled: sent.enabled.unwrap_or(true),
             metadata: sent.metadata.filter(|metadata| !metadata.is_empty()),
         };
-        // Earlier versions accepted these expressions, and schedules that they stored can still be changed.
-        if let Some(expression) = record
-            .cron
-            .as_deref()
-            .filter(|text| is_new && cron::is_for_quartz(text))
-        {
+        if let Some(expression) = record.quartz_expression() {
             let expected = "* in place of ?, and days of the week as SUN to SAT or 0 to 6: expressions for Quartz count them from 1";
             return Err(Invalid::new("cron", &expression, expected));
         }
@@ -362,11 +356,10 @@ mod tests {
     }
 
     #[test]
-    fn stored_schedule_with_a_question_mark_can_be_replaced() {
-        let body = br#"{"functionId":"f","cron":"0 12 ? * MON","enabled":false}"#;
-        let replaced = ScheduleRecord::parse("default", Some("a"), body).unwrap();
-        assert_eq!(replaced.cron.as_deref(), Some("0 12 ? * MON"));
-        assert!(!replaced.enabled);
+    fn update_with_a_question_mark_is_rejected() {
+        let body = br#"{"functionId":"f","cron":"0 12 ? * MON"}"#;
+        let error = ScheduleRecord::parse("default", Some("a"), body).unwrap_err();
+        assert!(error.to_string().contains("expected * in place of ?"));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The rule about schedules whose last run has failed, was missed or does not end.
+//! The rule about schedules whose last run has failed, was missed or does not end, or whose expression is for Quartz.
 
 use std::time::Duration;
 
@@ -26,10 +26,12 @@ pub(super) fn find(facts: &ScheduleFacts) -> Option<Problem> {
     let of_function = function
         .map(|function| format!(" of function {function}"))
         .unwrap_or_default();
-    let (state, remedy) = missed(facts)
+    let schedule = format!("schedule {id}{of_function} in space {space}");
+    let (text, remedy) = missed(facts)
         .or_else(|| overdue(facts))
-        .or_else(|| failed(facts))?;
-    let text = format!("the last run of schedule {id}{of_function} in space {space} {state}");
+        .or_else(|| failed(facts))
+        .map(|(state, remedy)| (format!("the last run of {schedule} {state}"), remedy))
+        .or_else(|| written_for_quartz(facts, &schedule))?;
     Some(
         Problem::new(Warning, text, remedy)
             .in_space(space)
@@ -92,8 +94,20 @@ fn failed(facts: &ScheduleFacts) -> Option<Diagnosis> {
     Some((state, remedy))
 }
 
+fn written_for_quartz(facts: &ScheduleFacts, schedule: &str) -> Option<Diagnosis> {
+    let expression = facts.schedule.quartz_expression()?;
+    let text = format!(
+        "{schedule} has the Quartz expression \"{expression}\": Quartz counts Sunday as 1 and Hearth as 0, so it may fire on the wrong day"
+    );
+    let remedy =
+        "update the schedule with * in place of ?, and write days of the week as SUN to SAT";
+    Some((text, remedy.to_owned()))
+}
+
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use catalog::progress::FailedRun;
     use protocol::ScheduleRecord;
 
@@ -138,6 +152,17 @@ mod tests {
         assert!(
             missed.contains("was missed: no node could fire it at 2027-01-15T08:00:00Z"),
             "{missed}"
+        );
+    }
+
+    #[test]
+    fn stored_quartz_expression_is_reported() {
+        let found = text("1h", |facts| {
+            Arc::make_mut(&mut facts.schedule).cron = Some("0 0 12 ? * 2-6".to_owned());
+        });
+        assert!(
+            found.contains("Quartz expression \"0 0 12 ? * 2-6\""),
+            "{found}"
         );
     }
 

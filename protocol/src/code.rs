@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::reason::{FieldPath, Reason, legacy};
+use crate::reason::{FieldPath, Reason};
 
 /// What went wrong, as clients and metrics see it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -249,14 +249,14 @@ impl Failure {
         self
     }
 
-    /// Whether the failure has this reason, even if it comes from a node that sends none.
+    /// Whether the failure has this reason.
     pub fn has_reason(&self, reason: Reason) -> bool {
-        legacy::has_reason(self.reason, &self.message, reason)
+        self.reason == Some(reason)
     }
 
-    /// The field that the failure is about, even if it comes from a node that sends none.
+    /// The field that the failure is about.
     pub fn field(&self) -> Option<&str> {
-        legacy::field(self.field.as_deref(), &self.message)
+        self.field.as_deref().map(FieldPath::as_str)
     }
 
     /// Sets the node on which the error occurred, unless it is already set.

@@ -7,7 +7,6 @@ use std::fmt::Display;
 use serde_json::json;
 
 use crate::execution::Trouble;
-use crate::reason::legacy;
 use crate::{Component, ErrorCode, Reason};
 
 const EXIT_ERROR: &str = "Runtime.ExitError";
@@ -37,18 +36,16 @@ pub fn to_object(error: &Trouble, id: impl Display) -> Option<String> {
 
 fn classify_start(reason: Option<Reason>, cause: &str) -> (&'static str, String) {
     classify_exit(cause).unwrap_or_else(|| {
-        let error_type = if legacy::has_reason(reason, cause, Reason::InitTimeout) {
-            "Sandbox.Timedout"
-        } else if legacy::has_reason(reason, cause, Reason::ExtensionInitFailed) {
-            "Extension.InitError"
-        } else {
-            "Runtime.Unknown"
+        let error_type = match reason {
+            Some(Reason::InitTimeout) => "Sandbox.Timedout",
+            Some(Reason::ExtensionInitFailed) => "Extension.InitError",
+            _ => "Runtime.Unknown",
         };
         (error_type, cause.to_owned())
     })
 }
 
-/// Reads the cause from its description, which nodes of all versions send. The texts for exit codes are AWS's.
+/// Reads the cause from its description. The texts for exit codes are AWS's.
 fn classify_exit(cause: &str) -> Option<(&'static str, String)> {
     for (mark, error_type) in [
         ("(Extension.Crash)", "Extension.Crash"),
@@ -123,8 +120,7 @@ mod tests {
         for (failure, expected) in [
             (start(r#"{"errorType":"KeyError"}"#), "KeyError"),
             (start("exit code 127"), EXIT_ERROR),
-            (start("it did not ask in time"), "Sandbox.Timedout"),
-            (start("its extension a failed: b"), "Extension.InitError"),
+            (start("it did not ask in time"), "Runtime.Unknown"),
             (start("a exited (Extension.Crash)"), "Extension.Crash"),
             (
                 start("slow").with_reason(Reason::InitTimeout),

@@ -6,7 +6,6 @@ use serde::de::value::{Error as ValueError, StrDeserializer};
 use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
 
-pub mod legacy;
 #[cfg(test)]
 mod tests;
 

@@ -4,7 +4,7 @@ use std::fmt;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use protocol::reason::{FieldPath, Reason, legacy};
+use protocol::reason::{FieldPath, Reason};
 
 /// The exit codes, for the help.
 pub const EXIT_CODES: &str = "\
@@ -87,14 +87,14 @@ impl Failure {
         Self::new(Exit::Usage, message)
     }
 
-    /// Whether the API's error has this reason, even if the node sends none.
+    /// Whether the API's error has this reason.
     pub(crate) fn has_reason(&self, reason: Reason) -> bool {
-        legacy::has_reason(self.reason, &self.message, reason)
+        self.reason == Some(reason)
     }
 
-    /// The field that the API's error is about, even if the node sends none.
+    /// The field that the API's error is about.
     pub(crate) fn field(&self) -> Option<&str> {
-        legacy::field(self.field.as_ref(), &self.message)
+        self.field.as_ref().map(FieldPath::as_str)
     }
 
     /// Adds a hint on what the user can try.

@@ -10,7 +10,6 @@ use protocol::destination::{Content, Message, MessageAttribute};
 use protocol::event::{AwsAccount, rfc3339};
 use protocol::execution::{Status, Trouble};
 use protocol::function::{EventFormat, Provider};
-use protocol::reason::legacy;
 use protocol::version::LATEST;
 use protocol::{ErrorCode, Function, Qualifier, Reason, Reply, Version, lambda_error};
 use serde::Serialize;
@@ -194,8 +193,7 @@ impl CompletionEvent<'_> {
 
     fn condition(&self) -> &'static str {
         let is_zero_reserved = |error: &Trouble| {
-            error.code == ErrorCode::Forbidden.as_str()
-                && legacy::has_reason(error.reason, &error.message, Reason::LimitIsZero)
+            error.code == ErrorCode::Forbidden.as_str() && error.reason == Some(Reason::LimitIsZero)
         };
         match (self.data.status, &self.data.error) {
             (Status::Succeeded, _) => "Success",

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use protocol::application::{RecordChange, ReleasePlan, ReleaseStatus, ReleaseView};
 use protocol::hint::{QUOTED_OUTPUT, START_FAILED};
-use protocol::reason::legacy;
 use protocol::{ApplicationName, FunctionId, Reason};
 use reqwest::StatusCode;
 use tokio::time::{Instant, sleep};
@@ -207,8 +206,10 @@ fn output_lines(release: &ReleaseView) -> Vec<&str> {
     let output = release.output.as_deref().unwrap_or_default();
     let mut lines: Vec<&str> = output.trim_end().lines().collect();
     lines.retain(|line| !(line.starts_with(START_FAILED) && error.contains(*line)));
-    let field = legacy::field(release.error_field.as_ref(), error);
-    if field.is_some_and(|field| field.ends_with(".check")) && lines.len() > CHECK_LINES_MAX {
+    let field = release.error_field.as_ref();
+    if field.is_some_and(|field| field.as_str().ends_with(".check"))
+        && lines.len() > CHECK_LINES_MAX
+    {
         lines = lines.split_off(lines.len() - CHECK_LINES_MAX);
         lines.insert(0, "(run `hearth logs FUNCTION` to see earlier lines)");
     }
@@ -271,7 +272,6 @@ mod tests {
             count("400", Some("functions.web.check")),
             CHECK_LINES_MAX + 1
         );
-        assert_eq!(count("functions.web.check: 400", None), CHECK_LINES_MAX + 1);
-        assert_eq!(count("functions.web.release: exit code 1", None), 120);
+        assert_eq!(count("exit code 1", Some("functions.web.release")), 120);
     }
 }

@@ -347,18 +347,11 @@ mod tests {
                 rate_limit_status: None,
                 retry_after: std::time::Duration::ZERO,
             };
-            let failure = Failure::from(&exceeded);
-            let of_earlier_node = Failure {
-                field: None,
-                ..failure.clone()
-            };
             let reworded = Failure {
                 message: "reworded".to_owned(),
-                ..failure
+                ..Failure::from(&exceeded)
             };
-            for failure in [of_earlier_node, reworded] {
-                assert_eq!(Error::from(failure).throttle_reason(), Some(expected));
-            }
+            assert_eq!(Error::from(reworded).throttle_reason(), Some(expected));
         }
     }
 }

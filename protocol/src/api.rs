@@ -420,7 +420,7 @@ pub struct ClusterNode {
     pub generation: u64,
     /// The address at which peers reach the node.
     pub peer_address: String,
-    /// The addresses of the node's APIs. Earlier versions do not report this.
+    /// The addresses of the node's APIs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub addresses: Option<NodeAddresses>,
     /// `alive`, `draining`, `drained`, `silent` (misses probes) or `dead`.
@@ -441,8 +441,7 @@ pub struct ClusterNode {
     /// The IDs of the cluster secrets with which the node decrypts gossip. The first one also encrypts.
     #[serde(default)]
     pub secrets: Vec<String>,
-    /// Why the node cannot currently deliver queued events and invocations. Absent if it can, is dead, or runs an
-    /// earlier version.
+    /// Why the node cannot currently deliver queued events and invocations. Absent if it can, or is dead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delivery_problem: Option<String>,
     /// The node's `node.zone` setting, if set.
@@ -451,7 +450,7 @@ pub struct ClusterNode {
     /// The node's `node.labels` setting.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
-    /// The node's CPUs and their load. Earlier versions do not report this.
+    /// The node's CPUs and their load.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub processors: Option<NodeProcessors>,
     /// Why the node receives less work than its peers. Absent if it is healthy.

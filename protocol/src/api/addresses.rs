@@ -18,7 +18,7 @@ pub struct NodeAddresses {
 /// The response to `GET /v1/cluster/addresses`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ClusterAddresses {
-    /// The nodes, live ones first. Nodes of earlier versions are left out.
+    /// The nodes, live ones first.
     pub nodes: Vec<NodeAddresses>,
 }
 

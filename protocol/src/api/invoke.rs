@@ -169,7 +169,7 @@ impl<T> Spellings<T> {
         }
     }
 
-    /// Prefers snake case, which is the only spelling that earlier versions read.
+    /// Prefers snake case if the request has both spellings.
     fn choose(self, camel_name: &'static str, shadowed: &mut Vec<&'static str>) -> Option<T> {
         if self.snake.is_some() && self.camel.is_some() {
             shadowed.push(camel_name);

@@ -164,8 +164,7 @@ fn append(path: &Path, before: &FileState, snapshot: &Snapshot) -> io::Result<Op
     if !lines.is_empty()
         && let Err(error) = file.write_all(&lines).and_then(|()| file.sync_data())
     {
-        // Older Hearth versions reject a file with a partial line. If truncating fails too, the next write replaces
-        // the file.
+        // Remove a partial line. If truncating fails too, the next write replaces the file.
         let _ = file.set_len(before.bytes);
         return Err(error);
     }

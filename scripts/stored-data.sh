@@ -49,5 +49,5 @@ END
 )
 # In a network namespace of its own, the node changes no firewall of this machine and reaches no registry.
 HEARTH_BIN=$binary unshare --net sh -c 'ip link set lo up && exec "$@"' sh \
-  "${CARGO_TARGET_DIR:-target}/debug/stored_data" "$release" "$code"
+  "${CARGO_TARGET_DIR:-target}/debug/stored_data" "$release" "$code" cluster-tests/tests/stored_data
 du --bytes --all "cluster-tests/tests/stored_data/$release"

@@ -11,8 +11,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
+use tokio::process::Command;
 
-use crate::node::{Node, NodeOptions};
+use crate::node::{Node, NodeOptions, hearth};
 use crate::sandbox::{Builder, Sandbox};
 
 pub use expected::{Credentials, Expected, WaitingWorkflow};
@@ -32,6 +33,9 @@ pub const ORDERED: &str = "ordered";
 
 /// The link, below the node's `TMPDIR`, through which durable functions run `src/bin/workflow`.
 pub const WORKFLOW_LINK: &str = "workflow";
+
+/// The directory, below the cluster's, with the files of `hearth export`.
+const EXPORT_DIR: &str = "export";
 
 /// How long a node may take to stop on a busy machine.
 const STOPPED: Duration = Duration::from_mins(1);
@@ -88,9 +92,7 @@ impl Fixture {
 
     /// Configures a cluster without nodes.
     pub fn cluster(self) -> Builder {
-        // Earlier releases refuse the setting `node.processors`.
         let mut builder = Sandbox::builder()
-            .detect_processors()
             .auth_required()
             .env("HEARTH_CLUSTER__ID", &self.cluster_id())
             .env("HEARTH_OUTBOUND__ALLOW", "[\"127.0.0.1\"]")
@@ -125,6 +127,13 @@ impl Fixture {
     /// # Panics
     /// If the node does not become ready.
     pub async fn start_current_node(self, cluster: &Sandbox, store_url: Option<String>) -> Node {
+        let node = self.spawn_current_node(cluster, store_url);
+        cluster.wait_settled().await;
+        node
+    }
+
+    /// Like [`Fixture::start_current_node`], but does not wait.
+    pub fn spawn_current_node(self, cluster: &Sandbox, store_url: Option<String>) -> Node {
         // A restored schedule is due at once. Its backups would cost seconds of CPU time, and compete with a restore.
         let mut options = self.node_options(cluster, "ro");
         options.store_url = store_url;
@@ -133,9 +142,7 @@ impl Fixture {
         for (name, value) in self.expected().clock_env() {
             options.wrapper.push(format!("{name}={value}"));
         }
-        let node = cluster.add_node(options);
-        cluster.wait_settled().await;
-        node
+        cluster.add_node(options)
     }
 
     /// The settings of its node as `KEY=VALUE`, for `hearth cluster init`. Writes the cluster's secret into `dir`.
@@ -199,6 +206,22 @@ pub async fn stop_node(node: &Node) {
     assert!(status.success(), "{status}: {}", node.log_tail(40));
 }
 
+/// Runs `hearth` as an admin, and returns its output.
+///
+/// # Errors
+/// If the command fails.
+pub async fn run_hearth(cluster: &Sandbox, words: &[&str]) -> Result<String, String> {
+    let mut command = Command::from(hearth());
+    command.args(["--api", &cluster.node(0).config_url("")]);
+    command.arg("--token-file").arg(cluster.dir().join("token"));
+    match command.args(words).output().await {
+        Ok(output) if output.status.success() => {
+            Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+        }
+        other => Err(format!("{words:?}: {other:?}")),
+    }
+}
+
 /// The directory for the events of the function `collect`. The test has to create it.
 pub fn received_dir(cluster: &Sandbox) -> PathBuf {
     cluster.dir().join(RECEIVED)
@@ -225,6 +248,11 @@ pub fn machine_dir(cluster: &Sandbox) -> PathBuf {
 /// The directory that the node sees as [`BACKUP_DESTINATION`].
 pub fn backups_dir(cluster: &Sandbox) -> PathBuf {
     cluster.dir().join("backups")
+}
+
+/// The file that `hearth export` writes. Its directory has to be created.
+pub fn export_file(cluster: &Sandbox) -> PathBuf {
+    cluster.dir().join(EXPORT_DIR).join("hearth.json")
 }
 
 fn write_secret(dir: &Path) -> PathBuf {

@@ -36,6 +36,8 @@ pub struct Expected {
     pub grouped: Vec<Value>,
     /// A token of the identity provider, which is still valid when the data is opened.
     pub id_token: String,
+    /// Another valid token, of a job that a comment started. It has the subject of a trust rule without triggers.
+    pub comment_token: String,
 }
 
 /// A workflow that has one step left after its callback.

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use super::{Backend, Expected, Fixture, Release, backups_dir, data_dir};
+use super::{Backend, EXPORT_DIR, Expected, Fixture, Release, backups_dir, data_dir};
 use crate::api::{client, send};
 use crate::engine::find_program;
 use crate::etcd::Etcd;
@@ -21,6 +21,8 @@ use crate::wait::until;
 const EXPECTED: &str = "expected.json";
 const DATA: &str = "data.tar.gz";
 const BACKUPS: &str = "backups.tar.gz";
+/// The archive of [`EXPORT_DIR`].
+const EXPORT: &str = "export.tar.gz";
 /// The archive of [`SNAPSHOT`].
 const ETCD: &str = "etcd.tar.gz";
 /// A snapshot of etcd. It keeps the revisions, to which the node's copies and the positions in groups refer.
@@ -92,6 +94,14 @@ impl Fixture {
         }
     }
 
+    /// Unpacks the files of `hearth export`.
+    ///
+    /// # Panics
+    /// If the fixture has no export.
+    pub fn restore_export(self, cluster: &Sandbox) {
+        unpack(&self.dir().join(EXPORT), cluster.dir());
+    }
+
     /// Fills the cluster's etcd, if the fixture uses one.
     ///
     /// # Panics
@@ -110,12 +120,12 @@ impl Fixture {
         }
     }
 
-    /// Replaces the fixture with the data of this cluster's stopped node, and with its responses.
+    /// Replaces the fixture below `root` with the data of this cluster's stopped node, and with its responses.
     ///
     /// # Panics
     /// When it cannot be read or written.
-    pub async fn save(self, cluster: &Sandbox, expected: &Expected) {
-        let dir = self.dir();
+    pub async fn save(self, root: &Path, cluster: &Sandbox, expected: &Expected) {
+        let dir = self.dir_in(root);
         if dir.exists() {
             fs::remove_dir_all(&dir).expect("remove the previous fixture");
         }
@@ -134,6 +144,9 @@ impl Fixture {
         if self.has_backup() {
             pack(&dir.join(BACKUPS), &backups_dir(cluster), ".");
         }
+        if self.has(Release::DomainOptions) {
+            pack(&dir.join(EXPORT), cluster.dir(), EXPORT_DIR);
+        }
         if self.backend == Backend::Etcd {
             let snapshot = cluster.dir().join(SNAPSHOT).display().to_string();
             cluster
@@ -145,10 +158,11 @@ impl Fixture {
     }
 
     fn dir(self) -> PathBuf {
-        Path::new(env!("CARGO_MANIFEST_DIR"))
-            .join("tests/stored_data")
-            .join(self.release.commit())
-            .join(self.backend_name())
+        self.dir_in(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stored_data"))
+    }
+
+    fn dir_in(self, root: &Path) -> PathBuf {
+        root.join(self.release.commit()).join(self.backend_name())
     }
 }
 

@@ -13,15 +13,18 @@ pub enum Release {
     Volumes,
     /// Shared volumes, secret templates and alert targets.
     SharedVolumes,
+    /// Passwords and redirects of domains, an export, and records that an upgrade from earlier releases left as they were.
+    DomainOptions,
 }
 
 /// The commit of each release, which is also the name of its directory.
-const COMMITS: [(Release, &str); 5] = [
+const COMMITS: [(Release, &str); 6] = [
     (Release::First, "1abd78f"),
     (Release::Packages, "497197d"),
     (Release::Applications, "8e052234"),
     (Release::Volumes, "ba30825d"),
     (Release::SharedVolumes, "10c6c90d"),
+    (Release::DomainOptions, "459bf442"),
 ];
 
 impl Release {

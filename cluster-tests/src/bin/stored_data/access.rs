@@ -1,4 +1,4 @@
-//! Records that grant access or contain secrets: OIDC issuers, secret templates and alert targets.
+//! Records that grant access or contain secrets: OIDC issuers, options of domains, secret templates and alert targets.
 
 use cluster_tests::api::send;
 use cluster_tests::issuer::{AUDIENCE, Issuer};
@@ -30,6 +30,18 @@ pub(crate) async fn trust_issuer(writer: &mut FixtureWriter, issuer: &Issuer) {
 /// A token that the trust rule and the domain accept.
 pub(crate) fn id_token(issuer: &Issuer) -> String {
     issuer.token(json!({"sub": SUBJECT}))
+}
+
+/// Adds a domain with a password and a public path, one that requires a claim, and a redirect.
+pub(crate) async fn use_domain_options(writer: &FixtureWriter, issuer: &Issuer) {
+    let password = json!({"user": "team", "secret": "db-password"});
+    let jwt = json!({"issuer": issuer.url, "audience": AUDIENCE, "claims": {"sub": SUBJECT}});
+    let domains = [
+        json!({"name": "staging.test", "functionId": "words", "basicAuth": password, "public": ["/hooks"]}),
+        json!({"name": "claims.test", "functionId": "words", "jwt": jwt}),
+        json!({"name": "www.staging.test", "functionId": "words", "redirectTo": "staging.test"}),
+    ];
+    writer.make("domains", domains).await;
 }
 
 /// Creates the function `templated`, which prints a variable and an argument that contain a secret.

@@ -9,12 +9,14 @@ use crate::writer::{FixtureWriter, script};
 
 /// Deploys the application `site`, with the web page `page` and the durable function `order`.
 pub(crate) async fn deploy_first_release(writer: &FixtureWriter) {
-    deploy(writer, "site", site("one", &["site.test", "old.site.test"])).await;
+    let functions = site("one", &["site.test", "old.site.test"]);
+    deploy(writer, "site", json!({"functions": functions})).await;
 }
 
 /// Changes the page, and removes one of its domains.
 pub(crate) async fn deploy_second_release(writer: &mut FixtureWriter) {
-    deploy(writer, "site", site("two", &["site.test"])).await;
+    let functions = site("two", &["site.test"]);
+    deploy(writer, "site", json!({"functions": functions})).await;
     for path in ["applications/site", "applications/site/releases"] {
         writer.expect(&format!("/v1/spaces/default/{path}")).await;
     }
@@ -24,7 +26,7 @@ pub(crate) async fn deploy_second_release(writer: &mut FixtureWriter) {
 pub(crate) async fn deploy_volume(writer: &FixtureWriter) {
     let mut notes = worker(json!({"private": {"path": "/data", "sizeMb": 16}}));
     notes["release"] = write_file("private");
-    deploy(writer, "notes", json!({"notes": notes})).await;
+    deploy(writer, "notes", json!({"functions": {"notes": notes}})).await;
 }
 
 /// Deploys the workers `uploads` and `thumbnails`, which both mount the volume `shared`.
@@ -33,7 +35,7 @@ pub(crate) async fn deploy_shared_volume(writer: &FixtureWriter) {
     let mut uploads = thumbnails.clone();
     uploads["release"] = write_file("shared");
     let functions = json!({"uploads": uploads, "thumbnails": thumbnails});
-    deploy(writer, "gallery", functions).await;
+    deploy(writer, "gallery", json!({"functions": functions})).await;
 }
 
 /// Makes a call that prints an error and fails.
@@ -75,18 +77,16 @@ fn worker(volumes: Value) -> Value {
 }
 
 /// A release command, which only the old node runs.
-fn write_file(content: &str) -> Value {
+pub(crate) fn write_file(content: &str) -> Value {
     let script = format!("echo {content} >/data/file && /busybox chown 123:456 /data/file");
     json!(["/bin/sh", "-c", script])
 }
 
 /// Deploys a release, and waits until it is live.
-async fn deploy(writer: &FixtureWriter, application: &str, functions: Value) {
+pub(crate) async fn deploy(writer: &FixtureWriter, application: &str, spec: Value) {
     let application = format!("/v1/spaces/default/applications/{application}");
     let releases = format!("{application}/releases");
-    let plan = writer
-        .config(Method::POST, &releases, json!({"functions": functions}))
-        .await;
+    let plan = writer.config(Method::POST, &releases, spec).await;
     let path = format!("{releases}/{}", plan.json()["release"]["number"]);
     let release = writer
         .wait_for(&path, |release| release["status"] != "checking")

@@ -4,6 +4,7 @@
 mod access;
 mod applications;
 mod backups;
+mod inherited;
 mod records;
 mod waiting;
 mod writer;
@@ -19,6 +20,7 @@ use cluster_tests::stored_data::{
     Backend, Expected, Fixture, Release, WORKFLOW_LINK, install_busybox, stop_node,
 };
 use protocol::time::unix_ms;
+use serde_json::json;
 
 use writer::{FixtureWriter, WAIT_MAX};
 
@@ -32,8 +34,10 @@ async fn main() -> anyhow::Result<()> {
         "HEARTH_BIN must name the hearth to run, see scripts/stored-data.sh"
     );
     let arguments: Vec<_> = std::env::args().skip(1).collect();
-    let [commit, code] = &arguments[..] else {
-        anyhow::bail!("expected a release and a directory with code, see scripts/stored-data.sh");
+    let [commit, code, fixtures] = &arguments[..] else {
+        anyhow::bail!(
+            "expected a release, a directory with code and one for the fixtures, see scripts/stored-data.sh"
+        );
     };
     let release = Release::from_commit(commit).with_context(|| {
         format!("unknown release {commit}; add it to cluster-tests/src/stored_data/release.rs")
@@ -56,7 +60,7 @@ async fn main() -> anyhow::Result<()> {
         let cluster = builder.start().await;
         std::os::unix::fs::symlink(&workflow, cluster.dir().join(WORKFLOW_LINK))?;
         let expected = Box::pin(fill(fixture, &cluster, Path::new(code), &issuer)).await;
-        fixture.save(&cluster, &expected).await;
+        fixture.save(Path::new(fixtures), &cluster, &expected).await;
     }
     Ok(())
 }
@@ -67,7 +71,12 @@ async fn fill(fixture: Fixture, cluster: &Sandbox, code: &Path, issuer: &Issuer)
         node: fixture.start_old_node(cluster).await,
         expected: Expected::default(),
     };
-    records::import_container(&writer).await;
+    let imported = if fixture.has(Release::DomainOptions) {
+        inherited::records(issuer)
+    } else {
+        json!({})
+    };
+    records::import_container(&writer, imported).await;
     if fixture.has(Release::Packages) {
         records::deploy_code(&writer, code).await;
     }
@@ -97,6 +106,11 @@ async fn fill(fixture: Fixture, cluster: &Sandbox, code: &Path, issuer: &Issuer)
     if fixture.has(Release::Volumes) {
         access::trust_issuer(&mut writer, issuer).await;
     }
+    if fixture.has(Release::DomainOptions) {
+        inherited::deploy_archive(&writer).await;
+        access::use_domain_options(&writer, issuer).await;
+        backups::export(cluster).await;
+    }
 
     // Waiting work comes last, because its backoff and delays are already running.
     records::run_executions(&mut writer).await;
@@ -115,6 +129,7 @@ async fn fill(fixture: Fixture, cluster: &Sandbox, code: &Path, issuer: &Issuer)
     if fixture.has(Release::Volumes) {
         backups::wait_for_volume_backups(&writer).await;
         writer.expected.id_token = access::id_token(issuer);
+        writer.expected.comment_token = inherited::comment_token(issuer);
     }
     waiting::assert_still_delayed(&writer).await;
     stop_node(&writer.node).await;

@@ -15,6 +15,10 @@ use crate::writer::{FixtureWriter, WAIT_MAX, script, text};
 /// The image that `scripts/stored-data.sh` builds.
 pub(crate) const IMAGE: &str = "hearth-lambda-provided:al2023";
 
+/// The digest of an image that no node has.
+pub(crate) const MISSING_DIGEST: &str =
+    "sha256:9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08";
+
 /// The URL of webhooks in the records. They are never called.
 const WEBHOOK_URL: &str = "https://orders.example.com/events";
 
@@ -30,17 +34,17 @@ const LISTS: [&str; 7] = [
 ];
 
 /// Imports a container function: unlike registering, that needs no engine with the image. An import is only possible before
-/// all other records.
-pub(crate) async fn import_container(writer: &FixtureWriter) {
-    let digest = "9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08";
+/// all other records, so it includes `records`.
+pub(crate) async fn import_container(writer: &FixtureWriter, mut records: Value) {
     let function = json!({
         "space": "default", "functionId": "greet", "type": "container",
-        "provider": {"image": "greet:latest", "digest": format!("sha256:{digest}"), "port": 9000, "env": {"LANG": "de_DE"}},
+        "provider": {"image": "greet:latest", "digest": MISSING_DIGEST, "port": 9000, "env": {"LANG": "de_DE"}},
         "limits": {"memoryMb": 256, "cpus": 0.5, "timeoutMs": 5000, "concurrency": 8},
         "scaling": {"min": 0, "max": 3, "idleSeconds": 60},
         "sandbox": {"readOnlyRoot": true, "capabilities": ["NET_BIND_SERVICE"], "network": false},
     });
-    let document = json!({"format": 1, "records": {"functions/default/greet": function}});
+    records["functions/default/greet"] = function;
+    let document = json!({"format": 1, "records": records});
     writer.config(Method::POST, "/v1/import", document).await;
 }
 

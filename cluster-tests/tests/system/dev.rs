@@ -117,8 +117,7 @@ async fn dev_serves_changed_function() {
 }
 
 /// It has no `process` table, so `--process` runs its `command`.
-const GREETER: &str = r#"edition = 2
-app = "greeter"
+const GREETER: &str = r#"app = "greeter"
 [defaults]
 secrets = [{ name = "greeting", env = "GREETING" }]
 [functions.greet]

@@ -96,7 +96,7 @@ pub struct RollbackArgs {
 
     /// Show what rolling back the application would change and invoke, without doing it
     #[arg(long)]
-    pub(crate) dry_run: bool,
+    dry_run: bool,
 
     /// Switch the alias at once, without waiting for instances of the previous version
     #[arg(long, requires = "alias")]
@@ -118,12 +118,6 @@ impl RollbackArgs {
     /// Whether the application and its space come from `./hearth.toml`.
     pub(crate) fn reads_manifest(&self) -> bool {
         self.app.is_none() && self.function.is_none()
-    }
-
-    /// The name in `hearth rollback APP`.
-    pub(crate) fn positional_application(&self) -> Option<&str> {
-        let name = self.function.as_ref()?;
-        self.alias.is_none().then_some(name.as_str())
     }
 
     /// Returns the application given on the command line, if any.

@@ -238,7 +238,7 @@ fn from_dockerfiles(
     }
     let tables: String = functions.values().map(String::as_str).collect();
     let text = format!(
-        "# The application for `hearth dev` and `hearth up`. `hearth schema` prints all fields.\nedition = 2\napp = \"{app}\"\n{tables}"
+        "# The application for `hearth dev` and `hearth up`. `hearth schema` prints all fields.\napp = \"{app}\"\n{tables}"
     );
     let path = args.dir.join(FILE);
     if path.exists() {

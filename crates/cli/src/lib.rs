@@ -8,7 +8,7 @@
 //!   through a callback from `node`. This crate links no store, gossip or container engine.
 //! - API paths appear only in `api::paths`, so that a route and its response type change in one place.
 //! - No command silently ignores `--space`, because it could then affect more than the user intended. `scope` has an
-//!   entry for each command, and `project_space` stops destructive commands if `./hearth.toml` selects another space.
+//!   entry for each command, and `project_space` makes the space in `hearth.toml` their default.
 //! - All output goes through `Console`. `command::execute` escapes messages, and results on a terminal, because they
 //!   can contain text from untrusted functions. Only `hearth run` writes raw bytes.
 //! - Scripts depend on `--json` output and on [`EXIT_CODES`], so both are stable. Other output may change.

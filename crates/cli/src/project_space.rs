@@ -1,33 +1,20 @@
-//! Applies the `space` in `hearth.toml` to commands.
-//!
-//! With `edition = 2`, it is the default of every command in the project. In the first edition, only some commands default
-//! to it. The others keep their own default, so they could affect another application's record of the same name. They
-//! print a warning, or fail if they are destructive, and a manifest in a parent directory only causes a warning.
+//! Makes the `space` in the nearest `hearth.toml` the default of every command in the project.
 
 use std::path::{Path, PathBuf};
 
-use manifest::{self, Application, Edition, NamedSpace, Project};
+use manifest::{self, Application, Project};
 use protocol::Space;
 
 use crate::admin::AdminCommand;
-use crate::alias::AliasCommand;
-use crate::app::AppCommand;
 use crate::certificate::CertificateCommand;
 use crate::command::Command;
 use crate::dead_letter::DeadLetterCommand;
-use crate::domain::DomainCommand;
-use crate::event_type::EventTypeCommand;
-use crate::execution::ExecutionCommand;
 use crate::failure::Failure;
 use crate::function::FunctionCommand;
 use crate::image::ImageCommand;
 use crate::options::Options;
-use crate::schedule::ScheduleCommand;
-use crate::secret::SecretCommand;
 use crate::space::SpaceCommand;
-use crate::subscription::SubscriptionCommand;
 use crate::trust::TrustCommand;
-use crate::version::VersionCommand;
 use crate::volume::VolumeCommand;
 
 const INVALID_FILE_HINT: &str =
@@ -36,7 +23,7 @@ const INVALID_FILE_HINT: &str =
 /// Returns the options with the space that the command uses in this directory.
 ///
 /// # Errors
-/// When a destructive command would use another space than the manifest names, or the manifest is needed and invalid.
+/// When the command changes something, and `HEARTH_SPACE` contradicts the manifest or the manifest is invalid.
 pub(crate) fn select(options: Options, command: &Command, dir: &Path) -> Result<Options, Failure> {
     if let Some(environment) = options
         .environment
@@ -48,73 +35,22 @@ pub(crate) fn select(options: Options, command: &Command, dir: &Path) -> Result<
     if options.explicit_space().is_some() || !uses_default_space(command) {
         return Ok(options);
     }
-    let nearest = nearest_manifest(dir);
-    let nearest = nearest
-        .and_then(|dir| Some((manifest::named_space(&dir).ok()??, dir.join(manifest::FILE))));
-    match nearest {
-        Some((
-            NamedSpace {
-                space,
-                edition: Edition::Second,
-            },
-            file,
-        )) => return default_to(options, &space, &file),
-        _ if options.chosen_space().is_some() => return Ok(options),
-        _ if dir.join(manifest::FILE).is_file() => {}
-        Some((named, file)) => {
-            warn_if_different(&options, command, &file.display().to_string(), &named.space);
-            return Ok(options);
-        }
-        None => return Ok(options),
-    }
-    if let Command::Rollback(args) = command
-        && let Some(name) = args.positional_application()
-        && let Ok(Project::Application(application)) = Project::read(dir, None)
-        && application.name.as_str() == name
-    {
-        return of_application(&application, &options);
-    }
-    let is_destructive = is_destructive(command);
-    if options.selected_space.is_none() && follows_manifest(command) {
-        return match Project::read(dir, None) {
-            Ok(Project::Application(application)) => of_application(&application, &options),
-            Err(failure)
-                if is_destructive
-                    || matches!(
-                        command,
-                        Command::Run(_) | Command::Exec(_) | Command::Proxy(_)
-                    ) =>
-            {
-                Err(Failure::from(failure).hint(INVALID_FILE_HINT))
-            }
-            // Commands that only read must work while the file is being edited.
-            _ => Ok(options),
-        };
-    }
-    let named = match manifest::named_space(dir) {
-        Ok(Some(named)) => named.space,
-        Err(failure) if is_destructive => {
-            return Err(Failure::from(failure).hint(INVALID_FILE_HINT));
-        }
-        _ => return Ok(options),
-    };
-    if !is_destructive {
-        warn_if_different(&options, command, "./hearth.toml", &named);
+    let Some(dir) = nearest_manifest(dir) else {
         return Ok(options);
-    }
-    let space = &options.space;
-    let (target, flag) = if may_use_all_spaces(&options, command) {
-        ("every space".to_owned(), "--all-spaces".to_owned())
-    } else if named == space.as_str() {
-        return Ok(options);
-    } else {
-        (format!("space {space}"), format!("--space {space}"))
     };
-    let message =
-        format!("./hearth.toml names space {named}, but this command would act on {target}");
-    Err(Failure::usage(message).hint(format!(
-        "nothing was changed; add --space {named} or {flag}"
-    )))
+    let invalid = |error| Failure::from(error).hint(INVALID_FILE_HINT);
+    // Commands that only read must work while the file is being edited.
+    let needs_manifest = options.explicit.is_change && options.chosen_space().is_none();
+    match manifest::named_space(&dir) {
+        Ok(Some(named)) => return default_to(options, &named, &dir.join(manifest::FILE)),
+        Err(error) if needs_manifest => return Err(invalid(error)),
+        // `space` may be misspelled, which only a check of the whole file reveals.
+        Ok(None) if needs_manifest && reaches_private_data(command) => {
+            Project::read(&dir, None).map_err(invalid)?;
+        }
+        _ => {}
+    }
+    Ok(options)
 }
 
 /// Returns the options with the application's space selected.
@@ -143,7 +79,6 @@ pub(crate) fn of_application(
     }
     let chosen = options.chosen_space().filter(|chosen| *chosen != space);
     if let Some(chosen) = chosen
-        && application.edition >= Edition::Second
         && options.explicit.is_change
     {
         return Err(conflict(space, chosen));
@@ -189,7 +124,7 @@ pub(crate) fn nearest_manifest(dir: &Path) -> Option<PathBuf> {
         .map(Path::to_owned)
 }
 
-/// Selects the space that a manifest of the second edition names, unless `HEARTH_SPACE` names another one.
+/// Selects the space that a manifest names, unless `HEARTH_SPACE` names another one.
 fn default_to(options: Options, named: &str, file: &Path) -> Result<Options, Failure> {
     let file = file.display();
     let space: Space = named.parse().map_err(|error| {
@@ -255,40 +190,11 @@ fn has_own_environment(command: &Command) -> bool {
     )
 }
 
-/// Warns if the command acts outside the space that `file` names.
-fn warn_if_different(options: &Options, command: &Command, file: &str, named: &str) {
-    let space = &options.space;
-    let may_use_all = may_use_all_spaces(options, command);
-    let may_change_all =
-        may_use_all && !matches!(command, Command::DeadLetter(DeadLetterCommand::List(_)));
-    if named == space.as_str() && !may_change_all {
-        return;
-    }
-    let note = if may_use_all {
-        " (for an admin, every space)"
-    } else {
-        ""
-    };
-    options.warnings.add(&format!("using space {space}{note}, although {file} names space {named}; choose one with --space or HEARTH_SPACE"));
-}
-
-/// Without a selected space, an admin acts on the dead letters of all spaces.
-fn may_use_all_spaces(options: &Options, command: &Command) -> bool {
-    matches!(command, Command::DeadLetter(_))
-        && options.selected_space.is_none()
-        && options.space == Space::default_space()
-}
-
-/// Whether the command defaults to the manifest's space, unless the context has one.
-fn follows_manifest(command: &Command) -> bool {
+/// Whether the command acts on secrets, or inside a function's instances.
+fn reaches_private_data(command: &Command) -> bool {
     matches!(
         command,
-        Command::Logs(_)
-            | Command::Calls(_)
-            | Command::Secret(_)
-            | Command::Run(_)
-            | Command::Exec(_)
-            | Command::Proxy(_)
+        Command::Secret(_) | Command::Run(_) | Command::Exec(_) | Command::Proxy(_)
     )
 }
 
@@ -332,39 +238,6 @@ fn uses_default_space(command: &Command) -> bool {
         | Command::Subscription(_)
         | Command::Trust(_)
         | Command::Version { command: Some(_) } => true,
-        _ => false,
-    }
-}
-
-/// Whether the command can remove or replace something.
-fn is_destructive(command: &Command) -> bool {
-    match command {
-        Command::Function(FunctionCommand::Register(args)) => args.update,
-        Command::Schedule(ScheduleCommand::Create(args)) => args.update,
-        Command::Rollback(args) => !args.dry_run,
-        Command::Execution(ExecutionCommand::Cancel(args)) => !args.is_dry_run(),
-        Command::Execution(ExecutionCommand::Delete(args)) => !args.is_dry_run(),
-        Command::Volume(VolumeCommand::Restore(args)) => args.new_name.is_none(),
-        Command::Secret(command) => !matches!(command, SecretCommand::List),
-        Command::Admin(AdminCommand::Leave(_))
-        | Command::Alias(AliasCommand::Set(_) | AliasCommand::Delete(_))
-        | Command::App(AppCommand::Delete(_))
-        | Command::Certificate(CertificateCommand::Upload(_) | CertificateCommand::Remove(_))
-        | Command::DeadLetter(DeadLetterCommand::Purge(_))
-        | Command::Delete(_)
-        | Command::Domain(DomainCommand::Remove(_))
-        | Command::EventType(EventTypeCommand::Delete(_))
-        | Command::Execution(ExecutionCommand::Fail(_))
-        | Command::Function(FunctionCommand::Delete(_))
-        | Command::Image(ImageCommand::Delete(_))
-        | Command::Schedule(ScheduleCommand::Delete(_))
-        | Command::Space(SpaceCommand::Set(_))
-        | Command::Subscription(SubscriptionCommand::Delete(_))
-        | Command::Trust(TrustCommand::Remove { .. })
-        | Command::Version {
-            command: Some(VersionCommand::Delete(_)),
-        }
-        | Command::Volume(VolumeCommand::Move { .. } | VolumeCommand::Delete { .. }) => true,
         _ => false,
     }
 }

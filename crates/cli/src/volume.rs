@@ -79,7 +79,7 @@ pub struct RestoreArgs {
     backup: Option<u64>,
     /// Restore into a new volume with this name, leaving the original unchanged
     #[arg(long = "as", value_name = "NAME", conflicts_with = "node_is_off")]
-    pub(crate) new_name: Option<VolumeName>,
+    new_name: Option<VolumeName>,
     /// Node to restore to [default: the volume's node, otherwise the one with the most free disk space]
     #[arg(long)]
     node: Option<String>,

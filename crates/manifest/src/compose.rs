@@ -284,7 +284,6 @@ fn read_services(
 fn write_root(app: &str, source_comment: &str, secrets: &Secrets) -> String {
     let mut table = Table::default();
     table.comment(source_comment);
-    table.set("edition", 2);
     table.set("app", quoted(app));
     table.set("space", quoted(&space_of(app)));
     let mut generated = Table::default();

@@ -19,6 +19,6 @@ mod manifest;
 pub use build::{Build, Files, Origin, SecretSource};
 pub use error::Error;
 pub use manifest::{
-    Application, Artifact, Edition, FILE, MADE_BY, Manifest, NamedSpace, Process, Project,
-    RequiredSecret, SCHEMA, Seed, is_ours, name_of, named_space, outside_function_dirs,
+    Application, Artifact, FILE, MADE_BY, Manifest, Process, Project, RequiredSecret, SCHEMA, Seed,
+    is_ours, name_of, named_space, outside_function_dirs,
 };

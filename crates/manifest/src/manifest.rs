@@ -82,21 +82,6 @@ const NAME_LEN_MAX: usize = 63;
 /// The environment variable that names the build. A new value makes the node start new instances.
 const BUILD_VARIABLE: &str = "FUNCTION_BUILD";
 
-/// The rules that commands follow for a manifest. A newer edition has defaults that would change what an existing script does.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Edition {
-    First,
-    /// Commands default to the manifest's space.
-    Second,
-}
-
-/// What a manifest says about the space of commands.
-#[derive(Debug)]
-pub struct NamedSpace {
-    pub space: String,
-    pub edition: Edition,
-}
-
 /// What a `hearth.toml` describes.
 #[derive(Debug)]
 pub enum Project {
@@ -118,7 +103,6 @@ pub struct Manifest {
     locator: Locator,
     /// Whether the nodes support continuous health checks. Older nodes reject the `health` field.
     pub has_health_field: bool,
-    pub edition: Edition,
 }
 
 /// The file of a single function, or a table below `functions`.
@@ -264,13 +248,10 @@ impl Project {
         environment: Option<&str>,
     ) -> Result<Self, Error> {
         let (locator, mut values) = document::parse(shown, text)?;
-        let edition = Edition::take(&mut values, &locator)?;
+        // Existing manifests have this line, which means nothing.
+        values.remove("edition");
         if values.contains_key("app") || values.contains_key("functions") {
-            let mut application = Application::parse(dir, &locator, values, environment)?;
-            application.edition = edition;
-            for function in &mut application.functions {
-                function.edition = edition;
-            }
+            let application = Application::parse(dir, &locator, values, environment)?;
             return Ok(Self::Application(Box::new(application)));
         }
         let mut names = APPLICATION_FIELDS.into_iter().chain(["environments"]);
@@ -296,24 +277,9 @@ impl Project {
             file,
             locator,
             has_health_field: true,
-            edition,
         };
         manifest.check()?;
         Ok(Self::Function(Box::new(manifest)))
-    }
-}
-
-impl Edition {
-    /// Removes `edition` from the values of a file.
-    fn take(values: &mut Map<String, Value>, locator: &Locator) -> Result<Self, Error> {
-        match values.remove("edition") {
-            None => Ok(Self::First),
-            Some(number) if number == 1 => Ok(Self::First),
-            Some(number) if number == 2 => Ok(Self::Second),
-            Some(other) => Err(locator
-                .error(&format!("edition is {other}, expected 1 or 2"))
-                .hint("a later edition needs a newer version of hearth")),
-        }
     }
 }
 
@@ -704,19 +670,17 @@ pub fn outside_function_dirs(dir: &Path) -> Vec<PathBuf> {
     outside
 }
 
-/// The `space` of the manifest in a directory. Apart from `edition`, the other fields are not checked.
+/// The `space` of the manifest in a directory. The other fields are not checked.
 ///
 /// # Errors
-/// When the file cannot be read as TOML, or has an unknown edition.
-pub fn named_space(dir: &Path) -> Result<Option<NamedSpace>, Error> {
+/// When the file cannot be read as TOML.
+pub fn named_space(dir: &Path) -> Result<Option<String>, Error> {
     let path = dir.join(FILE);
-    let (locator, mut values) = document::parse(path.display().to_string(), &read_text(&path)?)?;
-    let edition = Edition::take(&mut values, &locator)?;
-    let space = values.get("space").and_then(Value::as_str);
-    Ok(space.map(|space| NamedSpace {
-        space: space.to_owned(),
-        edition,
-    }))
+    let (_, values) = document::parse(path.display().to_string(), &read_text(&path)?)?;
+    Ok(values
+        .get("space")
+        .and_then(Value::as_str)
+        .map(str::to_owned))
 }
 
 fn read_text(file: &Path) -> Result<String, Error> {

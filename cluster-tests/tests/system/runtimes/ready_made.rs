@@ -261,7 +261,7 @@ impl Project {
     /// Another application in the same space takes neither a secret, nor a name, nor data unnoticed.
     fn check_guards(&self) {
         let other = |table: &str| {
-            let root = "edition = 2\napp = \"blog\"\nspace = \"shop\"\n[functions.blog]\nimage.from = \"blog\"\nworker = true";
+            let root = "app = \"blog\"\nspace = \"shop\"\n[functions.blog]\nimage.from = \"blog\"\nworker = true";
             self.write("hearth.toml", &format!("{root}\n{table}"));
         };
         other("");

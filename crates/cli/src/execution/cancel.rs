@@ -48,12 +48,6 @@ pub struct CancelArgs {
     events: bool,
 }
 
-impl CancelArgs {
-    pub(crate) fn is_dry_run(&self) -> bool {
-        self.filter.dry_run
-    }
-}
-
 /// Cancels the executions and events that the arguments select.
 ///
 /// # Errors

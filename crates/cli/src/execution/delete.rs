@@ -34,12 +34,6 @@ pub struct DeleteArgs {
     yes: bool,
 }
 
-impl DeleteArgs {
-    pub(crate) fn is_dry_run(&self) -> bool {
-        self.filter.dry_run
-    }
-}
-
 /// Deletes the jobs that the arguments select.
 ///
 /// # Errors

@@ -3,7 +3,8 @@ use crate::console::Console;
 use crate::scope::tests::{commands_with_space, line};
 use crate::testing::{parse, shop};
 
-const BLOG: &str = "app = 'blog'\nspace = 'blog'\n[functions.web]\n";
+const BLOG: &str =
+    "app = 'blog'\nspace = 'blog'\n[functions.web]\n[environments.staging]\nspace = 'staging'\n";
 
 /// Returns the selected space, followed by any warnings.
 fn select_with(manifest: &str, line: &str, adjust: fn(&mut Options)) -> Result<String, Failure> {
@@ -43,68 +44,8 @@ fn context(options: &mut Options) {
     options.is_space_from_context = true;
 }
 
-/// Finds commands by their verbs, so that it also covers future ones.
 #[test]
-fn destructive_commands_need_a_choice_between_two_spaces() {
-    let verbs = "delete remove purge cancel fail restore move rollback leave set upload import";
-    let mut commands = commands_with_space();
-    commands.retain(|command| verbs.split(' ').any(|verb| command.ends_with(verb)));
-    assert!(commands.len() > 20, "{commands:?}");
-    let mut lines: Vec<_> = commands.iter().map(|command| line(command)).collect();
-    lines.extend(
-        ["function register", "schedule create"].map(|command| line(command) + " --update"),
-    );
-    lines.extend(
-        [
-            "rollback other",
-            "rollback --app blog",
-            "rollback blog live",
-        ]
-        .map(str::to_owned),
-    );
-    for line in lines {
-        let failure = select_with(BLOG, &line, context).expect_err(&line);
-        assert!(
-            failure.to_string().contains("--space blog or --space shop"),
-            "{failure}"
-        );
-        let by_default = select_with(BLOG, &line, no_space).ok();
-        assert_eq!(
-            by_default.as_deref(),
-            line.starts_with("secret").then_some("blog"),
-            "{line}"
-        );
-        assert_eq!(select_with(BLOG, &line, variable).unwrap(), "shop");
-        assert_eq!(
-            select_with(BLOG, &format!("{line} --space shop"), no_space).unwrap(),
-            "shop"
-        );
-        assert_eq!(
-            select_with(&BLOG.replace("blog", "shop"), &line, context).unwrap(),
-            "shop"
-        );
-        assert_eq!(
-            select_with("functionId = 'f'", &line, no_space).unwrap(),
-            "default"
-        );
-    }
-}
-
-#[test]
-fn other_commands_keep_their_space_and_warn() {
-    for line in [
-        "list",
-        "invoke f",
-        "dead-letter list",
-        "volume restore data --as copy",
-        "execution cancel --all --dry-run",
-    ] {
-        let selected = select_with(BLOG, line, no_space).unwrap();
-        assert!(
-            selected.starts_with("default warning: using space default"),
-            "{line}: {selected}"
-        );
-    }
+fn commands_for_all_spaces_and_deploys_keep_their_space() {
     for line in [
         "up",
         "rollback",
@@ -122,39 +63,24 @@ fn other_commands_keep_their_space_and_warn() {
     }
 }
 
+/// Without a selected space, an admin would purge the dead letters of every space.
 #[test]
-fn nearest_parent_manifest_only_warns() {
-    let root = tempfile::tempdir().unwrap();
-    let dir = root.path().join("web/src");
-    std::fs::create_dir_all(&dir).unwrap();
-    std::fs::write(root.path().join(manifest::FILE), BLOG).unwrap();
-    for line in ["delete w", "secret delete db", "rollback blog", "list"] {
-        let selected = select_in(&dir, line, no_space).unwrap();
-        assert!(selected.starts_with("default warning:"), "{selected}");
-        assert!(selected.contains("toml names space blog"), "{selected}");
-        assert_eq!(select_in(&dir, line, variable).unwrap(), "shop");
-    }
-    for nearer in ["space = 'default'", "functionId = 'f'", "[broken"] {
-        std::fs::write(root.path().join("web/hearth.toml"), nearer).unwrap();
-        assert_eq!(select_in(&dir, "delete w", no_space).unwrap(), "default");
-    }
+fn default_space_in_the_manifest_counts_as_selected() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join(manifest::FILE), "space = 'default'").unwrap();
+    let parsed = parse("dead-letter purge --all").unwrap();
+    let options = select(parsed.options, &parsed.command, dir.path()).unwrap();
+    assert_eq!(options.selected_space, Some(Space::default_space()));
 }
 
 #[test]
-fn rollback_of_the_manifests_application_defaults_to_its_space() {
-    let space = |line, adjust: fn(&mut Options)| select_with(BLOG, line, adjust).unwrap();
-    assert_eq!(space("rollback blog", no_space), "blog");
-    assert_eq!(space("rollback blog --dry-run", no_space), "blog");
-    assert_eq!(space("rollback blog", context), "blog");
-    assert_eq!(space("rollback blog", variable), "shop");
-    assert_eq!(space("rollback blog --space shop", no_space), "shop");
-}
-
-#[test]
-fn purge_of_all_spaces_exceeds_even_the_default_space() {
-    let manifest = BLOG.replace("blog", "default");
-    let failure = select_with(&manifest, "dead-letter purge --all", no_space).unwrap_err();
-    assert!(failure.to_string().contains("--all-spaces"), "{failure}");
+fn misspelled_space_stops_commands_that_reach_private_data() {
+    let manifest = "app = 'blog'\nspce = 'blog'\n[functions.web]\n";
+    for line in ["secret set db", "run web -- ls"] {
+        let failure = select_with(manifest, line, no_space).expect_err(line);
+        assert!(failure.message.contains("spce"), "{failure}");
+        assert_eq!(select_with(manifest, line, variable).unwrap(), "shop");
+    }
 }
 
 #[test]
@@ -165,6 +91,7 @@ fn broken_manifest_refuses_commands_that_change_or_run_something() {
         ("secret import .env", true),
         ("secret delete db", true),
         ("volume restore data", true),
+        ("invoke web", true),
         ("secret delete db --space team", false),
         ("secret list", false),
         ("logs web", false),
@@ -207,10 +134,8 @@ fn environment_cannot_overwrite_the_base() {
     assert_eq!(space(&renamed, "up", "default"), "default");
 }
 
-const SECOND_EDITION: &str = "edition = 2\napp = 'blog'\nspace = 'blog'\n[functions.web]\n[environments.staging]\nspace = 'staging'\n";
-
 #[test]
-fn second_edition_is_the_default_of_every_command_with_a_space() {
+fn manifests_space_is_the_default_of_every_command_with_a_space() {
     let mut checked = 0;
     for command in commands_with_space() {
         let line = line(&command);
@@ -219,15 +144,11 @@ fn second_edition_is_the_default_of_every_command_with_a_space() {
         }
         checked += 1;
         for adjust in [no_space, context] {
-            assert_eq!(
-                select_with(SECOND_EDITION, &line, adjust).unwrap(),
-                "blog",
-                "{line}"
-            );
+            assert_eq!(select_with(BLOG, &line, adjust).unwrap(), "blog", "{line}");
         }
         let named = format!("--space other {line}");
         assert_eq!(
-            select_with(SECOND_EDITION, &named, no_space).unwrap(),
+            select_with(BLOG, &named, no_space).unwrap(),
             "other",
             "{line}"
         );
@@ -236,7 +157,7 @@ fn second_edition_is_the_default_of_every_command_with_a_space() {
 }
 
 #[test]
-fn variable_that_contradicts_the_second_edition_stops_changes() {
+fn variable_that_contradicts_the_manifest_stops_changes() {
     for line in [
         "secret delete a",
         "invoke web",
@@ -244,19 +165,19 @@ fn variable_that_contradicts_the_second_edition_stops_changes() {
         "function pause web",
         "rollback blog",
     ] {
-        let failure = select_with(SECOND_EDITION, line, variable).expect_err(line);
+        let failure = select_with(BLOG, line, variable).expect_err(line);
         assert_eq!(
             failure.message,
             "hearth.toml names space blog, but HEARTH_SPACE is shop"
         );
     }
-    let shown = select_with(SECOND_EDITION, "execution list", variable).unwrap();
+    let shown = select_with(BLOG, "execution list", variable).unwrap();
     assert!(
         shown.starts_with("shop warning: using space shop from HEARTH_SPACE"),
         "{shown}"
     );
 
-    let application = shop::application(SECOND_EDITION, None);
+    let application = shop::application(BLOG, None);
     for (line, is_allowed) in [("up", false), ("up --dry-run", true), ("releases", true)] {
         let mut options = parse(line).unwrap().options;
         variable(&mut options);
@@ -269,9 +190,9 @@ fn variable_that_contradicts_the_second_edition_stops_changes() {
 }
 
 #[test]
-fn second_edition_applies_in_subdirectories() {
+fn nearest_manifest_applies_in_subdirectories() {
     let root = tempfile::tempdir().unwrap();
-    std::fs::write(root.path().join(manifest::FILE), SECOND_EDITION).unwrap();
+    std::fs::write(root.path().join(manifest::FILE), BLOG).unwrap();
     let below = root.path().join("src");
     std::fs::create_dir(&below).unwrap();
     assert_eq!(select_in(&below, "list", no_space).unwrap(), "blog");
@@ -279,6 +200,15 @@ fn second_edition_applies_in_subdirectories() {
         select_in(&below, "list --environment staging", no_space).unwrap(),
         "staging"
     );
+    let nested = below.join("nested");
+    std::fs::create_dir(&nested).unwrap();
+    let delete_below = |nearer: &str| {
+        std::fs::write(below.join(manifest::FILE), nearer).unwrap();
+        select_in(&nested, "delete web", no_space).ok()
+    };
+    assert_eq!(delete_below("space = 'shop'").as_deref(), Some("shop"));
+    assert_eq!(delete_below("functionId = 'f'").as_deref(), Some("default"));
+    assert_eq!(delete_below("[broken"), None);
 }
 
 #[test]
@@ -291,12 +221,12 @@ fn environment_selects_the_space_of_any_command() {
     ] {
         let line = format!("{line} --environment staging");
         assert_eq!(
-            select_with(SECOND_EDITION, &line, no_space).unwrap(),
+            select_with(BLOG, &line, no_space).unwrap(),
             "staging",
             "{line}"
         );
     }
-    let unknown = select_with(SECOND_EDITION, "list --environment prod", no_space).unwrap_err();
+    let unknown = select_with(BLOG, "list --environment prod", no_space).unwrap_err();
     assert!(
         unknown.message.contains("environments.prod is missing"),
         "{unknown}"
@@ -305,10 +235,14 @@ fn environment_selects_the_space_of_any_command() {
 }
 
 #[test]
-fn unknown_edition_stops_destructive_commands() {
-    let failure = select_with(&format!("edition = 3\n{BLOG}"), "delete web", no_space).unwrap_err();
-    assert!(
-        failure.message.ends_with("edition is 3, expected 1 or 2"),
-        "{failure}"
-    );
+fn edition_line_is_ignored() {
+    for edition in [1, 2] {
+        let manifest = format!("edition = {edition}\n{BLOG}");
+        let space = |line| select_with(&manifest, line, no_space).unwrap();
+        assert_eq!(space("delete web"), "blog");
+        assert_eq!(space("delete web --environment staging"), "staging");
+        let single = format!("edition = {edition}\nfunctionId = 'f'");
+        let selected = select_with(&single, "secret set db", no_space);
+        assert_eq!(selected.unwrap(), "default");
+    }
 }

@@ -81,7 +81,7 @@ pub struct CreateArgs {
 
     /// Change an existing schedule; options that you omit keep their values
     #[arg(long)]
-    pub(crate) update: bool,
+    update: bool,
 }
 
 /// Creates the schedule, or changes it.

@@ -14,12 +14,13 @@ use crate::project_space::{hint_at_joining, nearest_manifest};
 /// Checks that each of these secrets is new, unused, or used by the application in the current directory.
 ///
 /// # Errors
-/// When only other applications use one, unless the user `is_sure`.
+/// When only other applications use one, or the manifest is too broken to tell, unless the user `is_sure`.
 pub(super) async fn check(options: &Options, names: &[&str], is_sure: bool) -> Result<(), Failure> {
     let dir = nearest_manifest(Path::new(".")).filter(|_| !is_sure);
-    let project = dir.and_then(|dir| Project::read(&dir, options.environment.as_deref()).ok());
-    let Some(Project::Application(own)) = project else {
-        return Ok(());
+    let own = match dir.map(|dir| Project::read(&dir, options.environment.as_deref())) {
+        Some(Ok(Project::Application(own))) => Ok(own.name.clone()),
+        Some(Err(error)) => Err(error),
+        Some(Ok(Project::Function(_))) | None => return Ok(()),
     };
     let api = Api::config(options)?;
     let space = &options.space;
@@ -56,14 +57,19 @@ pub(super) async fn check(options: &Options, names: &[&str], is_sure: bool) -> R
         let owners: Vec<_> = owners
             .map(|application| application.name.as_str())
             .collect();
-        if owners.is_empty() || owners.contains(&own.name.as_str()) {
+        if owners.is_empty() {
+            continue;
+        }
+        let own = own.clone().map_err(|error| {
+            Failure::from(error).hint("nothing was changed; an application uses the secret, so correct hearth.toml, or pass --yes to replace it")
+        })?;
+        if owners.contains(&own.as_str()) {
             continue;
         }
         let message = format!(
-            "the secret {} in space {space} is used by {}, and not by this directory's application, {}",
+            "the secret {} in space {space} is used by {}, and not by this directory's application, {own}",
             secret["name"].as_str().unwrap_or_default(),
             owners.join(", "),
-            own.name
         );
         return Err(Failure::new(Exit::Failed, message).hint("nothing was changed; give this application its own `space` in hearth.toml, or pass --yes to replace the secret"));
     }

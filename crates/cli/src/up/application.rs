@@ -201,10 +201,7 @@ impl Deploy<'_> {
     /// Adds the line of the manifest and hints to an error of the API.
     async fn explain(&self, failure: Failure) -> Failure {
         let mut failure = hint_at_space(self.options, explain::locate(self.application, failure));
-        if failure.has_reason(Reason::ImageUnavailable)
-            && !self.args.pull
-            && self.application.edition >= manifest::Edition::Second
-        {
+        if failure.has_reason(Reason::ImageUnavailable) && !self.args.pull {
             failure = failure
                 .hint("if the deploy kept a live image that is gone, get it again with --pull");
         }

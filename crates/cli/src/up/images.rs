@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use manifest::{Edition, Manifest, Origin};
+use manifest::{Manifest, Origin};
 use protocol::FunctionId;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -145,11 +145,10 @@ impl<'a> Preparation<'a> {
         console: &mut Console<'_>,
     ) -> Result<(), Failure> {
         let id = function.id();
-        let is_pinned = self.cluster_pulls || function.edition >= Edition::Second;
         let files = Layer::stage("scratch", &function.files())
             .map_err(|error| function.files_error(&error))?;
         let mut live = None;
-        if is_pinned && !self.args.pull {
+        if !self.args.pull {
             live = LiveImage::read(self.options, id, &from).await?;
         }
         let mut pin = match &live {
@@ -176,7 +175,7 @@ impl<'a> Preparation<'a> {
             }
         }
         if self.uses_engine(&pin, live.is_some()).await {
-            self.for_engine.push((function, is_pinned.then_some(pin)));
+            self.for_engine.push((function, Some(pin)));
             return Ok(());
         }
         if live.is_none() {

@@ -10,7 +10,7 @@ use serde::de::IgnoredAny;
 use serde_json::{Map, Value, json};
 
 use super::document::{Locator, merge, unknown_field};
-use super::{Artifact, Edition, File, Manifest, defaults, volumes};
+use super::{Artifact, File, Manifest, defaults, volumes};
 use crate::Error;
 
 #[cfg(test)]
@@ -39,7 +39,6 @@ pub struct Application {
     pub functions: Vec<Manifest>,
     pub secrets: BTreeMap<SecretName, SecretSpec>,
     pub space: Option<Space>,
-    pub edition: Edition,
     /// The name and space before overrides, if an environment is selected.
     pub base: Option<(ApplicationName, Option<Space>)>,
     similar_ids: SimilarIds,
@@ -139,7 +138,6 @@ impl Application {
                 file,
                 locator: locator.clone(),
                 has_health_field: true,
-                edition: Edition::First,
             };
             if function.file.function_id.is_some() {
                 return Err(function
@@ -160,7 +158,6 @@ impl Application {
             functions,
             secrets: root.secrets,
             space: root.space,
-            edition: Edition::First,
             base: None,
             similar_ids: SimilarIds::default(),
             locator,

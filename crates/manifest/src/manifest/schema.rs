@@ -48,7 +48,7 @@ mod tests {
             assert_eq!(described, parsed, "{name} in docs/hearth.schema.json");
             assert_eq!(definitions[name]["additionalProperties"], false, "{name}");
         };
-        // The edition is read before the other fields.
+        // The parser drops `edition` before it reads the other fields.
         let with_edition = |names: &[&'static str]| [names, &["edition"]].concat();
         check("application", &with_edition(fields::<Root>()));
         check("environment", &without(fields::<Root>(), &["environments"]));

@@ -90,7 +90,6 @@ impl Images {
     ) -> Self {
         let runtime = Runtime {
             launchers: self.launchers.clone(),
-            routes: self.routes.clone(),
             registry,
             known_uses: parking_lot::Mutex::default(),
         };
@@ -391,7 +390,7 @@ impl Capabilities for Images {
                     let missing = String::from_utf8_lossy(&missing);
                     return Some(format!("node {name} lacks {missing}"));
                 }
-                // An earlier version does not know the query, and a node that is down must not block deploys.
+                // A node that is down must not block deploys.
                 Err(error) => {
                     tracing::info!(peer = name, %error, "isolation of a peer not checked");
                 }

@@ -228,7 +228,6 @@ impl Invoker {
         let version = request.version;
         let begun = request.begun.unwrap_or(attempt.begun);
         let mut invocation = request.into_invocation(begun);
-        attempt.has_request_stream = invocation.request_stream().is_some();
         let outcome = loop {
             if let Err(failure) =
                 self.apply_limits(&registered, &mut invocation, begun, attempt.is_from_release)

@@ -11,8 +11,8 @@ use cluster::PeerClient;
 use futures_util::future::join_all;
 use protocol::time::duration_ms;
 use protocol::{
-    Component, Deadline, Effect, ErrorCode, Failure, Feature, Function, FunctionId, InstanceKey,
-    NodeId, SecretRecord, Workload,
+    Component, Deadline, Effect, ErrorCode, Failure, Function, FunctionId, InstanceKey, NodeId,
+    SecretRecord, Workload,
 };
 use support::Backoff;
 use tokio::time::Instant;
@@ -98,14 +98,6 @@ impl Replacement {
 }
 
 impl Replacements {
-    /// Whether all nodes support standby instances. Otherwise [`Self::start`] starts none.
-    pub fn is_supported(&self) -> bool {
-        self.routes
-            .load()
-            .nodes_without(Feature::Standby)
-            .is_empty()
-    }
-
     /// Whether some node has an instance of a record, as far as gossip says.
     pub fn is_running(&self, key: InstanceKey) -> bool {
         let is_here = (self.pools.load().get(key)).is_some_and(|pool| pool.instances() > 0);
@@ -131,9 +123,6 @@ impl Replacements {
                 .key;
             Replacement::is_possible_for(&replacement.function) && replacement.replaces != [key]
         });
-        if !self.is_supported() {
-            return Ok(Vec::new());
-        }
         let start_timeouts = replacements
             .iter()
             .map(|replacement| replacement.function.start_timeout(self.start_timeout));

@@ -7,17 +7,14 @@ use blob_store::{Error, ImageRuntime, ImageUse};
 use boxed_async::boxed_async;
 use catalog::{Reader, Registry};
 use parking_lot::Mutex;
-use protocol::Feature;
 use protocol::image::{StoredImage, format_digest};
 use protocol::package::Digest;
 
 use crate::instances::{Kind, Launchers};
-use crate::router::RouteTable;
 
 #[derive(Debug)]
 pub(super) struct Runtime {
     pub(super) launchers: Launchers,
-    pub(super) routes: Reader<RouteTable>,
     pub(super) registry: Reader<Registry>,
     pub(super) known_uses: Mutex<KnownUses>,
 }
@@ -64,8 +61,7 @@ impl ImageRuntime for Runtime {
             return false;
         }
         let digest = format_digest(sha256);
-        let earlier_nodes = self.routes.get().nodes_without(Feature::StoredImages);
-        earlier_nodes.is_empty() && launch.can_export_image(&digest).await
+        launch.can_export_image(&digest).await
     }
 
     fn uses(&self) -> Arc<BTreeSet<ImageUse>> {

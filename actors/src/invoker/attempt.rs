@@ -38,8 +38,6 @@ pub(super) struct Attempt {
     pub(super) returns: Returns,
     /// Whether a node failed to pull the image. The call is then routed only to nodes that have it.
     pub(super) needs_image: bool,
-    /// Whether the request is streamed, which older peers do not support.
-    pub(super) has_request_stream: bool,
     /// Attempts on peers that did not succeed.
     pub(super) peer_refusals: u32,
     /// Attempts on this node that did not succeed.
@@ -75,7 +73,6 @@ impl Attempt {
             may_return: false,
             returns: Returns::default(),
             needs_image: false,
-            has_request_stream: false,
             peer_refusals: 0,
             local_failures: 0,
             may_have_run: false,

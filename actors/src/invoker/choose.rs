@@ -6,7 +6,6 @@ use catalog::registry::RegisteredFunction;
 use protocol::{Component, ErrorCode, Failure, Reason};
 use tokio::time::timeout_at;
 
-use super::request_stream::takes_streams;
 use super::{Attempt, Invoker, refusal};
 use crate::instances::{Kind, PoolKind};
 use crate::router::pick::{Choice, Local, PickRequest, Remote, ShedReason, pick};
@@ -145,8 +144,7 @@ impl Invoker {
             };
             let is_candidate = route.is_usable()
                 && route.state.drain.is_none()
-                && !attempt.refused_by.contains(id)
-                && (!attempt.has_request_stream || takes_streams(&route.state.features));
+                && !attempt.refused_by.contains(id);
             is_candidate.then(|| Remote {
                 id: id.clone(),
                 site,

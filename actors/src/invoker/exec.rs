@@ -8,7 +8,7 @@ use catalog::registry::RegisteredFunction;
 use protocol::api::{NodeScaling, ScalingInstance};
 use protocol::invocation::{BodyStream, Call};
 use protocol::one_off::{ExecCommand, OneOff};
-use protocol::{Component, ErrorCode, Failure, Feature, InstanceId, Invocation, NodeId};
+use protocol::{Component, ErrorCode, Failure, InstanceId, Invocation, NodeId};
 use providers::{ExecSpec, Launch};
 use tokio::time::{Instant, sleep};
 
@@ -51,12 +51,6 @@ impl Invoker {
         let routes = self.parts.routes.load();
         let route = routes.peers.values().find(|route| route.peer.name == node);
         let route = route.ok_or_else(|| conflict(format!("node {node} has left the cluster")))?;
-        let features = &route.state.features;
-        if !features.iter().any(|name| name == Feature::Exec.name()) {
-            return Err(conflict(format!(
-                "the instance is on node {node}, which runs an earlier version that cannot enter instances"
-            )));
-        }
         Ok((Some(route.peer.id.clone()), instance.id.clone()))
     }
 

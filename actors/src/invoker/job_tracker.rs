@@ -9,9 +9,7 @@ use catalog::Reader;
 use cluster::PeerClient;
 use parking_lot::Mutex;
 use protocol::peer::JobHead;
-use protocol::{
-    Component, Deadline, ErrorCode, Failure, Feature, FunctionId, Invocation, NodeId, Space,
-};
+use protocol::{Component, Deadline, ErrorCode, Failure, FunctionId, Invocation, NodeId, Space};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -152,7 +150,6 @@ impl JobTracker {
     pub(super) async fn prepare_forward(
         &self,
         job: &Job,
-        route: &PeerRoute,
         may_wait: bool,
     ) -> Result<(JobHead, Option<Registration>), Failure> {
         let Job::Own {
@@ -164,14 +161,7 @@ impl JobTracker {
         else {
             return Ok((job.head(None), None));
         };
-        let can_ask = || {
-            route
-                .state
-                .features
-                .iter()
-                .any(|name| name == Feature::JobStart.name())
-        };
-        let ticket = if (may_wait || *is_stored) && *peers_may_ask && can_ask() {
+        let ticket = if (may_wait || *is_stored) && *peers_may_ask {
             Some(self.issue_ticket(start.clone()))
         } else {
             request_start(start.clone()).await?;

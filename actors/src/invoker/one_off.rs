@@ -10,8 +10,8 @@ use protocol::function::Contract;
 use protocol::invocation::Body;
 use protocol::one_off::{CommandExit, OneOff};
 use protocol::{
-    Component, Deadline, Effect, ErrorCode, Failure, Feature, Function, InstanceKey, Invocation,
-    NodeId, Reply, SecretRecord, Workload,
+    Component, Deadline, Effect, ErrorCode, Failure, Function, InstanceKey, Invocation, NodeId,
+    Reply, SecretRecord, Workload,
 };
 use providers::{Launch, LaunchSpec, Session};
 use tokio::time::Instant;
@@ -145,18 +145,8 @@ impl Invoker {
             Err(AttemptOutcome::Done(_)) => return Ok(Vec::new()),
         };
         let (local, peers, _) = self.view(registered, &pool, attempt, Detail::All);
-        let routes = self.parts.routes.load();
-        let is_supported = |id: &NodeId| {
-            let mut features = routes
-                .peers
-                .get(id)
-                .into_iter()
-                .flat_map(|route| &route.state.features);
-            features.any(|name| name == Feature::OneOffInstances.name())
-        };
-        let peers = peers.into_iter().filter(|peer| is_supported(&peer.id));
         let mut sites = vec![(None, local.site)];
-        sites.extend(peers.map(|peer| (Some(peer.id), peer.site)));
+        sites.extend(peers.into_iter().map(|peer| (Some(peer.id), peer.site)));
         sites.retain(|(_, site)| site.can_run);
         sites.sort_by_key(|(_, site)| Reverse((!site.has_problem, site.has_room, site.has_image)));
         sites.truncate(self.parts.refusals_max as usize + 1);

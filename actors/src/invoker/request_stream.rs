@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use protocol::function::Contract;
 use protocol::invocation::{Body, BodyStream, StreamKind};
-use protocol::{Component, Effect, ErrorCode, Failure, Feature, Function, Invocation};
+use protocol::{Component, Effect, ErrorCode, Failure, Function, Invocation};
 use tokio::time::sleep;
 
 use super::{Invoker, refusal};
@@ -160,12 +160,6 @@ pub(super) fn check_contract(function: &Function) -> Result<(), Failure> {
 /// Whether the client controls the call's duration and can make it fail. Outlier detection ignores such calls.
 pub(super) fn is_upload(invocation: &Invocation) -> bool {
     (invocation.request_stream()).is_some_and(|stream| !stream.is_websocket())
-}
-
-/// Whether a peer with these features supports streamed requests.
-pub(super) fn takes_streams(features: &[String]) -> bool {
-    let wanted = Feature::StreamedRequests.name();
-    features.iter().any(|name| name == wanted)
 }
 
 #[cfg(test)]

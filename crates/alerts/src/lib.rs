@@ -31,7 +31,6 @@ mod transport;
 pub use error::Error;
 pub use peers::{Peer, Peers};
 pub use service::{Alerts, Args, Checks};
-pub use targets::KnownFormats;
 pub use transport::{Body, HttpTransport, SendError, Transport};
 
 /// The name of the check that reports problems of the alerts themselves.

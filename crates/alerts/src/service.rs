@@ -23,7 +23,7 @@ use crate::election::{Election, Role};
 use crate::peers::{Peer, Peers, Query, SyncResponse, encode};
 use crate::replica::Replica;
 use crate::silences::{self, KnownNames, SilenceStore};
-use crate::targets::{KnownFormats, TargetStore};
+use crate::targets::TargetStore;
 use crate::tracker::{Observation, id_of};
 use crate::{CHECK, Error, Transport};
 
@@ -103,12 +103,8 @@ impl Alerts {
     ///
     /// # Errors
     /// Fails if the URL or filter is invalid, the URL or name is taken, there are too many targets, or the store is unavailable.
-    pub async fn add(
-        &self,
-        new: NewAlertTarget,
-        formats: KnownFormats,
-    ) -> Result<AlertTargetStatus, Error> {
-        let target = self.stored.add(new, formats, self.now_ms()).await?;
+    pub async fn add(&self, new: NewAlertTarget) -> Result<AlertTargetStatus, Error> {
+        let target = self.stored.add(new, self.now_ms()).await?;
         Ok(self.status_of(&target))
     }
 

@@ -17,14 +17,6 @@ pub(crate) const TARGETS_MAX: usize = 16;
 const URL_BYTES_MAX: usize = 4096;
 const FILTER_SPACES_MAX: usize = 100;
 
-/// The formats that all nodes know, and that can therefore be a target's default.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum KnownFormats {
-    All,
-    /// The cluster has nodes of an earlier version.
-    JsonAndSlack,
-}
-
 /// The targets in the config store.
 #[derive(Debug)]
 pub(crate) struct TargetStore {
@@ -44,12 +36,7 @@ impl TargetStore {
             .collect())
     }
 
-    pub(crate) async fn add(
-        &self,
-        new: NewAlertTarget,
-        formats: KnownFormats,
-        now_ms: u64,
-    ) -> Result<AlertTarget, Error> {
+    pub(crate) async fn add(&self, new: NewAlertTarget, now_ms: u64) -> Result<AlertTarget, Error> {
         let url = parse_url(&new.url)?;
         check_filter(&new)?;
         let existing = self.list().await?;
@@ -62,7 +49,7 @@ impl TargetStore {
                 return Err(Error::UrlTaken(target.name.clone()));
             }
         }
-        let format = new.format.unwrap_or_else(|| default_format(&url, formats));
+        let format = new.format.unwrap_or_else(|| default_format(&url));
         let name = new.name.unwrap_or_else(|| default_name(format, &existing));
         let key = AlertTarget::key_of(&name);
         let sealed = self.vault.key().await?.seal(&key, url.as_str().as_bytes());
@@ -134,7 +121,7 @@ fn check_filter(new: &NewAlertTarget) -> Result<(), Error> {
     Ok(())
 }
 
-fn default_format(url: &Url, formats: KnownFormats) -> AlertFormat {
+fn default_format(url: &Url) -> AlertFormat {
     let host = url.host_str().unwrap_or_default();
     let is_at = |domain: &str| {
         host.strip_suffix(domain)
@@ -144,7 +131,6 @@ fn default_format(url: &Url, formats: KnownFormats) -> AlertFormat {
     match host {
         "hooks.slack.com" => AlertFormat::Slack,
         _ if is_discord && url.path().ends_with("/slack") => AlertFormat::Slack,
-        _ if formats == KnownFormats::JsonAndSlack => AlertFormat::Json,
         _ if is_discord => AlertFormat::Discord,
         _ if is_at("api.powerplatform.com") => AlertFormat::Teams,
         "chat.googleapis.com" => AlertFormat::GoogleChat,
@@ -190,7 +176,7 @@ mod tests {
             format: None,
             filter: AlertFilter::default(),
         };
-        match targets.add(new, KnownFormats::All, 1).await {
+        match targets.add(new, 1).await {
             Ok(target) => target.name.to_string(),
             Err(error) => error.to_string(),
         }
@@ -223,29 +209,17 @@ mod tests {
     }
 
     #[test]
-    fn host_selects_the_format_if_all_nodes_know_it() {
-        for (url, current, mixed) in [
-            ("https://hooks.slack.com/a", "slack", "slack"),
-            ("https://discord.com/api/webhooks/1/a", "discord", "json"),
-            (
-                "https://ptb.discord.com/api/webhooks/1/a/slack",
-                "slack",
-                "slack",
-            ),
-            ("https://notdiscord.com/a", "json", "json"),
-            ("https://chat.googleapis.com/v1/a", "google-chat", "json"),
-            (
-                "https://a.environment.api.powerplatform.com:443/a",
-                "teams",
-                "json",
-            ),
-            ("https://ntfy.sh/a", "ntfy", "json"),
+    fn host_selects_the_format() {
+        for (url, expected) in [
+            ("https://hooks.slack.com/a", "slack"),
+            ("https://discord.com/api/webhooks/1/a", "discord"),
+            ("https://ptb.discord.com/api/webhooks/1/a/slack", "slack"),
+            ("https://notdiscord.com/a", "json"),
+            ("https://chat.googleapis.com/v1/a", "google-chat"),
+            ("https://a.environment.api.powerplatform.com:443/a", "teams"),
+            ("https://ntfy.sh/a", "ntfy"),
         ] {
-            let format = |formats| default_format(&url.parse().unwrap(), formats).as_str();
-            assert_eq!(
-                [KnownFormats::All, KnownFormats::JsonAndSlack].map(format),
-                [current, mixed]
-            );
+            assert_eq!(default_format(&url.parse().unwrap()).as_str(), expected);
         }
     }
 

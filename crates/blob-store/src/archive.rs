@@ -10,7 +10,6 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use config::settings::PackagesSettings;
-use protocol::Feature;
 use protocol::package::{Archive, Digest};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::OwnedSemaphorePermit;
@@ -36,7 +35,6 @@ const HEADER_LEN_MIN: usize = 46;
 pub struct CheckedArchive {
     pub(crate) archive: Archive,
     pub(crate) bytes: Bytes,
-    pub(crate) has_outside_link: bool,
     /// The name of a node's data directory, if the archive contains one with secrets.
     pub(crate) data_dir: Option<&'static str>,
     /// Limits the number of archives held in memory.
@@ -58,7 +56,6 @@ impl CheckedArchive {
     pub(crate) fn new(bytes: Bytes, settings: &PackagesSettings) -> Result<Self, Error> {
         check_directory(&bytes, settings.files_max)?;
         let mut paths = HashMap::new();
-        let mut has_outside_link = false;
         let mut data_dir = None;
         let bytes_max = settings.unpacked_max.as_u64();
         let unpacked_size = walk(Cursor::new(&bytes), bytes_max, |path, content| {
@@ -71,8 +68,7 @@ impl CheckedArchive {
                 Content::File { reader, .. } => {
                     io::copy(reader, &mut io::sink()).map_err(unreadable)?;
                 }
-                Content::Link(target) => has_outside_link |= !stays_inside(path, target),
-                Content::Directory => {}
+                Content::Link(_) | Content::Directory => {}
             }
             Ok(())
         })?;
@@ -89,7 +85,6 @@ impl CheckedArchive {
         Ok(Self {
             archive,
             bytes,
-            has_outside_link,
             data_dir,
             permit: None,
         })
@@ -113,11 +108,6 @@ impl CheckedArchive {
     /// The archive's digest and sizes.
     pub fn archive(&self) -> Archive {
         self.archive
-    }
-
-    /// The feature that a node needs to unpack this archive, if any.
-    pub fn feature(&self) -> Option<Feature> {
-        self.has_outside_link.then_some(Feature::OutsideLinks)
     }
 }
 
@@ -237,22 +227,6 @@ fn relative_path(name: &str, is_dir: bool) -> Result<PathBuf, Error> {
     Err(Error::Invalid(format!(
         "the archive has the path {name:?}, expected {expected}"
     )))
-}
-
-/// Whether a symlink's target stays inside the archive. Only leading `..` components are safe: after a name, `..` could
-/// climb out of another link's target.
-fn stays_inside(path: &Path, target: &str) -> bool {
-    let parts = Path::new(target)
-        .components()
-        .filter(|part| *part != Component::CurDir);
-    let levels_up = parts
-        .clone()
-        .take_while(|part| *part == Component::ParentDir)
-        .count();
-    levels_up < path.iter().count()
-        && parts
-            .skip(levels_up)
-            .all(|part| matches!(part, Component::Normal(_)))
 }
 
 fn check_link(path: &Path, target: &str) -> Result<(), Error> {

@@ -44,10 +44,6 @@ pub(crate) async fn start_requested(
     shared: &GatewayState,
     replacements: Vec<Replacement>,
 ) -> Result<Vec<String>, Failure> {
-    if (shared.node.replacements()).is_some_and(|nodes| !nodes.is_supported()) {
-        let note = "the change took effect at once, because some nodes are too old to start its instances first";
-        return Ok(vec![note.to_owned()]);
-    }
     start(shared, replacements).await.map_err(|error| Failure {
         message: format!("nothing was changed, because {error}"),
         ..error.failure

@@ -80,7 +80,6 @@ impl Code {
             blob_store::Error::Invalid(why) => refuse(format!("{within}{member}: {why}")),
             error => error.into(),
         })?;
-        context.catalog().require_features(checked.feature())?;
         Ok(Self::Zip(checked))
     }
 

@@ -1,8 +1,8 @@
 //! AWS's defaults for functions created through this API. They are written into new records, so existing functions are
 //! unaffected.
 
+use protocol::Function;
 use protocol::function::LAMBDA_USER;
-use protocol::{Feature, Function};
 
 use crate::context::Context;
 
@@ -19,9 +19,7 @@ const ATTEMPTS: u32 = 3;
 /// Writes the defaults into a new function, unless `lambda.aws_defaults` is off.
 pub(crate) fn apply(context: &Context, function: &mut Function) {
     if context.shared.lambda.aws_defaults {
-        write(function, |feature| {
-            context.catalog().require_features([feature]).is_ok()
-        });
+        write(function);
     }
 }
 
@@ -46,18 +44,12 @@ fn has_defaults(function: &Function) -> bool {
     metadata.is_some_and(|metadata| metadata.contains_key(MARK))
 }
 
-/// Writes the defaults. One that some node does not support is skipped rather than rejected, since the client did not
-/// ask for it.
-fn write(function: &mut Function, is_supported: impl Fn(Feature) -> bool) {
+fn write(function: &mut Function) {
     let memory_mb = function.limits().memory_mb;
     let limits = function.limits.get_or_insert_default();
     limits.cpus = Some(cpus(memory_mb));
-    if is_supported(Feature::ThreadLimit) {
-        limits.threads = Some(THREADS);
-    }
-    if is_supported(Feature::SandboxUser) {
-        function.sandbox.get_or_insert_default().user = Some(LAMBDA_USER.to_owned());
-    }
+    limits.threads = Some(THREADS);
+    function.sandbox.get_or_insert_default().user = Some(LAMBDA_USER.to_owned());
     let delivery = function.delivery.get_or_insert_default();
     (delivery.attempts, delivery.retry_in_workflows) = (Some(ATTEMPTS), Some(false));
     let metadata = function.metadata.get_or_insert_default();
@@ -73,7 +65,6 @@ fn cpus(memory_mb: u32) -> f64 {
 
 #[cfg(test)]
 mod tests {
-    use protocol::Record;
     use serde_json::json;
 
     use super::*;
@@ -87,7 +78,7 @@ mod tests {
     fn new_function_gets_aws_defaults() {
         for (memory_mb, cpus) in [(128, 1.0), (3538, 2.0), (10_240, 5.79)] {
             let mut function = function(memory_mb);
-            write(&mut function, |_| true);
+            write(&mut function);
             assert_eq!(function.limits().cpus, cpus);
             assert_eq!(function.threads(), Some(1024));
             assert_eq!(function.user(), Some("993:990"));
@@ -98,17 +89,10 @@ mod tests {
     }
 
     #[test]
-    fn defaults_need_no_feature_that_a_node_lacks() {
-        let mut function = function(128);
-        write(&mut function, |_| false);
-        assert!(function.features().is_empty());
-    }
-
-    #[test]
     fn only_default_processors_follow_the_memory() {
         let [stored, mut new, mut chosen] = [128; 3].map(function);
-        write(&mut new, |_| true);
-        write(&mut chosen, |_| true);
+        write(&mut new);
+        write(&mut chosen);
         chosen.limits.get_or_insert_default().cpus = Some(0.5);
         for (mut function, cpus) in [(stored, 1.0), (new, 2.0), (chosen, 0.5)] {
             set_memory(&mut function, 3538);

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use protocol::Feature;
 use tokio::time::{Instant, sleep};
 
 use crate::Monitor;
@@ -18,7 +17,7 @@ impl Monitor {
     pub(crate) async fn sample_groups(&self) {
         let mut due = Instant::now();
         loop {
-            if !self.is_first_node_with(Feature::GroupBacklog) {
+            if !self.is_first_node() {
                 self.sampled.lock().groups.clear();
                 due = Instant::now();
             } else if due <= Instant::now() {
@@ -36,14 +35,11 @@ impl Monitor {
         }
     }
 
-    /// Whether no live node with this feature has a lower ID.
-    fn is_first_node_with(&self, feature: Feature) -> bool {
+    /// Whether no live node has a lower ID.
+    fn is_first_node(&self) -> bool {
         let members = self.members.borrow();
-        !members.values().any(|member| {
-            let mut features = member.state.features.iter();
-            member.is_alive
-                && member.id < self.node_id
-                && features.any(|name| name == feature.name())
-        })
+        !members
+            .values()
+            .any(|member| member.is_alive && member.id < self.node_id)
     }
 }

@@ -3,7 +3,6 @@
 use std::assert_matches;
 
 use futures_util::{StreamExt, stream};
-use protocol::Feature;
 use protocol::invocation::{BodyStream, Call, StreamKind};
 use tokio::sync::mpsc::UnboundedSender;
 
@@ -45,18 +44,6 @@ async fn call_is_retried_only_while_its_stream_is_untouched() {
         assert_eq!(failure(outcome).effect, Effect::Interrupted);
         assert_eq!(called_peers(&node).len(), calls);
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn peer_without_the_feature_gets_no_stream() {
-    let node = TestNode::start().await;
-    let key = node.register("echo", json!({})).await;
-    let mut earlier = member("n2", &[(key, 1, 1)]);
-    (earlier.state.features).retain(|name| name != Feature::StreamedRequests.name());
-    node.set_members([earlier]).await;
-    let (request, _) = streamed(&node, StreamKind::Chunked);
-    let completed = node.running.control.invoker.invoke(request).await.unwrap();
-    assert!(!completed.is_forwarded && called_peers(&node).is_empty());
 }
 
 #[tokio::test(start_paused = true)]

@@ -286,7 +286,7 @@ impl Cluster {
             format: Some(format),
             filter,
         };
-        self.node("n1").add(new, KnownFormats::All).await.unwrap();
+        self.node("n1").add(new).await.unwrap();
     }
 
     async fn silence(&self, selector: Value, duration: Duration) -> SilenceId {

@@ -60,16 +60,15 @@ fn archives_that_escape_or_exceed_limits_are_refused() {
 }
 
 #[test]
-fn links_may_leave_the_archive_once_all_nodes_unpack_them() {
-    for (name, target, is_outside) in [
-        ("a/b", "-> ../c", false),
-        ("a", "-> /opt/nodejs", true),
-        ("a", "-> ..", true),
-        ("././a/b", "-> ../../c", true),
-        ("b", "-> a/..", true),
+fn links_may_leave_the_archive() {
+    for (name, target) in [
+        ("a/b", "-> ../c"),
+        ("a", "-> /opt/nodejs"),
+        ("a", "-> .."),
+        ("././a/b", "-> ../../c"),
+        ("b", "-> a/.."),
     ] {
-        let feature = check(zip(&[(name, target)])).unwrap().feature();
-        assert_eq!(feature.is_some(), is_outside, "{name} {target}");
+        assert!(check(zip(&[(name, target)])).is_ok(), "{name} {target}");
     }
 }
 

@@ -2,14 +2,13 @@
 
 use std::sync::Arc;
 
-use alerts::KnownFormats;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use gateway_core::{AuditNote, Error, GatewayState, PathParams, routes};
 use http::StatusCode;
-use protocol::alert::{self, AlertTargetList, AlertTargetStatus, NewAlertTarget};
+use protocol::alert::{AlertTargetList, AlertTargetStatus, NewAlertTarget};
 use protocol::api::Errors;
-use protocol::{AlertTargetName, Failure, Feature};
+use protocol::{AlertTargetName, Failure};
 use utoipa_axum::router::OpenApiRouter;
 
 use super::{JsonLine, no_content_response, read_json};
@@ -49,7 +48,7 @@ async fn list(State(shared): State<Arc<GatewayState>>) -> Result<JsonLine<AlertT
     responses(
         (status = 201, description = "The target is added", body = AlertTargetStatus),
         (status = 400, description = "A field is invalid", body = Errors),
-        (status = 409, description = "The name or URL is taken, there are 16 targets, or a node is too old for alerts, the format or a filter", body = Errors),
+        (status = 409, description = "The name or URL is taken, or there are 16 targets", body = Errors),
     ),
 )]
 async fn add(
@@ -59,17 +58,10 @@ async fn add(
 ) -> Result<(StatusCode, JsonLine<AlertTargetStatus>), Error> {
     let expected = r#"{"url", "name"?, "format"?, "filter"?: {"severity"?, "spaces"?}}"#;
     let new: NewAlertTarget = read_json(&shared, request, expected).await?;
-    let catalog = shared.catalog();
-    catalog.require_features(alert::features(new.format, &new.filter))?;
-    let formats = if catalog.require_features([Feature::AlertOptions]).is_ok() {
-        KnownFormats::All
-    } else {
-        KnownFormats::JsonAndSlack
-    };
     let target = shared
         .services()?
         .alerts
-        .add(new, formats)
+        .add(new)
         .await
         .map_err(Failure::from)?;
     note.detail("format", target.format);

@@ -68,7 +68,6 @@ pub(super) async fn upload(
             archive.sha256
         )));
     }
-    shared.catalog().require_features(checked.feature())?;
     packages.put(&space, checked).await?;
     Ok(JsonLine(archive))
 }

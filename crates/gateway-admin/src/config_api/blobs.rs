@@ -8,10 +8,10 @@ use axum::response::{IntoResponse, Response};
 use futures_util::future::{FutureExt, TryFutureExt};
 use gateway_core::{Error, GatewayState, PathParams, routes};
 use http::header;
+use protocol::Space;
 use protocol::api::Errors;
 use protocol::image::Blob;
 use protocol::package::Digest;
-use protocol::{Feature, Space};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
@@ -47,7 +47,6 @@ pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     request_body = BlobDigests,
     responses(
         (status = 200, description = "The missing blobs", body = BlobDigests),
-        (status = 409, description = "A node is too old to store images", body = Errors),
     ),
 )]
 async fn find_missing(
@@ -57,7 +56,6 @@ async fn find_missing(
 ) -> Result<JsonLine<BlobDigests>, Error> {
     let space = parse_space(&space)?;
     let wanted: BlobDigests = read_json(&shared, request, r#"{"blobs": ["SHA256"]}"#).await?;
-    shared.catalog().require_features([Feature::StoredImages])?;
     let packages = shared.packages()?;
     let blobs = packages.missing_blobs(&space, wanted.blobs).await?;
     Ok(JsonLine(BlobDigests { blobs }))
@@ -76,7 +74,6 @@ async fn find_missing(
     responses(
         (status = 200, description = "The blob is stored on this node", body = Blob),
         (status = 408, description = "The upload stalled for longer than `limits.body_timeout`", body = Errors),
-        (status = 409, description = "A node is too old to store images", body = Errors),
     ),
 )]
 async fn upload(
@@ -117,7 +114,6 @@ async fn download(
     responses(
         (status = 200, description = "The blob is stored on this node", body = Blob),
         (status = 408, description = "The upload stalled for longer than `limits.body_timeout`", body = Errors),
-        (status = 409, description = "A node is too old to store images", body = Errors),
     ),
 )]
 async fn upload_imported(
@@ -173,7 +169,6 @@ async fn receive(
 ) -> Result<JsonLine<Blob>, Error> {
     let packages = shared.packages()?;
     let sha256 = parse_sha256(sha256)?;
-    shared.catalog().require_features([Feature::StoredImages])?;
     let (sender, body) = body_channel();
     let upload = packages.upload_blob(space.as_ref(), sha256, body);
     let blob = feed(shared, request, sender, upload.err_into::<Error>().boxed()).await?;

@@ -7,9 +7,9 @@ use axum::response::Response;
 use certificates::Service;
 use gateway_core::{Error, GatewayState, PathParams, routes};
 use http::StatusCode;
+use protocol::Space;
 use protocol::api::Errors;
 use protocol::certificate::{AcmeReport, AcmeSettings, CertificateList, CertificateStatus};
-use protocol::{Feature, Space};
 use serde::Deserialize;
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
@@ -67,7 +67,7 @@ async fn list(
         (status = 200, description = "The certificate is stored", body = CertificateStatus),
         (status = 400, description = "The key does not match the certificate, or the certificate is not valid for the host", body = Errors),
         (status = 404, description = "The space has no domain with this host", body = Errors),
-        (status = 409, description = "A node is too old to support certificates, or the space has too many unused certificates", body = Errors),
+        (status = 409, description = "The space has too many unused certificates", body = Errors),
     ),
 )]
 async fn upload(
@@ -79,7 +79,6 @@ async fn upload(
     let sent: CertificateUpload = read_json(&shared, request, expected).await?;
     let space = parse_space(&space)?;
     let key = Plaintext::from(sent.key.into_bytes());
-    shared.catalog().require_features([Feature::Certificates])?;
     let service = service(&shared)?;
     let status = service.upload(&space, &host, sent.chain, &key).await?;
     Ok(JsonLine(status))
@@ -155,7 +154,6 @@ async fn show_acme(State(shared): State<Arc<GatewayState>>) -> Result<JsonLine<A
     responses(
         (status = 200, description = "The settings are stored", body = AcmeReport),
         (status = 400, description = "A field is invalid", body = Errors),
-        (status = 409, description = "A node is too old to support certificates", body = Errors),
     ),
 )]
 async fn enable_acme(
@@ -164,7 +162,6 @@ async fn enable_acme(
 ) -> Result<JsonLine<AcmeReport>, Error> {
     let expected = r#"{"email": "ADDRESS", "directory": "URL", "directoryCa": "PEM"}"#;
     let acme: AcmeSettings = read_json(&shared, request, expected).await?;
-    shared.catalog().require_features([Feature::Certificates])?;
     service(&shared)?.enable_acme(&acme).await?;
     tracing::info!(directory = %acme.directory, "ACME enabled");
     Ok(JsonLine(AcmeReport { acme: Some(acme) }))

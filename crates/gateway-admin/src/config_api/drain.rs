@@ -10,7 +10,7 @@ use axum::response::Response;
 use gateway_core::{Error, GatewayState, PathParams, Query};
 use http::Uri;
 use protocol::api::{ClusterNode, DrainRequested, Errors};
-use protocol::{Component, Effect, ErrorCode, Failure, Feature, NodeId};
+use protocol::{Component, Effect, ErrorCode, Failure, NodeId};
 use serde::Deserialize;
 use store::etcd::MemberHealth;
 use store::retry_on_conflict;
@@ -51,7 +51,7 @@ struct Voter {
     responses(
         (status = 200, description = "The node is marked for draining", body = DrainRequested),
         (status = 404, description = "There is no such node", body = Errors),
-        (status = 409, description = "No other node can take over the work, etcd needs the node for its quorum, or a node is too old", body = Errors),
+        (status = 409, description = "No other node can take over the work, or etcd needs the node for its quorum", body = Errors),
     ),
 )]
 pub(super) async fn drain(
@@ -61,7 +61,6 @@ pub(super) async fn drain(
 ) -> Result<JsonLine<DrainRequested>, Error> {
     let nodes = shared.node.cluster().nodes;
     require_node(&nodes, &name)?;
-    shared.catalog().require_features([Feature::NodeDrain])?;
     let volumes = volumes_on(&shared, &name).await?;
     let drains = shared.catalog().drains();
     retry_on_conflict!("the list of drained nodes", {

@@ -241,7 +241,6 @@ async fn backlog_warning(shared: &GatewayState, space: &str, id: &str) -> Option
         (status = 200, description = "The record, even if it was already paused", body = Function),
         (status = 400, description = "The function is a worker", body = Errors),
         (status = 404, description = "There is no such function", body = Errors),
-        (status = 409, description = "A node is too old to support pausing", body = Errors),
     ),
 )]
 pub(super) async fn pause(

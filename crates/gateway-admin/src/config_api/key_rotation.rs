@@ -34,7 +34,7 @@ pub(super) async fn preview(
     tag = "config",
     responses(
         (status = 200, description = "The keys are replaced", body = KeyRotation),
-        (status = 409, description = "The cluster secret is being rotated, or a node is too old to rotate keys", body = Errors),
+        (status = 409, description = "The cluster secret is being rotated", body = Errors),
     ),
 )]
 pub(super) async fn rotate(

@@ -7,7 +7,6 @@ use axum::response::Response;
 use backups::Backups;
 use gateway_core::{Error, GatewayState, routes};
 use http::StatusCode;
-use protocol::Feature;
 use protocol::api::{BackupReport, BackupSchedule, Errors};
 use utoipa_axum::router::OpenApiRouter;
 
@@ -68,7 +67,7 @@ async fn request_backup(
     responses(
         (status = 200, description = "The backups are scheduled", body = BackupReport),
         (status = 400, description = "A field is invalid, the destination cannot be used, or the node is part of a recovery drill", body = Errors),
-        (status = 409, description = "Nobody has confirmed the recovery key, or a node is too old for this schedule", body = Errors),
+        (status = 409, description = "Nobody has confirmed the recovery key", body = Errors),
     ),
 )]
 async fn schedule(
@@ -78,11 +77,6 @@ async fn schedule(
     let expected = r#"{"destination": "/DIRECTORY" or "s3://BUCKET/PREFIX", "everyMs": N, "keep": N, "keepDaily": N, "keepWeekly": N}"#;
     let wanted: BackupSchedule = read_json(&shared, request, expected).await?;
     let backups = require_backups(&shared)?;
-    let catalog = shared.catalog();
-    catalog.require_features([Feature::ScheduledBackups])?;
-    if wanted.keep_daily.max(wanted.keep_weekly) > Some(0) {
-        catalog.require_features([Feature::BackupRetention])?;
-    }
     let status = backups.schedule(&wanted).await?;
     tracing::info!(destination = %status.destination, "backups scheduled");
     let status = Some(status);

@@ -220,10 +220,7 @@ async fn try_values(
     secrets: &[SecretRecord],
 ) -> Result<Vec<String>, Failure> {
     let mut unchecked = shared.catalog().secrets().functions_to_check(secrets);
-    let nodes = shared
-        .node
-        .replacements()
-        .filter(|nodes| nodes.is_supported());
+    let nodes = shared.node.replacements();
     let mut replacements = Vec::new();
     for old in shared.catalog().secrets().records_using(secrets) {
         let check = unchecked

@@ -10,7 +10,7 @@ use gateway_core::{AuditNote, Error, GatewayState, PathParams, routes};
 use http::StatusCode;
 use protocol::api::Errors;
 use protocol::silence::{AddedSilence, NewSilence, SilenceList};
-use protocol::{Failure, Feature, SilenceId};
+use protocol::{Failure, SilenceId};
 use utoipa_axum::router::OpenApiRouter;
 
 use super::{JsonLine, findings, no_content_response, read_json};
@@ -45,7 +45,7 @@ async fn list(State(shared): State<Arc<GatewayState>>) -> Result<JsonLine<Silenc
     responses(
         (status = 201, description = "The silence is added", body = AddedSilence),
         (status = 400, description = "A field is invalid, or names an unknown alert, check or node", body = Errors),
-        (status = 409, description = "There are 100 silences, or a node is too old to respect them", body = Errors),
+        (status = 409, description = "There are 100 silences", body = Errors),
     ),
 )]
 async fn add(
@@ -60,9 +60,6 @@ async fn add(
     note.target(&new.selector.to_string());
     note.detail("durationSeconds", new.duration_seconds);
     note.detail("reason", &new.reason);
-    shared
-        .catalog()
-        .require_features([Feature::AlertSilences])?;
     let mut report = Box::pin(findings::collect(&shared)).await?;
     // A check that does not apply now can be silenced in advance.
     let checks = doctor::CHECKS.iter().chain(volumes::CHECKS);

@@ -8,9 +8,9 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use catalog::{ListedImage, NameOptions};
 use gateway_core::{AuditNote, Error, GatewayState, PathParams, Query, routes};
+use protocol::Space;
 use protocol::api::Errors;
 use protocol::image::{PullRequest, PulledImage, format_digest, parse_digest};
-use protocol::{Feature, Space};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
@@ -87,7 +87,6 @@ pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
     request_body = NewImage,
     responses(
         (status = 200, description = "The image is stored", body = SentImage),
-        (status = 409, description = "A node is too old to store images", body = Errors),
     ),
 )]
 async fn put(
@@ -106,7 +105,6 @@ async fn put(
         ))
     })?;
     let catalog = shared.catalog().on_behalf_of(&caller);
-    catalog.require_features([Feature::StoredImages])?;
     let options = NameOptions {
         keep: image.keep.unwrap_or(true),
         is_trusted: image.trusted.unwrap_or(true),
@@ -134,7 +132,6 @@ async fn put(
     responses(
         (status = 200, description = "The space has the blobs", body = PulledImage),
         (status = 404, description = "There is no such image, or the space may not use it", body = Errors),
-        (status = 409, description = "A node is too old to store images", body = Errors),
         (status = 413, description = "The image exceeds the space's quota", body = Errors),
     ),
 )]
@@ -149,7 +146,6 @@ async fn pull(
     let request: PullRequest = read_json(&shared, request, r#"{"image": "NAME:TAG"}"#).await?;
     note.target(&request.image);
     let catalog = shared.catalog().on_behalf_of(&caller);
-    catalog.require_features([Feature::StoredImages])?;
     let pulled = Box::pin(catalog.images().pull(&space, &request)).await?;
     tracing::info!(%space, image = request.image, digest = pulled.digest, "image pulled");
     Ok(JsonLine(pulled))

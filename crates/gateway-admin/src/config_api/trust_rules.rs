@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use gateway_core::{AuditNote, Error, GatewayState, PathParams, warnings};
 use http::StatusCode;
 use protocol::api::{Errors, Finding, Findings, Severity};
-use protocol::{Feature, Space, TrustRule};
+use protocol::{Space, TrustRule};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -66,15 +66,8 @@ pub(super) async fn create(
     let mut rule: TrustRule = read_json(&shared, request, expected).await?;
     rule.check().map_err(Error::invalid)?;
     note.target(&rule.name);
-    shared.catalog().require_features([Feature::Oidc])?;
     let mut problems = rule.warnings();
-    match shared.catalog().require_features([Feature::TrustTriggers]) {
-        Ok(()) => rule.apply_default_triggers(),
-        Err(error) if rule.is_restricted() => return Err(error.into()),
-        Err(_) => problems.push(
-            "the rule allows every trigger except pull requests, because some nodes cannot check triggers; add it again after the upgrade".to_owned(),
-        ),
-    }
+    rule.apply_default_triggers();
     let rule = shared.accounts()?.add_trust_rule(&space, rule).await?;
     note.detail("rule", &rule);
     problems.extend(probe(&shared, &rule.issuer).await);

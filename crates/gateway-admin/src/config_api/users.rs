@@ -10,7 +10,7 @@ use config::settings::Secret;
 use gateway_core::{AuditNote, Error, GatewayState, PathParams, Query};
 use http::StatusCode;
 use protocol::api::Errors;
-use protocol::{Feature, Space, UserLimits};
+use protocol::{Space, UserLimits};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -273,7 +273,6 @@ pub(super) async fn join(
 /// Give a user read-only access to a space.
 ///
 /// An existing member is downgraded to a viewer. Use `DELETE /v1/spaces/{space}/members/{id}` to remove a viewer.
-// This is a separate route because an older node would ignore an option on `join`, and add a full member.
 #[utoipa::path(
     put,
     path = "/v1/spaces/{space}/viewers/{id}",
@@ -283,7 +282,7 @@ pub(super) async fn join(
     responses(
         (status = 200, description = "The user", body = User),
         (status = 404, description = "There is no such user", body = Errors),
-        (status = 409, description = "The user is being deleted, or a node is too old to support viewers", body = Errors),
+        (status = 409, description = "The user is being deleted", body = Errors),
     ),
 )]
 pub(super) async fn join_as_viewer(
@@ -292,7 +291,6 @@ pub(super) async fn join_as_viewer(
     PathParams((space, id)): PathParams<(Space, UserId)>,
 ) -> Result<JsonLine<User>, Error> {
     note_user(&shared, &note, &id).await?;
-    shared.catalog().require_features([Feature::Viewers])?;
     let user = shared.accounts()?.join_space_as_viewer(&id, &space).await?;
     Ok(JsonLine(user))
 }

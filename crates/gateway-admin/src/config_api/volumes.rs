@@ -12,7 +12,7 @@ use http::StatusCode;
 use protocol::api::{
     Errors, VolumeBackups, VolumeList, VolumeMove, VolumeOperation, VolumeRestore,
 };
-use protocol::{Feature, Space, VolumeName};
+use protocol::{Space, VolumeName};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
@@ -138,7 +138,7 @@ async fn list_backups(
     Extension(caller): Extension<Caller>,
     Query(BackupsQuery { from }): Query<BackupsQuery>,
 ) -> Result<JsonLine<VolumeBackups>, Error> {
-    authorize_source(&shared, &caller, from.as_deref())?;
+    authorize_source(&caller, from.as_deref())?;
     let backups = shared
         .services()?
         .volumes
@@ -206,7 +206,7 @@ async fn restore(
     note.detail("nodeIsOff", &wanted.node_is_off);
     note.detail("from", &wanted.from);
     note.detail("replaceOthers", wanted.replace_others.then_some(true));
-    authorize_source(&shared, &caller, wanted.from.as_deref())?;
+    authorize_source(&caller, wanted.from.as_deref())?;
     if wanted.node.is_some() || wanted.node_is_off.is_some() {
         require_admin(&caller)?;
     }
@@ -298,17 +298,10 @@ fn accepted(
     (StatusCode::ACCEPTED, JsonLine(operation))
 }
 
-/// Only admins may make a node read a path or bucket. An older node would ignore it, and use the scheduled destination.
-fn authorize_source(
-    shared: &GatewayState,
-    caller: &Caller,
-    from: Option<&str>,
-) -> Result<(), Error> {
+/// Only admins may make a node read a path or bucket.
+fn authorize_source(caller: &Caller, from: Option<&str>) -> Result<(), Error> {
     if from.is_some() {
         require_admin(caller)?;
-        shared
-            .catalog()
-            .require_features([Feature::RestoreSource])?;
     }
     Ok(())
 }

@@ -11,7 +11,6 @@ use config::settings::Secret;
 use gateway_core::{AuditNote, Error, GatewayState, routes};
 use http::StatusCode;
 use oidc::{Attempt, SignIn};
-use protocol::Feature;
 use protocol::jwt::is_loopback;
 use serde::{Deserialize, Serialize};
 use url::{Url, form_urlencoded};
@@ -216,8 +215,6 @@ async fn finish(
 }
 
 fn provider(shared: &GatewayState) -> Result<&SignIn, Error> {
-    // An older node would extend the session at each refresh.
-    shared.catalog().require_features([Feature::Oidc])?;
     shared
         .sign_in
         .as_ref()

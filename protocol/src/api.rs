@@ -406,6 +406,21 @@ pub struct Cluster {
     pub store_staleness_seconds: f64,
     /// All nodes including this one, sorted by name.
     pub nodes: Vec<ClusterNode>,
+    /// The cluster version. Absent until the node has read it from the store, or if the node runs version 0.2.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<ClusterVersionStatus>,
+}
+
+/// The version whose behaviour all nodes share, and the nodes that are behind.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ClusterVersionStatus {
+    /// The cluster version, such as `0.3`. It rises once all members are upgraded, and never falls.
+    pub current: String,
+    /// The members, running or not, that must be upgraded or removed before the cluster reaches this node's version.
+    pub held_back_by: Vec<String>,
+    /// The running nodes that are older than the cluster version. The other nodes exchange no calls with them.
+    pub shut_out: Vec<String>,
 }
 
 /// One node of [`Cluster`].

@@ -9,8 +9,8 @@
 //!   control time. It does not map errors to HTTP status codes, because the gateway decides those in one place.
 //! - IDs are validated when they are constructed, so they can go into store keys and headers without further checks.
 //! - New fields have defaults, and rewriting a record keeps its unknown fields ([`stored`]), because nodes of
-//!   neighbouring versions share one store during an upgrade. Anything that an earlier node would misread needs a
-//!   [`Feature`].
+//!   neighbouring versions share one store during an upgrade. Anything that an earlier node would misread waits for
+//!   the [`ClusterVersion`].
 //! - Only this crate computes instance keys ([`Function::instance_key`]), because all nodes must agree on which
 //!   instances are interchangeable.
 
@@ -18,6 +18,7 @@ pub mod alert;
 pub mod api;
 pub mod application;
 pub mod certificate;
+mod cluster_version;
 pub mod code;
 pub mod cors;
 pub mod destination;
@@ -26,7 +27,6 @@ pub mod event;
 pub mod event_source;
 pub mod event_type;
 pub mod execution;
-pub mod feature;
 pub mod function;
 pub mod function_url;
 pub mod hint;
@@ -63,6 +63,7 @@ pub mod volume;
 pub mod workflow;
 pub mod workload;
 
+pub use cluster_version::ClusterVersion;
 pub use code::{Component, Effect, ErrorCode, Failure, FailureResponse};
 pub use cors::{CorsId, CorsRecord};
 pub use destination::Destination;
@@ -71,7 +72,6 @@ pub use event::Event;
 pub use event_source::{EventSourceMapping, QueueArn};
 pub use event_type::EventTypeRecord;
 pub use execution::{Execution, ExecutionId};
-pub use feature::Feature;
 pub use function::Function;
 pub use function_url::FunctionUrl;
 pub use id::{

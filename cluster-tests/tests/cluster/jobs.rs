@@ -162,7 +162,7 @@ async fn timing_job_in_etcd_outlasts_a_pause() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn timing_job_in_nats_outlasts_a_pause() {
+async fn repeat_timing_job_in_nats_outlasts_a_pause() {
     job_outlasts_a_pause_of_four_seconds(Sandbox::builder().nodes(1).nats().start().await).await;
 }
 

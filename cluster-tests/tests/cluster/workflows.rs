@@ -66,7 +66,7 @@ async fn workflow_of_a_full_space_ends_while_events_wait_for_room() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn workflow_of_a_full_space_ends_while_events_fill_nats() {
+async fn repeat_workflow_of_a_full_space_ends_while_events_fill_nats() {
     let builder = Sandbox::builder().env("HEARTH_QUEUE__JETSTREAM__LEN_MAX", "10");
     Box::pin(fill_space_and_queue(builder.nats())).await;
 }

@@ -36,7 +36,7 @@ async fn heavy_events_in_embedded_queues_are_delivered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_events_in_etcd_are_delivered() {
+async fn repeat_heavy_events_in_etcd_are_delivered() {
     check(["etcd-kill-one", "etcd-stop", "etcd-kill-store"]).await;
 }
 

@@ -68,7 +68,7 @@ async fn accept(node: &Node) -> Result<String, String> {
 
 /// Any server can become the leader, also after a restart, and a stopped leader is replaced as soon as a killed one.
 #[tokio::test(flavor = "multi_thread")]
-async fn events_are_accepted_soon_after_stream_leader_died() {
+async fn long_events_are_accepted_soon_after_stream_leader_died() {
     let mut scene = Scene::new().await;
     scene.accepts().await;
     for way in ["was killed", "was stopped"] {

@@ -225,7 +225,7 @@ exit 3
 "#;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn scheduled_command_gets_files_and_secrets_in_the_engine() {
+async fn repeat_scheduled_command_gets_files_and_secrets_in_the_engine() {
     Box::pin(check_scheduled_command("engine")).await;
 }
 

@@ -28,7 +28,7 @@ async fn heavy_native_workers_are_reachable_in_their_space() {
 
 /// Like the packaged service, the nodes have no capabilities.
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_engine_workers_are_reachable_in_their_space() {
+async fn repeat_heavy_engine_workers_are_reachable_in_their_space() {
     let scene = Scene::start("engine", &["setpriv", "--bounding-set", "-all"]).await;
     Box::pin(scene.check_names()).await;
     scene.check_server().await;

@@ -26,7 +26,7 @@ async fn light_native_node_finds_blocked_paths_and_follows_the_machine() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn light_engine_node_finds_blocked_paths_and_follows_the_machine() {
+async fn repeat_light_engine_node_finds_blocked_paths_and_follows_the_machine() {
     Box::pin(check("engine")).await;
 }
 

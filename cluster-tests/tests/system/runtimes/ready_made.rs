@@ -69,7 +69,7 @@ impl Drop for Background {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_native_runs_a_compose_project_without_a_client_engine() {
+async fn repeat_heavy_native_runs_a_compose_project_without_a_client_engine() {
     Box::pin(check("native")).await;
 }
 

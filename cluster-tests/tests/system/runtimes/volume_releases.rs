@@ -45,7 +45,7 @@ async fn heavy_native_volume_has_one_instance_through_releases_and_outages() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_engine_volume_has_one_instance_through_releases() {
+async fn repeat_heavy_engine_volume_has_one_instance_through_releases() {
     let scene = Scene::start("engine").await;
     Box::pin(scene.check_releases()).await;
     Box::pin(scene.check_commands()).await;

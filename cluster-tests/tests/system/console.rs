@@ -36,7 +36,7 @@ async fn exclusive_operator_completes_tasks_in_the_console() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_failing_application_shows_cause_onset_and_release() {
+async fn long_failing_application_shows_cause_onset_and_release() {
     println!("{}", run("on-call.js", "embedded").await);
 }
 
@@ -51,7 +51,7 @@ async fn heavy_monitoring_api_counts_all_nodes_and_separates_spaces() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_every_dashboard_query_returns_data() {
+async fn long_every_dashboard_query_returns_data() {
     println!("{}", run("dashboards.js", "etcd").await);
 }
 

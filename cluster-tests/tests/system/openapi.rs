@@ -23,7 +23,7 @@ async fn webhook() -> Webhook {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_client_generated_by_openapi_python_client_works() {
+async fn long_client_generated_by_openapi_python_client_works() {
     let sandbox = Sandbox::processes(3).await;
     let hook = webhook().await;
     let package = sandbox.dir().join("hearth_client");
@@ -90,7 +90,7 @@ const LAST: [&str; 3] = ["logout", "delete_me", "change_password"];
 
 /// All responses have a status, a media type and a body that the description documents, and none is a 500.
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_schemathesis_finds_no_undocumented_response() {
+async fn long_schemathesis_finds_no_undocumented_response() {
     let sandbox = Sandbox::builder()
         .nodes(1)
         .auth_required()

@@ -46,7 +46,7 @@ async fn python_library_survives_a_full_queue_and_a_killed_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn typescript_library_survives_a_full_queue_and_a_killed_node() {
+async fn repeat_typescript_library_survives_a_full_queue_and_a_killed_node() {
     Box::pin(check_library("node", "sdk/app.mjs")).await;
 }
 

@@ -91,7 +91,7 @@ async fn function_urls_check_signatures_under_own_domain() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn frameworks_answer_in_each_http_format() {
+async fn long_frameworks_answer_in_each_http_format() {
     let sandbox = Sandbox::processes(1).await;
     sandbox.register(&python("python", "apps.handler")).await;
     sandbox

@@ -139,7 +139,7 @@ async fn fail_over(builder: Builder, args: Value) -> Sandbox {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn mapping_moves_from_killed_or_drained_node_and_outlasts_the_store() {
+async fn long_mapping_moves_from_killed_or_drained_node_and_outlasts_the_store() {
     let ports = Ports::reserve();
     let port = ports.take();
     let builder = with_sqs(port).env("HEARTH_EVENT_SOURCES__LEASE_TIMEOUT", "2s");

@@ -114,7 +114,7 @@ async fn failed_calls_reach_queues_and_topics() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn chalice_deploys_updates_and_deletes() {
+async fn long_chalice_deploys_updates_and_deletes() {
     run_with_account("chalice_deploy.py").await;
 }
 

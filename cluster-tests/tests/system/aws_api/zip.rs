@@ -195,7 +195,7 @@ async fn long_code_comes_from_s3_and_stays_in_a_bucket_until_it_is_unused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn aws_command_deploys_fastapi_and_rolls_it_back() {
+async fn long_aws_command_deploys_fastapi_and_rolls_it_back() {
     let sandbox = one_node().start().await;
     let mut command = boto3("aws_zip_fastapi.py", &sandbox.node(0).functions_url(""));
     command.arg(sandbox.dir());

@@ -177,7 +177,7 @@ async fn python_function_uses_dependency_and_second_file() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn node_function_uses_dependency_and_second_file() {
+async fn repeat_node_function_uses_dependency_and_second_file() {
     let sandbox = single().await;
     let user = User::new(&sandbox, &sandbox.node(0)).with("npm_config_offline", "true");
     create(&user, "node").await;
@@ -189,7 +189,7 @@ async fn node_function_uses_dependency_and_second_file() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rust_function_uses_dependency_and_second_file() {
+async fn repeat_rust_function_uses_dependency_and_second_file() {
     let sandbox = single().await;
     let user = User::new(&sandbox, &sandbox.node(0));
     create(&user, "rust").await;
@@ -199,7 +199,7 @@ async fn rust_function_uses_dependency_and_second_file() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn go_function_uses_dependency_and_second_file() {
+async fn repeat_go_function_uses_dependency_and_second_file() {
     let sandbox = single().await;
     let path = std::env::var("PATH").expect("PATH is set");
     let path = format!("{}:{path}", library("venv/bin").display());

@@ -159,7 +159,7 @@ async fn new_function_runs_from_image_and_updates() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn images_contain_dependencies_and_all_sources() {
+async fn long_images_contain_dependencies_and_all_sources() {
     let engine = Engine::suite();
     let builder = Sandbox::builder().nodes(1).embedded();
     let sandbox = builder.engine(engine.clone()).start().await;

@@ -28,7 +28,7 @@ async fn heavy_raw_server_differs_from_nginx_only_as_documented() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_django_on_default_gunicorn_differs_from_nginx_only_as_documented() {
+async fn repeat_heavy_django_on_default_gunicorn_differs_from_nginx_only_as_documented() {
     compare(
         "django",
         r#""$VENV/bin/gunicorn" django_app --bind "127.0.0.1:$PORT""#,
@@ -37,7 +37,7 @@ async fn heavy_django_on_default_gunicorn_differs_from_nginx_only_as_documented(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_fastify_differs_from_nginx_only_as_documented() {
+async fn repeat_heavy_fastify_differs_from_nginx_only_as_documented() {
     compare("fastify", "node fastify_app.js").await;
 }
 

@@ -49,7 +49,7 @@ impl Invoker {
         };
         let (job, _ticket) = match attempt.job.as_deref() {
             None => (None, None),
-            Some(job) => match Box::pin(self.jobs.prepare_forward(job, &route, may_start)).await {
+            Some(job) => match Box::pin(self.jobs.prepare_forward(job, may_start)).await {
                 Ok((head, ticket)) => (Some(head), ticket),
                 Err(failure) => return AttemptOutcome::Failed(failure),
             },

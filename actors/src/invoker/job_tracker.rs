@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::{Attempt, refusal};
-use crate::router::{PeerRoute, RouteTable};
+use crate::router::RouteTable;
 
 /// The prefix of the query with which a peer asks to start a job, followed by the ticket. The response is `true` or
 /// `false`.

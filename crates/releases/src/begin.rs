@@ -14,8 +14,7 @@ use protocol::stored::encode;
 use protocol::workflow::running_prefix;
 use protocol::workload::Kind;
 use protocol::{
-    ApplicationName, ErrorCode, Feature, Function, FunctionId, Reason, RoutedWorkload, Space,
-    Version,
+    ApplicationName, ErrorCode, Function, FunctionId, Reason, RoutedWorkload, Space, Version,
 };
 use store::{Entry, retry_on_conflict};
 use support::clock::now_ms;
@@ -26,7 +25,7 @@ use crate::plan::{
     Ownership, Planner, dropped_functions, has_new_check, has_new_command, live_release,
 };
 use crate::releases::{in_field, unconfirmed};
-use crate::verify::{invoked_functions, replace_default_job_check, skip_start_checks};
+use crate::verify::{invoked_functions, replace_default_job_check};
 use crate::{
     Releases, cron_defaults, generated_secrets, image_volumes, protection, rollback_guards,
     unmounted,
@@ -105,7 +104,6 @@ impl Releases {
     ) -> Result<(ReleasePlan, Option<Deploy>), Error> {
         let space = &request.space;
         let name = &request.name;
-        self.catalog.require_features([Feature::Applications])?;
         let mut of_spec = None;
         let mut of_defaults = ReleasePlan::default();
         if let ReleaseSource::Spec(spec) = &request.source {
@@ -333,12 +331,7 @@ impl Releases {
         let (mut live, had_cron_defaults) = live
             .map(|live| (live.functions, live.cron_functions))
             .unwrap_or_default();
-        let supports_cron = self.catalog.require_features([Feature::LogOutput]).is_ok();
         let mut cron_functions = BTreeSet::new();
-        let has_stop_timeout = self
-            .catalog
-            .require_features([Feature::StopTimeout])
-            .is_ok();
         for (id, function) in functions {
             let previous = match live.remove(id) {
                 Some(live) => Some(live.record),
@@ -348,7 +341,7 @@ impl Releases {
             let has_cron_defaults = if had_cron_defaults.contains(id) {
                 cron_defaults::fill_existing(function, plan)
             } else {
-                previous.is_none() && supports_cron && cron_defaults::fill_new(function, plan)
+                previous.is_none() && cron_defaults::fill_new(function, plan)
             };
             cron_functions.extend(has_cron_defaults.then(|| id.clone()));
             if previous.is_none() {
@@ -364,9 +357,7 @@ impl Releases {
             record.fill_server_defaults(previous, |name| {
                 self.catalog.access().is_member_capability(name)
             });
-            if has_stop_timeout {
-                record.fill_stop_timeout(previous);
-            }
+            record.fill_stop_timeout(previous);
         }
         Ok(cron_functions)
     }
@@ -464,10 +455,6 @@ impl Releases {
         owners: &Ownership,
         release: &mut Release,
     ) -> Result<PreparedRelease, Error> {
-        let mut warnings = match self.catalog.require_features([Feature::StartCheck]) {
-            Ok(()) => Vec::new(),
-            Err(_) => skip_start_checks(release),
-        };
         let planner = Planner::new(&self.catalog);
         let mut claim = ApplicationClaim {
             release: Some(release.number),
@@ -477,9 +464,6 @@ impl Releases {
         if release.restores.is_none() {
             self.check_aliases(&owners.application, release)?;
         }
-        let functions = release.functions.values();
-        self.catalog
-            .require_features(functions.filter_map(ReleasedFunction::command_feature))?;
         let generated = generated_secrets::stage(&planner.catalog, request);
         let generated = generated.boxed().await?;
         let mut changes: Vec<RecordChange> = generated
@@ -560,6 +544,7 @@ impl Releases {
             changes.push(record_change("delete", "function", id.as_str(), Vec::new()));
         }
         release.changes = changes;
+        let mut warnings = Vec::new();
         let risks = self.find_risks(request, &live, &planner.catalog, release, &mut warnings);
         let risks = risks.boxed().await?;
         let mut notes = Vec::new();

@@ -10,8 +10,8 @@ use catalog::{Change, Error, Rules};
 use futures_util::FutureExt;
 use protocol::application::{Application, LIVE_ALIAS, Release};
 use protocol::{
-    Alias, Domain, Feature, Function, FunctionId, PublishedVersion, Record, ScheduleRecord,
-    Subscription, Version,
+    Alias, Domain, Function, FunctionId, PublishedVersion, Record, ScheduleRecord, Subscription,
+    Version,
 };
 use store::retry_on_conflict;
 
@@ -95,16 +95,14 @@ impl Deploy {
             let planner = Planner::new(catalog);
             planner.stage_versions(&mut release, only).await?;
             let mut change = self.lease.releases.check_size(planner.transaction())?;
-            if catalog.require_features([Feature::ReleaseVersions]).is_ok() {
-                let owners =
-                    Ownership::read(catalog, (&release.space, &release.application), false).await?;
-                let mut next = owners.application.clone();
-                // The live release may be missing from the list if an older Hearth version deployed it.
-                next.releases
-                    .extend(next.live.map(|live| (live, next.functions.clone())));
-                next.releases.insert(release.number, release.versions());
-                change.replace(owners.entry.as_ref(), &next);
-            }
+            let owners =
+                Ownership::read(catalog, (&release.space, &release.application), false).await?;
+            let mut next = owners.application.clone();
+            // The live release may be missing from the list if an older Hearth version deployed it.
+            next.releases
+                .extend(next.live.map(|live| (live, next.functions.clone())));
+            next.releases.insert(release.number, release.versions());
+            change.replace(owners.entry.as_ref(), &next);
             if change.transaction.writes.is_empty()
                 || self.lease.releases.commit_applied(change).await?
             {

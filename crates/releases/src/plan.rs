@@ -12,8 +12,8 @@ use protocol::application::{
 };
 use protocol::version::Target;
 use protocol::{
-    Alias, ApplicationName, Domain, ErrorCode, Feature, Function, FunctionId, PublishedVersion,
-    Reason, Record, ScheduleRecord, Space, Subscription, Version,
+    Alias, ApplicationName, Domain, ErrorCode, Function, FunctionId, PublishedVersion, Reason,
+    Record, ScheduleRecord, Space, Subscription, Version,
 };
 use store::{ETCD_OPERATIONS_MAX, Entry, Transaction};
 
@@ -515,12 +515,7 @@ pub(crate) async fn live_target(
 impl Releases {
     /// Converts a staged transaction to a change, unless it exceeds the store's operation limit.
     pub(crate) fn check_size(&self, transaction: Transaction) -> Result<Change, Error> {
-        let is_own = self.catalog.store().etcd().is_none()
-            || (self.catalog.has_managed_etcd()
-                && self
-                    .catalog
-                    .require_features([Feature::LargeReleases])
-                    .is_ok());
+        let is_own = self.catalog.store().etcd().is_none() || self.catalog.has_managed_etcd();
         let max = if is_own {
             OWN_STORE_OPERATIONS_MAX
         } else {

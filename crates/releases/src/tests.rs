@@ -7,7 +7,7 @@ use catalog::{AliasPrecondition, Backup, Capabilities, Catalog, Error, Rules};
 use parking_lot::Mutex;
 use protocol::application::{Application, Release, ReleasePlan, ReleaseStatus, ReleaseView};
 use protocol::{
-    Alias, Component, Domain, Effect, ErrorCode, Failure, Feature, Function, FunctionId, Record,
+    Alias, Component, Domain, Effect, ErrorCode, Failure, Function, FunctionId, Record,
     ScheduleRecord, Space, Subscription, Version,
 };
 use serde_json::{Value, json};
@@ -81,8 +81,6 @@ impl Verifier for Runs {
 #[derive(Debug, Default)]
 struct Images {
     is_closed: AtomicBool,
-    lacks_user_namespaces: AtomicBool,
-    lacks_start_checks: bool,
     capacities: Vec<catalog::NodeCapacity>,
     /// The `VOLUME` paths by image; `None` if they cannot be read.
     volumes: std::collections::BTreeMap<&'static str, Option<Vec<&'static str>>>,
@@ -133,13 +131,6 @@ impl Capabilities for Images {
 
     fn node_capacities(&self) -> Vec<catalog::NodeCapacity> {
         self.capacities.clone()
-    }
-
-    fn nodes_without(&self, feature: Feature) -> Vec<String> {
-        let lacks =
-            feature == Feature::UserNamespace && self.lacks_user_namespaces.load(Ordering::SeqCst);
-        let lacks = lacks || (feature == Feature::StartCheck && self.lacks_start_checks);
-        Vec::from_iter(lacks.then(|| "old".to_owned()))
     }
 
     fn allows_processes(&self) -> bool {
@@ -595,21 +586,18 @@ async fn unbuilt_image_counts_as_unchanged() {
 }
 
 #[tokio::test]
-async fn only_functions_added_after_the_upgrade_get_a_user_namespace() {
-    let cluster = Arc::new(Images::default());
-    let shop = Shop::with_images(Arc::clone(&cluster));
-    cluster.lacks_user_namespaces.store(true, Ordering::SeqCst);
-    let first = deploy(json!({"old": container("web:1")}));
-    shop.apply(first.clone()).await;
-    cluster.lacks_user_namespaces.store(false, Ordering::SeqCst);
-    assert_eq!(shop.begin(first).await.unwrap().0.changes, []);
-
-    let second = deploy(json!({"old": container("web:2"), "new": container("web:2")}));
-    shop.apply(second.clone()).await;
-    assert_eq!(shop.begin(second).await.unwrap().0.changes, []);
-    for (id, expected) in [("old", None), ("new", Some(true))] {
-        let versions = shop.node.catalog.versions("default", id).await.unwrap();
-        let function = &versions.last().unwrap().record.function;
-        assert_eq!(function.user_namespace(), expected, "{id}");
-    }
+async fn released_container_gets_a_user_namespace() {
+    let shop = Shop::with_images(Arc::default());
+    let request = deploy(json!({"web": container("web:1")}));
+    shop.apply(request.clone()).await;
+    assert_eq!(shop.begin(request).await.unwrap().0.changes, []);
+    let versions = shop.node.catalog.versions("default", "web").await.unwrap();
+    assert!(
+        versions
+            .last()
+            .unwrap()
+            .record
+            .function
+            .has_user_namespace()
+    );
 }

@@ -341,23 +341,6 @@ pub(crate) fn replace_default_job_check(function: &mut ReleasedFunction) {
     }
 }
 
-/// Removes the checks that only start an instance, for a cluster whose older nodes could not read them. Returns a warning
-/// for each function that goes unchecked.
-pub(crate) fn skip_start_checks(release: &mut Release) -> Vec<String> {
-    let mut warnings = Vec::new();
-    for (id, function) in &mut release.functions {
-        if function
-            .check
-            .take_if(|check| *check == VersionCheck::Starts)
-            .is_some()
-            && can_start_idle(&function.record)
-        {
-            warnings.push(format!("function {id} is not checked, because some nodes are too old to start it without calling it"));
-        }
-    }
-    warnings
-}
-
 /// Whether a node can check a version without any work being done. It only looks for a `stdio` program.
 pub fn can_start_idle(function: &Function) -> bool {
     function.contract().is_some() && !Workload::of(function).is_resident()

@@ -219,17 +219,15 @@ async fn failed_release_leaves_the_protection_as_it_was() {
 
 #[tokio::test(start_paused = true)]
 async fn member_cannot_roll_back_the_user_namespace_of_a_privileged_function() {
-    let images = Arc::new(Images::default());
-    let shop = Shop::with_images(Arc::clone(&images));
+    let shop = Shop::with_images(Arc::default());
     let mut record = privileged();
-    images.lacks_user_namespaces.store(true, Ordering::SeqCst);
-    shop.apply(deploy_vpn(&record)).await;
-    images.lacks_user_namespaces.store(false, Ordering::SeqCst);
+    for has_user_namespace in [false, true] {
+        record["sandbox"]["userNamespace"] = json!(has_user_namespace);
+        shop.apply(deploy_vpn(&record)).await;
+    }
 
     let caller = accounts::Caller::instance(Space::default_space());
     let member = shop.node.catalog.on_behalf_of(&caller);
-    record["sandbox"]["userNamespace"] = json!(true);
-    release(&member, deploy_vpn(&record)).await.unwrap();
     let back = request(ReleaseSource::Rollback(None));
     assert_forbidden(release(&member, back).await, "sandbox.userNamespace");
 }

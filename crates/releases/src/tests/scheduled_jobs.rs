@@ -104,31 +104,6 @@ async fn stdio_job_is_checked_without_a_call() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn start_check_is_skipped_with_a_warning_beside_an_older_node() {
-    let shop = Shop::with_images(Arc::new(Images {
-        lacks_start_checks: true,
-        ..Images::default()
-    }));
-    let mut job = container("app");
-    job["check"] = json!("starts");
-    let (plan, release) = shop.begin(deploy(json!({"job": job}))).await.unwrap();
-    assert!(
-        plan.warnings[0].starts_with("function job is not checked"),
-        "{plan:?}"
-    );
-    release.unwrap().run(&shop.runs).await.unwrap();
-    assert_eq!(*shop.runs.0.lock(), [""; 0]);
-    let stored = shop
-        .store
-        .list("releases/")
-        .await
-        .unwrap()
-        .entries
-        .remove(0);
-    assert!(!String::from_utf8_lossy(&stored.value).contains("starts"));
-}
-
-#[tokio::test(start_paused = true)]
 async fn job_with_a_volume_gets_no_request() {
     let shop = Shop::with_images(Arc::default());
     let mut job = container("app");

@@ -53,18 +53,18 @@ pub struct Domain {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub compress: bool,
     /// Whether nodes collect a request's body before they call the function, and read its response ahead of a slow client.
-    /// Defaults to `true` for a new domain, and to the stored value in an update. A stored domain without this field counts as `false`.
+    /// Defaults to `true`. An update without the field keeps the stored value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub buffer: Option<bool>,
-    /// What the function's `limits.timeoutMs` covers. Defaults to `headers` for a new domain, and to the stored value in an
-    /// update. A stored domain without this field counts as `response`.
+    /// What the function's `limits.timeoutMs` covers. Defaults to `headers`. An update without the field keeps the
+    /// stored value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout_scope: Option<TimeoutScope>,
     /// A domain of the same space to which all requests are redirected. The function is then never called.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redirect_to: Option<DomainName>,
-    /// Whether responses include headers with the node, route and timings. Defaults to `false` for a new domain, and to
-    /// the stored value in an update. A stored domain without this field counts as `true`.
+    /// Whether responses include headers with the node, route and timings. Defaults to `false`. An update without the
+    /// field keeps the stored value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub debug_headers: Option<bool>,
     /// Restrictions that the stored record requires, but that the responding node cannot enforce. The node responds to the
@@ -284,37 +284,32 @@ impl Domain {
             && self.unmet == other.unmet
     }
 
-    /// Sets an absent `debugHeaders`, given the record that this one replaces.
-    pub fn fill_debug_headers(&mut self, previous: Option<&Self>) {
-        let default = previous.map_or(Some(false), |previous| previous.debug_headers);
-        self.debug_headers = self.debug_headers.or(default);
-    }
-
-    /// Sets an absent `buffer` and `timeoutScope` to the values of the record that this one replaces.
-    pub fn inherit_streaming(&mut self, previous: &Self) {
-        self.buffer = self.buffer.or(previous.buffer);
-        self.timeout_scope = self.timeout_scope.or(previous.timeout_scope);
-    }
-
-    /// Sets an absent `buffer` and `timeoutScope` to the defaults of a new domain.
-    pub fn default_streaming(&mut self) {
+    /// Fills in an absent `buffer`, `timeoutScope` and `debugHeaders` from the record that this one replaces, or else
+    /// with their defaults.
+    pub fn apply_defaults(&mut self, previous: Option<&Self>) {
+        if let Some(previous) = previous {
+            self.buffer = self.buffer.or(previous.buffer);
+            self.timeout_scope = self.timeout_scope.or(previous.timeout_scope);
+            self.debug_headers = self.debug_headers.or(previous.debug_headers);
+        }
         self.buffer.get_or_insert(true);
         self.timeout_scope.get_or_insert(TimeoutScope::Headers);
+        self.debug_headers.get_or_insert(false);
     }
 
     /// Whether nodes shield the function from slow clients.
     pub fn is_buffered(&self) -> bool {
-        self.buffer == Some(true)
+        self.buffer != Some(false)
     }
 
     /// Whether the function's timeout never applies to the body of a response.
     pub fn is_body_untimed(&self) -> bool {
-        self.timeout_scope == Some(TimeoutScope::Headers)
+        self.timeout_scope != Some(TimeoutScope::Response)
     }
 
     /// Whether responses name the node, the route and the timings.
     pub fn has_debug_headers(&self) -> bool {
-        self.debug_headers.unwrap_or(true)
+        self.debug_headers == Some(true)
     }
 
     /// Whether a path equals the domain's prefix or lies below it.

@@ -18,6 +18,7 @@ mod backoff;
 mod call_retries;
 mod cloud;
 mod command;
+mod defaults;
 mod delivery;
 mod durable;
 mod event_format;

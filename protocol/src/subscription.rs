@@ -96,9 +96,8 @@ pub struct DeliverySpec {
     /// Additional response statuses to retry: at most 32, each from 300 to 599.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_on: Option<Vec<u16>>,
-    /// What happens to an event while the function is failing and its share of the queue is full. New subscriptions
-    /// default to `deadLetter`, and stored ones without the field use `refuse`. An update without the field keeps the
-    /// stored value.
+    /// What happens to an event while the function is failing and its share of the queue is full. Defaults to
+    /// `deadLetter`. An update without the field keeps the stored value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub when_full: Option<WhenFull>,
 }
@@ -211,15 +210,17 @@ impl Subscription {
         })
     }
 
-    /// Fills in an absent `delivery.whenFull` from the previous record, or with the default for new records.
+    /// Whether `delivery.whenFull` applies, because the subscription's events wait in the queue.
+    pub fn has_backlog(&self) -> bool {
+        !(self.answers() || self.event.is_invoke() || self.is_system())
+    }
+
+    /// Fills in an absent `delivery.whenFull` from the previous record, or else with the default.
     pub fn fill_when_full(&mut self, previous: Option<&Self>) {
-        if self.answers() || self.event.is_invoke() || self.is_system() {
-            return;
-        }
-        let of = |subscription: &Self| subscription.delivery.as_ref()?.when_full;
-        let default = previous.map_or(Some(WhenFull::DeadLetter), of);
-        if let Some(when_full) = of(self).or(default) {
-            self.delivery.get_or_insert_default().when_full = Some(when_full);
+        if self.has_backlog() {
+            let kept = previous.and_then(|previous| previous.delivery.as_ref()?.when_full);
+            let when_full = &mut self.delivery.get_or_insert_default().when_full;
+            when_full.get_or_insert(kept.unwrap_or(WhenFull::DeadLetter));
         }
     }
 

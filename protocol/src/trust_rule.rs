@@ -50,7 +50,7 @@ pub struct TrustRule {
     pub environment: Option<String>,
     /// The allowed values of the `event_name` claim (GitHub) or `pipeline_source` claim (GitLab). Defaults to `push`,
     /// `workflow_dispatch`, `web`, `schedule` and `release`, or to `pull_request` if the subject ends in
-    /// `:pull_request`. A stored rule without this field allows every trigger except pull requests.
+    /// `:pull_request`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub triggers: Option<Vec<String>>,
     /// The job's workflow: a file in its repository, such as `.github/workflows/deploy.yml` or `.gitlab-ci.yml`, or the
@@ -149,14 +149,17 @@ impl TrustRule {
         self.triggers.is_some() || self.workflow.is_some()
     }
 
-    /// Gives a new rule the default triggers, unless it lists its own.
+    /// Gives the rule the default triggers, unless it lists its own.
     pub fn apply_default_triggers(&mut self) {
-        let defaults = if self.names_pull_requests() {
-            vec!["pull_request".to_owned()]
-        } else {
-            DEFAULT_TRIGGERS.map(str::to_owned).into()
-        };
-        self.triggers.get_or_insert(defaults);
+        self.triggers = Some(self.allowed_triggers());
+    }
+
+    fn allowed_triggers(&self) -> Vec<String> {
+        match &self.triggers {
+            Some(triggers) => triggers.clone(),
+            None if self.names_pull_requests() => vec!["pull_request".to_owned()],
+            None => DEFAULT_TRIGGERS.map(str::to_owned).into(),
+        }
     }
 
     fn names_pull_requests(&self) -> bool {
@@ -165,13 +168,8 @@ impl TrustRule {
     }
 
     fn trigger_refusal(&self, job: JobClaims<'_>) -> Option<String> {
-        let allowed = self.triggers.as_deref();
-        let is_listed = |trigger: &str| {
-            allowed
-                .unwrap_or_default()
-                .iter()
-                .any(|name| name == trigger)
-        };
+        let allowed = self.allowed_triggers();
+        let is_listed = |trigger: &str| allowed.iter().any(|name| name == trigger);
         // A pull request can look like a trusted job: `pull_request_target` carries the base's subject and branch, and
         // a merge request carries its source's.
         let allows_pull_request = self.names_pull_requests()
@@ -184,7 +182,7 @@ impl TrustRule {
         let trigger = job.trigger().filter(|trigger| !is_listed(trigger))?;
         Some(format!(
             "the job's trigger is {trigger}, expected one of {}",
-            allowed?.join(", ")
+            allowed.join(", ")
         ))
     }
 
@@ -403,8 +401,8 @@ mod tests {
     }
 
     #[test]
-    fn new_rule_accepts_only_its_triggers() {
-        let existing = rule(json!({"subject": "s"}));
+    fn rule_accepts_only_its_triggers() {
+        let absent = rule(json!({"subject": "s"}));
         let default = new_rule(json!({"subject": "s"}));
         let preview = new_rule(json!({"subject": "repo:a/b:pull_request"}));
         let listed = new_rule(
@@ -412,8 +410,8 @@ mod tests {
         );
         #[rustfmt::skip]
         let cases = [
-            (&existing, json!({"event_name": "issue_comment"}), true),
-            (&existing, json!({"pipeline_source": "parent_pipeline"}), true),
+            (&absent, json!({"event_name": "issue_comment"}), false),
+            (&absent, json!({"event_name": "push"}), true),
             (&default, json!({}), true),
             (&default, json!({"event_name": "push"}), true),
             (&default, json!({"event_name": "workflow_dispatch"}), true),

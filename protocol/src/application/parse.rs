@@ -91,7 +91,7 @@ impl FunctionSpec {
                 .map_err(|why| ("function", why.to_string()))?;
         reject_unknown("function", &unknown)?;
         record.fill_hops_max(None);
-        record.default_freeze();
+        record.fill_freeze(None);
         if let (Some(_), Some(domain)) = (&record.health, self.domains.first()) {
             record
                 .health_host

@@ -152,7 +152,7 @@ pub struct ReleasedFunction {
     /// How the version is checked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check: Option<VersionCheck>,
-    /// Whether the deploy asked for a check that runs a job. Releases of earlier versions lack this, and have such a check by default.
+    /// Whether the deploy asked for a check that runs a job. Otherwise, a rollback only starts the function.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_job_trial: bool,
     /// The command that runs before a new version starts.

@@ -1,16 +1,16 @@
 //! Stores the restrictions of domains and routes so that a node which cannot enforce them denies access. See
 //! docs/adr/0068.
 //!
-//! A stored record lists its restrictions in `requires`. Releases that predate this list ignore it, so the record also
-//! has a placeholder in `jwt` that no token satisfies, and the real requirement moves to `effectiveJwt`.
+//! A stored record lists its restrictions in `requires`. Nodes of version 0.2 also write a placeholder into `jwt`, and the
+//! real requirement into `effectiveJwt`, which a migration reverses.
 
 use serde::{Serialize, Serializer, ser};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::jwt::JwtRequirement;
 
 /// The issuer of the placeholder. It is not an HTTP URL, so no node can fetch keys for it.
-const PLACEHOLDER_ISSUER: &str = "urn:hearth:upgrade-required";
+pub const PLACEHOLDER_ISSUER: &str = "urn:hearth:upgrade-required";
 
 /// A record that can restrict who reaches a function.
 pub trait Restricted: Serialize {
@@ -33,11 +33,6 @@ impl<R: Restricted> Serialize for StoredForm<'_, R> {
             return self.0.serialize(serializer);
         }
         let mut record = serde_json::to_value(self.0).map_err(ser::Error::custom)?;
-        let placeholder = json!({"issuer": PLACEHOLDER_ISSUER, "audience": names.join(" ")});
-        let jwt = std::mem::replace(&mut record["jwt"], placeholder);
-        if !jwt.is_null() {
-            record["effectiveJwt"] = jwt;
-        }
         record["requires"] = names.into();
         record.serialize(serializer)
     }
@@ -54,7 +49,8 @@ pub fn serialize_stored<R: Restricted, S: Serializer>(
     serializer.collect_seq(records.iter().map(StoredForm))
 }
 
-/// Reverses [`StoredForm`]: returns the real JWT requirement, and adds to `requires` what was lost or is unreadable.
+/// Returns the real JWT requirement of a record that a node of version 0.2 has written, and adds to `requires` what was
+/// lost or is unreadable.
 pub(crate) fn restore_jwt(
     jwt: Option<JwtRequirement>,
     effective: Option<Value>,
@@ -95,6 +91,7 @@ pub(crate) fn check_met(record: &impl Restricted) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use serde::de::DeserializeOwned;
+    use serde_json::json;
 
     use super::*;
     use crate::stored::{encode, keep_unknown};
@@ -134,19 +131,27 @@ mod tests {
         R: Restricted + DeserializeOwned + PartialEq + std::fmt::Debug,
     {
         let stored = json!(StoredForm(record));
-        let placeholder = json!({"issuer": PLACEHOLDER_ISSUER, "audience": name});
-        assert_eq!(stored["jwt"], placeholder);
+        assert_eq!(stored["jwt"], json!(record)["jwt"]);
         assert_eq!(stored["requires"], json!([name]));
         assert_eq!(&serde_json::from_value::<R>(stored).unwrap(), record);
         assert_eq!(json!(record).get("requires"), None);
     }
 
     #[test]
-    fn new_restrictions_are_stored_behind_a_placeholder() {
+    fn restrictions_are_listed_in_the_stored_record() {
         check_round_trip(&domain(&password()), "basicAuth");
         check_round_trip(&domain(&json!({"redirectTo": "b.example"})), "redirectTo");
         check_round_trip(&domain(&jwt_with_claims()), "jwt.claims");
         check_round_trip(&route(&jwt_with_claims()), "jwt.claims");
+    }
+
+    #[test]
+    fn placeholder_is_read_as_the_real_requirement() {
+        let placeholder = json!({"issuer": PLACEHOLDER_ISSUER, "audience": "jwt.claims"});
+        let real = jwt_with_claims();
+        let stored =
+            json!({"jwt": placeholder, "effectiveJwt": real["jwt"], "requires": ["jwt.claims"]});
+        assert_eq!(domain(&stored), domain(&real));
     }
 
     #[test]

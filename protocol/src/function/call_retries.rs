@@ -1,7 +1,4 @@
 //! `delivery.retryInWorkflows`, which applies `delivery.attempts` to calls from workflows.
-//!
-//! The default is written into a record when it first sets attempts. An absent field therefore still means one attempt,
-//! as older records expect.
 
 use super::Function;
 
@@ -34,8 +31,8 @@ impl Function {
         };
         let before = previous.and_then(|previous| previous.delivery.as_ref());
         let before = before.filter(|spec| spec.attempts.is_some());
-        let default = before.map_or(Some(true), |spec| spec.retry_in_workflows);
-        delivery.retry_in_workflows = delivery.retry_in_workflows.or(default);
+        let default = before.is_none_or(|spec| spec.retry_in_workflows == Some(true));
+        delivery.retry_in_workflows.get_or_insert(default);
     }
 }
 
@@ -51,7 +48,7 @@ mod tests {
     }
 
     #[test]
-    fn new_attempts_apply_to_calls_and_stored_ones_do_not() {
+    fn attempts_apply_to_calls_by_default_and_updates_keep_the_stored_value() {
         let five = || json!({"attempts": 5});
         let with = |is_on: bool| json!({"attempts": 5, "retryInWorkflows": is_on});
         for (stored, sent, expected) in [
@@ -59,8 +56,7 @@ mod tests {
             (None, json!({}), None),
             (None, with(false), None),
             (Some(json!({})), five(), Some(5)),
-            (Some(five()), five(), None),
-            (Some(five()), with(true), Some(5)),
+            (Some(with(false)), with(true), Some(5)),
             (Some(with(true)), json!({"attempts": 2}), Some(2)),
             (Some(with(false)), five(), None),
         ] {

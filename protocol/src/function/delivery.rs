@@ -38,7 +38,7 @@ pub struct DeliverySpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_failure: Option<Destination>,
     /// Loop protection: the maximum length of an undelayed chain of events and asynchronous invocations that may reach
-    /// the function. 0 or absent allows loops. New container and process functions default to 1000, or 16 through the
+    /// the function. 0 allows loops. Container and process functions default to 1000, or 16 through the
     /// Lambda API. An update without the field keeps the stored value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hops_max: Option<u32>,

@@ -1,23 +1,22 @@
 //! Validation and defaults of `scaling.freeze`.
-//!
-//! The default is written into new records, so that older records without the field keep their behaviour.
 
 use super::{Contract, Function, Invalid, Provider};
 
 impl Function {
-    /// Sets an absent `scaling.freeze` of a function that is being created.
-    pub fn default_freeze(&mut self) {
-        if self.contract() == Some(Contract::Lambda) {
-            self.fill_freeze(true);
-        }
+    /// Whether `scaling.freeze` defaults to true.
+    pub fn freezes_by_default(&self) -> bool {
+        self.can_freeze() && self.contract() == Some(Contract::Lambda)
     }
 
-    /// Inherits an absent `scaling.freeze` from the previous record, unless the contract changes.
-    pub fn inherit_freeze(&mut self, previous: &Self) {
-        if let Some(freeze) = previous.scaling.as_ref().and_then(|scaling| scaling.freeze)
-            && self.contract() == previous.contract()
-        {
-            self.fill_freeze(freeze);
+    /// Fills in an absent `scaling.freeze` from the previous record if that has the same contract, or else with the
+    /// default.
+    pub(crate) fn fill_freeze(&mut self, previous: Option<&Self>) {
+        let kept = previous
+            .filter(|previous| self.can_freeze() && previous.contract() == self.contract())
+            .and_then(|previous| previous.scaling.as_ref()?.freeze);
+        if let Some(freeze) = kept.or_else(|| self.freezes_by_default().then_some(true)) {
+            let scaling = self.scaling.get_or_insert_default();
+            scaling.freeze.get_or_insert(freeze);
         }
     }
 
@@ -32,15 +31,6 @@ impl Function {
         Err(Invalid(format!(
             "scaling.freeze is true, expected false for {kind}: only containers of the http and lambda contracts can be frozen"
         )))
-    }
-
-    fn fill_freeze(&mut self, freeze: bool) {
-        if self.can_freeze() {
-            self.scaling
-                .get_or_insert_default()
-                .freeze
-                .get_or_insert(freeze);
-        }
     }
 
     fn can_freeze(&self) -> bool {
@@ -64,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn only_new_lambda_containers_freeze_by_default() {
+    fn only_lambda_containers_freeze_by_default() {
         for (type_name, contract, sent, expected) in [
             ("container", "lambda", None, true),
             ("container", "lambda", Some(false), false),
@@ -74,7 +64,7 @@ mod tests {
         ] {
             let mut function = parse(type_name, contract, sent).unwrap();
             let key = function.instance_key(|_| None);
-            function.default_freeze();
+            function.fill_freeze(None);
             assert_eq!(function.scaling().freeze, expected, "{function:?}");
             assert_eq!(function.instance_key(|_| None), key);
         }
@@ -83,14 +73,14 @@ mod tests {
     #[test]
     fn update_without_the_field_keeps_the_stored_value() {
         for (stored, type_name, contract, sent, expected) in [
-            (None, "container", "lambda", None, false),
+            (Some(false), "container", "lambda", None, false),
             (Some(true), "container", "lambda", None, true),
             (Some(true), "container", "lambda", Some(false), false),
             (Some(true), "container", "http", None, false),
             (Some(true), "process", "lambda", None, false),
         ] {
             let mut function = parse(type_name, contract, sent).unwrap();
-            function.inherit_freeze(&parse("container", "lambda", stored).unwrap());
+            function.fill_freeze(Some(&parse("container", "lambda", stored).unwrap()));
             assert_eq!(function.scaling().freeze, expected, "{function:?}");
         }
     }

@@ -1,19 +1,17 @@
 //! `delivery.hopsMax`, which stops event loops.
-//!
-//! The default is written into new records, so that older records without the field still allow loops.
 
 use super::Function;
 
 /// `delivery.hopsMax` of a function that is created through the Lambda API. AWS stops loops after about as many invocations.
 pub const LAMBDA_HOPS_MAX: u32 = 16;
 
-/// `delivery.hopsMax` of other new functions.
+/// `delivery.hopsMax` of other functions.
 const HOPS_MAX: u32 = 1_000;
 
 impl Function {
     /// The maximum hops of a chain that reaches the function; `None` if loops are allowed.
     pub fn hops_max(&self) -> Option<u32> {
-        self.delivery.as_ref()?.hops_max.filter(|max| *max > 0)
+        self.hops_max_or_default(None).filter(|max| *max > 0)
     }
 
     /// Sets `delivery.hopsMax`; 0 allows loops.
@@ -21,16 +19,19 @@ impl Function {
         self.delivery.get_or_insert_default().hops_max = Some(hops_max);
     }
 
-    /// Fills in an absent `delivery.hopsMax` from the previous record or the default. Remote types have no default,
-    /// because they emit events as ordinary clients and so never continue a chain.
-    pub fn fill_hops_max(&mut self, previous: Option<&Self>) {
-        let of = |function: &Self| function.delivery.as_ref()?.hops_max;
-        let has_instances = |function: &Self| function.contract().is_some();
-        let is_new = has_instances(self) && !previous.is_some_and(has_instances);
-        let kept = of(self).or_else(|| of(previous?));
-        if let Some(hops_max) = kept.or_else(|| is_new.then_some(HOPS_MAX)) {
+    /// Fills in an absent `delivery.hopsMax` from the previous record or the default.
+    pub(crate) fn fill_hops_max(&mut self, previous: Option<&Self>) {
+        if let Some(hops_max) = self.hops_max_or_default(previous) {
             self.set_hops_max(hops_max);
         }
+    }
+
+    /// Remote types have no default, because they emit events as ordinary clients and so never continue a chain.
+    fn hops_max_or_default(&self, previous: Option<&Self>) -> Option<u32> {
+        let of = |function: &Self| function.delivery.as_ref()?.hops_max;
+        of(self)
+            .or_else(|| of(previous?))
+            .or_else(|| self.contract().map(|_| HOPS_MAX))
     }
 }
 
@@ -52,12 +53,12 @@ mod tests {
     }
 
     #[test]
-    fn new_functions_end_loops_and_stored_ones_keep_their_value() {
+    fn loops_are_limited_by_default_and_updates_keep_the_stored_value() {
         for (stored, sent, expected) in [
             (None, ("process", None), Some(1_000)),
             (None, ("process", Some(0)), None),
             (None, ("http", None), None),
-            (Some(("process", None)), ("process", None), None),
+            (Some(("process", None)), ("process", None), Some(1_000)),
             (Some(("process", Some(0))), ("process", None), None),
             (Some(("process", Some(16))), ("process", None), Some(16)),
             (Some(("process", Some(16))), ("process", Some(5)), Some(5)),

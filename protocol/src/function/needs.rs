@@ -68,20 +68,6 @@ impl Function {
         self.has_all_ports() || self.private_ports().next().is_some()
     }
 
-    /// Defaults `sandbox.shortNames` to true. An existing container function is affected only if its previous record has
-    /// the field.
-    pub fn fill_short_names(&mut self, previous: Option<&Self>) {
-        let has_field = |previous: &Self| {
-            let sandbox = previous.sandbox.as_ref();
-            sandbox.is_some_and(|sandbox| sandbox.short_names.is_some())
-        };
-        let previous = previous.filter(|previous| previous.is_container());
-        if self.is_container() && previous.is_none_or(has_field) {
-            let sandbox = self.sandbox.get_or_insert_default();
-            sandbox.short_names.get_or_insert(true);
-        }
-    }
-
     /// Validates `needs`, and the function's private ports and names.
     pub(super) fn check_needs(&self) -> Result<(), Invalid> {
         let id = &self.function_id;
@@ -232,29 +218,6 @@ mod tests {
         ] {
             let Invalid(why) = parse(provider, json!({})).unwrap_err();
             assert!(why.contains("ports") && why.contains(expected), "{why}");
-        }
-    }
-
-    #[test]
-    fn short_names_are_the_default_unless_the_stored_container_lacks_the_field() {
-        let container = |value: Option<bool>| {
-            parse(json!({}), json!({"sandbox": {"shortNames": value}})).unwrap()
-        };
-        for (sent, previous, expected) in [
-            (None, None, true),
-            (Some(false), None, false),
-            (None, Some(None), false),
-            (Some(true), Some(None), true),
-            (None, Some(Some(true)), true),
-            (None, Some(Some(false)), true),
-        ] {
-            let mut function = container(sent);
-            function.fill_short_names(previous.map(container).as_ref());
-            assert_eq!(
-                function.has_short_names(),
-                expected,
-                "{sent:?} {previous:?}"
-            );
         }
     }
 }

@@ -21,14 +21,14 @@ pub struct SandboxSpec {
     /// The user that a container runs as: `USER` or `USER:GROUP`, by name or ID. Defaults to the image's user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// Whether the native runtime maps root in the container to an unprivileged host user. Defaults to true for new
-    /// functions. Only admins can set it to false.
+    /// Whether the native runtime maps root in the container to an unprivileged host user. Defaults to true.
+    /// Only admins can set it to false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user_namespace: Option<bool>,
     /// Whether Hearth's init process runs as PID 1. Defaults to true. With false, the image's own program is PID 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub init: Option<bool>,
-    /// Whether containers resolve `NAME` like `NAME.internal`. Defaults to true for new functions.
+    /// Whether containers resolve `NAME` like `NAME.internal`. Defaults to true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub short_names: Option<bool>,
 }

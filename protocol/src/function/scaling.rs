@@ -23,7 +23,7 @@ pub struct ScalingSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idle_seconds: Option<u32>,
     /// Whether idle instances are frozen until their next invocation. Only for containers with the `http` or `lambda`
-    /// contract. Defaults to `true` for new `lambda` containers. An update without the field keeps the stored value.
+    /// contract. Defaults to `true` for `lambda` containers. An update without the field keeps the stored value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub freeze: Option<bool>,
 }

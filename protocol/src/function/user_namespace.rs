@@ -1,6 +1,4 @@
-//! `sandbox.userNamespace` and its default. See docs/adr/0045.
-//!
-//! The default is written into new records, so that older records without the field still run without a user namespace.
+//! `sandbox.userNamespace`. See docs/adr/0045.
 
 use super::Function;
 
@@ -39,26 +37,16 @@ impl Function {
         self.user_namespace() == Some(false)
     }
 
-    /// The first configured capability that has no effect inside a user namespace.
-    pub fn ineffective_capability(&self) -> Option<&str> {
-        let sandbox = self
-            .sandbox
-            .as_ref()
-            .filter(|_| self.has_user_namespace())?;
-        let mut names = sandbox.capabilities.iter().flatten().map(String::as_str);
+    /// The first configured capability that only works without a user namespace.
+    pub fn host_capability(&self) -> Option<&str> {
+        let capabilities = self.sandbox.as_ref()?.capabilities.as_ref()?;
+        let mut names = capabilities.iter().map(String::as_str);
         names.find(|name| !NAMESPACED_CAPABILITIES.contains(&name.trim_start_matches("CAP_")))
     }
 
-    /// Defaults `sandbox.userNamespace` to true. An existing container function is affected only if its previous record
-    /// has the field.
-    pub fn fill_user_namespace(&mut self, previous: Option<&Self>) {
-        let previous = previous.filter(|previous| previous.is_container());
-        if self.is_container()
-            && previous.is_none_or(|previous| previous.user_namespace().is_some())
-        {
-            let sandbox = self.sandbox.get_or_insert_default();
-            sandbox.user_namespace.get_or_insert(true);
-        }
+    /// The first configured capability that has no effect, because the function has a user namespace.
+    pub fn ineffective_capability(&self) -> Option<&str> {
+        self.host_capability().filter(|_| self.has_user_namespace())
     }
 }
 
@@ -75,26 +63,6 @@ mod tests {
     fn container(value: Option<bool>) -> Function {
         let sandbox = json!({"userNamespace": value, "capabilities": ["CAP_CHOWN", "NET_RAW"]});
         parse(&json!({"type": "container", "provider": {"image": "a"}, "sandbox": sandbox}))
-    }
-
-    #[test]
-    fn default_applies_unless_the_stored_container_lacks_the_field() {
-        let webhook = parse(&json!({"type": "http", "provider": {"url": "https://example.com"}}));
-        let on = Some(true);
-        let off = Some(false);
-        for (sent, previous, expected) in [
-            (None, None, on),
-            (off, None, off),
-            (None, Some(webhook), on),
-            (None, Some(container(None)), None),
-            (on, Some(container(None)), on),
-            (None, Some(container(on)), on),
-            (None, Some(container(off)), on),
-        ] {
-            let mut function = container(sent);
-            function.fill_user_namespace(previous.as_ref());
-            assert_eq!(function.user_namespace(), expected, "{sent:?} {previous:?}");
-        }
     }
 
     #[test]

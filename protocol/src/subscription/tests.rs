@@ -326,7 +326,7 @@ fn new_queued_subscriptions_get_dead_letters_and_stored_ones_keep_their_value() 
     for (event, stored, sent, expected) in [
         ("a", None, None, Some(DeadLetter)),
         ("a", None, Some(Refuse), Some(Refuse)),
-        ("a", Some(None), None, None),
+        ("a", Some(Some(Refuse)), None, Some(Refuse)),
         ("a", Some(Some(DeadLetter)), None, Some(DeadLetter)),
         ("a", Some(Some(DeadLetter)), Some(Refuse), Some(Refuse)),
         ("http", None, None, None),

@@ -23,7 +23,7 @@ use config::Settings;
 use config::settings::Origin;
 use futures_util::{StreamExt, stream};
 use protocol::invocation::TraceContext;
-use protocol::{ExecutionId, Feature, Function, InvocationId, Space};
+use protocol::{ExecutionId, Function, InvocationId, Space};
 use queue::MemoryQueue;
 use queue::backend::memory;
 use serde::Serialize;
@@ -72,10 +72,6 @@ impl Node for Acceptor {
 
     fn quotas(&self) -> Option<&Quotas> {
         None
-    }
-
-    fn cluster_supports(&self, _: Feature) -> bool {
-        true
     }
 }
 

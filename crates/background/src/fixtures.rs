@@ -64,11 +64,6 @@ impl Node for TestNode {
     fn quotas(&self) -> Option<&Quotas> {
         None
     }
-
-    /// Keeps delayed jobs in the queue, as during an upgrade. `executions/tests/delayed.rs` tests parked jobs.
-    fn cluster_supports(&self, _: protocol::Feature) -> bool {
-        false
-    }
 }
 
 /// An emitter with queues in memory, from which nothing delivers.

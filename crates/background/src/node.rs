@@ -12,7 +12,7 @@ use boxed_async::boxed_async;
 use catalog::quotas::QuotaPermit;
 use catalog::{Quotas, Registry};
 use protocol::invocation::{Body, Outcome};
-use protocol::{Component, Effect, ErrorCode, Failure, Feature, Function, Phases, Reason, Reply};
+use protocol::{Component, Effect, ErrorCode, Failure, Function, Phases, Reason, Reply};
 use queue::LeasedDelivery;
 use serde::Deserialize;
 use tokio::time::Instant;
@@ -85,9 +85,6 @@ pub trait Node: Send + Sync + fmt::Debug + 'static {
 
     /// Returns the quotas, or `None` if no limits apply.
     fn quotas(&self) -> Option<&Quotas>;
-
-    /// Whether all nodes of the cluster are known to have a feature.
-    fn cluster_supports(&self, feature: Feature) -> bool;
 }
 
 #[boxed_async]
@@ -152,10 +149,6 @@ impl Node for Control {
 
     fn quotas(&self) -> Option<&Quotas> {
         self.quotas.as_ref()
-    }
-
-    fn cluster_supports(&self, feature: Feature) -> bool {
-        self.catalog.require_features([feature]).is_ok()
     }
 }
 

@@ -9,7 +9,7 @@ use boxed_async::boxed_async;
 use catalog::{DeletedFunction, Quotas, Registry};
 use config::Settings;
 use protocol::invocation::{JobAttempt, TraceContext};
-use protocol::{Execution, Feature, Function, InvocationId, Subscription};
+use protocol::{Execution, Function, InvocationId, Subscription};
 use queue::backend::memory;
 use queue::{Attempt, Deliver, Outcome, Permits};
 use serde_json::json;
@@ -52,10 +52,6 @@ impl Node for Functions {
 
     fn quotas(&self) -> Option<&Quotas> {
         None
-    }
-
-    fn cluster_supports(&self, _: Feature) -> bool {
-        true
     }
 }
 

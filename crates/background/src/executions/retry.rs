@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use actors::invoker::Request;
 use protocol::execution::{Retried, Status};
 use protocol::invocation::TraceContext;
-use protocol::{Component, ErrorCode, Execution, ExecutionId, Feature, Space};
+use protocol::{Component, ErrorCode, Execution, ExecutionId, Space};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -75,11 +75,6 @@ pub async fn retry(
 }
 
 async fn end_backoff(jobs: &JobContext, space: &Space, id: ExecutionId) -> Result<Retried, Error> {
-    if !jobs.node().cluster_supports(Feature::GroupBacklog) {
-        let why =
-            "it is in backoff, which can be ended only after all nodes are upgraded".to_owned();
-        return Err(Error::NotRetryable { id, why });
-    }
     // If the backoff has just ended by itself, the attempt has started as requested.
     Ok(Retried {
         execution: id,

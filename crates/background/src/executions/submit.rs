@@ -8,7 +8,7 @@ use actors::invoker;
 use bytes::Bytes;
 use protocol::execution::{Status, check_group};
 use protocol::invocation::TraceContext;
-use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure, Feature, Function, Qualifier};
+use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure, Function, Qualifier};
 use queue::{Delivery, Origin};
 use serde::{Deserialize, Serialize};
 
@@ -162,8 +162,7 @@ pub async fn submit(
     {
         return Box::pin(start_workflow(jobs, &request, &new)).await;
     }
-    let is_parked = is_grouped
-        || (not_before.is_some() && jobs.node().cluster_supports(Feature::ExecutionTimers));
+    let is_parked = is_grouped || not_before.is_some();
     // A parked delivery receives its fencing token when it is released.
     let make_delivery = &|id| delivery(&request, &new, id, u32::from(!is_parked));
     let placement = if is_parked {

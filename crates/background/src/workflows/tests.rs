@@ -64,10 +64,6 @@ impl Node for Scripted {
     fn quotas(&self) -> Option<&Quotas> {
         None
     }
-
-    fn cluster_supports(&self, _: protocol::Feature) -> bool {
-        true
-    }
 }
 
 struct Shop {

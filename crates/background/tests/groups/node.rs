@@ -14,7 +14,7 @@ use catalog::{Quotas, Reader, Registry};
 use config::Settings;
 use protocol::destination::{Message, MessageArn};
 use protocol::invocation::{Body, StartKind};
-use protocol::{Component, Effect, ErrorCode, Failure, Feature, Phases, Reply, Space};
+use protocol::{Component, Effect, ErrorCode, Failure, Phases, Reply, Space};
 use queue::delivery::{self, Retry};
 use queue::{DeliveryLoop, Queue};
 use serde_json::json;
@@ -247,10 +247,6 @@ impl background::Node for Functions {
 
     fn quotas(&self) -> Option<&Quotas> {
         None
-    }
-
-    fn cluster_supports(&self, _: Feature) -> bool {
-        true
     }
 }
 

@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use boxed_async::boxed_async;
 use protocol::destination::QueuedNotification;
 use protocol::invocation::TraceContext;
-use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure, Feature, Space};
+use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure, Space};
 use support::clock::now_ms;
 
 use super::Workflows;
@@ -141,16 +141,6 @@ impl Workflows {
         head.durable.is_some()
             && !self.is_of_check(head)
             && self.end_hook.get().is_some_and(is_needed)
-            && (self.supports_hook() || head.notify().member.is_some())
-    }
-
-    /// Whether all nodes support end hooks. Older nodes remove a finished execution once its timer is due, which it is
-    /// while a hook is pending.
-    fn supports_hook(&self) -> bool {
-        let catalog = &self.args.catalog;
-        catalog
-            .require_features([Feature::WorkflowDestinations])
-            .is_ok()
     }
 
     async fn call_hook(&self, ended: EndedWorkflow) -> Result<Vec<QueuedNotification>, Failure> {

@@ -1,6 +1,6 @@
-//! Backfills the indexes of finished executions, which older nodes do not maintain.
+//! Backfills the indexes of executions that finished before version 0.2.
 
-use protocol::{ExecutionId, Feature, Space};
+use protocol::{ExecutionId, Space};
 use store::{Error as StoreError, Precondition, Revision, Transaction, Write, retry_on_conflict};
 
 use super::maintenance::for_each;
@@ -15,30 +15,16 @@ pub(super) const COMPLETE: &str = "complete";
 const STEP_LEN: usize = 2000;
 
 impl Workflows {
-    /// Whether all nodes read summaries, and keep the indexes.
-    pub(super) fn supports_summaries(&self) -> bool {
-        let catalog = &self.args.catalog;
-        catalog
-            .require_features([Feature::WorkflowSummaries])
-            .is_ok()
-    }
-
     /// Whether the indexes have all executions.
     pub(super) async fn is_indexed(&self) -> Result<bool, Error> {
         let progress = self.args.store.get(keys::INDEXED).await?;
-        Ok(self.supports_summaries() && progress.is_some_and(|entry| entry.value == COMPLETE))
+        Ok(progress.is_some_and(|entry| entry.value == COMPLETE))
     }
 
     /// Indexes the next heads, if there are any, and returns whether the indexes are complete. All nodes share the progress.
     pub(super) async fn index_next(&self) -> Result<bool, Error> {
         let store = &self.args.store;
         let progress = store.get(keys::INDEXED).await?;
-        if !self.supports_summaries() {
-            if progress.is_some() {
-                store.delete(keys::INDEXED, None).await?;
-            }
-            return Ok(false);
-        }
         let (after, precondition) = match progress {
             Some(entry) if entry.value == COMPLETE => return Ok(true),
             Some(entry) => (
@@ -64,7 +50,7 @@ impl Workflows {
         Ok(is_complete)
     }
 
-    /// Reads the head that the key of an index names. Deletes the key if a node of an earlier version has removed the head.
+    /// Reads the head that the key of an index names. Deletes the key if the head no longer exists.
     pub(super) async fn indexed_head(
         &self,
         space: &Space,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use protocol::workflow::Resume;
-use protocol::{Component, Effect, ExecutionId, Failure, Feature, Space};
+use protocol::{ExecutionId, Space};
 use support::Backoff;
 use tokio::time::Instant;
 
@@ -51,14 +51,6 @@ impl Workflows {
         options: Resume,
         membership: Option<Membership>,
     ) -> Result<Head, Error> {
-        let supported = self
-            .args
-            .catalog
-            .require_features([Feature::WorkflowResume]);
-        supported.map_err(|error| {
-            let why = error.to_string();
-            Failure::new(error.code(), Component::Gateway, Effect::Refused, why)
-        })?;
         self.usage.admit_progress(space)?;
         let (resumption, called) = Box::pin(self.prepare_resumption((space, id), options)).await?;
         Box::pin(self.check_called(space, called, options)).await?;

@@ -11,8 +11,8 @@ use protocol::application::{ReleaseId, live_alias};
 use protocol::invocation::{Chain, StartKind};
 use protocol::time::unix_ms;
 use protocol::{
-    Component, Effect, ErrorCode, ExecutionId, Failure, Feature, Function, FunctionId, Phases,
-    Qualifier, Reply, Space, Version,
+    Component, Effect, ErrorCode, ExecutionId, Failure, Function, FunctionId, Phases, Qualifier,
+    Reply, Space, Version,
 };
 use store::{Error as StoreError, Transaction};
 use support::Backoff;
@@ -50,20 +50,6 @@ impl Workflows {
     /// # Errors
     /// [`Error::NameTaken`], [`Error::Full`], or when the payload or the function is not valid.
     pub async fn start(&self, request: &Request, start: StartOptions) -> Result<Head, Error> {
-        if start.notify.callback.is_some() {
-            let supported = self
-                .args
-                .catalog
-                .require_features([Feature::WorkflowDestinations]);
-            supported.map_err(|error| {
-                Failure::new(
-                    error.code(),
-                    Component::Gateway,
-                    Effect::Refused,
-                    error.to_string(),
-                )
-            })?;
-        }
         self.start_for(None, request, start).await
     }
 

@@ -2,11 +2,10 @@
 
 use std::assert_matches;
 
-use actors::invoker::{CompletedInvocation, FailedInvocation, Request};
-use catalog::{Quotas, Registry};
+use actors::invoker::Request;
 use config::Settings;
 use protocol::invocation::TraceContext;
-use protocol::{Feature, Function, InvocationId};
+use protocol::{Function, InvocationId};
 use queue::backend::{conformance, memory};
 use queue::{LeasedDelivery, Permits};
 use store::FaultyStore;
@@ -15,33 +14,10 @@ use super::super::submit::QueuedInvocation;
 use super::super::timers::LEASE_MS;
 use super::*;
 use crate::emit::Emitter;
-use crate::fixtures::{emitter_with, until};
+use crate::fixtures::{TestNode, emitter_with, until};
 
 const WEEK: Duration = Duration::from_hours(7 * 24);
 const PERMITS: Permits = Permits { free: 9, total: 9 };
-
-/// A node of a cluster that has all features.
-#[derive(Debug)]
-struct UpgradedNode(Arc<Registry>);
-
-#[boxed_async::boxed_async]
-impl Node for UpgradedNode {
-    fn registry(&self) -> Arc<Registry> {
-        Arc::clone(&self.0)
-    }
-
-    async fn invoke(&self, _: Request) -> Result<CompletedInvocation, Box<FailedInvocation>> {
-        panic!("nothing is delivered");
-    }
-
-    fn quotas(&self) -> Option<&Quotas> {
-        None
-    }
-
-    fn cluster_supports(&self, _: Feature) -> bool {
-        true
-    }
-}
 
 /// A node whose queue holds two deliveries of a function. It has the functions `default/f`, `default/g` and `other/f`.
 fn node(store: Arc<dyn Store>, delayed_kib: u64) -> Arc<Emitter> {
@@ -50,7 +26,8 @@ fn node(store: Arc<dyn Store>, delayed_kib: u64) -> Arc<Emitter> {
         let body = br#"{"type":"http","provider":{"url":"http://a.example/"}}"#;
         Function::parse(space, Some(id), body).unwrap()
     });
-    let node = UpgradedNode(Arc::new(catalog::testing::registry(functions, [])));
+    let node = TestNode::default();
+    *node.registry.lock() = Arc::new(catalog::testing::registry(functions, []));
     let mut settings = Settings::default();
     settings.executions.delayed_bytes_max.0 = delayed_kib << 10;
     let limits = memory::Limits {

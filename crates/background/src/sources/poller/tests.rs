@@ -135,10 +135,6 @@ impl Node for Fake {
     fn quotas(&self) -> Option<&Quotas> {
         None
     }
-
-    fn cluster_supports(&self, _: protocol::Feature) -> bool {
-        true
-    }
 }
 
 fn mapping(queue: &str) -> EventSourceMapping {

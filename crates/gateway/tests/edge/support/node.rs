@@ -193,10 +193,6 @@ impl background::Node for ScriptedNode {
         None
     }
 
-    fn cluster_supports(&self, _: protocol::Feature) -> bool {
-        true
-    }
-
     async fn invoke(&self, request: Request) -> Result<CompletedInvocation, Box<FailedInvocation>> {
         self.requests.lock().push(request.clone());
         let run = Arc::clone(&self.run.lock());

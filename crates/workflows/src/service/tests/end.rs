@@ -1,14 +1,11 @@
 //! The hook after the end of a workflow, and the place of its work in the queue.
 
-use std::sync::atomic::AtomicBool;
-
 use parking_lot::Mutex;
 use protocol::Destination;
 use protocol::destination::QueuedNotification;
 use protocol::workflow::Resume;
 use queue::Delivery;
 
-use super::retention::Mixed;
 use super::*;
 
 /// Notes the ends that it gets, and is needed for those that are no success.
@@ -186,18 +183,4 @@ async fn resumed_workflow_runs_the_hook_for_each_end() {
     node.work().await;
     let expected = [(Status::TimedOut, 1, true), (Status::Stopped, 2, true)];
     assert_eq!(*hook.0.lock(), expected);
-}
-
-#[tokio::test]
-async fn end_beside_an_earlier_node_has_no_timer_before_its_retention_ends() {
-    let mut node = Node::start(WorkflowsSettings::default()).await;
-    let cluster = Arc::new(Mixed(AtomicBool::new(true)));
-    let catalog = TestCatalog::start_with(Arc::clone(node.store()), cluster as _);
-    node.workflows.args.catalog = catalog.catalog.clone();
-    let _hook = set_hook(&node);
-    let id = node.begin(None, &callback()).await.unwrap().id;
-    let error = ErrorObject::default();
-    node.workflows.stop(&node.space, id, &error).await.unwrap();
-    let head = node.workflows.head(&node.space, id).await.unwrap();
-    assert!(head.timer.indexed_ms > now_ms() + 13 * DAY_MS);
 }

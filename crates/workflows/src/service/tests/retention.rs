@@ -1,9 +1,7 @@
 //! What is kept when a space nears its share, and the indexes that this needs.
 
 use std::assert_matches;
-use std::sync::atomic::{AtomicBool, Ordering};
 
-use catalog::Capabilities;
 use config::settings::Settings;
 
 use super::*;
@@ -69,30 +67,6 @@ impl Node {
 
 fn echo(result: &str) -> Value {
     json!({"Id": "c", "Type": "CHAINED_INVOKE", "Action": "START", "Payload": result, "ChainedInvokeOptions": {"FunctionName": "plain"}})
-}
-
-/// A cluster that may have a node of an earlier version.
-#[derive(Debug)]
-pub(super) struct Mixed(pub(super) AtomicBool);
-
-#[boxed_async]
-impl Capabilities for Mixed {
-    async fn resolve_image(&self, image: &str) -> Result<String, Failure> {
-        Ok(image.to_owned())
-    }
-
-    async fn resolve_public_image(&self, image: &str) -> Result<String, Failure> {
-        Ok(image.to_owned())
-    }
-
-    fn allows_processes(&self) -> bool {
-        true
-    }
-
-    fn nodes_without(&self, _feature: protocol::Feature) -> Vec<String> {
-        let is_mixed = self.0.load(Ordering::SeqCst);
-        is_mixed.then(|| "old".to_owned()).into_iter().collect()
-    }
 }
 
 #[tokio::test]
@@ -202,13 +176,8 @@ async fn reduced_stopped_workflow_keeps_its_error_and_refuses_callbacks() {
 }
 
 #[tokio::test]
-async fn workflows_of_an_earlier_version_are_indexed_once_all_nodes_are_upgraded() {
-    let mut node = Node::start(WorkflowsSettings::default()).await;
-    let cluster = Arc::new(Mixed(AtomicBool::new(false)));
-    let catalog = TestCatalog::start_with(Arc::clone(node.store()), Arc::clone(&cluster) as _);
-    node.workflows.args.catalog = catalog.catalog.clone();
-    assert!(node.workflows.index_next().await.unwrap());
-    cluster.0.store(true, Ordering::SeqCst);
+async fn workflows_without_index_entries_are_listed_and_backfilled() {
+    let node = Node::start(WorkflowsSettings::default()).await;
     let mut failed = [node.time_out("a").await, node.time_out("b").await];
     failed.sort();
     let succeeded = node.succeed("c", "7").await;
@@ -218,10 +187,9 @@ async fn workflows_of_an_earlier_version_are_indexed_once_all_nodes_are_upgraded
             node.store().delete(&key, None).await.unwrap();
         }
     }
-    assert!(!node.workflows.index_next().await.unwrap());
+    node.store().delete(keys::INDEXED, None).await.unwrap();
     assert_eq!(node.failed(None, None).await.heads[0].id, failed[1]);
 
-    cluster.0.store(false, Ordering::SeqCst);
     assert!(node.workflows.index_next().await.unwrap());
     assert_eq!(node.keys().await, all_keys);
     // A list that read other heads would fail now.

@@ -46,11 +46,15 @@ pub(crate) async fn check_application(
 ) -> Result<(), Error> {
     let mut found = Vec::new();
     for (id, released) in spec.records(space).unwrap_or_default() {
-        let invalid = |why: String| Error::invalid(format!("functions.{id}.{why}"));
-        check_guards(&spec.functions[&id], &released).map_err(invalid)?;
+        check_guards(&spec.functions[&id], &released).map_err(|(field, why)| {
+            let field = format!("functions.{id}.{field}");
+            Error::invalid_field(&field, format!("{field} {why}"))
+        })?;
         for subscription in &released.subscriptions {
-            check_subscription(subscription)
-                .map_err(|why| invalid(format!("subscriptions: {why}")))?;
+            check_subscription(subscription).map_err(|why| {
+                let field = format!("functions.{id}.subscriptions");
+                Error::invalid_field(&field, format!("{field}: {why}"))
+            })?;
         }
         found.extend(
             references(&released.record)
@@ -92,16 +96,21 @@ fn routes(released: &ReleasedFunction) -> impl Iterator<Item = &Subscription> {
         .filter(|subscription| subscription.is_http())
 }
 
-/// A function's guards apply to its domains. Without domains, they may only repeat those of its routes.
-fn check_guards(sent: &FunctionSpec, released: &ReleasedFunction) -> Result<(), String> {
+/// A function's guards apply to its domains. Without domains, they may only repeat the guards of its routes. The error has the
+/// field and what is wrong with it.
+fn check_guards(
+    sent: &FunctionSpec,
+    released: &ReleasedFunction,
+) -> Result<(), (&'static str, String)> {
     if !sent.domains.is_empty() {
         return Ok(());
     }
     if let Some((field, route)) = unguarded_route(sent, released) {
-        return Err(format!(
-            "{field} guards only domains, so the route {} would be open, expected it on each subscription",
+        let why = format!(
+            "guards only domains, so the route {} would be open, expected it on each subscription",
             route.path
-        ));
+        );
+        return Err((field, why));
     }
     let field = match (&sent.jwt, &sent.authorizer_id) {
         (Some(_), _) => "jwt",
@@ -109,9 +118,8 @@ fn check_guards(sent: &FunctionSpec, released: &ReleasedFunction) -> Result<(), 
         (None, None) => return Ok(()),
     };
     if routes(released).next().is_none() {
-        return Err(format!(
-            "{field} is set, expected a domain or a route to protect"
-        ));
+        let why = "is set, expected a domain or a route to protect";
+        return Err((field, why.to_owned()));
     }
     Ok(())
 }
@@ -170,9 +178,12 @@ async fn check_references(
         .find(|reference| secrets.contains(&reference.name))
     {
         None => Ok(()),
-        Some(Reference { field, name }) => Err(Error::invalid(format!(
-            "{field} is a plain string with ${{{name}}}, so the program would get that text instead of the secret {name}, \
+        Some(Reference { field, name }) => Err(Error::invalid_field(
+            field,
+            format!(
+                "{field} is a plain string with ${{{name}}}, so the program would get that text instead of the secret {name}, \
              expected a template; in a template, $$ is a literal dollar sign"
-        ))),
+            ),
+        )),
     }
 }

@@ -109,6 +109,13 @@ impl Error {
         self
     }
 
+    /// The field with this path is invalid.
+    pub fn invalid_field(path: &str, message: String) -> Self {
+        let mut error = Self::invalid(message);
+        error.failure = error.failure.with_field(path);
+        error
+    }
+
     /// The request is invalid.
     pub fn invalid(message: impl Into<String>) -> Self {
         Self::refused(StatusCode::BAD_REQUEST, ErrorCode::InvalidRequest, message)

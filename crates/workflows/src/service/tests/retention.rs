@@ -178,6 +178,7 @@ async fn reduced_stopped_workflow_keeps_its_error_and_refuses_callbacks() {
 #[tokio::test]
 async fn workflows_without_index_entries_are_listed_and_backfilled() {
     let node = Node::start(WorkflowsSettings::default()).await;
+    assert!(node.workflows.index_next().await.unwrap());
     let mut failed = [node.time_out("a").await, node.time_out("b").await];
     failed.sort();
     let succeeded = node.succeed("c", "7").await;

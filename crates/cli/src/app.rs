@@ -500,7 +500,11 @@ mod tests {
     #[test]
     fn missing_application_is_reported_with_its_space() {
         let body = r#"{"errors":[{"message":"Application \"shop\" not found."}]}"#;
-        let server = Server::new(&[("404 Not Found", &[], body)]);
+        let server = Server::new(&[(
+            "404 Not Found",
+            &["x-hearth-reason: application_not_found"],
+            body,
+        )]);
         for command in ["releases", "rollback --app", "app delete"] {
             let err = server.run(&format!("{command} shop --space team")).err;
             assert!(err.contains("\"shop\" not found in space team."), "{err}");

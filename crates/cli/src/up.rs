@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use clap::Args;
 use manifest::{Artifact, Manifest, Project, is_ours};
 use protocol::application::VersionCheck;
-use protocol::{ErrorCode, Feature, Function, FunctionId, Reason, Space};
+use protocol::{Feature, Function, FunctionId, Reason, Space};
 use reqwest::StatusCode;
 use reqwest::header::{ETAG, HeaderMap, HeaderValue};
 use serde_json::Value;
@@ -530,10 +530,7 @@ async fn register(
     let is_changed = response.status == StatusCode::PRECONDITION_FAILED
         || failure.has_reason(Reason::RecordExists)
         || failure.has_reason(Reason::RecordNotFound);
-    // The message of a failed start can quote the function's output, which could be mistaken for an earlier node's reason.
-    Err(if response.code() == ErrorCode::StartFailed.as_str() {
-        failure
-    } else if failure.has_reason(Reason::ProcessesDisabled) {
+    Err(if failure.has_reason(Reason::ProcessesDisabled) {
         failure.hint("use a node on this machine that allows local commands: `hearth dev`, or `hearth node --allow-process`")
     } else if failure.has_reason(Reason::ImageUnavailable) {
         failure.hint("only this machine's engine has the image; push it to a registry that the nodes use with --push REGISTRY/NAME")

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::{Missed, Overlap, Plan, ScheduleRecord, cron};
+use super::{Missed, Overlap, Plan, ScheduleRecord};
 use crate::id::{AliasName, FunctionId};
 use crate::subscription::EventType;
 

@@ -238,9 +238,14 @@ mod tests {
     use crate::testing::{Server, parse};
 
     /// Exchanges a token whose audience is `sts`. Returns the job, and the hints if the exchange fails.
-    async fn exchange(flags: &str, status: &str, body: &str) -> (CiJob, Vec<String>) {
+    async fn exchange(
+        flags: &str,
+        status: &str,
+        headers: &[&str],
+        body: &str,
+    ) -> (CiJob, Vec<String>) {
         support::tls::install_provider();
-        let server = Server::new(&[(status, &[], body)]);
+        let server = Server::new(&[(status, headers, body)]);
         let line = format!(
             "--api {0} --functions-api {0} {flags} secret list",
             server.url
@@ -265,16 +270,17 @@ mod tests {
     #[tokio::test]
     async fn job_without_a_space_learns_the_space_of_its_rule() {
         let issued = r#"{"token":"t","expiresInSeconds":900,"space":"shop"}"#;
-        let (job, _) = exchange("", "201 Created", issued).await;
+        let (job, _) = exchange("", "201 Created", &[], issued).await;
         assert!(job.space_hint().unwrap().contains("add --space shop"));
-        let (job, _) = exchange("--space shop", "201 Created", issued).await;
+        let (job, _) = exchange("--space shop", "201 Created", &[], issued).await;
         assert_eq!(job.space_hint(), None);
     }
 
     #[tokio::test]
     async fn job_with_a_wrong_audience_learns_where_to_change_it() {
         let rejected = r#"{"error":"the token is for another audience"}"#;
-        let (_, hints) = exchange("", "401 Unauthorized", rejected).await;
+        let reason = ["x-hearth-reason: wrong_audience"];
+        let (_, hints) = exchange("", "401 Unauthorized", &reason, rejected).await;
         assert!(
             hints[0].contains(r#"the audience "sts"; request it"#),
             "{hints:?}"

@@ -249,17 +249,23 @@ fn port_that_answers_with_tls_is_not_taken_for_a_lost_connection() {
 
 #[test]
 fn retry_is_suggested_only_if_waiting_can_help() {
-    for (code, message, is_suggested) in [
-        ("engine_unavailable", "no container engine", false),
-        ("start_failed", "exit code 1", false),
-        ("rate_limited", "f may have 0 calls in flight", false),
-        ("rate_limited", "f may have 10 calls in flight", true),
-        ("rate_limited", "f may have 0.5 calls a second", true),
-        ("overloaded", "too many invocations", true),
+    for (code, message, reason, is_suggested) in [
+        ("engine_unavailable", "no container engine", "", false),
+        ("start_failed", "exit code 1", "", false),
+        (
+            "rate_limited",
+            "f may have 0 calls in flight",
+            "limit_is_zero",
+            false,
+        ),
+        ("rate_limited", "f may have 10 calls in flight", "", true),
+        ("overloaded", "too many invocations", "", true),
     ] {
         let header = format!("x-hearth-error: {code}; component=gateway");
         let body = format!(r#"{{"error":"{message}"}}"#);
-        let server = Server::new(&[("503 Unavailable", &["retry-after: 1", &header], &body)]);
+        let reason = format!("x-hearth-reason: {reason}");
+        let headers = ["retry-after: 1", &header, &reason];
+        let server = Server::new(&[("503 Unavailable", &headers, &body)]);
         let err = server.run("invoke f").err;
         assert!(err.contains(message), "{err}");
         assert_eq!(err.contains("try again"), is_suggested, "{err}");

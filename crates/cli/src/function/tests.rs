@@ -283,14 +283,23 @@ fn update_that_needs_a_confirmation_is_sent_again_only_with_yes() {
 #[test]
 fn register_and_update_hint_at_each_other() {
     let exists = r#"{"errors":[{"message":"Function \"hello\" already registered."}]}"#;
-    let outcome = refused(exists).run("function register hello --image i");
+    let server = Server::new(&[(
+        "400 Bad Request",
+        &["x-hearth-reason: record_exists"],
+        exists,
+    )]);
+    let outcome = server.run("function register hello --image i");
     assert_eq!(outcome.code, 1);
     assert_eq!(
         outcome.err,
         "hearth: Function \"hello\" already registered.\nhint: to change it, add --update\n"
     );
     let missing = r#"{"errors":[{"message":"Function \"hello\" not found."}]}"#;
-    let server = Server::new(&[("404 Not Found", &[], missing)]);
+    let server = Server::new(&[(
+        "404 Not Found",
+        &["x-hearth-reason: record_not_found"],
+        missing,
+    )]);
     let outcome = server.run("function register hello --image i --update");
     assert_eq!(outcome.code, 1);
     assert!(

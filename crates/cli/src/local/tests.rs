@@ -185,7 +185,7 @@ fn development_node_at_the_default_address_goes_before_a_service() {
 fn unreadable_settings_of_a_node_with_tls_are_named() {
     let body =
         r#"{"errors":[{"message":"this listener speaks HTTPS: begin the URL with https://"}]}"#;
-    let node = Server::new(&[("400 Bad Request", &[], body)]);
+    let node = Server::new(&[("400 Bad Request", &["x-hearth-reason: tls_required"], body)]);
     let settings = LocalSettings::Unreadable("/etc/hearth/node.toml".into());
     let outcome = Machine::new().run_with(settings, &node.url, "ready");
     for part in ["/etc/hearth/node.toml", "sudo", "hearth context add"] {

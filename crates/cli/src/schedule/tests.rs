@@ -90,7 +90,11 @@ fn an_update_puts_the_record_and_says_how_to_create() {
         "PUT /v1/spaces/default/schedules/a"
     );
     let refused = r#"{"errors":[{"message":"Schedule \"a\" not found."}]}"#;
-    let server = Server::new(&[("404 Not Found", &[], refused)]);
+    let server = Server::new(&[(
+        "404 Not Found",
+        &["x-hearth-reason: record_not_found"],
+        refused,
+    )]);
     let outcome = server.run("schedule create a --every 1s --event e --update");
     assert!(
         outcome.err.contains("leave out --update"),
@@ -98,7 +102,7 @@ fn an_update_puts_the_record_and_says_how_to_create() {
         outcome.err
     );
     let refused = r#"{"errors":[{"message":"Schedule \"a\" already exists."}]}"#;
-    let server = Server::new(&[("409 Conflict", &[], refused)]);
+    let server = Server::new(&[("409 Conflict", &["x-hearth-reason: record_exists"], refused)]);
     let outcome = server.run("schedule create a --every 1s --event e");
     assert!(outcome.err.contains("add --update"), "{}", outcome.err);
 }

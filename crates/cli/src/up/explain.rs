@@ -48,7 +48,10 @@ mod tests {
         let taken = "functions.web.domains: host a.example belongs to another space, which must remove its domains first";
         let shown = |environment: Option<&str>| {
             let application = application(SHOP, environment);
-            locate(&application, Failure::usage(taken)).to_string()
+            let mut failure = Failure::usage(taken);
+            failure.reason = Some(Reason::HostTaken);
+            failure.field = Some("functions.web.domains".to_owned().into());
+            locate(&application, failure).to_string()
         };
         let staging = shown(Some("staging"));
         assert!(staging.contains("a domain of its own"), "{staging}");

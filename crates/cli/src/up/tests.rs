@@ -237,7 +237,7 @@ fn unknown_image_hints_at_the_push_option() {
         let server = Server::new(&[
             ("404 Not Found", &[], MISSING),
             NO_CAPABILITIES,
-            (status, &[], body),
+            (status, &["x-hearth-reason: image_unavailable"], body),
         ]);
         let outcome = work.with_engine(&server, "up", "");
         assert_ne!(outcome.code, 0, "{}", outcome.err);
@@ -249,8 +249,14 @@ fn unknown_image_hints_at_the_push_option() {
     }
 }
 
-const UNKNOWN_IMAGE: &str =
-    r#"{"errors":[{"message":"provider.image: image hearth/greet was not found"}]}"#;
+const UNKNOWN_IMAGE: (&str, &[&str], &str) = (
+    "404 Not Found",
+    &[
+        "x-hearth-reason: image_unavailable",
+        "x-hearth-field: provider.image",
+    ],
+    r#"{"errors":[{"message":"provider.image: image hearth/greet was not found"}]}"#,
+);
 
 /// A directory whose engine saves an image of two layers, and the digests of that image.
 fn work_with_image() -> (Work, Vec<Digest>) {
@@ -278,7 +284,7 @@ fn wrong_listener_is_not_taken_for_an_earlier_version() {
         let server = Server::new(&[
             ("404 Not Found", &[], MISSING),
             NO_CAPABILITIES,
-            ("404 Not Found", &[], UNKNOWN_IMAGE),
+            UNKNOWN_IMAGE,
             (status, &[], body),
         ]);
         let Outcome { code, err, .. } = work.with_engine(&server, "up", "--no-invoke");
@@ -294,7 +300,7 @@ fn node_without_the_image_is_sent_the_missing_layers() {
     let server = Server::new(&[
         ("404 Not Found", &[], MISSING),
         NO_CAPABILITIES,
-        ("404 Not Found", &[], UNKNOWN_IMAGE),
+        UNKNOWN_IMAGE,
         ("200 OK", &[], missing.as_str()),
         ("200 OK", &[], "{}"),
         ("200 OK", &[], "{}"),

@@ -68,8 +68,12 @@ fn unparsable_log_lines_are_printed_verbatim() {
 #[test]
 fn an_unknown_function_fails() {
     let missing = r#"{"errors":[{"message":"Function \"hello\" not found."}]}"#;
-    let outcome =
-        Server::new(&[("404 Not Found", &[], missing)]).run("function logs hello --follow");
+    let outcome = Server::new(&[(
+        "404 Not Found",
+        &["x-hearth-reason: record_not_found"],
+        missing,
+    )])
+    .run("function logs hello --follow");
     assert_eq!(
         (outcome.code, outcome.err.as_str()),
         (
@@ -219,7 +223,11 @@ fn period_that_ends_before_it_begins_is_refused() {
 #[test]
 fn unknown_function_points_to_the_functions_of_applications() {
     let body = r#"{"errors":[{"message":"Function \"shop\" not found."}]}"#;
-    let server = Server::new(&[("404 Not Found", &[], body)]);
+    let server = Server::new(&[(
+        "404 Not Found",
+        &["x-hearth-reason: record_not_found"],
+        body,
+    )]);
     let err = server.run("function logs shop").err;
     assert!(err.contains("`hearth logs --app NAME`"), "{err}");
 }

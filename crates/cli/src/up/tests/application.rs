@@ -109,7 +109,11 @@ fn refused_application_is_not_built() {
     fs::write(work.path("hearth.toml"), utf16).unwrap();
     fs::write(work.path("Dockerfile"), "").unwrap();
     let taken = r#"{"errors":[{"message":"functions.web.domains: taken"}]}"#;
-    let server = Server::new(&[("409 Conflict", &[], taken)]);
+    let server = Server::new(&[(
+        "409 Conflict",
+        &["x-hearth-field: functions.web.domains"],
+        taken,
+    )]);
     let outcome = work.with_engine(&server, "up", "");
     let expected = "hearth.toml:3: functions.web.domains: taken";
     assert!(outcome.err.contains(expected), "{}", outcome.err);
@@ -166,7 +170,10 @@ fn image_that_the_node_lacks_is_sent_once() {
     fs::write(work.path("Dockerfile"), "").unwrap();
     let lacking: Response = (
         "404 Not Found",
-        &[],
+        &[
+            "x-hearth-reason: image_unavailable",
+            "x-hearth-field: functions.web.function.provider.image",
+        ],
         r#"{"errors":[{"message":"functions.web.function.provider.image: not found"}]}"#,
     );
     let done: Response = ("200 OK", &[], r#"{"blobs":[]}"#);
@@ -196,7 +203,14 @@ fn local_names_of_hearth_dev_stay_with_their_domains() {
 #[test]
 fn missing_secret_names_the_command_that_sets_it() {
     let missing = r#"{"errors":[{"message":"functions.web.function.provider.secrets[0].name is \"db\", expected a secret that is set in the space"}]}"#;
-    let server = Server::new(&[("400 Bad Request", &[], missing)]);
+    let server = Server::new(&[(
+        "400 Bad Request",
+        &[
+            "x-hearth-reason: secret_not_set",
+            "x-hearth-field: functions.web.function.provider.secrets",
+        ],
+        missing,
+    )]);
     let outcome = Work::new(SHOP).run(&server, "up", "--process --space shop");
     let hint = "`hearth secret set db --space shop`";
     assert!(outcome.err.contains(hint), "{}", outcome.err);
@@ -214,7 +228,14 @@ fn all_missing_secrets_are_named_at_once() {
     let known = r#"{"secrets":[{"name":"known"}]}"#;
     let server = Server::new(&[
         NO_CAPABILITIES,
-        ("400 Bad Request", &[], missing),
+        (
+            "400 Bad Request",
+            &[
+                "x-hearth-reason: secret_not_set",
+                "x-hearth-field: functions.web.function.provider.secrets",
+            ],
+            missing,
+        ),
         ("200 OK", &[], known),
     ]);
     let outcome = work.run(&server, "up", "--process");
@@ -254,7 +275,14 @@ fn only_wait_outlasts_another_release() {
         ("--process --dry-run", 1),
         ("--process --dry-run --wait", 0),
     ] {
-        let server = Server::new(&[("409 Conflict", &[], busy), SAME]);
+        let server = Server::new(&[
+            (
+                "409 Conflict",
+                &["x-hearth-reason: release_in_progress"],
+                busy,
+            ),
+            SAME,
+        ]);
         let outcome = Work::new(SHOP).run(&server, "up", flags);
         assert_eq!(outcome.code, code, "{outcome:?}");
     }

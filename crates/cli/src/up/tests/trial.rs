@@ -17,7 +17,7 @@ const NO_SCHEDULES: Response = ("200 OK", &[], r#"{"schedules":[]}"#);
 const REGISTERED: Response = ("201 Created", &["etag: \"50\""], "{}");
 const TAKEN: Response = (
     "400 Bad Request",
-    &[],
+    &["x-hearth-reason: record_exists"],
     r#"{"errors":[{"message":"Function \"greet.candidate\" already registered."}]}"#,
 );
 const ANSWERED: Response = ("200 OK", HEADERS, ANSWER);
@@ -138,7 +138,11 @@ fn refused_version_leaves_the_old_one_in_service() {
     let missing = r#"{"errors":[{"message":"Function \"greet.candidate\" not found."}]}"#;
     let server = Server::new(&[
         EXISTING,
-        ("403 Forbidden", &[], denied),
+        (
+            "403 Forbidden",
+            &["x-hearth-reason: processes_disabled"],
+            denied,
+        ),
         ("404 Not Found", &[], missing),
     ]);
     let outcome = Work::new(SHORT).run(&server, "up", "--process");

@@ -132,7 +132,11 @@ fn workflow_of_an_interrupted_trial_is_stopped() {
     let ended = execution("succeeded", "");
     let server = Server::new(&[
         EXISTING,
-        ("400 Bad Request", &[], taken),
+        (
+            "400 Bad Request",
+            &["x-hearth-reason: record_exists"],
+            taken,
+        ),
         ok(r#"{"metadata":{"candidateOf":"greet"}}"#),
         ("409 Conflict", &[], "{}"),
         ok(&running),

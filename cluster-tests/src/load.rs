@@ -185,15 +185,17 @@ impl Load {
     pub async fn more_successes(&self, count: usize, bound: Duration) {
         let from = Instant::now();
         eventually(&format!("{count} more calls succeed"), bound, || async {
-            let calls = self.calls();
-            let good = calls
+            let calls = self.shared.calls.lock();
+            // Calls are appended as they end, so only the last ones can have begun since then.
+            let recent = &calls[calls.partition_point(|call| call.ended < from)..];
+            let good = recent
                 .iter()
                 .filter(|call| call.begun >= from && call.is_ok())
                 .count();
             if good >= count {
                 Ok(())
             } else {
-                Err(format!("{good} of {count}: {}", counts(&calls)))
+                Err(format!("{good} of {count}: {}", counts(recent)))
             }
         })
         .await;

@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The bounds of the pause between two probes. It is twice as long as the last probe, so that costly ones leave the processor to
-/// the nodes.
+/// The bounds of the pause between two probes.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 
@@ -28,7 +27,8 @@ where
 {
     let caller = Location::caller();
     async move {
-        let give_up = Instant::now() + bound;
+        let first_begun = Instant::now();
+        let give_up = first_begun + bound;
         let mut last_error = "nothing, as the probe did not complete".to_owned();
         loop {
             let begun = Instant::now();
@@ -45,7 +45,7 @@ where
                 !is_late,
                 "{caller}: not within {bound:?}: {what}; last seen: {last_error}"
             );
-            tokio::time::sleep((begun.elapsed() * 2).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+            tokio::time::sleep(pause(begun.elapsed(), first_begun.elapsed())).await;
         }
     }
 }
@@ -75,4 +75,38 @@ where
 /// Keeps an outage or another state of a test for some time. To wait for a condition use [`eventually`].
 pub async fn outage(length: Duration) {
     tokio::time::sleep(length).await;
+}
+
+/// The pause after a probe, which leaves the CPU to the nodes. It grows from twice to ten times the duration of the probe as the
+/// wait goes on, so that short waits end promptly and long ones cost little.
+fn pause(probe: Duration, waited: Duration) -> Duration {
+    (waited / 8)
+        .clamp(probe * 2, probe * 10)
+        .clamp(PAUSE_MIN, PAUSE_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pause_grows_with_the_cost_of_a_probe_and_the_time_waited() {
+        for (probe_ms, waited_ms, expected_ms) in [
+            (0, 60_000, 20),
+            (15, 15, 30),
+            (15, 800, 100),
+            (15, 60_000, 150),
+            (200, 200, 250),
+        ] {
+            let actual = pause(
+                Duration::from_millis(probe_ms),
+                Duration::from_millis(waited_ms),
+            );
+            assert_eq!(
+                actual,
+                Duration::from_millis(expected_ms),
+                "{probe_ms} ms after {waited_ms} ms"
+            );
+        }
+    }
 }

@@ -114,7 +114,7 @@ interface LogLine {
   function_id?: string;
 }
 
-/** Measured resource usage, summed over `instances`. Older nodes do not report it. */
+/** Measured resource usage, summed over `instances`. */
 interface MeasuredUsage {
   instances: number;
   cpuCores?: number | null;

@@ -173,14 +173,6 @@ impl Execution {
         attempts.find_map(|attempt| attempt.error.as_ref())
     }
 
-    /// Whether a search for this text finds the execution: by the end of its ID, its key, or its name as a workflow.
-    pub fn matches_search(&self, text: &str) -> bool {
-        let has_name = |workflow: &Workflow| workflow.name == crate::workflow::name_of_key(text);
-        self.idempotency_key.as_deref() == Some(text)
-            || self.workflow.as_ref().is_some_and(has_name)
-            || (ExecutionId::is_suffix(text) && self.id.to_string().ends_with(text))
-    }
-
     /// When the backoff ends, if the execution is in backoff and its node has recorded the time.
     pub fn next_attempt_at_ms(&self) -> Option<u64> {
         let last = self.attempts.last().filter(|_| self.is_in_backoff());

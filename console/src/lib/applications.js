@@ -31,7 +31,7 @@ export async function completeApplications(space, views, signal) {
     functions.filter((record) => workerCopies(record) !== undefined).map((it) => it.functionId),
   );
   const pausedIds = functions.filter((record) => record.pausedAtMs).map((it) => it.functionId ?? '');
-  // A node of an earlier version has no findings for a space.
+  // The page is useful without findings, so a failed check must not hide it.
   const { findings = [] } = await readBody(spacePath(space, 'findings'), signal).catch(() => ({}));
   const applications = [];
   for (const view of views) {

@@ -148,7 +148,7 @@ pub(crate) async fn run(
     let space = &options.space;
     if let AppCommand::Delete(DeleteArgs { app, yes }) = command {
         let path = paths::application(space, app);
-        // Older nodes cannot list volumes.
+        // The volumes are only needed for a note, so a failure to list them must not prevent the deletion.
         let volumes = volumes_of(&api, space, app).await.unwrap_or_default();
         let response = confirmation::request(&api, || path.delete(), *yes, console).await;
         response.map_err(|failure| mention_space(space, failure))?;
@@ -172,7 +172,7 @@ pub(crate) async fn run(
 async fn list(api: &Api, options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
     let space = &options.space;
     let response = api.request(paths::applications(space).get()).await?;
-    // Older nodes have no findings, and a node in a recovery drill does not run the check.
+    // The list is useful without findings. A node in a recovery drill does not run the check.
     let report: Option<Findings> = api.fetch(paths::space_findings(space).get()).await.ok();
     let findings = report
         .filter(|report| !report.checks.is_empty())
@@ -446,7 +446,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let manifest = "app = 'shop'\nspace = 'team'\n[functions.web]\n";
         std::fs::write(dir.path().join("hearth.toml"), manifest).unwrap();
-        let mut options = parse("rollback").unwrap().options;
+        let mut options = parse("releases").unwrap().options;
         options.selected_space = Some("staging".parse().unwrap());
         let mut err = Vec::new();
         let mut console = Console {

@@ -35,7 +35,7 @@ pub(crate) struct Login {
     pub(crate) token: String,
     refresh_token: String,
     expires_at_ms: u64,
-    /// The default space of this login, if it is not `default`. Earlier versions neither store nor read it.
+    /// The default space of this login, if it is not `default`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) space: Option<Space>,
     /// Whether the user signed in through the identity provider.

@@ -87,10 +87,6 @@ async fn request(options: &Options) -> Result<ApiResponse, Failure> {
         let hint = "a member can check the workloads of a space with `hearth doctor --space NAME`";
         return Err(response.failure().hint(hint));
     }
-    if response.status == StatusCode::NOT_FOUND {
-        let hint = "the node may run an earlier version that does not support `doctor`; select another one with --api";
-        return Err(response.failure().hint(hint));
-    }
     response.accept()
 }
 

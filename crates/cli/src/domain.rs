@@ -79,7 +79,7 @@ pub struct DomainArgs {
 }
 
 impl AddArgs {
-    /// Omits the options that are not set, because earlier nodes reject fields that they do not know.
+    /// Omits the options that are not set, so that the node applies its defaults.
     fn record(&self) -> Value {
         let (function_id, alias) = self.target.clone().unzip();
         let mut record = json!({"name": self.domain.name, "functionId": function_id, "alias": alias, "authorizerId": self.authorizer});

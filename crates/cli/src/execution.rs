@@ -437,18 +437,7 @@ async fn all(api: &Api, options: &Options, args: &ListArgs) -> Result<Vec<Execut
         let query = format!("limit={limit}{wanted}{from}");
         let page = api.fetch(path.get().query(&query)).await?;
         let only_waiting = args.status.is_some_and(|filter| filter.is_waiting);
-        // Older nodes ignore the parameters `group` and `search`.
-        let is_in_group =
-            |execution: &Execution| args.group.is_none() || args.group == execution.group;
-        let listed = page
-            .executions
-            .into_iter()
-            .filter(is_in_group)
-            .filter(|execution| {
-                args.search
-                    .as_deref()
-                    .is_none_or(|text| execution.matches_search(text))
-            });
+        let listed = page.executions.into_iter();
         found
             .extend(listed.filter(|execution| !only_waiting || shown_status(execution) == WAITING));
         match page.next {

@@ -23,7 +23,6 @@ mod backup;
 mod build;
 mod bulk;
 mod calls;
-mod capabilities;
 mod certificate;
 mod cluster;
 mod command;

@@ -6,17 +6,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use futures_util::{Stream, StreamExt, stream};
+use protocol::FunctionId;
 use protocol::one_off::{
     CommandExit, ExecCommand, JsonLines, RunCommand, RunInput, RunOutput, TerminalSize, json_line,
 };
-use protocol::{Feature, FunctionId};
 use support::terminal::{self, RawMode};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
 use crate::api::{Api, ApiPath, paths};
 use crate::app::select_environment;
-use crate::capabilities;
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
@@ -116,7 +115,6 @@ pub(crate) async fn run(
             volumes: args.volumes,
         }),
         terminal,
-        feature: Feature::OneOffInstances,
     };
     attach(options, request, console).await
 }
@@ -141,7 +139,6 @@ pub(crate) async fn exec(
             node: args.node.clone(),
         }),
         terminal,
-        feature: Feature::Exec,
     };
     attach(options, request, console).await
 }
@@ -151,8 +148,6 @@ struct Request {
     path: ApiPath,
     first_line: Bytes,
     terminal: Option<TerminalSize>,
-    /// What the nodes must support.
-    feature: Feature,
 }
 
 /// Sends the request, and connects the command with the user's input and output.
@@ -166,10 +161,7 @@ async fn attach(
     let body = reqwest::Body::wrap_stream(lines.map(Ok::<_, io::Error>));
     let api = Api::config(options)?;
     let call = request.path.post().body("application/x-ndjson", body);
-    let response = match api.open(call).await {
-        Ok(response) => response,
-        Err(failure) => return Err(hint_at_old_node(options, request.feature, failure).await),
-    };
+    let response = api.open(call).await?;
     let _raw = terminal.map(|_| RawMode::enter()).transpose()?;
     let CommandExit { code, reason } = print_output(&api, response, console).await?;
     if code == 0 {
@@ -177,19 +169,6 @@ async fn attach(
     }
     let exit = Exit::Command(u8::try_from(code).unwrap_or(u8::MAX));
     Err(Failure::new(exit, reason.unwrap_or_default()))
-}
-
-/// Adds a hint if any node is too old for this kind of command.
-async fn hint_at_old_node(options: &Options, feature: Feature, failure: Failure) -> Failure {
-    let wanted = feature.name();
-    if failure.exit == Exit::Failed
-        && let Ok(capabilities) = capabilities::read(options).await
-        && !capabilities.features.iter().any(|name| name == wanted)
-    {
-        return failure
-            .hint("a node runs an earlier version that does not support this command; see `hearth cluster`");
-    }
-    failure
 }
 
 async fn print_output(

@@ -5,8 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use manifest::{Artifact, Manifest, Project, is_ours};
-use protocol::application::VersionCheck;
-use protocol::{Feature, Function, FunctionId, Reason, Space};
+use protocol::{Function, FunctionId, Reason, Space};
 use reqwest::StatusCode;
 use reqwest::header::{ETAG, HeaderMap, HeaderValue};
 use serde_json::Value;
@@ -16,7 +15,6 @@ use tokio::time::Instant;
 use self::trial::Trial;
 use crate::api::{Api, ApiPath, is_loopback, paths};
 use crate::build::{self, ImageOptions, Source};
-use crate::capabilities;
 use crate::console::Console;
 use crate::engine::Engine;
 use crate::failure::{Exit, Failure};
@@ -136,40 +134,16 @@ pub(crate) async fn run(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let mut project = Project::read(&args.source.dir, args.environment.as_deref())?;
-    let functions = project.functions_mut();
     if args.process && !args.only_process_commands {
-        functions
+        project
+            .functions_mut()
             .iter_mut()
             .for_each(Manifest::fall_back_to_command);
-    }
-    let needs_start_checks = |function: &Manifest| {
-        !args.no_invoke
-            && function.is_in_application()
-            && (function.version_check() == Some(VersionCheck::Starts) || function.has_null_trial())
-    };
-    let mut has_start_checks = false;
-    if functions
-        .iter()
-        .any(|function| function.has_health() || needs_start_checks(function))
-    {
-        let features = capabilities::read(options).await?.features;
-        let has = |feature: Feature| features.iter().any(|name| name == feature.name());
-        has_start_checks = has(Feature::StartCheck);
-        for function in functions {
-            function.has_health_field = has(Feature::Health);
-        }
     }
     let manifest = match project {
         Project::Function(manifest) => manifest,
         Project::Application(read) => {
-            return Box::pin(application::run(
-                options,
-                args,
-                &read,
-                has_start_checks,
-                console,
-            ))
-            .await;
+            return Box::pin(application::run(options, args, &read, console)).await;
         }
     };
     if args.dry_run {
@@ -235,8 +209,8 @@ pub(crate) async fn run(
     let lacks_image = matches!(&outcome, Err(failure) if failure.field() == Some("provider.image"));
     if let Some(image) = unsent
         && lacks_image
-        && send_image(options, args, &image, console).await?
     {
+        send_image(options, args, &image, console).await?;
         return Box::pin(deploy(options, deployment, console)).await;
     }
     outcome
@@ -295,12 +269,7 @@ async fn check_inputs(
 async fn is_scheduled_job(options: &Options, id: &FunctionId) -> Result<bool, Failure> {
     let api = Api::config(options)?;
     let has = async |path: ApiPath, kind: &'static str| -> Result<bool, Failure> {
-        let response = api.call(path.get()).await?;
-        // A node of an earlier version may not have this kind of record.
-        if response.status == StatusCode::NOT_FOUND {
-            return Ok(false);
-        }
-        let records = response.accept()?.list(kind)?;
+        let records = api.request(path.get()).await?.list(kind)?;
         Ok(records
             .iter()
             .any(|record| record["functionId"] == id.as_str()))
@@ -324,13 +293,13 @@ struct Deployment<'a> {
     has_yes_flag: bool,
 }
 
-/// Uploads an image to the space. Returns false if the cluster is too old to store images.
+/// Uploads an image to the space.
 async fn send_image(
     options: &Options,
     args: &UpArgs,
     image: &str,
     console: &mut Console<'_>,
-) -> Result<bool, Failure> {
+) -> Result<(), Failure> {
     let dir = tempfile::tempdir().map_err(|error| {
         Failure::new(
             Exit::Failed,

@@ -272,10 +272,9 @@ fn print_backup_ages<'a>(
     Ok(())
 }
 
-/// Whether two volumes are restored together. Older nodes do not report groups, and have no shared volumes.
+/// Whether two volumes are restored together.
 fn is_same_group(first: &VolumeView, second: &VolumeView) -> bool {
-    let is_same_function = first.function_id.is_some() && first.function_id == second.function_id;
-    first.space == second.space && (is_same_function || first.grouped_with.contains(&second.name))
+    first.space == second.space && first.grouped_with.contains(&second.name)
 }
 
 #[cfg(test)]

@@ -101,8 +101,6 @@ pub struct Manifest {
     application: Option<ApplicationName>,
     file: File,
     locator: Locator,
-    /// Whether the nodes support continuous health checks. Older nodes reject the `health` field.
-    pub has_health_field: bool,
 }
 
 /// The file of a single function, or a table below `functions`.
@@ -276,7 +274,6 @@ impl Project {
             application: None,
             file,
             locator,
-            has_health_field: true,
         };
         manifest.check()?;
         Ok(Self::Function(Box::new(manifest)))
@@ -403,10 +400,6 @@ impl Manifest {
 
     pub fn id(&self) -> &FunctionId {
         &self.id
-    }
-
-    pub fn is_in_application(&self) -> bool {
-        self.application.is_some()
     }
 
     /// Whether each call of the function starts a workflow.

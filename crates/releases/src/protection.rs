@@ -120,7 +120,6 @@ fn jwt_losses(before: Option<&JwtRequirement>, after: Option<&JwtRequirement>) -
     losses
 }
 
-/// The CLI derives the warnings with "loses its" from the changes too, for older nodes, and prints equal texts once.
 fn describe<R: Trigger>(name: &str, losses: Vec<String>) -> Vec<String> {
     let kind = R::KIND;
     losses

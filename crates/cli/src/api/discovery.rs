@@ -13,7 +13,7 @@ use crate::options::{CONFIG_PORT, Options};
 /// Longer than the connect timeout, which produces a more useful error.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Replaces guessed addresses with the ones that the node reports. Older nodes report none, so the guesses remain.
+/// Replaces guessed addresses with the ones that the node reports. If a proxy hides that route, the guesses remain.
 ///
 /// # Errors
 /// When the address is wrong, so that the default ports may belong to another node.

@@ -41,7 +41,7 @@ impl ApiResponse {
         String::from_utf8_lossy(&self.body).into_owned()
     }
 
-    /// Checks that the intended API responded. Nodes identify the API in error responses, except in earlier versions.
+    /// Checks that the intended API responded. Nodes identify the API in error responses.
     ///
     /// # Errors
     /// When `base` is the address of another of Hearth's APIs.

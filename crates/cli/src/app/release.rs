@@ -5,14 +5,12 @@ use std::time::Duration;
 use protocol::application::{RecordChange, ReleasePlan, ReleaseStatus, ReleaseView};
 use protocol::hint::{QUOTED_OUTPUT, START_FAILED};
 use protocol::{ApplicationName, FunctionId, Reason};
-use reqwest::StatusCode;
 use tokio::time::{Instant, sleep};
 
 use crate::api::{Api, Call, paths};
 use crate::confirmation;
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
-use crate::image::send::UNKNOWN_PATH;
 use crate::options::Options;
 
 /// The node resolves the image of each function before it responds.
@@ -45,12 +43,7 @@ pub(crate) async fn begin(
 
 async fn send(options: &Options, call: Call<ReleasePlan>) -> Result<ReleasePlan, Failure> {
     let call = call.timeout(BEGIN_TIMEOUT);
-    let response = Api::config(options)?.call(call).await?;
-    if response.status == StatusCode::NOT_FOUND && response.text().trim_end() == UNKNOWN_PATH {
-        let message = "the node runs an earlier version that does not support applications";
-        return Err(Failure::new(Exit::Failed, message).hint("upgrade all nodes of the cluster"));
-    }
-    response.accept()?.json()
+    Api::config(options)?.fetch(call).await
 }
 
 /// Prints the changes of a plan, waits for its release if it has one, and prints the result.
@@ -67,19 +60,6 @@ pub(crate) async fn finish(
     let space = &options.space;
     for change in plan.changes.iter().filter(|_| !options.json) {
         console.text(&describe(change))?;
-    }
-    // Older nodes do not warn about this. Newer ones send the same text, which is then printed once.
-    for change in &plan.changes {
-        for guard in change
-            .fields
-            .iter()
-            .filter_map(|field| field.strip_suffix(" removed"))
-        {
-            options.warnings.add(&format!(
-                "{} {} loses its {guard}, so it will accept requests that it used to reject",
-                change.kind, change.name
-            ));
-        }
     }
     for note in plan.notes.iter().filter(|_| !options.json) {
         writeln!(console.err, "note: {note}")?;

@@ -16,11 +16,7 @@ pub(super) async fn fetch(options: &Options, hash: &str) -> Result<Certificates,
     }
     let api = client(options, Trust::Unverified)?;
     let response = api.call(paths::authority().get()).await?;
-    // Older nodes respond to unknown paths with 401.
-    if matches!(
-        response.status,
-        StatusCode::NOT_FOUND | StatusCode::UNAUTHORIZED
-    ) {
+    if response.status == StatusCode::NOT_FOUND {
         let message = format!("the cluster at {url} does not have its own CA");
         return Err(Failure::new(Exit::Failed, message)
             .hint("specify the certificates to trust with --ca-file FILE"));

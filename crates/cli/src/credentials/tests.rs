@@ -230,7 +230,7 @@ fn login_without_access_to_the_default_space_selects_its_own() {
 }
 
 #[test]
-fn login_of_an_earlier_version_uses_the_default_space() {
+fn login_without_a_space_uses_the_default_space() {
     let home = Home::new();
     let server = Server::new(&[("200 OK", &[], r#"{"functions":[]}"#)]);
     let url = format!("{}/", server.url);

@@ -93,11 +93,7 @@ async fn cancel_all(
     let found = args.filter.find(api, options, statuses, true).await?;
     let mut waiting = Vec::new();
     if filter.may_match_events() {
-        let listed = events::find(api, options, &filter).await?;
-        if listed.is_none() && args.events {
-            return Err(events::unsupported());
-        }
-        waiting = listed.unwrap_or_default();
+        waiting = events::find(api, options, &filter).await?;
     }
     let count = found.len();
     let selected = events::format_counts(count, waiting.len());
@@ -174,14 +170,8 @@ async fn cancel_groups(
     total: &mut api::GroupsCancelled,
 ) -> Result<(), Failure> {
     loop {
-        let response = api
-            .call(paths::cancel_groups(space).post().json(&request))
-            .await?;
-        // An older node has no such route. The caller then cancels each execution.
-        if response.status == StatusCode::NOT_FOUND && request.after.is_none() {
-            return Ok(());
-        }
-        let part: api::GroupsCancelled = response.accept()?.json()?;
+        let call = paths::cancel_groups(space).post().json(&request);
+        let part = api.fetch(call).await?;
         total.executions.extend(part.executions);
         total.events += part.events;
         if part.next.is_none() {

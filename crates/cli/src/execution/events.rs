@@ -4,13 +4,12 @@ use std::fmt::Display;
 use std::str::FromStr;
 
 use protocol::api::{GroupedEvent, GroupedEvents};
-use reqwest::StatusCode;
 use url::form_urlencoded;
 
 use super::{ListArgs, PAGE_LEN, format_time};
 use crate::api::{Api, paths};
 use crate::console::Console;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::options::Options;
 use crate::table::table;
 
@@ -41,7 +40,7 @@ pub(super) async fn list(
     args: &ListArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let found = find(api, options, args).await?.ok_or_else(unsupported)?;
+    let found = find(api, options, args).await?;
     if found.len() >= args.limit {
         options
             .warnings
@@ -57,32 +56,30 @@ pub(super) async fn list(
     print(found, options, console)
 }
 
-/// Finds up to `args.limit` events. Returns `None` if the node's version cannot list them.
+/// Finds up to `args.limit` events.
 pub(super) async fn find(
     api: &Api,
     options: &Options,
     args: &ListArgs,
-) -> Result<Option<Vec<GroupedEvent>>, Failure> {
+) -> Result<Vec<GroupedEvent>, Failure> {
     let mut found = Vec::new();
     let mut after = None;
     while found.len() < args.limit {
         let len = (args.limit - found.len()).min(PAGE_LEN);
-        let Some(page) = read_page(api, options, args, after.as_deref(), len).await? else {
-            return Ok(None);
-        };
+        let page = read_page(api, options, args, after.as_deref(), len).await?;
         found.extend(page.events);
         after = page.next;
         if after.is_none() {
             break;
         }
     }
-    Ok(Some(found))
+    Ok(found)
 }
 
 /// Whether a single request finds a matching event. Errors are ignored, because the result is only a hint.
 pub(super) async fn exist(api: &Api, options: &Options, args: &ListArgs) -> bool {
     let page = read_page(api, options, args, None, 1).await;
-    matches!(page, Ok(Some(page)) if !page.events.is_empty())
+    page.is_ok_and(|page| !page.events.is_empty())
 }
 
 /// Prints events as JSON, or as a table if there are any.
@@ -137,21 +134,13 @@ pub(super) fn counted(len: usize) -> String {
     format!("{len} event{}", if len == 1 { "" } else { "s" })
 }
 
-pub(super) fn unsupported() -> Failure {
-    Failure::new(
-        Exit::Failed,
-        "this node cannot list or cancel the events in groups",
-    )
-    .hint("upgrade the node")
-}
-
 async fn read_page(
     api: &Api,
     options: &Options,
     args: &ListArgs,
     after: Option<&str>,
     len: usize,
-) -> Result<Option<GroupedEvents>, Failure> {
+) -> Result<GroupedEvents, Failure> {
     let filters = ListArgs {
         status: None,
         ..args.clone()
@@ -162,11 +151,7 @@ async fn read_page(
         query.extend(form_urlencoded::byte_serialize(after.as_bytes()));
     }
     let path = paths::grouped_events(&options.space);
-    let response = api.call(path.get().query(&query)).await?;
-    if response.status == StatusCode::NOT_FOUND {
-        return Ok(None);
-    }
-    response.accept()?.json().map(Some)
+    api.fetch(path.get().query(&query)).await
 }
 
 /// Senders choose these texts, so they must not reach the terminal as control characters.

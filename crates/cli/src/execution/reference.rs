@@ -57,15 +57,7 @@ impl Reference {
                 .fetch(path.get().query(&format!("{query}&after={after}")))
                 .await?;
         }
-        // An older node ignores the name, and lists other executions.
-        let mut listed = page.executions.into_iter();
-        let found = listed.find(|execution| {
-            execution
-                .workflow
-                .as_ref()
-                .is_some_and(|workflow| workflow.name == name)
-        });
-        let found = match found {
+        let found = match page.executions.first() {
             Some(workflow) => Some(workflow.id),
             None => search(api, options, Some(function), key).await?,
         };

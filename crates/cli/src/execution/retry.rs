@@ -114,8 +114,7 @@ async fn find_attempted_events(
     if filter.status.is_none() || !filter.may_match_events() {
         return Ok(Vec::new());
     }
-    let found = events::find(api, options, &filter).await?;
-    let mut found = found.unwrap_or_default();
+    let mut found = events::find(api, options, &filter).await?;
     found.retain(|event| event.started_at_ms.is_some());
     Ok(found)
 }

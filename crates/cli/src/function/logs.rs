@@ -98,7 +98,7 @@ struct LineReader<'a> {
     response: Option<Response>,
     /// How long to wait for more data.
     limit: Duration,
-    /// Filters are also applied locally, because older nodes ignore some parameters.
+    /// Filters are also applied locally, because `--tail` with `--follow` reads the stored lines without a query.
     args: LogsArgs,
     /// Warnings about incomplete results.
     warnings: Vec<String>,

@@ -12,8 +12,8 @@ use indicatif::ProgressBar;
 use protocol::Space;
 use protocol::image::format_digest;
 use protocol::package::Digest;
+use reqwest::Body;
 use reqwest::header::HeaderValue;
-use reqwest::{Body, StatusCode};
 use serde_json::json;
 use tokio::io::AsyncReadExt;
 
@@ -29,11 +29,8 @@ use crate::options::Options;
 /// The node's limit for one blob.
 pub(crate) const BLOB_TIMEOUT: Duration = Duration::from_hours(1);
 const PIECE_BYTES: usize = 64 << 10;
-/// The config API's response body for an unknown path. The other listeners respond with JSON.
-pub(crate) const UNKNOWN_PATH: &str = "404 page not found";
 
-/// Uploads the image in an archive. The cluster keeps it while a function or version uses it. Returns false if the
-/// cluster is too old to store images.
+/// Uploads the image in an archive. The cluster keeps it while a function or version uses it.
 ///
 /// # Errors
 /// When the archive cannot be read, or the node rejects the image.
@@ -42,7 +39,7 @@ pub(crate) async fn send(
     image: &str,
     file: &Path,
     console: &mut Console<'_>,
-) -> Result<bool, Failure> {
+) -> Result<(), Failure> {
     let unreadable = |error: io::Error| {
         let message = format!("cannot read the saved archive of {image}: {error}");
         Failure::new(Exit::Failed, message)
@@ -55,21 +52,7 @@ pub(crate) async fn send(
     let digests: Vec<Digest> = parts.iter().map(|part| part.sha256).collect();
     let body = json!({ "blobs": digests });
     let path = paths::missing_blobs(space);
-    let response = api.call(path.post().json(&body)).await?;
-    let is_not_found = response.status == StatusCode::NOT_FOUND;
-    if is_not_found && response.text().trim_end() != UNKNOWN_PATH {
-        let hint =
-            "check that this is Hearth's config API; set its address with --api URL or HEARTH_API";
-        return Err(response.failure().hint(hint));
-    }
-    if is_not_found || response.status == StatusCode::CONFLICT {
-        writeln!(
-            console.err,
-            "skipped uploading {image}, because a node runs an earlier version"
-        )?;
-        return Ok(false);
-    }
-    let MissingBlobs { blobs } = response.accept()?.json()?;
+    let MissingBlobs { blobs } = api.fetch(path.post().json(&body)).await?;
 
     let lacked = parts.iter().filter(|part| blobs.contains(&part.sha256));
     let missing: Vec<Part> = lacked.copied().collect();
@@ -104,7 +87,7 @@ pub(crate) async fn send(
         console.err,
         "sent {image} to space {space}: {sent} of {all} layers, {size}"
     )?;
-    Ok(true)
+    Ok(())
 }
 
 /// Creates a named image from the space's blobs. `body` has its digest.

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use manifest::{Application, Artifact, Manifest};
-use protocol::application::{ApplicationSpec, RecordChange, ReleasePlan, VersionCheck};
+use protocol::application::{ApplicationSpec, RecordChange, ReleasePlan};
 use protocol::{DomainName, FunctionId, Reason, Space};
 use serde_json::Value;
 use tokio::process::Command;
@@ -38,8 +38,6 @@ struct Deploy<'a> {
     options: &'a Options,
     args: &'a UpArgs,
     application: &'a Application,
-    /// Whether all nodes can check a version without calling it.
-    has_start_checks: bool,
     commit: Option<String>,
 }
 
@@ -51,7 +49,6 @@ pub(super) async fn run(
     options: &Options,
     args: &UpArgs,
     application: &Application,
-    has_start_checks: bool,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     if args.payload.is_some() {
@@ -81,7 +78,6 @@ pub(super) async fn run(
         options,
         args,
         application,
-        has_start_checks,
         commit: commit(&application.dir).await,
     };
     if args.process {
@@ -146,15 +142,7 @@ impl Deploy<'_> {
             let mut spec = function.spec(&self.options.space, runs)?;
             if self.args.no_invoke {
                 spec.check = None;
-            }
-            spec.trial &= self.has_start_checks && spec.check.is_some();
-            if !self.has_start_checks
-                && spec
-                    .check
-                    .take_if(|check| *check == VersionCheck::Starts)
-                    .is_some()
-            {
-                self.options.warnings.add(&format!("function {} is not checked, because some nodes are too old to start it without calling it", function.id()));
+                spec.trial = false;
             }
             if self.args.localhost {
                 add_local_names(&mut spec.domains, |_| true);
@@ -291,9 +279,7 @@ impl Deploy<'_> {
                 return Err(failure);
             };
             unsent.retain(|_, other| *other != image);
-            if !send_image(options, args, &image, console).await? {
-                return Err(failure);
-            }
+            send_image(options, args, &image, console).await?;
         }
     }
 

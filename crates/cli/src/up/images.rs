@@ -10,9 +10,9 @@ use serde_json::{Map, Value, json};
 
 use super::pulled::Base;
 use super::{UpArgs, live_record};
+use crate::api::{Api, paths};
 use crate::build::layer::Layer;
 use crate::build::{self, Images};
-use crate::capabilities;
 use crate::console::Console;
 use crate::engine::Engine;
 use crate::failure::Failure;
@@ -261,7 +261,8 @@ None => format!("image.from of {} is {}; if only this machine can get it, deploy
                 engine.update(&from, source.build_timeout).await?;
             }
         }
-        let platform = capabilities::read(self.options).await?.platform;
+        let api = Api::config(self.options)?;
+        let platform = api.fetch(paths::capabilities().get()).await?.platform;
         let built = build::images(
             engine,
             &functions,

@@ -9,7 +9,6 @@ use std::path::Path;
 use ignore::WalkBuilder;
 use manifest::Manifest;
 use protocol::image::{PullRequest, PulledImage, format_digest};
-use reqwest::StatusCode;
 use serde_json::{Value, json};
 use tar::{EntryType, Header};
 
@@ -19,7 +18,7 @@ use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::image::blob::Blob;
 use crate::image::progress::Progress;
-use crate::image::send::{BLOB_TIMEOUT, UNKNOWN_PATH, name_image};
+use crate::image::send::{BLOB_TIMEOUT, name_image};
 use crate::options::Options;
 
 /// A base image whose blobs the space has.
@@ -46,15 +45,9 @@ impl Base {
             .timeout(BLOB_TIMEOUT);
         let api = Api::config(options)?;
         let progress = Progress::new("waiting for the cluster to get the image");
-        let response = progress
-            .track(Box::pin(api.call(call)), console.err)
+        let image = progress
+            .track(Box::pin(api.fetch(call)), console.err)
             .await?;
-        if response.status == StatusCode::NOT_FOUND && response.text().trim_end() == UNKNOWN_PATH {
-            let message = "the node runs an earlier version, which cannot pull images for a deploy";
-            return Err(Failure::new(Exit::Failed, message)
-                .hint("upgrade the cluster, or deploy with docker or podman"));
-        }
-        let image: PulledImage = response.accept()?.json()?;
         let configuration = serde_json::from_str(&image.configuration).map_err(|error| {
             Failure::new(
                 Exit::Failed,

@@ -14,8 +14,7 @@ const ANSWER: &str = r#"{"result":{"hello":"Ada"}}"#;
 const HEADERS: &[&str] = &["x-hearth-node: n2", "x-hearth-start: cold"];
 
 const CAPABILITIES: &str = "GET /v1/capabilities";
-/// An older node's response to the capabilities request.
-const NO_CAPABILITIES: (&str, &[&str], &str) = ("404 Not Found", &[], "404 page not found\n");
+const ANY_PLATFORM: (&str, &[&str], &str) = ("200 OK", &[], "{}");
 
 /// A function's directory and a fake container CLI.
 struct Work {
@@ -120,7 +119,7 @@ fn new_function_is_built_registered_and_invoked() {
     let work = Work::new(SHORT);
     let server = Server::new(&[
         ("404 Not Found", &[], MISSING),
-        NO_CAPABILITIES,
+        ANY_PLATFORM,
         ("201 Created", &[], OURS),
         ("200 OK", HEADERS, ANSWER),
     ]);
@@ -236,7 +235,7 @@ fn unknown_image_hints_at_the_push_option() {
     ] {
         let server = Server::new(&[
             ("404 Not Found", &[], MISSING),
-            NO_CAPABILITIES,
+            ANY_PLATFORM,
             (status, &["x-hearth-reason: image_unavailable"], body),
         ]);
         let outcome = work.with_engine(&server, "up", "");
@@ -273,33 +272,12 @@ fn work_with_image() -> (Work, Vec<Digest>) {
 }
 
 #[test]
-fn wrong_listener_is_not_taken_for_an_earlier_version() {
-    let (work, _) = work_with_image();
-    let functions_api = r#"{"error":"there is nothing at this path"}"#;
-    for (status, body, is_earlier) in [
-        ("404 Not Found", functions_api, false),
-        ("404 Not Found", "404 page not found\n", true),
-        ("409 Conflict", r#"{"errors":[{"message":"no"}]}"#, true),
-    ] {
-        let server = Server::new(&[
-            ("404 Not Found", &[], MISSING),
-            NO_CAPABILITIES,
-            UNKNOWN_IMAGE,
-            (status, &[], body),
-        ]);
-        let Outcome { code, err, .. } = work.with_engine(&server, "up", "--no-invoke");
-        let message = (err.contains("earlier version"), err.contains("--api URL"));
-        assert_eq!((code, message), (1, (is_earlier, !is_earlier)), "{err}");
-    }
-}
-
-#[test]
 fn node_without_the_image_is_sent_the_missing_layers() {
     let (work, digests) = work_with_image();
     let missing = format!(r#"{{"blobs":["{}"]}}"#, digests[2]);
     let server = Server::new(&[
         ("404 Not Found", &[], MISSING),
-        NO_CAPABILITIES,
+        ANY_PLATFORM,
         UNKNOWN_IMAGE,
         ("200 OK", &[], missing.as_str()),
         ("200 OK", &[], "{}"),

@@ -6,7 +6,6 @@ use protocol::api::{Accepted, CheckFunction, FunctionChecked};
 use protocol::application::VersionCheck;
 use protocol::time::{duration_ms, format_duration};
 use protocol::{ErrorCode, FunctionId};
-use reqwest::StatusCode;
 use serde_json::value::{RawValue, to_raw_value};
 use tokio::time::{Instant, sleep};
 
@@ -15,7 +14,6 @@ use crate::api::{Api, ApiResponse, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::function::invoke;
-use crate::image::send::UNKNOWN_PATH;
 use crate::options::Options;
 
 /// How long a node may take to learn of a function that was registered through another node.
@@ -113,17 +111,12 @@ async fn start(
     let response = Api::config(options)?
         .call(call.timeout(invoke::INVOKE_TIMEOUT))
         .await?;
-    let verdict = if response.status.is_success() {
-        let FunctionChecked { error, .. } = response.json()?;
-        Some(error.map_or_else(|| Ok("an instance started".to_owned()), Err))
-    } else if response.status == StatusCode::BAD_REQUEST {
-        // An older node requires a path.
-        options.warnings.add("the function is not checked, because the node is too old to start it without calling it");
-        Some(Ok("skipped the check".to_owned()))
-    } else {
-        None
-    };
-    Ok((response, verdict))
+    if !response.status.is_success() {
+        return Ok((response, None));
+    }
+    let FunctionChecked { error, .. } = response.json()?;
+    let verdict = error.map_or_else(|| Ok("an instance started".to_owned()), Err);
+    Ok((response, Some(verdict)))
 }
 
 async fn get(
@@ -138,10 +131,6 @@ async fn get(
     };
     let call = route.post().json(&body).timeout(invoke::INVOKE_TIMEOUT);
     let response = Api::config(options)?.call(call).await?;
-    if response.status == StatusCode::NOT_FOUND && response.text().trim_end() == UNKNOWN_PATH {
-        // Older nodes have no check endpoint, so fall back to an invocation.
-        return Ok((invoke::once(options, id, RawValue::NULL).await?, None));
-    }
     if !response.status.is_success() {
         return Ok((response, None));
     }

@@ -6,7 +6,6 @@ use bytesize::ByteSize;
 use protocol::api::{VolumeBackups, VolumeList, VolumeView};
 use protocol::time::format_age;
 use protocol::{FunctionId, VolumeName};
-use reqwest::StatusCode;
 use url::form_urlencoded;
 
 use crate::api::{Api, paths};
@@ -16,13 +15,9 @@ use crate::options::Options;
 use crate::records::fetch_or_print;
 use crate::table::table;
 
-/// Lists the volumes in all spaces. Returns none if the node is too old to support volumes.
+/// Lists the volumes in all spaces.
 pub(crate) async fn list_all(api: &Api) -> Result<Vec<VolumeView>, Failure> {
-    let response = api.call(paths::cluster_volumes().get()).await?;
-    if response.status == StatusCode::NOT_FOUND {
-        return Ok(Vec::new());
-    }
-    Ok(response.accept()?.json::<VolumeList>()?.volumes)
+    Ok(api.fetch(paths::cluster_volumes().get()).await?.volumes)
 }
 
 pub(super) async fn volumes(

@@ -137,7 +137,6 @@ impl Application {
                 application: Some(root.app.clone()),
                 file,
                 locator: locator.clone(),
-                has_health_field: true,
             };
             if function.file.function_id.is_some() {
                 return Err(function
@@ -300,7 +299,7 @@ impl Manifest {
     }
 
     /// Whether the file asks for a check that calls the function with `null`.
-    pub fn has_null_trial(&self) -> bool {
+    fn has_null_trial(&self) -> bool {
         !self.file.worker && self.version_check() == Some(VersionCheck::Invoke(Value::Null))
     }
 

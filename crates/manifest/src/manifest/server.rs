@@ -63,10 +63,6 @@ pub(super) fn basic_auth_or_false<'de, D: Deserializer<'de>>(
 }
 
 impl Manifest {
-    pub fn has_health(&self) -> bool {
-        self.file.health_path().is_some()
-    }
-
     /// Rejects triggers on a worker, and the settings of domains on a function that has none.
     pub(super) fn check_callers(&self) -> Result<(), Error> {
         let file = &self.file;
@@ -111,9 +107,7 @@ impl Manifest {
     pub(super) fn add_server_fields(&self, record: &mut Map<String, Value>) {
         let file = &self.file;
         // Functions that receive requests as events are only checked during a release.
-        let health = file
-            .health_path()
-            .filter(|_| self.has_health_field && file.takes_requests());
+        let health = file.health_path().filter(|_| file.takes_requests());
         record.extend(health.map(|path| ("health".to_owned(), json!(path))));
         record.extend(
             file.affinity

@@ -100,7 +100,7 @@ fn wrong_address_is_reported_instead_of_trying_default_ports() {
 }
 
 #[tokio::test]
-async fn earlier_version_is_taken_to_have_the_default_ports() {
+async fn node_that_reports_no_addresses_is_taken_to_have_the_default_ports() {
     support::tls::install_provider();
     let node = crate::testing::Server::new(&[("401 Unauthorized", &[], "{}")]);
     let hearth = parse(&format!("--api {} logout", node.url)).unwrap();

@@ -168,26 +168,10 @@ fn dry_run_lists_the_selection_and_changes_nothing() {
 }
 
 #[test]
-fn group_limits_the_selection_even_if_the_node_ignores_it() {
-    let mut jobs = [3, 2, 1].map(|number| job(number, "queued"));
-    jobs[0]["group"] = json!("a&b");
-    jobs[1]["group"] = json!("c");
-    let server = Server::new(&[("200 OK", &[], &page(&jobs))]);
-    let outcome = server.run("execution list --group a&b");
-    assert_eq!(outcome.out.lines().skip(1).count(), 1, "{outcome:?}");
+fn group_is_checked_and_sent_to_the_node() {
+    let server = Server::new(&[("200 OK", &[], &page(&[]))]);
+    server.run("execution list --group a&b");
     assert!(server.requests()[0].line.ends_with("&group=a%26b"));
-
-    // Such a node also lacks the routes for groups.
-    let server = Server::new(&[
-        ("200 OK", &[], &page(&jobs)),
-        ("404 Not Found", &[], "{}"),
-        ("404 Not Found", &[], "{}"),
-        ("200 OK", &[], "{}"),
-    ]);
-    let outcome = server.run("execution cancel --all --group a&b --status queued --yes");
-    check_ok(&outcome, "cancelled: 1\n");
-    assert_eq!(changes(&server)[0], format!("DELETE {PATH}/{}", id(3)));
-    assert_eq!(changes(&server).len(), 2);
     assert!(
         parse(&format!(
             "execution list --events --group {}",

@@ -174,8 +174,7 @@ fn workflow_is_found_by_its_function_and_name() {
     ];
     assert_eq!(lines(&server), expected);
 
-    // An older node ignores both parameters, and lists other executions.
-    let server = Server::new(&[("200 OK", &[], &listed), ("200 OK", &[], &listed)]);
+    let server = Server::new(&[("200 OK", &[], r#"{"executions":[],"next":null}"#)]);
     let outcome = server.run("execution stop f/b.18&x");
     assert!(outcome.err.contains("no workflow f/b.18&x"), "{outcome:?}");
     let name = protocol::workflow::name_of_key("b.18&x");

@@ -180,7 +180,6 @@ fn carriage_return_begins_a_new_line() {
 #[test]
 fn search_of_a_space_shows_functions_and_names_missing_nodes() {
     let line = r#"{"at_ms":0,"node":"n1","stream":"stderr","instance":"i","text":"KeyError: a b","function_id":"report"}"#;
-    // A node of an earlier version would send lines that do not match.
     let body = format!(
         "{line}\n{}",
         lines(&[(1, "n1", "other"), (2_000, "n1", "KeyError: late")])

@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::json;
 
-use super::{CAPABILITIES, NO_CAPABILITIES, Work, body, lines, work_with_image};
+use super::{ANY_PLATFORM, CAPABILITIES, Work, body, lines, work_with_image};
 use crate::testing::{Server, check_ok};
 
 type Response = (&'static str, &'static [&'static str], &'static str);
@@ -177,7 +177,7 @@ fn image_that_the_node_lacks_is_sent_once() {
         r#"{"errors":[{"message":"functions.web.function.provider.image: not found"}]}"#,
     );
     let done: Response = ("200 OK", &[], r#"{"blobs":[]}"#);
-    let server = Server::new(&[SAME, NO_CAPABILITIES, SAME, lacking, done, done, lacking]);
+    let server = Server::new(&[SAME, ANY_PLATFORM, SAME, lacking, done, done, lacking]);
     let outcome = work.with_engine(&server, "up", "");
     let expected = "hearth.toml:2: functions.web.image: not found";
     assert!(outcome.err.contains(expected), "{}", outcome.err);
@@ -227,7 +227,6 @@ fn all_missing_secrets_are_named_at_once() {
     let missing = r#"{"errors":[{"message":"functions.web.function.provider.secrets[0].name is \"db\", expected a secret that is set in the space"}]}"#;
     let known = r#"{"secrets":[{"name":"known"}]}"#;
     let server = Server::new(&[
-        NO_CAPABILITIES,
         (
             "400 Bad Request",
             &[
@@ -243,19 +242,6 @@ fn all_missing_secrets_are_named_at_once() {
                 hearth secret set key --space default\n  hearth secret set password --space default\n";
     assert!(outcome.err.ends_with(hint), "{}", outcome.err);
     assert_eq!(outcome.code, 1);
-}
-
-#[test]
-fn removed_authentication_is_reported_once_with_old_and_new_nodes() {
-    let warning =
-        "domain a.example loses its jwt, so it will accept requests that it used to reject";
-    let change = json!({"action": "update", "kind": "domain", "name": "a.example", "fields": ["jwt removed"]});
-    for warnings in [json!([]), json!([warning])] {
-        let plan = json!({"changes": [change], "warnings": warnings}).to_string();
-        let server = Server::new(&[("200 OK", &[], &plan)]);
-        let outcome = Work::new(SHOP).run(&server, "up", "--process --dry-run");
-        assert_eq!(outcome.err, format!("warning: {warning}\n"));
-    }
 }
 
 #[test]
@@ -316,7 +302,7 @@ fn release_that_new_images_make_too_large_pushes_nothing() {
     let work = Work::new(SHOP);
     fs::write(work.path("Dockerfile"), "").unwrap();
     let large = r#"{"errors":[{"message":"the release needs 400 operations"}]}"#;
-    let server = Server::new(&[SAME, NO_CAPABILITIES, ("400 Bad Request", &[], large)]);
+    let server = Server::new(&[SAME, ANY_PLATFORM, ("400 Bad Request", &[], large)]);
     let outcome = work.with_engine(&server, "up", "--push r.example/shop");
     assert!(outcome.err.contains("400 operations"), "{outcome:?}");
     assert_eq!(lines(&server.requests()), [CHECK, CAPABILITIES, CHECK]);
@@ -350,8 +336,7 @@ fn check_that_does_not_run_gets_a_warning() {
         let work = Work::new(&format!(
             "app = 'shop'\n[functions.f]\nprocess.command = ['f']\n{fields}"
         ));
-        let capabilities = Vec::from_iter((field == "health").then_some(super::NO_CAPABILITIES));
-        let server = Server::new(&[capabilities, vec![SAME]].concat());
+        let server = Server::new(&[SAME]);
         let outcome = work.run(&server, "up", "--process --dry-run");
         let expected = format!("functions.f.{field} is ignored");
         assert!(

@@ -223,7 +223,7 @@ fn unchanged_function_keeps_its_instances() {
     let same = r#"{"space":"default","functionId":"greet","type":"container","provider":{"image":"hearth/greet:0123456789ab","digest":"sha256:1"},"metadata":{"madeBy":"hearth up"}}"#;
     let server = Server::new(&[
         ("200 OK", &["etag: \"41\""], same),
-        super::NO_CAPABILITIES,
+        super::ANY_PLATFORM,
         UPDATED,
         ANSWERED,
     ]);
@@ -279,48 +279,29 @@ fn web_application_is_tried_with_get() {
     ] {
         let work = Work::new(&SHORT.replace("payload = \"Ada\"", field));
         let empty: Response = ("200 OK", &[], "");
-        // With `health` the command asks for the capabilities, and without it for the schedules.
-        let [first, second] = if field.starts_with("health") {
-            [super::NO_CAPABILITIES, EXISTING]
-        } else {
-            [EXISTING, NO_SCHEDULES]
-        };
-        let server = Server::new(&[first, second, REGISTERED, ("200 OK", &[], response), empty]);
+        // Without `health`, the command first asks whether the function is a scheduled job.
+        let mut responses = vec![EXISTING];
+        responses.extend((!field.starts_with("health")).then_some(NO_SCHEDULES));
+        let lookups = responses.len();
+        responses.extend([REGISTERED, ("200 OK", &[], response), empty]);
+        let server = Server::new(&responses);
         let outcome = work.run(&server, "up", "--process");
         assert_eq!(outcome.code, code, "{field}, {response}: {}", outcome.err);
         let requests = server.requests();
-        assert_eq!(requests[3].line, check);
-        assert_eq!(body(&requests[3]), json!({ "path": path }));
+        let trial = &requests[lookups + 1];
+        assert_eq!(trial.line, check);
+        assert_eq!(body(trial), json!({ "path": path }));
         assert_eq!(lines(&requests).contains(&PUT), code == 0);
     }
 }
 
 #[test]
-fn node_of_an_earlier_version_invokes_a_web_application() {
-    let work = Work::new(&SHORT.replace("payload = \"Ada\"", "eventFormat = \"raw\""));
-    let unknown: Response = ("404 Not Found", &[], "404 page not found\n");
-    let server = Server::new(&[
-        EXISTING,
-        NO_SCHEDULES,
-        REGISTERED,
-        unknown,
-        ANSWERED,
-        DELETED,
-        UPDATED,
-    ]);
-    let outcome = work.run(&server, "up", "--process");
-    assert_eq!(outcome.code, 0, "{}", outcome.err);
-    assert_eq!(lines(&server.requests()[4..]), [INVOKE, DELETE, PUT]);
-}
-
-#[test]
 fn function_without_a_payload_is_only_started() {
     let check = "POST /v1/spaces/default/functions/greet.candidate/check";
-    let too_old = r#"{"errors":[{"message":"missing field `path`"}]}"#;
     for (status, response, code) in [
         ("200 OK", "{}", 0),
         ("200 OK", r#"{"error":"the instance did not start"}"#, 1),
-        ("400 Bad Request", too_old, 0),
+        ("400 Bad Request", r#"{"errors":[{"message":"no"}]}"#, 1),
     ] {
         let work = Work::new(&SHORT.replace("payload = \"Ada\"\n", ""));
         let server = Server::new(&[

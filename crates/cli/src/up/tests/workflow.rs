@@ -168,7 +168,7 @@ fn image_is_published_and_unused_versions_of_earlier_deploys_are_deleted() {
     let listed = serde_json::json!({ "versions": versions }).to_string();
     let server = Server::new(&[
         EXISTING,
-        super::NO_CAPABILITIES,
+        super::ANY_PLATFORM,
         REGISTERED,
         ("201 Created", &[], r#"{"version":6}"#),
         ok(&listed),

@@ -32,7 +32,7 @@ test-recipes: ## Runs the other recipes and the documented builds, long ones in 
 test-vm: ## Installs the package in a virtual machine with systemd, cgroups v2 and firewalls: make test-vm HEARTH_BIN=FILE
 	scripts/test-vm.sh
 
-FROM = 10c6c90d
+FROM = 459bf442
 test-upgrade: ## Upgrades three nodes of an earlier commit under load behind haproxy: make test-upgrade FROM=COMMIT
 	scripts/test-upgrade.sh '$(FROM)'
 

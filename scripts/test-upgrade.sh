@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Upgrades three nodes of an earlier commit one by one, under load behind haproxy. Fails if a request fails, an event is lost,
-# a job or workflow that waits during the upgrade does not end correctly, a group loses its order, or a volume its data. Needs root.
+# a deploy, job or workflow fails, a group loses its order, a volume loses its data, or the cluster version rises too early. Needs root.
 #
 # usage: [OLD_BINARY=FILE] [HEARTH_BIN=FILE] scripts/test-upgrade.sh COMMIT
 #

@@ -417,7 +417,12 @@ impl Launch {
 /// # Panics
 /// When the binary was not built.
 pub fn hearth() -> Command {
-    let mut command = Command::new(binary());
+    hearth_at(&binary())
+}
+
+/// Like [`hearth`], for another version of the program.
+pub(crate) fn hearth_at(binary: &Path) -> Command {
+    let mut command = Command::new(binary);
     without_settings(&mut command);
     // Some nodes listen in other network namespaces, without TLS.
     command.env("HEARTH_ALLOW_HTTP", "true");

@@ -1,4 +1,4 @@
-//! Upgrades three nodes under load behind haproxy, and exits with 1 if a request failed, work was lost or ran out of order,
+//! Upgrades three nodes under load behind haproxy, and exits with 1 if a request or a deploy failed, work was lost or ran out of order,
 //! or a volume lost its data. `scripts/test-upgrade.sh` runs it with the `hearth` of an earlier commit.
 
 use std::io::Write;

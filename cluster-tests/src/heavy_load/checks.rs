@@ -86,8 +86,6 @@ pub struct Findings {
     pub counts: Counts,
     /// The failures and waits that no fault explains.
     pub broken: Vec<(Violation, String)>,
-    /// The failures and waits that a fault explains.
-    pub excused: Vec<(Violation, String)>,
 }
 
 /// The numbers of calls by kind and result.
@@ -115,18 +113,16 @@ impl History {
         let mut similar = BTreeMap::<_, Vec<&Call>>::new();
         for call in &self.calls {
             findings.counts.add(call);
-            if let Some(violation) = call.violation() {
-                let key = (violation, self.explains(call), call.kind, call.code());
+            if let Some(violation) = call.violation()
+                && !self.explains(call)
+            {
+                let key = (violation, call.kind, call.code());
                 similar.entry(key).or_default().push(call);
             }
         }
-        for ((violation, is_explained, ..), calls) in similar {
+        for ((violation, ..), calls) in similar {
             let line = format!("{} like this: {}", calls.len(), calls[0]);
-            if is_explained {
-                findings.excused.push((violation, line));
-            } else {
-                findings.broken.push((violation, line));
-            }
+            findings.broken.push((violation, line));
         }
         for (kind, violation) in [
             (Kind::Long, Violation::CallFailed),

@@ -1,10 +1,10 @@
 //! Upgrades three nodes one by one, while clients call functions and emit events through haproxy. Jobs, workflows and
-//! groups wait meanwhile, and a volume holds data.
+//! groups wait meanwhile, a volume holds data, and an application is deployed.
 //!
-//! The heavy load bypasses haproxy, so that each of its failures can be attributed to nodes. Failures that involve a node of
-//! the old version are excused, because that version may cut long calls and drop bursts.
-//! A last restart therefore tests the drain of the new version.
+//! The heavy load bypasses haproxy, so that each of its failures can be attributed to nodes. An upgrade drains only nodes of
+//! the old version, so a last restart tests the drain of the new one.
 
+mod deploys;
 mod groups;
 mod volume;
 mod waiting;
@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use protocol::ClusterVersion;
 use serde_json::json;
 use tokio::time::{Instant, interval};
 use tokio_util::sync::CancellationToken;
@@ -25,13 +26,14 @@ use super::run::subscribe;
 use super::subscriber::{Behaviour, Subscriber};
 use super::writers::emit;
 use super::{Broken, EmitResult, Findings, Ledger, Line, now_ms};
-use crate::heavy_load::{self, Fault, HeavyLoad, STOP_TIMEOUT, Scale};
+use crate::heavy_load::{self, HeavyLoad, STOP_TIMEOUT, Scale};
 use crate::load::{self, Call, Load, Targets};
 use crate::node::{self, Node, NodeOptions};
 use crate::proxy::LoadBalancer;
 use crate::record::Record;
 use crate::sandbox::Sandbox;
-use crate::wait::outage;
+use crate::wait::{eventually, outage};
+use deploys::Deploys;
 use groups::Groups;
 use volume::Volume;
 use waiting::{ExecutionResults, Waiting};
@@ -66,16 +68,16 @@ pub struct Outcome {
     findings: Findings,
     heavy_load: heavy_load::Findings,
     ends: ExecutionResults,
-    /// Whether the volume kept its data, or `None` if the old version has no volumes.
-    volume: Option<anyhow::Result<()>>,
+    deploys: Deploys,
+    /// Why the volume did not keep its data.
+    volume_error: Option<anyhow::Error>,
     /// The directory with all logs and data, if the upgrade failed.
     kept: Option<PathBuf>,
 }
 
 impl Outcome {
-    /// Whether every request succeeded, every event was delivered, groups kept their order, every execution ended
-    /// correctly, and the volume kept its data. Delivery is at least once, so duplicates of events are allowed.
-    /// Only nodes of the old version may fail or delay calls of the heavy load.
+    /// Whether every request and deploy succeeded, every event was delivered, groups kept their order, every execution
+    /// ended correctly, and the volume kept its data. Delivery is at least once, so duplicates of events are allowed.
     pub fn is_ok(&self) -> bool {
         self.calls.iter().all(Call::is_ok)
             && self.heavy_load.broken.is_empty()
@@ -83,7 +85,8 @@ impl Outcome {
             && self.findings.count(Broken::Lost) == 0
             && self.findings.count(Broken::OutOfOrder) == 0
             && self.ends.wrong.is_empty()
-            && self.volume.as_ref().is_none_or(Result::is_ok)
+            && self.deploys.failures.is_empty()
+            && self.volume_error.is_none()
     }
 }
 
@@ -102,20 +105,13 @@ impl fmt::Display for Outcome {
             writeln!(f, "{name:<18}{count:>7}")?;
         }
         write!(f, "{}", self.ends)?;
-        if self.findings.order.jobs == 0 {
-            writeln!(f, "no groups were tested: the old version has none")?;
-        } else {
-            writeln!(f, "{}", self.findings.order)?;
-        }
-        match &self.volume {
-            None => writeln!(f, "no volume was tested: the old version has none")?,
-            Some(Ok(())) => writeln!(f, "the volume kept its data")?,
-            Some(Err(error)) => writeln!(f, "broken volume: {error:#}")?,
+        write!(f, "{}", self.deploys)?;
+        writeln!(f, "{}", self.findings.order)?;
+        match &self.volume_error {
+            None => writeln!(f, "the volume kept its data")?,
+            Some(error) => writeln!(f, "broken volume: {error:#}")?,
         }
         writeln!(f, "{}", self.heavy_load.counts)?;
-        for (violation, what) in &self.heavy_load.excused {
-            writeln!(f, "excused for the old version: {violation}: {what}")?;
-        }
         for (violation, what) in &self.heavy_load.broken {
             writeln!(f, "{violation}: {what}")?;
         }
@@ -141,37 +137,39 @@ impl fmt::Display for Outcome {
     }
 }
 
-/// Upgrades a cluster from the `hearth` at the absolute path `old` to that under test, and reports each step to `progress`.
+/// Upgrades a cluster from the `hearth` at the absolute path `old` to the one under test, and reports each step to `progress`.
 /// `workflow` is the program of `src/bin/workflow`.
 ///
 /// # Errors
 /// When a file cannot be written, or the old nodes reject work.
 ///
 /// # Panics
-/// When a node does not start, does not drain, or does not find its peers, or an execution does not begin to wait.
+/// When a node does not start, does not drain, or does not find its peers, an execution does not begin to wait, or
+/// the cluster version does not rise with the last node.
 pub async fn run(old: &Path, workflow: &Path, progress: fn(&str)) -> anyhow::Result<Outcome> {
     let new = node::binary().canonicalize()?;
     // The nodes start through this link. Once it is changed, a restart is an upgrade.
     let dir = tempfile::tempdir()?;
     let installed = dir.path().join("hearth");
     symlink(old, &installed)?;
-    let has_volumes = volume::is_supported(old)?;
-    let mut sandbox = Box::pin(start_cluster(&installed, has_volumes)).await;
+    let mut sandbox = Box::pin(start_cluster(&installed)).await;
     std::fs::remove_file(&installed)?;
     symlink(&new, &installed)?;
     progress(&format!("{NODES} nodes run {}", old.display()));
 
+    let volume = Box::pin(Volume::start(&sandbox)).await?;
+    for (id, _) in FUNCTIONS {
+        let record = Record::process(id, "sleep").concurrency(64);
+        sandbox.register(&record).await;
+    }
+    let mut deploys = Deploys::default();
+    deploys.deploy(&sandbox, old, &sandbox.node(0)).await;
     let ledger = Arc::new(Ledger::open(&sandbox.dir().join("history")));
     let host = Ipv4Addr::LOCALHOST.into();
     let subscriber = Subscriber::start(host, Behaviour::Steady, 0, Arc::clone(&ledger)).await;
     Box::pin(subscribe(&sandbox, &subscriber, Behaviour::Steady)).await;
     let balancer = LoadBalancer::start(&sandbox).await?;
     let entry = &balancer.entry;
-    let volume = if has_volumes {
-        Some(Box::pin(Volume::start(&sandbox)).await?)
-    } else {
-        None
-    };
     let heavy_load = Box::pin(HeavyLoad::register_and_start(&sandbox, Scale::FULL)).await;
     let groups = Box::pin(Groups::start(&sandbox, &ledger)).await?;
     let waiting = Box::pin(Waiting::start(&sandbox, workflow)).await?;
@@ -184,24 +182,20 @@ pub async fn run(old: &Path, workflow: &Path, progress: fn(&str)) -> anyhow::Res
     let stop = CancellationToken::new();
     let writers = (0..WRITERS).map(|writer| emit_events(entry, writer, &ledger, &stop));
     let upgrade = Box::pin(async {
-        let upgraded = upgrade_nodes(&sandbox, &heavy_load, &new, progress).await;
+        let binaries = [old, new.as_path()];
+        let upgraded_ms =
+            upgrade_nodes(&sandbox, &heavy_load, &mut deploys, binaries, progress).await;
         stop.cancel();
-        upgraded
+        upgraded_ms
     });
-    let senders = join_all(groups.iter().map(|groups| groups.send(entry, &stop)));
-    let (mut failed_emits, failed_sends, (upgraded_ms, old_nodes)) =
-        tokio::join!(join_all(writers), senders, upgrade);
-    failed_emits.extend(failed_sends);
+    let (mut failed_emits, failed_sends, upgraded_ms) =
+        tokio::join!(join_all(writers), groups.send(entry, &stop), upgrade);
+    failed_emits.push(failed_sends);
     let calls = join_all(loads.map(Load::stop)).await;
-    let heavy_history = heavy_load.stop(old_nodes).await;
+    let heavy_history = heavy_load.stop(Vec::new()).await;
     heavy_history.save(sandbox.dir());
-    if let Some(groups) = &groups {
-        groups.resume(entry).await?;
-    }
-    let volume = match volume {
-        Some(volume) => Some(Box::pin(volume.check(&sandbox)).await),
-        None => None,
-    };
+    groups.resume(entry).await?;
+    let volume_error = Box::pin(volume.check(&sandbox)).await.err();
     let ends = Box::pin(waiting.finish(upgraded_ms)).await;
     let findings = Box::pin(wait_delivered(&sandbox.nodes(), &ledger)).await;
 
@@ -211,7 +205,8 @@ pub async fn run(old: &Path, workflow: &Path, progress: fn(&str)) -> anyhow::Res
         findings,
         heavy_load: heavy_history.evaluate(),
         ends,
-        volume,
+        deploys,
+        volume_error,
         kept: None,
     };
     if !outcome.is_ok() {
@@ -221,74 +216,100 @@ pub async fn run(old: &Path, workflow: &Path, progress: fn(&str)) -> anyhow::Res
     Ok(outcome)
 }
 
-/// Starts etcd and the nodes, and registers the functions.
-async fn start_cluster(binary: &Path, has_volumes: bool) -> Sandbox {
+/// Starts etcd and the nodes.
+async fn start_cluster(binary: &Path) -> Sandbox {
     let mut builder = Sandbox::builder()
         .auth_required()
+        .containers()
+        .env("HEARTH_CONTAINERS__RUNTIME", "native")
         // The subscriber is on loopback.
-        .env("HEARTH_OUTBOUND__ALLOW", "127.0.0.1")
-        // Earlier nodes refuse `node.processors`, as any setting that they do not know.
-        .detect_processors();
-    if has_volumes {
-        builder = builder
-            .containers()
-            .env("HEARTH_CONTAINERS__RUNTIME", "native");
-    }
+        .env("HEARTH_OUTBOUND__ALLOW", "127.0.0.1");
     for _ in 0..NODES {
         builder = builder.node(NodeOptions {
             binary: Some(binary.to_owned()),
             ..NodeOptions::default()
         });
     }
-    let sandbox = builder.start().await;
-    for (id, _) in FUNCTIONS {
-        let record = Record::process(id, "sleep").concurrency(64);
-        sandbox.register(&record).await;
-    }
-    sandbox
+    builder.start().await
 }
 
-/// Upgrades each node, and then restarts the one that runs the long calls. Returns when the last node was upgraded, and the
-/// lifetime of each old node as a fault.
+/// Upgrades each node, and then restarts the one that runs the long calls. Returns when the last node was upgraded.
 async fn upgrade_nodes(
     sandbox: &Sandbox,
     heavy_load: &HeavyLoad,
-    new: &Path,
+    deploys: &mut Deploys,
+    [old, new]: [&Path; 2],
     progress: fn(&str),
-) -> (u64, Vec<Fault>) {
+) -> u64 {
     outage(STAGE).await;
-    let mut upgraded_ms = 0;
-    let mut old_nodes = Vec::new();
-    for node in sandbox.nodes() {
-        let exited_ms = restart(&node).await;
-        old_nodes.push(Fault {
-            span: 0..exited_ms,
-            nodes: vec![node.name().to_owned()],
-            may_fail_calls: true,
-        });
-        upgraded_ms = now_ms();
+    let nodes = sandbox.nodes();
+    let (last, others) = nodes.split_last().expect("the cluster has nodes");
+    // A node of version 0.2 reports no cluster version.
+    let before = cluster_version(last).await;
+    let before = before.unwrap_or_else(|_| ClusterVersion::V0_2.to_string());
+    for node in others {
+        drain(node).await;
+        start(node).await;
         progress(&format!("{} runs {}", node.name(), new.display()));
-        outage(STAGE).await;
-        sandbox.wait_settled().await;
+        tokio::join!(outage(STAGE), async {
+            sandbox.wait_settled().await;
+            deploys.deploy(sandbox, old, node).await;
+            deploys.deploy(sandbox, new, last).await;
+        });
         heavy_load.wait_warm().await;
+        assert_eq!(cluster_version(node).await.as_ref(), Ok(&before));
     }
+
+    // The last old node holds the version back while it is stopped, too.
+    drain(last).await;
+    outage(STAGE).await;
+    for node in others {
+        assert_eq!(cluster_version(node).await.as_ref(), Ok(&before));
+    }
+    start(last).await;
+    let upgraded_ms = now_ms();
+    progress(&format!("{} runs {}", last.name(), new.display()));
+    let after = ClusterVersion::CURRENT.to_string();
+    for node in &nodes {
+        eventually("the cluster version rises", WAIT_MAX, || async {
+            let version = cluster_version(node).await?;
+            (version == after).ok_or(version)
+        })
+        .await;
+    }
+    progress(&format!(
+        "the cluster version was {before}, and is now {after}"
+    ));
+    outage(STAGE).await;
+    sandbox.wait_settled().await;
+    deploys.deploy(sandbox, new, last).await;
+
     let name = heavy_load.wait_warm().await;
     let node = sandbox.named(&name.expect("the slow function is warm"));
-    restart(&node).await;
+    drain(&node).await;
+    start(&node).await;
     progress(&format!("{} has restarted once more", node.name()));
     sandbox.wait_settled().await;
-    (upgraded_ms, old_nodes)
+    upgraded_ms
 }
 
-/// Drains a node, starts it on the same data directory, and waits until it is ready. Returns when the old process exited.
-async fn restart(node: &Node) -> u64 {
+async fn cluster_version(node: &Node) -> Result<String, String> {
+    let status = node.cluster().await?.version;
+    let version = status.map(|status| status.current);
+    version.ok_or_else(|| format!("{} reports no cluster version", node.name()))
+}
+
+/// Stops a node gracefully.
+async fn drain(node: &Node) {
     node.term();
     let status = node.exited(STOP_TIMEOUT).await;
-    let exited_ms = now_ms();
     assert!(status.success(), "{} ended with {status}", node.name());
+}
+
+/// Starts a node on the same data directory, and waits until it is ready.
+async fn start(node: &Node) {
     node.restart();
     node.wait_ready(WAIT_MAX).await;
-    exited_ms
 }
 
 /// Emits events at a fixed rate until `stop`, and repeats none. Returns the results other than 202.
@@ -360,7 +381,7 @@ mod tests {
         assert!(!reordered.is_ok());
         assert!(reordered.to_string().contains("out of order: e-1"));
         let broken = Outcome {
-            volume: Some(Err(anyhow::anyhow!("the file is missing"))),
+            volume_error: Some(anyhow::anyhow!("the file is missing")),
             ..Outcome::default()
         };
         assert!(!broken.is_ok());
@@ -368,14 +389,20 @@ mod tests {
     }
 
     #[test]
-    fn heavy_load_fails_upgrade_unless_an_old_node_explains_it() {
+    fn failed_call_of_heavy_load_fails_upgrade() {
         let found = (heavy_load::Violation::CallFailed, "502".to_owned());
         let mut outcome = Outcome::default();
-        outcome.heavy_load.excused.push(found.clone());
         assert!(outcome.is_ok());
-        assert!(outcome.to_string().contains("excused for the old version"));
         outcome.heavy_load.broken.push(found);
         assert!(!outcome.is_ok());
+    }
+
+    #[test]
+    fn failed_deploy_fails_upgrade() {
+        let mut outcome = Outcome::default();
+        outcome.deploys.failures.push("release-1".to_owned());
+        assert!(!outcome.is_ok());
+        assert!(outcome.to_string().contains("failed deploy: release-1"));
     }
 
     #[test]

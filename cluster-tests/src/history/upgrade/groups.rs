@@ -12,7 +12,7 @@ use reqwest::Method;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
-use super::waiting::{api_mentions, expect};
+use super::waiting::expect;
 use crate::api::function_path;
 use crate::history::senders::{event_request, job_request};
 use crate::history::subscriber::{Behaviour, Subscriber};
@@ -41,15 +41,8 @@ pub(super) struct Groups {
 }
 
 impl Groups {
-    /// Registers the functions, and pauses one. Returns `None` if the nodes do not support groups.
-    pub(super) async fn start(
-        sandbox: &Sandbox,
-        ledger: &Arc<Ledger>,
-    ) -> anyhow::Result<Option<Self>> {
-        let node = sandbox.node(0);
-        if !api_mentions(&node, "concurrentPerGroup").await? {
-            return Ok(None);
-        }
+    /// Registers the functions, and pauses one.
+    pub(super) async fn start(sandbox: &Sandbox, ledger: &Arc<Ledger>) -> anyhow::Result<Self> {
         let host = Ipv4Addr::LOCALHOST.into();
         let subscriber = Subscriber::start(host, Behaviour::Ordered, 0, Arc::clone(ledger)).await;
         let url = format!("http://{}/", subscriber.address);
@@ -59,11 +52,11 @@ impl Groups {
             let subscription = json!({ "event": function, "functionId": function });
             sandbox.subscribe(&subscription).await;
         }
-        post_action(&node, "pause").await?;
-        Ok(Some(Self {
+        post_action(&sandbox.node(0), "pause").await?;
+        Ok(Self {
             ledger: Arc::clone(ledger),
             _subscriber: subscriber,
-        }))
+        })
     }
 
     /// Sends work to all groups until `stop`, and repeats no request. Returns the results other than 202.

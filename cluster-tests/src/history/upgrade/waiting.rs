@@ -92,12 +92,9 @@ impl Waiting {
         let webhook = Webhook::start(Reaction::Answer(RESULT)).await;
         let function = Record::http(JOB_FUNCTION, webhook.url());
         sandbox.register(&function).await;
-        let has_workflows = api_mentions(&sandbox.node(0), "/executions/callbacks/").await?;
-        if has_workflows {
-            let program = program.to_str().context("the path is not UTF-8")?;
-            let function = Record::command(WORKFLOW_FUNCTION, [program]).lambda();
-            sandbox.register(&function.durable().concurrency(8)).await;
-        }
+        let program = program.to_str().context("the path is not UTF-8")?;
+        let function = Record::command(WORKFLOW_FUNCTION, [program]).lambda();
+        sandbox.register(&function.durable().concurrency(8)).await;
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let service = listener.local_addr()?.to_string();
         let mut waiting = Self {
@@ -109,10 +106,8 @@ impl Waiting {
         };
         std::fs::write(&waiting.record, "")?;
         for (kind, _, count) in KINDS {
-            if kind == Kind::Job || has_workflows {
-                for _ in 0..count {
-                    Box::pin(waiting.add(kind, &service)).await?;
-                }
+            for _ in 0..count {
+                Box::pin(waiting.add(kind, &service)).await?;
             }
         }
         Ok(waiting)
@@ -123,14 +118,6 @@ impl Waiting {
     /// `upgraded_ms` is when the last node got ready.
     pub(super) async fn finish(&self, upgraded_ms: u64) -> ExecutionResults {
         let mut ends = ExecutionResults::default();
-        if self
-            .executions
-            .iter()
-            .all(|execution| execution.kind == Kind::Job)
-        {
-            ends.notes
-                .push("no workflows were tested: the old version has none");
-        }
         let has_delay = |execution: &&Execution| matches!(execution.kind, Kind::Job | Kind::Timer);
         let mut delayed = self.executions.iter().filter(has_delay);
         if delayed.any(|execution| execution.due_ms < upgraded_ms) {
@@ -310,13 +297,6 @@ impl fmt::Display for ExecutionResults {
     }
 }
 
-/// Detects a feature in the description of the API, since earlier nodes have no `/v1/capabilities`.
-pub(super) async fn api_mentions(node: &Node, text: &str) -> anyhow::Result<bool> {
-    let request = node.request(Method::GET, &node.config_url("/openapi.json"));
-    let description = expect(request, 200).await?;
-    Ok(description.body.contains(text))
-}
-
 /// The service that both steps of the failing workflow call. It responds to the second call with an error.
 async fn fail_second_call(listener: TcpListener) {
     let mut calls = 0_usize;
@@ -346,7 +326,7 @@ async fn check_key(node: &Node, execution: &Execution) -> anyhow::Result<()> {
 }
 
 /// Sends an asynchronous invocation, and returns the id of its execution.
-async fn submit(node: &Node, key: &str, body: &Value) -> anyhow::Result<String> {
+pub(super) async fn submit(node: &Node, key: &str, body: &Value) -> anyhow::Result<String> {
     let request = node
         .request(Method::POST, &node.functions_url("/invoke"))
         .header("prefer", "respond-async")
@@ -356,7 +336,7 @@ async fn submit(node: &Node, key: &str, body: &Value) -> anyhow::Result<String> 
     id.with_context(|| format!("{accepted} names no execution"))
 }
 
-async fn read(node: &Node, id: &str) -> anyhow::Result<Value> {
+pub(super) async fn read(node: &Node, id: &str) -> anyhow::Result<Value> {
     let url = node.config_url(&format!("{EXECUTIONS}/{id}"));
     Ok(expect(node.request(Method::GET, &url), 200).await?.json())
 }

@@ -28,6 +28,11 @@ const COMMITS: [(Release, &str); 6] = [
 ];
 
 impl Release {
+    /// All releases, the oldest first.
+    pub fn all() -> impl Iterator<Item = Self> {
+        COMMITS.into_iter().map(|(release, _)| release)
+    }
+
     /// Finds the release with this abbreviated commit.
     pub fn from_commit(commit: &str) -> Option<Self> {
         let found = COMMITS.into_iter().find(|(_, known)| *known == commit);

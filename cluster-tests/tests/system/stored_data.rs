@@ -4,6 +4,7 @@
 mod access;
 mod applications;
 mod backups;
+mod migrations;
 mod records;
 mod volumes;
 mod waiting;
@@ -73,6 +74,16 @@ async fn data_folder_with_shared_volumes_opens_whole() {
 #[tokio::test(flavor = "multi_thread")]
 async fn etcd_keys_with_shared_volumes_open_whole() {
     check_stored_data(Release::SharedVolumes, Backend::Etcd).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn data_folder_with_domain_options_opens_whole() {
+    check_stored_data(Release::DomainOptions, Backend::Embedded).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn etcd_keys_with_domain_options_open_whole() {
+    check_stored_data(Release::DomainOptions, Backend::Etcd).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -197,11 +208,17 @@ struct RestoredCluster {
 
 impl RestoredCluster {
     async fn new(fixture: Fixture) -> Self {
+        let restored = Self::empty(fixture).await;
+        fixture.restore_files(&data_dir(&restored.cluster));
+        fixture.restore_backups(&restored.cluster);
+        restored
+    }
+
+    /// A cluster with the settings of a fixture, but without its data.
+    async fn empty(fixture: Fixture) -> Self {
         let proxy = Webhook::start(Reaction::Answer("")).await;
         let builder = fixture.cluster().env("HTTP_PROXY", proxy.url());
         let cluster = builder.env("NO_PROXY", "127.0.0.1").start().await;
-        fixture.restore_files(&data_dir(&cluster));
-        fixture.restore_backups(&cluster);
         // The functions with waiting work fail until these exist.
         std::fs::create_dir(received_dir(&cluster)).expect("make a directory");
         std::fs::write(cluster.dir().join(ORDERED), "").expect("create a file");
@@ -217,6 +234,8 @@ impl RestoredCluster {
     /// Checks that the node has all the stored data, and can use it.
     async fn check(&self, expected: &Expected, node: &Node) {
         let received = received_dir(&self.cluster);
+        migrations::cluster_version_is_current(node).await;
+        migrations::records_are_safe(node).await;
         check_records(expected, node, &received, Ipv4Addr::LOCALHOST).await;
         if self.fixture.has(Release::Packages) {
             stored_code_runs(node).await;
@@ -237,6 +256,13 @@ impl RestoredCluster {
             access::template_is_resolved(node).await;
             access::alert_reaches_its_target(node, &self.proxy).await;
         }
+        if self.fixture.has(Release::DomainOptions) {
+            access::domain_options_apply(node, expected).await;
+            migrations::comment_cannot_deploy(node, &expected.comment_token).await;
+            migrations::inherited_volume_survives_a_rollback(&self.cluster).await;
+        }
+        // A rollback has written the records of an old release again.
+        migrations::records_are_safe(node).await;
     }
 }
 

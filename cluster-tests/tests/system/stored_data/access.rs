@@ -1,8 +1,10 @@
-//! Checks of records that grant access or contain secrets: OIDC issuers, secret templates and alert targets.
+//! Checks of records that grant access or contain secrets: OIDC issuers, options of domains, secret templates and alert targets.
 
 use cluster_tests::api::send;
+use cluster_tests::stored_data::Expected;
 use cluster_tests::{Node, Webhook};
-use reqwest::Method;
+use reqwest::redirect::Policy;
+use reqwest::{Client, Method};
 use serde_json::{Value, json};
 
 use super::applications::domain_request;
@@ -26,6 +28,29 @@ pub(super) async fn stored_issuer_is_trusted(node: &Node, id_token: &str) {
         let answer = send(request).await.expect("the node responds");
         assert_eq!(answer.status, status, "{answer:?}");
     }
+}
+
+/// Checks the password, the public path, the required claim and the redirect. The other token has another subject.
+pub(super) async fn domain_options_apply(node: &Node, expected: &Expected) {
+    let staging = || domain_request(node, "staging.test");
+    let claims = || domain_request(node, "claims.test");
+    for (request, status) in [
+        (staging().basic_auth("team", Some("hunter2")), 200),
+        (staging(), 401),
+        (domain_request(node, "staging.test/hooks"), 200),
+        (claims().bearer_auth(&expected.id_token), 200),
+        (claims().bearer_auth(&expected.comment_token), 403),
+        (claims(), 401),
+    ] {
+        let answer = send(request).await.expect("the node responds");
+        assert_eq!(answer.status, status, "{answer:?}");
+    }
+
+    let client = Client::builder().no_proxy().redirect(Policy::none());
+    let client = client.build().expect("build a client");
+    let request = client.get(node.events_url("/"));
+    let redirected = send(request.header("host", "www.staging.test")).await;
+    assert_eq!(redirected.expect("the node responds").status, 308);
 }
 
 pub(super) async fn template_is_resolved(node: &Node) {

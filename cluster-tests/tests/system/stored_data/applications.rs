@@ -12,10 +12,7 @@ pub(super) async fn release_is_rolled_back(node: &Node) {
     assert_eq!(visit(node, "site.test").await.body, "two");
     assert_ne!(visit(node, "old.site.test").await.body, "one");
 
-    let path = "/v1/spaces/default/applications/site/rollback";
-    let plan = node.config(Method::POST, path, Some(&json!({}))).await;
-    assert_eq!(plan.status, 202, "{plan:?}");
-    assert_eq!(plan.json()["release"]["restores"], 1, "{plan:?}");
+    roll_back(node, "site").await;
     for host in ["site.test", "old.site.test"] {
         eventually("the first release is served", WAIT_MAX, || async {
             let answer = visit(node, host).await;
@@ -23,6 +20,14 @@ pub(super) async fn release_is_rolled_back(node: &Node) {
         })
         .await;
     }
+}
+
+/// Starts the rollback of an application to its first release.
+pub(super) async fn roll_back(node: &Node, application: &str) {
+    let path = format!("/v1/spaces/default/applications/{application}/rollback");
+    let plan = node.config(Method::POST, &path, Some(&json!({}))).await;
+    assert_eq!(plan.status, 202, "{plan:?}");
+    assert_eq!(plan.json()["release"]["restores"], 1, "{plan:?}");
 }
 
 /// Checks that a search, and a read by invocation, find the output of a call that the old node ran.
@@ -42,13 +47,15 @@ pub(super) async fn logs_are_found(node: &Node, invocation: &str) {
     }
 }
 
-/// A request to a domain, without credentials.
-pub(super) fn domain_request(node: &Node, host: &str) -> RequestBuilder {
-    node.client().get(node.events_url("/")).header("host", host)
+/// A request without credentials to a host, which a path may follow.
+pub(super) fn domain_request(node: &Node, target: &str) -> RequestBuilder {
+    let (host, path) = target.split_once('/').unwrap_or((target, ""));
+    let url = node.events_url(&format!("/{path}"));
+    node.client().get(url).header("host", host)
 }
 
-async fn visit(node: &Node, host: &str) -> Answer {
-    send(domain_request(node, host))
+pub(super) async fn visit(node: &Node, target: &str) -> Answer {
+    send(domain_request(node, target))
         .await
         .expect("the node responds")
 }

@@ -36,6 +36,16 @@ async fn single_node_with_shared_volumes_is_restored() {
     check_backup(Release::SharedVolumes, Backend::Embedded).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn etcd_with_domain_options_is_restored() {
+    check_backup(Release::DomainOptions, Backend::Etcd).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn single_node_with_domain_options_is_restored() {
+    check_backup(Release::DomainOptions, Backend::Embedded).await;
+}
+
 async fn check_backup(release: Release, backend: Backend) {
     let fixture = Fixture { release, backend };
     let _lock = fixture.lock();
@@ -46,7 +56,9 @@ async fn check_backup(release: Release, backend: Backend) {
     }
     let node = fixture.start_current_node(&restored.cluster, None).await;
     restored.check(&fixture.expected(), &node).await;
-    if fixture.has(Release::SharedVolumes) {
+    if fixture.has(Release::DomainOptions) {
+        volumes::deleted_file_is_restored(&restored.cluster, "archive", "inherited").await;
+    } else if fixture.has(Release::SharedVolumes) {
         volumes::deleted_file_is_restored(&restored.cluster, "uploads", "shared").await;
     } else if fixture.has(Release::Volumes) {
         volumes::deleted_file_is_restored(&restored.cluster, "notes", "private").await;

@@ -1,14 +1,12 @@
 //! Checks of volumes and their backups. Each volume has one file, whose content is the volume's name.
 
-use cluster_tests::node::hearth;
-use cluster_tests::stored_data::BACKUP_DESTINATION;
+use cluster_tests::stored_data::{BACKUP_DESTINATION, run_hearth};
 use cluster_tests::{Sandbox, eventually};
-use tokio::process::Command;
 
 use super::WAIT_MAX;
 
 /// Prints the file's content and owners.
-const READ: &str = "/busybox cat /data/file && /busybox stat -c %u:%g /data/file";
+pub(super) const READ: &str = "/busybox cat /data/file && /busybox stat -c %u:%g /data/file";
 
 pub(super) async fn volume_has_its_file(cluster: &Sandbox) {
     assert_eq!(shell(cluster, "notes", READ).await, "private\n123:456\n");
@@ -28,7 +26,7 @@ pub(super) async fn volume_is_still_shared(cluster: &Sandbox) {
 /// Deletes a volume's file through a function that mounts it, and restores the old node's backup.
 pub(super) async fn deleted_file_is_restored(cluster: &Sandbox, function: &str, volume: &str) {
     shell(cluster, function, "/busybox rm -f /data/file").await;
-    let restored = run(
+    let restored = run_hearth(
         cluster,
         &["volume", "restore", volume, "--from", BACKUP_DESTINATION],
     )
@@ -40,21 +38,8 @@ pub(super) async fn deleted_file_is_restored(cluster: &Sandbox, function: &str, 
     );
 }
 
-/// Runs a script in a worker's instance, as soon as it has one, and returns the output.
-async fn shell(cluster: &Sandbox, function: &str, script: &str) -> String {
+/// Runs a script in a function's instance, as soon as it has one, and returns the output.
+pub(super) async fn shell(cluster: &Sandbox, function: &str, script: &str) -> String {
     let words = ["exec", function, "--", "/bin/sh", "-c", script];
-    eventually("the script runs", WAIT_MAX, || run(cluster, &words)).await
-}
-
-/// Runs `hearth` as an admin, and returns its output or its error.
-async fn run(cluster: &Sandbox, words: &[&str]) -> Result<String, String> {
-    let mut command = Command::from(hearth());
-    command.args(["--api", &cluster.node(0).config_url("")]);
-    command.arg("--token-file").arg(cluster.dir().join("token"));
-    let output = command.args(words).output().await.expect("run hearth");
-    if output.status.success() {
-        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
-    } else {
-        Err(format!("{words:?}: {output:?}"))
-    }
+    eventually("the script runs", WAIT_MAX, || run_hearth(cluster, &words)).await
 }

@@ -148,6 +148,7 @@ async fn execution_beyond_the_limit_fails_unless_it_is_delayed() {
         let submitted =
             executions::submit(queues.emitter.jobs(), request.into(), &options, age_max);
         let (id, _) = submitted.await.unwrap();
+        queues.release_delayed(Duration::from_secs(1)).await;
         assert_eq!(calls(&node, &queues).await, expected, "{start_at:?}");
         let stored = queues
             .emitter

@@ -22,7 +22,6 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry};
 
 mod fields;
-mod filter;
 mod logs;
 pub mod meters;
 mod otlp;
@@ -137,7 +136,7 @@ const BUCKETS: [f64; 15] = [
 ];
 
 fn log_layer(settings: &Settings) -> anyhow::Result<Box<dyn Layer<Registry> + Send + Sync>> {
-    let level = filter::translate_old_targets(&settings.logs.level);
+    let level = &settings.logs.level;
     let directives = format!("{SILENCED_TARGETS},{level}");
     let is_allowed =
         filter_fn(|metadata| may_log(metadata.target(), *metadata.level(), metadata.name()));

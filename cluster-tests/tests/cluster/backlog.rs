@@ -4,7 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "a helper that panics fails its test")]
 #![expect(
     clippy::print_stdout,
-    reason = "figures for docs/internals/upgrade-tests.md"
+    reason = "the long tests print their measurements"
 )]
 
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! The access that identity provider groups have in a space, and its revocation when a group is removed.
 //!
-//! A revocation rewrites the affected users, so credential checks, older nodes and backups need no knowledge of groups.
+//! A revocation rewrites the affected users, so credential checks and backups need no knowledge of groups.
 //! See docs/adr/0084.
 
 use std::collections::BTreeMap;
@@ -153,7 +153,7 @@ impl Accounts {
 }
 
 /// Revokes access whenever the replica shows that a space has lost a group. The node that removes a group revokes
-/// beforehand, so this catches only concurrent sign-ins, imports, and changes through older nodes.
+/// beforehand, so this catches only concurrent sign-ins and imports.
 pub(crate) async fn revoke_removed_groups(accounts: Accounts) {
     let mut progress = accounts.inner.sync_progress.subscribe();
     let mut revision = None;

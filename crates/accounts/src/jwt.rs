@@ -38,7 +38,7 @@ pub(crate) struct Claims {
     pub(crate) iat: u64,
     pub(crate) exp: u64,
     pub(crate) jti: String,
-    /// Set in CI tokens. Their `sub` matches no user, so earlier versions reject them.
+    /// Set in CI tokens, whose `sub` matches no user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ci: Option<CiJob>,
 }

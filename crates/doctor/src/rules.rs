@@ -198,7 +198,7 @@ pub(crate) fn apply_to_results(
 /// Returns the finding for a live node that did not report its checks.
 pub(crate) fn unreported(missing: &MissingNode) -> Finding {
     let text = format!("the node was not checked: {}", missing.error);
-    let remedy = "if `hearth cluster` shows that the node runs an older version, upgrade it; otherwise run `hearth doctor` on its machine";
+    let remedy = "run `hearth doctor` on its machine";
     let problem = Problem::new(Severity::Warning, text, remedy);
     let problem = problem.on(&missing.node).about("checks");
     problem.into_finding("nodes")

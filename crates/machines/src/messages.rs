@@ -72,10 +72,10 @@ pub(crate) struct Status {
     pub(crate) step: Option<Step>,
     /// Whether the machine can read from etcd, and its own member, if any, is part of the quorum.
     pub(crate) is_healthy: bool,
-    /// Random for each process. Earlier versions send none.
+    /// Random for each process.
     #[serde(default)]
     pub(crate) process: u64,
-    /// Major and minor version of its etcd. Earlier versions send none.
+    /// Major and minor version of its etcd.
     #[serde(default)]
     pub(crate) etcd_version: Option<(u32, u32)>,
 }

@@ -280,10 +280,9 @@ mod tests {
         let is_failing = |reports: &[(&str, &FunctionReport)]| {
             merge_function(&key, reports).queue.unwrap().failing
         };
-        // Earlier versions do not send the field.
-        let earlier = report(r#"{"waiting":1,"running":0,"oldestAtMs":1}"#);
+        let healthy = report(r#"{"waiting":1,"running":0,"oldestAtMs":1}"#);
         let failing = report(r#"{"waiting":1,"running":0,"oldestAtMs":1,"failing":true}"#);
-        assert!(!is_failing(&[("n1", &earlier)]));
-        assert!(is_failing(&[("n1", &earlier), ("n2", &failing)]));
+        assert!(!is_failing(&[("n1", &healthy)]));
+        assert!(is_failing(&[("n1", &healthy), ("n2", &failing)]));
     }
 }

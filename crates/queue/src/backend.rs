@@ -83,8 +83,7 @@ pub struct Delivery {
     /// the whole event, as long as its dead letters are within their limits. Only [`Queue::enqueue`]
     /// reads this flag, and it is not stored.
     pub may_overflow: bool,
-    /// Whether [`Queue::redrive`] has requeued this delivery. Earlier versions do not store the flag, and drop it when they
-    /// rewrite a record.
+    /// Whether [`Queue::redrive`] has requeued this delivery.
     pub is_redriven: bool,
 }
 

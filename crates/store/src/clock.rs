@@ -26,7 +26,7 @@ mod heartbeats;
 use agreement::{Agreement, Reading, SavedTime};
 pub use heartbeats::{Heartbeat, Heartbeats};
 
-/// A record's key ends with the ID of its node. Earlier versions use the same records for their schedules.
+/// A record's key ends with the ID of its node.
 const PREFIX: &str = "scheduler/clocks/";
 /// The file in the data directory with the last time that this node knew.
 const FILE: &str = "clock.json";
@@ -56,7 +56,7 @@ struct Record {
     /// publishing their own clocks.
     #[serde(default)]
     is_new: bool,
-    /// Earlier versions do not write this.
+    /// Absent in records from before version 0.2.
     #[serde(default)]
     node: Option<Heartbeat>,
 }

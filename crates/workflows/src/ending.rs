@@ -43,7 +43,7 @@ pub(crate) struct Ending {
     /// The notifications queued for the latest completion.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) told: Vec<QueuedNotification>,
-    /// Since when the workflow waits for its turn in its group. Earlier versions drop this field, and run the workflow.
+    /// Since when the workflow waits for its turn in its group.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) held_at_ms: Option<u64>,
 }

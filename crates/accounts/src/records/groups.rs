@@ -1,7 +1,7 @@
 //! `user-groups/<user>`: the groups that the identity provider reported at a user's last sign-in.
 //!
-//! The record is valid only while it has the same revision as its user, because an older node signs users in without
-//! updating it. It is separate from the user, so that long lists of groups stay out of replicas and backups.
+//! The record is valid only while it has the same revision as its user. It is separate from the user, so
+//! that long lists of groups stay out of replicas and backups.
 
 use std::collections::BTreeSet;
 

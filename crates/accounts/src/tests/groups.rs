@@ -69,7 +69,7 @@ async fn access(node: &Node, id: &UserId) -> Access {
     record.access_to(&shop())
 }
 
-/// Rewrites a record as an older node does, without touching any other.
+/// Rewrites a record as an import does, without touching any other.
 async fn rewrite(store: &Arc<dyn Store>, key: &str, change: impl FnOnce(&mut Value)) {
     let mut record: Value = store.get(key).await.unwrap().unwrap().decode().unwrap();
     change(&mut record);
@@ -173,7 +173,7 @@ async fn removal_reaches_every_page_and_spares_password_accounts() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn removal_through_an_older_node_is_completed_after_an_outage() {
+async fn removal_in_the_store_is_completed_after_an_outage() {
     let faulty = Arc::new(FaultyStore::default());
     let store: Arc<dyn Store> = faulty.clone();
     let node = ready_node(&store).await;

@@ -42,7 +42,7 @@ impl Emitter {
         let mut delivery = Delivery::clone(&leased.delivery);
         let group = GroupId::new(&delivery.space, &delivery.function_id, name);
         let mut place = Place::AcceptedAt(delivery.accepted_at);
-        // It was redriven while its function had no limit, or by an earlier version.
+        // It was redriven while its function had no limit.
         if delivery.is_redriven || delivery.group_ticket.is_some() {
             place = Place::End;
             delivery = with_new_chain(delivery, event.clone());

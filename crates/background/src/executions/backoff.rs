@@ -45,7 +45,7 @@ enum FailedAttempt {
     Event {
         member: String,
         revision: Revision,
-        /// Absent in the requests of earlier versions, which do not record failures.
+        /// Identifies the attempt. Without it, `revision` does.
         #[serde(default)]
         started_at_ms: Option<u64>,
     },

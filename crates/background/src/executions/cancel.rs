@@ -1,5 +1,5 @@
 //! Cancels executions. Every node watches `cancelled/<id>`, stops its local run, and removes the delivery from its
-//! queue. A requeued delivery is identified by `cancelled/<id>/<fencing token>`, which earlier versions ignore.
+//! queue. A requeued delivery is identified by `cancelled/<id>/<fencing token>`.
 
 use std::time::Duration;
 

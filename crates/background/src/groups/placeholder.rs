@@ -1,8 +1,7 @@
 //! Turns an event that cannot be queued into a dead letter.
 //!
 //! Only a queued delivery can become a dead letter, so a small placeholder is queued instead of the event. It fails
-//! permanently at its first lease, and leaves its group like any other failed event. Earlier versions cannot decode it,
-//! and therefore also fail it.
+//! permanently at its first lease, and leaves its group like any other failed event.
 
 use bytes::Bytes;
 use protocol::text::truncate_middle;

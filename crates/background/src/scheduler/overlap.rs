@@ -55,7 +55,7 @@ pub(crate) enum RunEnd<'a> {
     NotQueued,
 }
 
-/// The record at [`run_key`]. Earlier versions treat the run as finished unless it has `delivery` or `workflow`.
+/// The record at [`run_key`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct RunRecord {

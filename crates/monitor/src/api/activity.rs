@@ -156,7 +156,7 @@ pub struct NodeActivity {
     pub zone: Option<String>,
     /// The `node.labels` setting.
     pub labels: BTreeMap<String, String>,
-    /// The node's CPUs; absent for older versions.
+    /// The node's CPUs, if it has reported them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub processors: Option<NodeProcessors>,
     /// Why less work is routed to this node than to its peers; absent if it is healthy.

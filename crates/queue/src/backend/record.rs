@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn redrive_flag_is_stored_and_ignored_by_earlier_versions() {
+    fn redrive_flag_is_stored() {
         let mut deliveries = conformance::deliveries("f", 1);
         deliveries[0].is_redriven = true;
         assert!(
@@ -438,8 +438,6 @@ mod tests {
                 .unwrap()
                 .is_redriven
         );
-        let row = rmp_serde::to_vec_named(&Put::accepted(&deliveries, 7).deliveries[0]).unwrap();
-        assert_eq!(rmp_serde::from_slice::<PreviousRow>(&row).unwrap().w, 7);
     }
 
     #[test]

@@ -226,7 +226,10 @@ async fn guard_that_leaves_routes_open_is_rejected_unless_it_guards_a_domain() {
             "a domain or a route to protect",
         );
         web["subscriptions"] = json!([guarded, open]);
-        assert_rejected(&plan(&sandbox, &web).await, "/open would be open");
+        let rejected = plan(&sandbox, &web).await;
+        assert_rejected(&rejected, "/open would be open");
+        let path = format!("functions.web.{field}");
+        assert_eq!(rejected.header("x-hearth-field"), Some(path.as_str()));
     }
     let guarded = json!({"event": "http", "method": "GET", "path": "/a", "authorizerId": "web"});
     let mut web =

@@ -88,8 +88,8 @@ pub fn check_key(key: &str, value: &mut Value) -> Result<(), String> {
 pub fn check_space(key: &str, value: &mut Value) -> Result<(), String> {
     parse_name::<Space>(key, space::PREFIX)?;
     let settings: space::SpaceSettings = read_exported(value)?;
-    settings
-        .all_trust_rules()
+    (settings.trust_rules.iter())
+        .chain(&settings.restricted_trust_rules)
         .try_for_each(protocol::TrustRule::check)
 }
 

@@ -55,7 +55,8 @@ impl CiJob {
 
     pub(crate) fn has_rule(&self, settings: &SpaceSettings) -> bool {
         settings
-            .all_trust_rules()
+            .restricted_trust_rules
+            .iter()
             .any(|rule| rule.id == self.rule_id && rule.name == self.rule)
     }
 }
@@ -73,17 +74,14 @@ impl Accounts {
         rule.id = secrets::new_id();
         let added = self.try_change_space(space, |settings| {
             if settings
-                .all_trust_rules()
+                .restricted_trust_rules
+                .iter()
                 .any(|other| other.name == rule.name)
             {
                 return Err(Error::RuleExists(rule.name.clone()));
             }
-            if rule.is_restricted() {
-                settings.restricted_trust_rules.push(rule.clone());
-            } else {
-                settings.trust_rules.push(rule.clone());
-            }
-            let count = settings.all_trust_rules().count();
+            settings.restricted_trust_rules.push(rule.clone());
+            let count = settings.restricted_trust_rules.len();
             if count > RULES_MAX {
                 return Err(Error::Field {
                     field: "the number of trust rules",
@@ -103,15 +101,11 @@ impl Accounts {
     /// [`Error::NoRule`], [`Error::Store`].
     pub async fn remove_trust_rule(&self, space: &Space, name: &str) -> Result<(), Error> {
         let removed = self.try_change_space(space, |settings| {
-            if !settings.all_trust_rules().any(|rule| rule.name == name) {
+            let rules = &mut settings.restricted_trust_rules;
+            if !rules.iter().any(|rule| rule.name == name) {
                 return Err(Error::NoRule(name.to_owned()));
             }
-            for rules in [
-                &mut settings.trust_rules,
-                &mut settings.restricted_trust_rules,
-            ] {
-                rules.retain(|rule| rule.name != name);
-            }
+            rules.retain(|rule| rule.name != name);
             Ok(())
         });
         removed.await.map(drop)
@@ -174,7 +168,8 @@ impl Accounts {
         let mut found = Vec::new();
         for (space, settings) in &self.replica().spaces {
             let rules = settings
-                .all_trust_rules()
+                .restricted_trust_rules
+                .iter()
                 .filter(|rule| is_wanted(space, rule));
             found.extend(rules.map(|rule| (space.clone(), rule.clone())));
         }

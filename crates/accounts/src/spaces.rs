@@ -111,7 +111,7 @@ impl Accounts {
         }
         let replica = self.replica();
         let granted = replica.spaces.iter().filter(|(_, settings)| {
-            settings.all_trust_rules().next().is_some() || !settings.member_groups.is_empty()
+            !settings.restricted_trust_rules.is_empty() || !settings.member_groups.is_empty()
         });
         spaces.extend(granted.map(|(space, _)| space.clone()));
         spaces

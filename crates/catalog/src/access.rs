@@ -245,7 +245,7 @@ impl Catalog {
         // Compare the record that would be stored: a field that the client left out may keep its value.
         let mut record = record.clone();
         if !self.is_staged {
-            record.fill_unstaged_defaults(previous);
+            record.fill_defaults(previous);
         }
         self.require_admin_for(record.grants(previous, &self.access))?;
         self.require_admin_for(record.exceeds_member_limit(previous))

@@ -217,6 +217,7 @@ impl Backup {
             check(key, value)?;
             self.check_archives(key, value).await?;
         }
+        crate::migrations::migrate_export(&mut records);
         index_emails(&mut records)?;
         let existing = self.read().await?;
         self.reseal(&mut records, backup_key.as_ref(), from, &existing)

@@ -140,15 +140,8 @@ impl Rules for Domain {
         encode(&StoredForm(self)).into()
     }
 
-    fn fill_defaults(&mut self, previous: Option<&Previous<Self>>) {
-        self.fill_debug_headers(previous.and_then(Previous::record));
-    }
-
-    fn fill_unstaged_defaults(&mut self, previous: Option<&Self>) {
-        match previous {
-            Some(previous) => self.inherit_streaming(previous),
-            None => self.default_streaming(),
-        }
+    fn fill_defaults(&mut self, previous: Option<&Self>) {
+        self.apply_defaults(previous);
     }
 
     async fn check(

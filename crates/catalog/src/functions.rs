@@ -96,19 +96,8 @@ impl Rules for Function {
         self.inherit_pause(previous);
     }
 
-    fn fill_defaults(&mut self, previous: Option<&Previous<Self>>) {
-        let previous = previous.and_then(Previous::record);
-        self.fill_hops_max(previous);
-        match previous {
-            Some(previous) => self.inherit_freeze(previous),
-            None => self.default_freeze(),
-        }
-    }
-
-    fn fill_unstaged_defaults(&mut self, previous: Option<&Self>) {
-        self.fill_retry_in_workflows(previous);
-        self.fill_user_namespace(previous);
-        self.fill_short_names(previous);
+    fn fill_defaults(&mut self, previous: Option<&Self>) {
+        self.apply_defaults(previous);
     }
 
     async fn check(

@@ -4,6 +4,7 @@
 //! - [`Catalog`] reads and writes records (`records.rs`) according to the [`Rules`] of their kind. [`Secrets`],
 //!   [`Images`], [`VolumeRecords`] and [`Layers`] add operations for those kinds.
 //! - [`staging`] lets the `releases` crate validate many changes together, and commit them atomically.
+//! - [`migrations`] rewrites the records of earlier versions, so that no other code needs to know them.
 //! - [`Registry`] is the immutable snapshot of the records that calls read.
 //!
 //! # Invariants
@@ -34,6 +35,7 @@ pub mod backup;
 mod catalog;
 pub mod drains;
 pub mod guards;
+pub mod migrations;
 pub mod persistent_map;
 pub mod quotas;
 pub mod registry;

@@ -20,9 +20,6 @@ impl Catalog {
     pub async fn create<R: Rules>(&self, mut record: R) -> Result<Versioned<R>, Error> {
         self.authorize(&record, None)?;
         record.fill_defaults(None);
-        if !self.is_staged {
-            record.fill_unstaged_defaults(None);
-        }
         let key = record.key();
         let permit = if record.is_exclusive() {
             self.exclusive_changes.acquire().await.ok()
@@ -130,10 +127,8 @@ impl Catalog {
         if let Some(previous) = previous.record() {
             record.inherit_state(previous);
         }
-        record.fill_defaults((!self.is_staged).then_some(previous));
-        if !self.is_staged {
-            record.fill_unstaged_defaults(previous.record());
-        }
+        // A release has already decided which values its records keep.
+        record.fill_defaults(previous.record().filter(|_| !self.is_staged));
         let mut change = Change::default();
         change.require_unchanged(key.clone(), Some(&previous.entry));
         record.check(Some(previous), &mut change, self).await?;

@@ -93,10 +93,7 @@ pub trait Rules: Guarded {
     fn inherit_state(&mut self, _previous: &Self) {}
 
     /// Fills in fields that the client left out, for a record that is created or that replaces a previous one.
-    fn fill_defaults(&mut self, _previous: Option<&Previous<Self>>) {}
-
-    /// Like [`Rules::fill_defaults`], for fields that a release fills in when it begins, and that its rollback must leave absent.
-    fn fill_unstaged_defaults(&mut self, _previous: Option<&Self>) {}
+    fn fill_defaults(&mut self, _previous: Option<&Self>) {}
 
     /// Checks a record that is created, or that replaces a previous one, and adds the preconditions of storing it.
     fn check(

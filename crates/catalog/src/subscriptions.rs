@@ -54,8 +54,8 @@ impl Rules for Subscription {
         &registry.subscriptions
     }
 
-    fn fill_defaults(&mut self, previous: Option<&Previous<Self>>) {
-        self.fill_when_full(previous.and_then(Previous::record));
+    fn fill_defaults(&mut self, previous: Option<&Self>) {
+        self.fill_when_full(previous);
     }
 
     fn is_exclusive(&self) -> bool {

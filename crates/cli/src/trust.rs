@@ -141,11 +141,9 @@ fn row(rule: &Value) -> [String; 4] {
     let mut pinned: Vec<_> = fields
         .filter_map(|field| Some(format!("{field}={}", rule[field].as_str()?)))
         .collect();
-    let triggers = rule["triggers"].as_array().map_or_else(
-        || "any".to_owned(),
-        |names| names.iter().map(text).collect::<Vec<_>>().join(","),
-    );
-    pinned.push(format!("triggers={triggers}"));
+    let triggers = rule["triggers"].as_array().into_iter().flatten();
+    let triggers: Vec<_> = triggers.map(text).collect();
+    pinned.push(format!("triggers={}", triggers.join(",")));
     [
         text(&rule["name"]),
         text(&rule["issuer"]),

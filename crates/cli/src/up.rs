@@ -398,11 +398,7 @@ impl LiveFunction {
         existing
             .zip(parse(record))
             .is_some_and(|(existing, mut record)| {
-                record.inherit_freeze(&existing);
-                record.fill_hops_max(Some(&existing));
-                record.fill_retry_in_workflows(Some(&existing));
-                record.fill_user_namespace(Some(&existing));
-                record.fill_short_names(Some(&existing));
+                record.apply_defaults(Some(&existing));
                 existing == record
             })
     }

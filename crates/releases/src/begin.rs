@@ -315,8 +315,8 @@ impl Releases {
         })
     }
 
-    /// Fills in the defaults for containers, servers, workers, scheduled commands and functions with retries. Live and
-    /// adopted functions keep their current values. Returns the functions that have the defaults of cron.
+    /// Fills in the defaults of each function, including those of servers, workers and scheduled commands. Returns the
+    /// functions that have the defaults of cron.
     async fn fill_release_defaults(
         &self,
         request: &ReleaseRequest,
@@ -338,26 +338,26 @@ impl Releases {
                 None => self.catalog.read::<Function>(space, id.as_str()).await?,
             };
             let previous = previous.as_ref();
-            let has_cron_defaults = if had_cron_defaults.contains(id) {
-                cron_defaults::fill_existing(function, plan)
-            } else {
-                previous.is_none() && cron_defaults::fill_new(function, plan)
-            };
-            cron_functions.extend(has_cron_defaults.then(|| id.clone()));
+            if cron_defaults::fill(function, had_cron_defaults.contains(id), plan) {
+                cron_functions.insert(id.clone());
+            }
             if previous.is_none() {
                 plan.notes.extend(scale_to_zero_note(function));
             }
             let record = &mut function.record;
-            let is_program =
-                RoutedWorkload::of(record, !function.domains.is_empty()).gets_server_defaults();
-            record.fill_unstaged_defaults(previous);
-            if !is_program {
-                continue;
+            record.apply_defaults(previous);
+            if RoutedWorkload::of(record, !function.domains.is_empty()).gets_server_defaults() {
+                let access = self.catalog.access();
+                record.fill_server_defaults(|name| access.is_member_capability(name));
             }
-            record.fill_server_defaults(previous, |name| {
-                self.catalog.access().is_member_capability(name)
-            });
-            record.fill_stop_timeout(previous);
+            if previous.is_some_and(Function::disables_user_namespace)
+                && let Some(capability) = record.ineffective_capability()
+            {
+                plan.warnings.push(format!(
+                    "{id} gets a user namespace, in which its capability {capability} has no effect; if it needs the \
+                     capability, set sandbox.userNamespace = false"
+                ));
+            }
         }
         Ok(cron_functions)
     }

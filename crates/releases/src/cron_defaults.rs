@@ -6,46 +6,38 @@ use protocol::schedule::Overlap;
 
 const TIMEOUT_MS: u32 = 3_600_000;
 
-/// Fills in the defaults of a new function, and notes them in the plan. Returns whether they apply.
-pub(crate) fn fill_new(function: &mut ReleasedFunction, plan: &mut ReleasePlan) -> bool {
-    if !function.is_scheduled_job() || !is_command(function) {
-        return false;
-    }
-    let filled = fill(function);
-    if !filled.is_empty() {
-        plan.notes.push(format!(
-            "{} is a scheduled command, so it gets the defaults of cron: {}",
-            function.record.function_id,
-            filled.join(", ")
-        ));
-    }
-    true
-}
-
-/// Fills in the defaults of a function that had them in the live release. Returns whether they still apply.
-pub(crate) fn fill_existing(function: &mut ReleasedFunction, plan: &mut ReleasePlan) -> bool {
-    if !is_command(function) {
+/// Fills in the defaults if they apply, and returns whether they do. A function that `had_defaults` in the live release
+/// keeps them when it gains another trigger.
+pub(crate) fn fill(
+    function: &mut ReleasedFunction,
+    had_defaults: bool,
+    plan: &mut ReleasePlan,
+) -> bool {
+    let is_command = function.record.contract() == Some(Contract::Stdio);
+    let keeps_defaults = had_defaults && !function.schedules.is_empty();
+    if !is_command || !(function.is_scheduled_job() || keeps_defaults) {
         return false;
     }
     let is_unset = !function.record.has_attempts() || !function.record.has_own_timeout();
-    let has_other_triggers = !function.domains.is_empty() || !function.subscriptions.is_empty();
-    if is_unset && has_other_triggers {
-        plan.warnings.push(format!(
-            "{} has other triggers than schedules now, but keeps the defaults of cron: one attempt, and a timeout of \
-             an hour; set delivery.attempts and limits.timeoutMs to what these triggers need",
-            function.record.function_id
+    let filled = fill_absent(function);
+    let id = &function.record.function_id;
+    if !had_defaults && !filled.is_empty() {
+        plan.notes.push(format!(
+            "{id} is a scheduled command, so it gets the defaults of cron: {}",
+            filled.join(", ")
         ));
     }
-    fill(function);
+    if is_unset && !function.is_scheduled_job() {
+        plan.warnings.push(format!(
+            "{id} has other triggers than schedules now, but keeps the defaults of cron: one attempt, and a timeout of \
+             an hour; set delivery.attempts and limits.timeoutMs to what these triggers need"
+        ));
+    }
     true
 }
 
-fn is_command(function: &ReleasedFunction) -> bool {
-    function.record.contract() == Some(Contract::Stdio)
-}
-
 /// Returns the settings that were absent, as a manifest would have them.
-fn fill(function: &mut ReleasedFunction) -> Vec<String> {
+fn fill_absent(function: &mut ReleasedFunction) -> Vec<String> {
     let record = &mut function.record;
     let mut filled = Vec::new();
     if !record.has_attempts() {

@@ -98,9 +98,6 @@ impl Deploy {
             let owners =
                 Ownership::read(catalog, (&release.space, &release.application), false).await?;
             let mut next = owners.application.clone();
-            // The live release may be missing from the list if an older Hearth version deployed it.
-            next.releases
-                .extend(next.live.map(|live| (live, next.functions.clone())));
             next.releases.insert(release.number, release.versions());
             change.replace(owners.entry.as_ref(), &next);
             if change.transaction.writes.is_empty()

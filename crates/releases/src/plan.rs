@@ -56,11 +56,9 @@ pub(crate) trait Trigger: Rules {
         self.id().to_string()
     }
 
-    /// Copies the fields that an update preserves from the stored record.
-    fn inherit(&mut self, _stored: &Self) {}
-
-    /// Fills in the defaults of a new record, or those of the fields that only the previous release set.
-    fn fill_new_defaults(&mut self, _released: Option<&Self>) {}
+    /// Copies the fields that an update preserves from the stored record. Fields that the live release has set in
+    /// `released` return to their defaults instead.
+    fn inherit(&mut self, _stored: &Self, _released: Option<&Self>) {}
 
     /// Keeps the authentication of `stored` that somebody added by hand, and that `released` therefore lacks.
     fn keep_manual_guards(&mut self, _stored: &Self, _released: &Self) {}
@@ -77,20 +75,14 @@ impl Trigger for Domain {
         &function.domains
     }
 
-    fn inherit(&mut self, stored: &Self) {
-        self.debug_headers = Some(stored.has_debug_headers());
-        self.inherit_streaming(stored);
-    }
-
-    fn fill_new_defaults(&mut self, released: Option<&Self>) {
-        let mut new = self.clone();
-        new.default_streaming();
-        if released.is_none_or(|released| released.buffer.is_some()) {
-            self.buffer = new.buffer;
+    fn inherit(&mut self, stored: &Self, released: Option<&Self>) {
+        let mut kept = stored.clone();
+        if let Some(released) = released {
+            kept.buffer.take_if(|_| released.buffer.is_some());
+            kept.timeout_scope
+                .take_if(|_| released.timeout_scope.is_some());
         }
-        if released.is_none_or(|released| released.timeout_scope.is_some()) {
-            self.timeout_scope = new.timeout_scope;
-        }
+        self.apply_defaults(Some(&kept));
     }
 
     fn keep_manual_guards(&mut self, stored: &Self, released: &Self) {
@@ -411,20 +403,14 @@ impl Planner {
         })?;
         let mut wanted = wanted.clone();
         let Some(stored) = stored else {
-            wanted.fill_new_defaults(None);
             self.catalog.create(wanted).boxed().await?;
             return Ok(Some(record_change("create", R::KIND, &label, Vec::new())));
         };
-        if released.is_some() {
-            wanted.fill_new_defaults(released);
-        }
-        let mut before = stored.clone();
-        before.inherit(&stored);
-        wanted.inherit(&stored);
+        wanted.inherit(&stored, released);
         if let Some(released) = released {
             wanted.keep_manual_guards(&stored, released);
         }
-        let fields = changed_fields(&before, &wanted);
+        let fields = changed_fields(&stored, &wanted);
         if !fields.is_empty() {
             let updated = self.catalog.update(wanted.clone(), None).boxed().await;
             // A route cannot be updated to call another function, so recreate it.

@@ -18,6 +18,7 @@ use super::*;
 mod defaults;
 mod image_volumes;
 mod manual_guards;
+mod migrations;
 mod private_ports;
 mod privileges;
 mod protected_memory;

@@ -325,7 +325,7 @@ pub(crate) fn has_calling_check(function: &ReleasedFunction) -> bool {
     !matches!(function.check, None | Some(VersionCheck::Starts))
 }
 
-/// Replaces the check that earlier versions stored for a job by default, so that a rollback does not run the job.
+/// Replaces a check that would run a job, unless its deploy asked for a trial, so that a rollback does not run the job.
 pub(crate) fn replace_default_job_check(function: &mut ReleasedFunction) {
     let runs_job = match &function.check {
         Some(VersionCheck::Invoke(payload)) => payload.is_null(),

@@ -37,10 +37,10 @@ pub struct SpaceSettings {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub viewer_groups: Vec<String>,
     /// The CI jobs that may act as members.
+    // Only responses and the records of earlier versions have this field.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub trust_rules: Vec<TrustRule>,
-    /// The rules that limit triggers or workflows. They are stored separately, so that an older node admits none of
-    /// their jobs instead of ignoring the limits.
+    /// The trust rules, under the name that they have in the store.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(ignore)]
     pub restricted_trust_rules: Vec<TrustRule>,
@@ -50,15 +50,11 @@ pub struct SpaceSettings {
 }
 
 impl SpaceSettings {
-    /// The settings as the API shows them, with all rules in `trust_rules`.
+    /// The settings as the API shows them, with the rules in `trust_rules`.
     #[must_use]
     pub fn public(mut self) -> Self {
-        self.trust_rules.append(&mut self.restricted_trust_rules);
+        self.trust_rules = std::mem::take(&mut self.restricted_trust_rules);
         self
-    }
-
-    pub(crate) fn all_trust_rules(&self) -> impl Iterator<Item = &TrustRule> {
-        self.trust_rules.iter().chain(&self.restricted_trust_rules)
     }
 }
 

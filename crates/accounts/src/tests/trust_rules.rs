@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::*;
 
 #[tokio::test]
-async fn restricted_rule_is_listed_but_hidden_from_older_nodes() {
+async fn rules_are_stored_in_one_list() {
     let store = store();
     let node = node(&store, settings()).await;
     let accounts = &node.accounts;
@@ -17,17 +17,18 @@ async fn restricted_rule_is_listed_but_hidden_from_older_nodes() {
         name: name.to_owned(),
         ..TrustRule::default()
     };
-    let mut restricted = named("new");
-    restricted.apply_default_triggers();
-    accounts.add_trust_rule(&shop, restricted).await.unwrap();
+    accounts.add_trust_rule(&shop, named("new")).await.unwrap();
     assert!(accounts.member_spaces().contains(&shop));
     let twice = accounts.add_trust_rule(&shop, named("new")).await;
     assert_matches!(twice, Err(Error::RuleExists(_)));
-    accounts.add_trust_rule(&shop, named("old")).await.unwrap();
+    accounts
+        .add_trust_rule(&shop, named("other"))
+        .await
+        .unwrap();
 
     let entry = store.get("spaces/shop").await.unwrap().unwrap();
     let stored: Value = entry.decode().unwrap();
-    assert_eq!(stored["trustRules"].as_array().unwrap().len(), 1);
+    assert_eq!(stored.get("trustRules"), None);
     assert_eq!(stored["restrictedTrustRules"][0]["name"], "new");
     assert_eq!(
         accounts
@@ -39,7 +40,7 @@ async fn restricted_rule_is_listed_but_hidden_from_older_nodes() {
             .len(),
         2
     );
-    for name in ["new", "old"] {
+    for name in ["new", "other"] {
         accounts.remove_trust_rule(&shop, name).await.unwrap();
     }
     assert!(accounts.find_trust_rules(|_, _| true).is_empty());

@@ -47,12 +47,7 @@ const MEMBER_FIELDS: &[&str] = &[
 
 /// Returns the path of the first field that differs from the previous record and that only admins may change.
 pub(super) fn changed_admin_field(function: &Function, previous: &Function) -> Option<String> {
-    let mut before = comparable(previous);
-    // A record that predates user namespaces only loses rights when it gets one.
-    if previous.user_namespace().is_none() && function.has_user_namespace() {
-        before.sandbox.get_or_insert_default().user_namespace = Some(true);
-    }
-    changed_fields(&before, &comparable(function))
+    changed_fields(&comparable(previous), &comparable(function))
         .into_iter()
         .find(|field| !MEMBER_FIELDS.contains(&field.as_str()))
 }

@@ -95,7 +95,7 @@ pub(super) async fn delete(
     Ok(no_content_response())
 }
 
-/// Reports the rules that allow any trigger, and the rules whose issuer this node cannot reach.
+/// Reports the rules whose issuer this node cannot reach.
 pub(super) async fn add_findings(shared: &GatewayState, report: &mut Findings) {
     let Ok(accounts) = shared.accounts() else {
         return;
@@ -112,68 +112,27 @@ pub(super) async fn add_findings(shared: &GatewayState, report: &mut Findings) {
     let failures: BTreeMap<_, _> = join_all(probes).await.into_iter().flatten().collect();
     report.checks.push(CHECK.to_owned());
     for (space, rule) in &rules {
-        let failure = failures.get(rule.issuer.as_str()).map(String::as_str);
-        report.findings.extend(findings_of(space, rule, failure));
+        let failure = failures.get(rule.issuer.as_str());
+        let finding = failure.map(|failure| issuer_finding(space, &rule.name, failure));
+        report.findings.extend(finding);
     }
 }
 
-fn findings_of(space: &Space, rule: &TrustRule, issuer_failure: Option<&str>) -> Vec<Finding> {
-    let name = &rule.name;
-    let finding = |aspect: &str, problem: &str, remedy: String| Finding {
+fn issuer_finding(space: &Space, name: &str, failure: &str) -> Finding {
+    Finding {
         severity: Severity::Warning,
         check: CHECK.to_owned(),
         node: None,
         space: Some(space.to_string()),
-        subject: Some(format!("trust-rule/{name}/{aspect}")),
+        subject: Some(format!("trust-rule/{name}/issuer")),
         caused_by: None,
         silenced_until_ms: None,
-        problem: format!("the trust rule {name} of space {space} {problem}"),
-        remedy,
-    };
-    let mut findings = Vec::new();
-    if rule.triggers.is_none() {
-        findings.push(finding(
-            "triggers",
-            "does not limit triggers, so it may admit a job that a stranger's comment starts",
-            format!("note its values in `hearth trust list --space {space}`, remove it, and add it again with `hearth trust add`"),
-        ));
+        problem: format!("the trust rule {name} of space {space} may reject its jobs: {failure}"),
+        remedy: issuers::remedy(failure).to_owned(),
     }
-    if let Some(failure) = issuer_failure {
-        let problem = format!("may reject its jobs: {failure}");
-        findings.push(finding(
-            "issuer",
-            &problem,
-            issuers::remedy(failure).to_owned(),
-        ));
-    }
-    findings
 }
 
 async fn probe(shared: &GatewayState, issuer: &str) -> Option<String> {
     let error = shared.verifier.probe(issuer).await.err()?;
     Some(format!("the keys of {issuer} cannot be fetched: {error}"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn rule_gets_a_finding_for_missing_triggers_or_an_unreachable_issuer() {
-        let subjects = |rule: &TrustRule, failure| -> Vec<String> {
-            let findings = findings_of(&Space::default_space(), rule, failure);
-            findings
-                .into_iter()
-                .filter_map(|finding| finding.subject)
-                .collect()
-        };
-        let mut rule = TrustRule {
-            name: "ci".to_owned(),
-            ..TrustRule::default()
-        };
-        assert_eq!(subjects(&rule, None), ["trust-rule/ci/triggers"]);
-        rule.apply_default_triggers();
-        assert!(subjects(&rule, None).is_empty());
-        assert_eq!(subjects(&rule, Some("down")), ["trust-rule/ci/issuer"]);
-    }
 }

@@ -57,7 +57,7 @@ async fn new_scheduled_command_keeps_the_defaults_of_cron() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn existing_function_and_other_contracts_get_no_defaults_of_cron() {
+async fn defaults_of_cron_do_not_depend_on_the_previous_deploy() {
     let mut unscheduled = job("one");
     unscheduled["schedules"] = json!([]);
     let mut server = job("one");
@@ -65,9 +65,30 @@ async fn existing_function_and_other_contracts_get_no_defaults_of_cron() {
     for first in [unscheduled, server] {
         let shop = Shop::start();
         assert!(apply(&shop, &first).await.notes.is_empty());
-        assert!(apply(&shop, &job("two")).await.notes.is_empty());
+        let plan = apply(&shop, &job("two")).await;
+        assert!(plan.notes[0].contains("the defaults of cron"));
+        assert_eq!(settings(&shop).await, json!([1, 3_600_000, true, "skip"]));
+        apply(&shop, &first).await;
         assert_eq!(settings(&shop).await, json!([null, null, null, null]));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn function_that_gets_its_domain_later_has_the_defaults_of_a_server() {
+    let private = json!({"function": {"type": "container", "provider": {"image": "web:1"}}});
+    let mut public = private.clone();
+    public["domains"] = json!(["shop.localhost"]);
+    let mut records = Vec::new();
+    for deploys in [vec![&public], vec![&private, &public]] {
+        let shop = Shop::with_images(Arc::default());
+        for function in deploys {
+            apply(&shop, function).await;
+        }
+        let record = shop.node.catalog.read::<Function>("default", "job").await;
+        records.push(record.unwrap().unwrap());
+    }
+    assert_eq!(records[1].limits().memory_mb, 512);
+    assert_eq!(records[0], records[1]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -38,7 +38,7 @@ async fn dry_run_lists_only_changed_functions_with_a_check() {
 async fn rollback_invokes_a_job_only_if_its_deploy_asked_for_it() {
     let invoked = json!([["job"], ["check one"]]);
     let skipped = json!([[], ["start one"]]);
-    for (check, is_from_earlier_version, expected) in [
+    for (check, lacks_trial, expected) in [
         (json!({"invoke": null}), false, &invoked),
         (json!({"invoke": null}), true, &skipped),
         (json!({"responds": "/"}), true, &skipped),
@@ -47,7 +47,7 @@ async fn rollback_invokes_a_job_only_if_its_deploy_asked_for_it() {
         let shop = Shop::start();
         shop.apply(deploy(json!({"job": job("one", &check)}))).await;
         shop.apply(deploy(json!({"job": job("two", &check)}))).await;
-        if is_from_earlier_version {
+        if lacks_trial {
             let stored = shop.store.list("releases/").await.unwrap();
             let entry = &stored.entries[0];
             let mut release: Release = serde_json::from_slice(&entry.value).unwrap();

@@ -25,7 +25,6 @@ CFLAGS=-O0 npm rebuild --prefix "$into" aws-lambda-ric --loglevel=error >"$into/
 }
 python3 -m venv "$into/venv"
 "$into/venv/bin/pip" install --quiet --disable-pip-version-check --require-hashes -r "$from/requirements.txt"
-# Go's own packages are compiled here, so that the test of a Go function compiles only the function.
-GOCACHE=$PWD/$into/go-cache CGO_ENABLED=0 "$into/venv/bin/go" build net/http
+mkdir "$into/go-cache"
 # Last, so that an installation that was broken off is made anew.
 printf '%s\n' "$locked" >"$into/locked"

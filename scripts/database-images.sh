@@ -3,14 +3,17 @@
 # registry. Each is an archive target/images/NAME.tar of hearth-test-NAME:latest. It needs neither root nor a container engine, installs
 # nothing, and does nothing if the archives are up to date.
 #
-# usage: scripts/database-images.sh
+# usage: scripts/database-images.sh [--redis]      --redis: only that image, which is all that `make test-system` needs
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 files=cluster-tests/clients/database-images
 into=target/images
 sources=$(cat scripts/database-images.sh "$files"/* | sha256sum)
-[ "$(cat "$into/sources" 2>/dev/null)" != "$sources" ] || exit 0
+is_redis_only=
+[ "${1:-}" != --redis ] || is_redis_only=yes
+stamp=$into/sources${is_redis_only:+-of-redis}
+[ "$(cat "$stamp" 2>/dev/null)" != "$sources" ] || exit 0
 
 umask 022
 mkdir -p "$into"
@@ -73,8 +76,19 @@ finish() {
   echo "images: $into/$name.tar is made"
 }
 
-unpack postgresql redis-server python3-{django,celery,redis,psycopg2,gunicorn}
+packages=(redis-server)
+[ -n "$is_redis_only" ] || packages+=(postgresql python3-{django,celery,redis,psycopg2,gunicorn})
+unpack "${packages[@]}"
 path=PATH=/usr/local/bin:/usr/bin:/bin
+
+begin redis
+add usr/bin/redis-{server,check-rdb,cli}
+install "$files/redis.sh" "$root/usr/local/bin/docker-entrypoint.sh"
+finish '"Entrypoint": ["docker-entrypoint.sh"], "Cmd": ["redis-server"], "ExposedPorts": {"6379/tcp": {}}, "Env": ["'$path'"],
+  "WorkingDir": "/data", "Volumes": {"/data": {}}' data
+
+printf '%s\n' "$sources" >"$into/sources-of-redis"
+[ -z "$is_redis_only" ] || exit 0
 
 begin postgres
 version=$(ls "$tree/usr/lib/postgresql")
@@ -83,12 +97,6 @@ install "$files/postgres.sh" "$root/usr/local/bin/docker-entrypoint.sh"
 finish '"Entrypoint": ["docker-entrypoint.sh"], "Cmd": ["postgres"], "StopSignal": "SIGINT", "ExposedPorts": {"5432/tcp": {}},
   "Env": ["'"$path:/usr/lib/postgresql/$version/bin"'", "PGDATA=/var/lib/postgresql/data"], "Volumes": {"/var/lib/postgresql/data": {}}' \
   var/lib/postgresql/data run/postgresql
-
-begin redis
-add usr/bin/redis-{server,check-rdb,cli}
-install "$files/redis.sh" "$root/usr/local/bin/docker-entrypoint.sh"
-finish '"Entrypoint": ["docker-entrypoint.sh"], "Cmd": ["redis-server"], "ExposedPorts": {"6379/tcp": {}}, "Env": ["'$path'"],
-  "WorkingDir": "/data", "Volumes": {"/data": {}}' data
 
 begin python
 find "$tree/usr/lib/python3/dist-packages/django" -type d -path '*/locale/*' -prune ! -name en -exec rm -r {} +

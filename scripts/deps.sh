@@ -4,7 +4,7 @@
 #
 # For a user who cannot become root, the programs of the groups build, demo, quick and check are unpacked into target/tools instead.
 #
-# usage: scripts/deps.sh [build] [demo] [quick] [check] [test] [bench] [lint] [compose] [vm] [upgrade] [release]      (no group: the first six)
+# usage: scripts/deps.sh [build] [demo] [quick] [check] [test] [bench] [lint] [compose] [dashboards] [vm] [upgrade] [release]      (no group: the first six)
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # Daemons are found also by somebody whose PATH has no sbin directories.
@@ -140,6 +140,8 @@ for group in "${groups[@]}"; do
       need strace has strace
       # What web servers behind a node are compared with.
       need nginx-light has nginx
+      ;;
+    dashboards)
       need prometheus has prometheus
       # In a package of its own on newer releases; see resolve_names.
       need promtool has promtool
@@ -178,7 +180,7 @@ for group in "${groups[@]}"; do
       require_node
       need python3-venv has_venv
       ;;
-    *) die "no group '$group'; the groups are build, demo, quick, check, test, bench, lint, compose, vm, upgrade and release" ;;
+    *) die "no group '$group'; the groups are build, demo, quick, check, test, bench, lint, compose, dashboards, vm, upgrade and release" ;;
   esac
 done
 

@@ -14,7 +14,7 @@ profile=${NEXTEST_PROFILE:-default}
 groups=(test)
 if [ "${1:-}" = --all ]; then
   profile=all
-  groups+=(compose)
+  groups+=(compose dashboards)
   # Outages last as long as they would, not just longer than the timeout that they test.
   export HEARTH_TEST_FULL=1
   shift
@@ -47,8 +47,11 @@ scripts/lint.sh format shell recipes console scripts
 cargo fetch --quiet --locked
 scripts/plugins.sh
 scripts/clients.sh
-scripts/database-images.sh
+scripts/database-images.sh --redis
 scripts/examples.sh
+[ "$profile" != all ] || scripts/database-images.sh
+# With Go's own packages in the cache, the tests of Go functions compile only the function.
+[ "$profile" != all ] || GOCACHE=$PWD/target/clients/go-cache CGO_ENABLED=0 target/clients/venv/bin/go build net/http
 [ "$profile" != all ] || target/clients/venv/bin/pip download --quiet --disable-pip-version-check --require-hashes \
   --requirement cluster-tests/clients/shop-requirements.txt --dest target/clients/shop-wheels
 # Without these only their own tests fail, and say why.

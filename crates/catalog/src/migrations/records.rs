@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 
-use accounts::backup::RESTRICTED_TRUST_RULES;
 use accounts::records::space;
 use protocol::application::{Application, Release, live_alias};
 use protocol::domain::restriction::{PLACEHOLDER_ISSUER, Restricted};
@@ -189,11 +188,11 @@ fn limit_trust_rules(settings: &mut Value) {
         rule.apply_default_triggers();
         fill(record, &["triggers"], rule.triggers);
     }
-    if let Some(Value::Array(restricted)) = fields.get(RESTRICTED_TRUST_RULES) {
+    if let Some(Value::Array(restricted)) = fields.get("restrictedTrustRules") {
         rules.extend_from_slice(restricted);
     }
     fields.remove("trustRules");
-    fields.insert(RESTRICTED_TRUST_RULES.to_owned(), rules.into());
+    fields.insert("restrictedTrustRules".to_owned(), rules.into());
 }
 
 /// Adds the live release to an application's `releases`.

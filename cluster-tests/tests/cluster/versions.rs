@@ -222,8 +222,13 @@ async fn execution_resolves_alias_at_delivery() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_alias_weights_hold_over_ten_thousand_calls() {
-    const COUNT: usize = 10_000;
+async fn heavy_alias_weights_hold_over_thousands_of_calls() {
+    // Each tolerance is about five standard deviations.
+    let (count, tolerance) = if cluster_tests::full_length() {
+        (10_000, 0.02)
+    } else {
+        (2_000, 0.05)
+    };
     let sandbox = Sandbox::processes(3).await;
     let nodes = sandbox.nodes();
     let _hooks = two_hooks(&sandbox).await;
@@ -236,7 +241,7 @@ async fn heavy_alias_weights_hold_over_ten_thousand_calls() {
         })
         .await;
     }
-    let calls = stream::iter(0..COUNT).map(|number| {
+    let calls = stream::iter(0..count).map(|number| {
         let node = &nodes[number % nodes.len()];
         async move {
             let answer = node.invoke("hook:prod", json!({})).await;
@@ -247,10 +252,10 @@ async fn heavy_alias_weights_hold_over_ten_thousand_calls() {
     });
     let versions: Vec<String> = calls.buffer_unordered(24).collect().await;
     let second = versions.iter().filter(|version| *version == "2").count();
-    let share = second as f64 / COUNT as f64;
+    let share = second as f64 / count as f64;
     assert!(
-        (share - 0.25).abs() < 0.02,
-        "{second} of {COUNT} calls went to version 2"
+        (share - 0.25).abs() < tolerance,
+        "{second} of {count} calls went to version 2"
     );
     // Calls with the canary's header ignore the weights.
     for node in nodes.iter().cycle().take(60) {
